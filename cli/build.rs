@@ -14,14 +14,14 @@ const ALLOCATOR_CONFIG_SOURCE: &str = "cli/src/malloc_conf.c";
 const COMMIT_VARIABLE: &str = "SERIATIM_COMMIT";
 
 /// Finds the workspace root by searching upwards, because this build script is shared by packages at different depths.
-fn workspace() -> &'static Path {
+fn workspace_root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().find(|directory| directory.join("Cargo.lock").exists()).unwrap_or(package)
 }
 
 /// Runs git and returns its output. Returns `None` if git fails or the workspace is not the root of a checkout.
-fn git(arguments: &[&str]) -> Option<String> {
-    let root = Some(workspace()).filter(|root| root.join(".git").exists())?;
+fn run_git(arguments: &[&str]) -> Option<String> {
+    let root = Some(workspace_root()).filter(|root| root.join(".git").exists())?;
     let output = Command::new("git").args(arguments).current_dir(root).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -33,17 +33,17 @@ fn commit_hash() -> Option<String> {
     }
     // Rerun the build script when the branch changes (`HEAD`) or a commit is made (`logs/HEAD`).
     for name in ["HEAD", "logs/HEAD"] {
-        let file = git(&["rev-parse", "--path-format=absolute", "--git-path", name])?;
+        let file = run_git(&["rev-parse", "--path-format=absolute", "--git-path", name])?;
         if Path::new(&file).exists() {
             println!("cargo:rerun-if-changed={file}");
         }
     }
-    git(&["rev-parse", "--short", "HEAD"])
+    run_git(&["rev-parse", "--short", "HEAD"])
 }
 
 fn main() {
     println!("cargo:rustc-env={COMMIT_VARIABLE}={}", commit_hash().as_deref().unwrap_or("unknown"));
-    let allocator = workspace().join(ALLOCATOR_CONFIG_SOURCE);
+    let allocator = workspace_root().join(ALLOCATOR_CONFIG_SOURCE);
     println!("cargo:rerun-if-changed={}", allocator.display());
     println!("cargo:rustc-link-arg=-Wl,-rpath,{PACKAGED_LIBRARY_PATH}");
     if let Some(path) = prerequisites::Z3_DIRECTORY {

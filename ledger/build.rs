@@ -1,5 +1,5 @@
 //! Makes the system prerequisites check run early in the build. See the `prerequisites` crate.
 
 fn main() {
-    prerequisites::wait();
+    prerequisites::depend_on_prerequisite_check();
 }

@@ -1,5 +1,5 @@
 //! Makes the check of the system's build prerequisites run early. See the `prerequisites` crate.
 
 fn main() {
-    prerequisites::wait();
+    prerequisites::depend_on_prerequisite_check();
 }

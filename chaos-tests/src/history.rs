@@ -63,7 +63,7 @@ pub struct ReadResult {
     /// The ids of the party's unspent outputs.
     pub outputs: BTreeSet<OutputId>,
     /// Whether `outputs` contains all of the party's unspent outputs, rather than only the first page.
-    pub complete: bool,
+    pub is_complete: bool,
 }
 
 /// The consistency level of a read.
@@ -168,7 +168,7 @@ impl Journal {
     }
 
     /// Records that a client begins a call.
-    pub fn invoke(&mut self, client: u64, now: Duration, call: ClientCall) -> OperationId {
+    pub fn record_invocation(&mut self, client: u64, now: Duration, call: ClientCall) -> OperationId {
         self.operations.push(Operation { client, invoked_at: now, responded_at: None, call });
         OperationId(self.operations.len() - 1)
     }

@@ -190,20 +190,21 @@ impl Impairments {
 
     /// Returns the impairments of one direction of a connection.
     #[must_use]
-    pub fn flow(&self, flow: Flow) -> FlowProperties {
+    pub fn flow_properties(&self, flow: Flow) -> FlowProperties {
         self.rules.iter().find(|rule| rule.matches(flow)).map(|rule| rule.properties).unwrap_or_default()
     }
 
     /// Returns the impairments of both directions of every connection from `opener` to `acceptor`.
-    pub fn flows(&self, opener: NodeId, acceptor: NodeId) -> impl Iterator<Item = FlowProperties> {
-        let both =
-            move |class| FlowDirection::ALL.map(|direction| self.flow(Flow { opener, acceptor, class, direction }));
+    pub fn flows_between(&self, opener: NodeId, acceptor: NodeId) -> impl Iterator<Item = FlowProperties> {
+        let both = move |class| {
+            FlowDirection::ALL.map(|direction| self.flow_properties(Flow { opener, acceptor, class, direction }))
+        };
         TrafficClass::ALL.into_iter().flat_map(both)
     }
 
     /// Returns the impairments of the node `id`.
     #[must_use]
-    pub fn node(&self, id: NodeId) -> NodeProperties {
+    pub fn node_properties(&self, id: NodeId) -> NodeProperties {
         self.nodes.get(&id).copied().unwrap_or_default()
     }
 }

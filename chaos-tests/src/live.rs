@@ -47,7 +47,7 @@ pub use clients::ClientWorkload;
 pub use deployment::{DeploymentOptions, check_deployment};
 pub use fault::Fault;
 pub use network::NetworkChoice;
-pub use run::{LiveFault, LiveOptions, ProgressLog, run};
+pub use run::{LiveOptions, LiveRunError, ProgressLog, run};
 
 /// The name of a fault, a workload or a network on the command line and in reports.
 #[must_use]

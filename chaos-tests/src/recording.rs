@@ -22,7 +22,7 @@ pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
 
     /// Records a submission and returns `true`. Returns `false` if the run has ended, in which case the submission must
     /// not be sent.
-    fn admit(&self, members: &[Bytes]) -> bool {
+    fn try_record_sent(&self, members: &[Bytes]) -> bool {
         self.record_sent(members);
         true
     }
@@ -38,8 +38,8 @@ pub(crate) struct RecordingNode {
     pub(crate) journal: Arc<dyn SubmissionJournal>,
 }
 
-fn admit(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) -> bool {
-    request.submissions.iter().all(|submission| journal.admit(&submission.transactions))
+fn try_record_request(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) -> bool {
+    request.submissions.iter().all(|submission| journal.try_record_sent(&submission.transactions))
 }
 
 fn record_response(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
@@ -57,7 +57,7 @@ impl Interceptor for RecordingNode {
     }
 
     fn submit(&self, request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
-        if !admit(&self.journal, &request) {
+        if !try_record_request(&self.journal, &request) {
             return std::future::pending().boxed();
         }
         let (journal, response) = (Arc::clone(&self.journal), self.node.submit(request));
@@ -72,7 +72,7 @@ impl Interceptor for RecordingNode {
             let writer = Arc::clone(&journal);
             drop(tokio::spawn(async move {
                 while let Some(request) = requests.recv().await {
-                    if admit(&writer, &request) && upstream.send(request).await.is_err() {
+                    if try_record_request(&writer, &request) && upstream.send(request).await.is_err() {
                         break;
                     }
                 }

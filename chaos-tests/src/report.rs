@@ -308,7 +308,7 @@ impl LiveReport {
             availability_windows: Vec::new(),
             faults,
             drivers: None,
-            slices: slices(operations),
+            slices: time_slices(operations),
             tracks,
         }
     }
@@ -350,7 +350,7 @@ impl LiveReport {
     }
 
     /// The outages and leader changes in order of time, each with its start in seconds and a description.
-    pub fn observations(&self) -> Vec<(f64, String)> {
+    pub fn outages_and_leader_changes(&self) -> Vec<(f64, String)> {
         let outages = self.outages.iter().map(|outage| (outage.begin, outage.to_string()));
         let mut all: Vec<_> =
             outages.chain(self.leader_changes.iter().map(|change| (change.at, change.to_string()))).collect();
@@ -364,12 +364,12 @@ impl LiveReport {
     /// Never: JSON can represent every field.
     pub fn to_json(&self) -> String {
         #[derive(Serialize)]
-        struct WithResult<'a> {
+        struct ReportWithResult<'a> {
             result: RunResult,
             #[serde(flatten)]
             report: &'a LiveReport,
         }
-        serde_json::to_string_pretty(&WithResult { result: self.result(), report: self })
+        serde_json::to_string_pretty(&ReportWithResult { result: self.result(), report: self })
             .expect("numbers, texts and lists can be written as JSON")
     }
 }
@@ -434,7 +434,7 @@ fn measure_failover(killed_at: f64, operations: &[Operation]) -> LeaderFailover 
     LeaderFailover { at: killed_at, seconds: first.map(|first| first.as_secs_f64() - killed_at) }
 }
 
-fn slices(operations: &[Operation]) -> Vec<TimeSlice> {
+fn time_slices(operations: &[Operation]) -> Vec<TimeSlice> {
     let mut latencies: Vec<Vec<f64>> = Vec::new();
     let mut slices: Vec<TimeSlice> = Vec::new();
     for operation in operations.iter().filter(|operation| matches!(operation.call, ClientCall::Submission { .. })) {
@@ -472,7 +472,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kill_of_the_leader_counts_only_if_no_other_fault_is_active() {
+    fn a_leader_kill_counts_as_a_failover_only_if_no_other_fault_is_active() {
         let span = |name: &str, begin, end| FaultSpan { name: name.to_owned(), detail: String::new(), begin, end };
         let faults = [
             span("kill-leader", 1.0, 2.0),

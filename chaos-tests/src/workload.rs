@@ -12,7 +12,7 @@ use bytes::Bytes;
 use client::SignedTransaction;
 use ledger::Transaction;
 
-pub(crate) use edge_cases::{EdgeCase, EdgeCaseFault, EdgeClient};
+pub(crate) use edge_cases::{EdgeCase, EdgeCaseClient, EdgeCaseFault};
 pub use market::WorkloadMarket;
 pub(crate) use swaps::SwapTraders;
 pub use trade::TradeKind;

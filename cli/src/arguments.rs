@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory, Parser};
-use proto::problem::{MESSAGE_BYTES_MAX, abridged};
+use proto::problem::{MESSAGE_BYTES_MAX, shorten_message};
 
 use crate::cli::{Cli, command_tree, help, shortcuts};
 use crate::environment::normalise_list;
@@ -13,18 +13,18 @@ use crate::environment::normalise_list;
 /// Normalises and parses the command line arguments. Exits if they are invalid.
 #[must_use]
 pub fn parse_arguments<T: Parser>() -> T {
-    T::try_parse_from(normalised_process_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
+    T::try_parse_from(normalised_process_arguments(T::command)).unwrap_or_else(|error| exit_with_clap_error(&error))
 }
 
 /// Parses the command line of the `seriatim` binary, with support for command aliases and grouped help. Exits if the
 /// arguments are invalid.
-pub(crate) fn parse_product_arguments() -> Cli {
+pub(crate) fn parse_seriatim_arguments() -> Cli {
     let arguments = help::delegate_harness_help(Cli::command, normalised_process_arguments(command_tree));
     Cli::try_parse_from(shortcuts::expand_shortcut(&arguments)).unwrap_or_else(|error| {
         // Parsing failed, so parse again with the command aliases included. Help and error messages then show the
         // command as the user typed it.
         let as_typed = help::with_headings(command_tree()).try_get_matches_from(arguments);
-        exit_with(&as_typed.err().unwrap_or(error))
+        exit_with_clap_error(&as_typed.err().unwrap_or(error))
     })
 }
 
@@ -36,9 +36,9 @@ fn normalised_process_arguments(root_command: fn() -> Command) -> Vec<OsString> 
 
 /// Prints a clap error or help text and exits. An overlong error message is shortened, because it may quote a huge
 /// argument.
-fn exit_with(error: &clap::Error) -> ! {
+fn exit_with_clap_error(error: &clap::Error) -> ! {
     let is_help = !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
-    let message = abridged(error.to_string(), MESSAGE_BYTES_MAX);
+    let message = shorten_message(error.to_string(), MESSAGE_BYTES_MAX);
     if is_help || message == error.to_string() {
         error.exit();
     }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_lose_their_empty_items_and_other_values_keep_their_commas() {
+    fn empty_list_items_are_removed_and_commas_in_other_values_are_preserved() {
         for (raw_arguments, expected) in [
             ("wallet --endpoint a:1,,b:2, balance\r", "wallet --endpoint a:1,b:2 balance"),
             ("wallet balance --json --endpoints=\u{feff}a:1,\r", "wallet balance --json --endpoints=a:1"),

@@ -133,7 +133,7 @@ impl Cli {
 
     /// Configures the Tokio runtime for the command. A prover gets a single-threaded runtime, which handles only
     /// networking, because proofs run on a dedicated thread.
-    pub fn runtime(&self) -> tokio::runtime::Builder {
+    pub fn runtime_builder(&self) -> tokio::runtime::Builder {
         if matches!(self.command, CliCommand::Prover(_)) {
             return tokio::runtime::Builder::new_current_thread();
         }

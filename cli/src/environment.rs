@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use service::settings::{list_items, trim_padding, trim_quotes};
+use service::settings::{split_list, trim_padding, trim_quotes};
 
 /// The prefixes of the environment variables that this binary reads: Seriatim's own settings, OpenTelemetry tracing and
 /// S3.
@@ -23,13 +23,13 @@ const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
 /// cannot safely change its own environment, and many modules read settings.
 pub(crate) fn normalise_settings() {
     let original: BTreeMap<OsString, OsString> = env::vars_os().collect();
-    let normalised = normalise_variables(&original);
-    if normalised != original
+    let normalised_variables = normalise_variables(&original);
+    if normalised_variables != original
         && let Ok(binary) = env::current_exe()
     {
         let mut arguments = env::args_os();
         let name = arguments.next().unwrap_or_default();
-        let fault = Command::new(binary).arg0(name).args(arguments).env_clear().envs(normalised).exec();
+        let fault = Command::new(binary).arg0(name).args(arguments).env_clear().envs(normalised_variables).exec();
         eprintln!("seriatim: cannot strip white space and quotes from environment variables: {fault}");
     }
     if env::var(CLUSTER_VARIABLE).is_ok_and(|name| trim_quotes(&name) != name) {
@@ -41,18 +41,18 @@ pub(crate) fn normalise_settings() {
 }
 
 fn normalise_variables(original: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> {
-    let mut normalised = original.clone();
+    let mut normalised_variables = original.clone();
     for (raw_name, value) in original {
         let is_read = |name: &&str| VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         let Some((name, value)) = raw_name.to_str().map(trim_padding).filter(is_read).zip(value.to_str()) else {
             continue;
         };
         if raw_name == name || !original.contains_key(OsStr::new(name)) {
-            normalised.remove(raw_name);
-            normalised.insert(name.into(), normalise_value(name, value).into());
+            normalised_variables.remove(raw_name);
+            normalised_variables.insert(name.into(), normalise_value(name, value).into());
         }
     }
-    normalised
+    normalised_variables
 }
 
 fn normalise_value(name: &str, value: &str) -> String {
@@ -68,7 +68,7 @@ fn normalise_value(name: &str, value: &str) -> String {
 
 /// Removes empty items from a comma-separated list. A list of only empty items becomes empty, and is refused later.
 pub(crate) fn normalise_list(list: &str) -> String {
-    list_items(list).collect::<Vec<_>>().join(",")
+    split_list(list).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail};
-use launcher::binaries::{HARNESS_BINARY, PRODUCT_BINARY, PRODUCT_BINARY_VARIABLE, find};
+use launcher::binaries::{HARNESS_BINARY, SERIATIM_BINARY, SERIATIM_BINARY_VARIABLE, find};
 
 /// The arguments of a test harness command, which are forwarded without being parsed.
 #[derive(Debug, clap::Args)]
@@ -29,7 +29,7 @@ pub fn is_installed() -> bool {
 pub fn exec_harness() -> anyhow::Result<ExitCode> {
     let Some(harness_binary) = find(HARNESS_BINARY) else {
         let message = format!(
-            "this command needs the test harness binary {HARNESS_BINARY}, which is neither next to {PRODUCT_BINARY} nor on \
+            "this command needs the test harness binary {HARNESS_BINARY}, which is neither next to {SERIATIM_BINARY} nor on \
              the PATH\n  \
              What to do: run `./install --harness` in a checkout of Seriatim, install the package {HARNESS_BINARY}, or \
              use the image target `harness`"
@@ -42,7 +42,7 @@ pub fn exec_harness() -> anyhow::Result<ExitCode> {
     };
     let current_binary = env::current_exe().context("locating this binary")?;
     let mut command = Command::new(&harness_binary);
-    command.args(env::args_os().skip(1)).env(PRODUCT_BINARY_VARIABLE, current_binary);
+    command.args(env::args_os().skip(1)).env(SERIATIM_BINARY_VARIABLE, current_binary);
     let exec_error = command.exec();
     Err(exec_error).with_context(|| format!("starting {}", harness_binary.display()))
 }

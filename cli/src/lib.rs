@@ -18,9 +18,9 @@ pub use arguments::parse_arguments;
 #[must_use]
 pub fn main() -> ExitCode {
     environment::normalise_settings();
-    let cli = arguments::parse_product_arguments();
+    let cli = arguments::parse_seriatim_arguments();
     cli.set_priority();
-    let mut runtime = cli.runtime();
+    let mut runtime = cli.runtime_builder();
     run(&mut runtime, Box::pin(cli.run()))
 }
 

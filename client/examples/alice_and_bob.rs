@@ -21,8 +21,8 @@ async fn main() -> anyhow::Result<()> {
     let (bank, alice, bob) = (open().await?, open().await?, open().await?);
     let (usd, eur) = (bank.asset("USD".parse()?), bank.asset("EUR".parse()?));
     report_commit("USD issued to Alice", &bank.issue(usd.symbol, alice.party(), Quantity::new(1_000)).await?)?;
-    let issued = bank.issue(eur.symbol, bob.party(), Quantity::new(1_000)).await?;
-    let batch = report_commit("EUR issued to Bob", &issued)?;
+    let issue_outcome = bank.issue(eur.symbol, bob.party(), Quantity::new(1_000)).await?;
+    let batch = report_commit("EUR issued to Bob", &issue_outcome)?;
     alice.wallet().wait_until_batch(&client, batch).await?;
 
     let leg = |from: &Account, to: &Account, asset, units| Leg {
@@ -37,18 +37,18 @@ async fn main() -> anyhow::Result<()> {
 
     bob.wallet().wait_until_batch(&client, batch).await?;
     let proposal = bob.wallet().proposal(&terms.id()).context("Bob's wallet shows the proposal")?;
-    let settled = bob.settle(&proposal).await?;
-    let batch = report_commit("Bob's acceptance and settlement", &settled)?;
+    let settle_outcome = bob.settle(&proposal).await?;
+    let batch = report_commit("Bob's acceptance and settlement", &settle_outcome)?;
 
     alice.wallet().wait_until_batch(&client, batch).await?;
     for (name, account) in [("Alice", &alice), ("Bob", &bob)] {
         let free = |asset| account.wallet().balance(&account.party(), asset).free;
         println!("{name} has {} USD and {} EUR", free(&usd), free(&eur));
     }
-    if let Outcome::Committed { record, .. } = &settled {
-        let trusted = TrustedNodes::named_by(&cluster, 1);
+    if let Outcome::Committed { record, .. } = &settle_outcome {
+        let trusted_nodes = TrustedNodes::named_by(&cluster, 1);
         let receipt = client.receipt(&record.transaction).await?;
-        receipt.verify(&trusted.cluster, &trusted.keys, trusted.required)?;
+        receipt.verify(&trusted_nodes.cluster, &trusted_nodes.keys, trusted_nodes.required)?;
         heads.observe(&client, receipt.head).await?;
         println!("the receipt of {} holds", record.transaction);
     }

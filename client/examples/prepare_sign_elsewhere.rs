@@ -17,8 +17,8 @@ async fn main() -> anyhow::Result<()> {
     let bank = Account::open(&client, Key::generate(&seams::OsEntropy)).await?;
     let wallet = client::Wallet::open(&client, &[owner], client::WalletOptions::default()).await?;
     let asset = bank.asset("GBP".parse()?);
-    let issued = bank.issue(asset.symbol, owner, Quantity::new(100)).await?;
-    ensure!(issued.is_committed(), "{issued:?}");
+    let issue_outcome = bank.issue(asset.symbol, owner, Quantity::new(100)).await?;
+    ensure!(issue_outcome.is_committed(), "{issue_outcome:?}");
     wallet.wait_until_batch(&client, bank.wallet().head().batch).await?;
 
     let claim = wallet.select(&owner, &asset, Quantity::new(30))?;

@@ -14,7 +14,7 @@ use client::settle::{Account, Amount, Ledger, SwapStep, Trade};
 use futures::future::try_join_all;
 use seams::OsEntropy;
 
-const WARM_UP: Duration = Duration::from_secs(1);
+const WARM_UP_DURATION: Duration = Duration::from_secs(1);
 
 struct Workload {
     kind: String,
@@ -32,21 +32,21 @@ async fn main() -> anyhow::Result<()> {
         bail!("usage: settlement_rate payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...");
     };
     let (duration, concurrency) = (Duration::from_secs(seconds.parse()?), concurrency.parse()?);
-    let funded = async |symbol| {
+    let open_funded_account = async |symbol| {
         let ledger = Ledger::builder(name).endpoints(endpoints).connect().await?;
         let account = ledger.account(Key::generate(&OsEntropy)).await?;
         let asset = account.define_asset(symbol, symbol, 2).await?;
         account.issue("funds", account.party(), asset.minor_units(100_000_000_000_000)?).await?;
         anyhow::Ok((account, asset.minor_units(1)?))
     };
-    let ((buyer, price), (seller, bond)) = futures::try_join!(funded("USD"), funded("BOND"))?;
+    let ((buyer, price), (seller, bond)) = futures::try_join!(open_funded_account("USD"), open_funded_account("BOND"))?;
     let (purchase, sale) = (
         Trade::new(seller.party(), price.clone(), bond.clone()),
         Trade::new(buyer.party(), bond, price.clone()),
     );
     let workload = Arc::new(Workload { kind: kind.clone(), buyer, seller, price, purchase, sale });
 
-    let warm_up_count = workload.run("W", WARM_UP, concurrency).await?.len();
+    let warm_up_count = workload.run("W", WARM_UP_DURATION, concurrency).await?.len();
     let started = Instant::now();
     let mut latencies = workload.run("S", duration, concurrency).await?;
     let rate = f64::from(u32::try_from(latencies.len())?) / started.elapsed().as_secs_f64();

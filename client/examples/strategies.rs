@@ -13,7 +13,7 @@ use futures::future::join_all;
 use ledger::{AssetType, Leg, Party, Quantity, Terms};
 use tokio::time::Instant;
 
-const SETTLEMENTS: usize = 100;
+const SETTLEMENT_COUNT: usize = 100;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
@@ -25,12 +25,12 @@ async fn main() -> anyhow::Result<()> {
         let ledger = LocalLedger::with_costs("example", CostModel::SLOW_LEDGER);
         let traders = Traders::open(&ledger.client()).await?;
         let trader = open(&traders.client, traders.trader.clone(), &config, &StrategyOptions::default()).await?;
-        let proposals = traders.proposals().await?;
+        let proposals = traders.create_proposals().await?;
         let started = Instant::now();
-        let settled = settle_all(&*trader, proposals).await;
-        let per_second = f64::from(u32::try_from(settled)?) / started.elapsed().as_secs_f64();
-        let sent = trader.metrics().transactions;
-        println!("{text:<16} {settled} settlements in {sent} transactions, {per_second:.1}/s");
+        let settled_count = settle_all(&*trader, proposals).await;
+        let per_second = f64::from(u32::try_from(settled_count)?) / started.elapsed().as_secs_f64();
+        let transaction_count = trader.metrics().transactions;
+        println!("{text:<16} {settled_count} settlements in {transaction_count} transactions, {per_second:.1}/s");
     }
     Ok(())
 }
@@ -61,22 +61,22 @@ impl Traders {
         let (trader, buyer) = (Key::generate(&seams::OsEntropy), Key::generate(&seams::OsEntropy));
         let (stock, cash) = (bank.asset("STOCK".parse()?), bank.asset("CASH".parse()?));
         for (asset, owner) in [(stock, trader.party()), (cash, buyer.party())] {
-            let issued = bank.issue(asset.symbol, owner, Quantity::new(1_000_000)).await?;
-            ensure!(issued.is_committed(), "{issued:?}");
+            let issue_outcome = bank.issue(asset.symbol, owner, Quantity::new(1_000_000)).await?;
+            ensure!(issue_outcome.is_committed(), "{issue_outcome:?}");
         }
         Ok(Self { client: client.clone(), trader, buyer, stock, cash })
     }
 
     /// Submits the buyer's proposals. The buyer always uses the same strategy, independent of the strategy being
     /// measured.
-    async fn proposals(&self) -> anyhow::Result<Vec<Proposal>> {
+    async fn create_proposals(&self) -> anyhow::Result<Vec<Proposal>> {
         let config = "per-position:50".parse()?;
         let buyer = open(&self.client, self.buyer.clone(), &config, &StrategyOptions::default()).await?;
         let expires_at = self.client.now().plus_millis(600_000);
         let propose = |_| buyer.settle(Request::Propose { terms: self.terms(), expires_at });
-        let pending: Vec<Settlement> = (0..SETTLEMENTS).map(propose).collect();
-        let proposed = join_all(pending).await;
-        proposed.into_iter().map(|settled| settled?.proposal.context("a proposal was made")).collect()
+        let pending: Vec<Settlement> = (0..SETTLEMENT_COUNT).map(propose).collect();
+        let propose_results = join_all(pending).await;
+        propose_results.into_iter().map(|settled| settled?.proposal.context("a proposal was made")).collect()
     }
 
     fn terms(&self) -> Terms {

@@ -90,11 +90,11 @@ impl TradingService {
         Ok(Self { client, seller: parties.0, buyer: parties.1, stock, cash, seller_strategy, buyer_strategy, journal })
     }
 
-    async fn settle_all(&self, trades: u64) -> anyhow::Result<()> {
+    async fn settle_all(&self, trade_count: u64) -> anyhow::Result<()> {
         let open = self.open_proposals().await?;
-        let all = stream::iter(1..=trades).map(|number| self.settle(number, &open));
-        all.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-        println!("{trades} trades are settled");
+        let settlements = stream::iter(1..=trade_count).map(|number| self.settle(number, &open));
+        settlements.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+        println!("{trade_count} trades are settled");
         Ok(())
     }
 
@@ -108,16 +108,16 @@ impl TradingService {
             Some(proposal) => proposal.clone(),
             None => {
                 let expires_at = self.client.now().plus_millis(3_600_000);
-                let proposed = self.buyer_strategy.settle(Request::Propose { terms, expires_at }).await?;
-                proposed.proposal.context("a proposal was made")?
+                let propose_result = self.buyer_strategy.settle(Request::Propose { terms, expires_at }).await?;
+                propose_result.proposal.context("a proposal was made")?
             }
         };
         // Dropping the result removes the transaction from the outbox. `ManuallyDrop` prevents that if the journal
         // write fails, so that the next run can recover the transaction.
-        let settled = ManuallyDrop::new(self.seller_strategy.settle(Request::Settle(proposal)).await?);
-        self.journal.write(&terms_id, &settled.transaction)?;
+        let settle_result = ManuallyDrop::new(self.seller_strategy.settle(Request::Settle(proposal)).await?);
+        self.journal.write(&terms_id, &settle_result.transaction)?;
         // The journal entry is now durable, so drop the result to remove the transaction from the outbox.
-        drop(ManuallyDrop::into_inner(settled));
+        drop(ManuallyDrop::into_inner(settle_result));
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl TradingService {
 
 /// A file of settled trades. Each line has a terms id and a transaction id.
 struct TradeJournal {
-    settled: Mutex<BTreeMap<TermsId, TransactionId>>,
+    transactions_by_terms: Mutex<BTreeMap<TermsId, TransactionId>>,
     file: File,
 }
 
@@ -160,18 +160,21 @@ impl TradeJournal {
         if !text.is_empty() && !text.ends_with('\n') {
             writeln!(file)?;
         }
-        Ok(Self { settled: Mutex::new(text.lines().filter_map(line).collect()), file })
+        Ok(Self { transactions_by_terms: Mutex::new(text.lines().filter_map(line).collect()), file })
     }
 
     fn contains(&self, terms: &TermsId) -> bool {
-        self.settled.lock().is_ok_and(|settled| settled.contains_key(terms))
+        self.transactions_by_terms.lock().is_ok_and(|settled| settled.contains_key(terms))
     }
 
     /// Records a settled trade, and returns only after the line is synced to disk.
     fn write(&self, terms: &TermsId, transaction: &TransactionId) -> anyhow::Result<()> {
         (&self.file).write_all(format!("{terms} {transaction}\n").as_bytes())?;
         self.file.sync_data()?;
-        self.settled.lock().map_err(|_poisoned| anyhow!("a thread died while it wrote"))?.insert(*terms, *transaction);
+        self.transactions_by_terms
+            .lock()
+            .map_err(|_poisoned| anyhow!("a thread died while it wrote"))?
+            .insert(*terms, *transaction);
         Ok(())
     }
 }

@@ -24,14 +24,14 @@ pub struct Example {
     pub sale: Trade,
 }
 
-type Body = LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>>;
+type ExampleFuture = LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>>;
 
 impl Example {
     /// Runs an example.
     ///
     /// # Panics
     /// If the example fails.
-    pub fn run(body: fn(Self) -> Body) {
+    pub fn run(body: fn(Self) -> ExampleFuture) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
         runtime.block_on(async { body(Self::new().await?).await }).expect("the example succeeds");
     }

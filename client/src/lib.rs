@@ -44,7 +44,7 @@ pub use connection::policy::{
     ChangeOutcome, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, SigningContent, sign_policy_change,
 };
 #[doc(hidden)]
-pub use connection::rebuild::Rebuilds;
+pub use connection::rebuild::RebuildCounter;
 pub use connection::retry::RetryPolicy;
 pub use connection::route::ConfigurationFault;
 pub use connection::signer::Signer;

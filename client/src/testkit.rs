@@ -44,7 +44,7 @@ use crate::funding::strategy::{Cost, CostModel, WorkClock};
 use state::LocalLedgerState;
 
 pub use grpc::serve_grpc;
-pub use interceptor::{APPLICATION_METHODS, Interceptor, NodeCall, ResponseFuture};
+pub use interceptor::{DEFAULT_SUPPORTED_METHODS, Interceptor, NodeCall, ResponseFuture};
 pub use node::{LocalNode, Mishap};
 
 /// The initial time of a ledger's clock: 2026-01-01 00:00 UTC.
@@ -93,7 +93,7 @@ struct LocalLedgerInner {
     restore_signal: watch::Sender<()>,
     /// The clock that delays outcomes according to a cost model, and its start time. With `None`, outcomes are not
     /// delayed.
-    work_clock: Option<(Mutex<WorkClock>, Instant)>,
+    cost_model_clock: Option<(Mutex<WorkClock>, Instant)>,
 }
 
 impl LocalLedgerInner {
@@ -105,10 +105,11 @@ impl LocalLedgerInner {
     /// if there is no cost model.
     fn outcomes_due_at(&self, members: &[Bytes]) -> Instant {
         let now = Instant::now();
-        let Some((clock, started_at)) = &self.work_clock else { return now };
+        let Some((clock, started_at)) = &self.cost_model_clock else { return now };
         let mut clock = clock.lock();
-        let due = members.iter().map(|member| clock.take_in(now.duration_since(*started_at), Cost::of(member))).max();
-        due.map_or(now, |due| *started_at + due)
+        let completion_offset =
+            members.iter().map(|member| clock.take_in(now.duration_since(*started_at), Cost::of(member))).max();
+        completion_offset.map_or(now, |completion_offset| *started_at + completion_offset)
     }
 }
 
@@ -116,17 +117,17 @@ impl LocalLedger {
     /// Creates an empty in-memory ledger with the given name.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self::with_work_clock(name, None)
+        Self::with_cost_model_clock(name, None)
     }
 
     /// Creates an empty ledger that delays outcomes according to a cost model, using `tokio`'s clock. Must be called on
     /// a Tokio runtime.
     #[must_use]
     pub fn with_costs(name: &str, model: CostModel) -> Self {
-        Self::with_work_clock(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
+        Self::with_cost_model_clock(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
     }
 
-    fn with_work_clock(name: &str, work_clock: Option<(Mutex<WorkClock>, Instant)>) -> Self {
+    fn with_cost_model_clock(name: &str, cost_model_clock: Option<(Mutex<WorkClock>, Instant)>) -> Self {
         let identity = LedgerIdentity { cluster: ClusterId::of_name(name), group: 0 };
         let inner = LocalLedgerInner {
             blocked_readers: watch::Sender::new(None),
@@ -137,7 +138,7 @@ impl LocalLedger {
             state: Mutex::new(LocalLedgerState::new(identity)),
             applied_batch: watch::Sender::new(0),
             restore_signal: watch::Sender::new(()),
-            work_clock,
+            cost_model_clock,
         };
         Self { inner: Arc::new(inner) }
     }

@@ -2,5 +2,5 @@
 //! crate.
 
 fn main() {
-    prerequisites::wait();
+    prerequisites::depend_on_prerequisite_check();
 }

@@ -29,7 +29,7 @@ fn can_link_z3() -> bool {
 /// Returns the directory of libz3, or `None` if the linker finds the library by default. The error contains
 /// installation advice.
 fn z3_directory() -> Result<Option<String>, String> {
-    if let Some(configured) = tracked_env_var(LIBRARY_PATH_VARIABLE) {
+    if let Some(configured) = read_and_watch_env_var(LIBRARY_PATH_VARIABLE) {
         return Ok(Some(configured));
     }
     if command_output("pkg-config", &["--atleast-version", Z3_VERSION_MIN, "z3"]).is_some() {
@@ -47,7 +47,7 @@ fn z3_directory() -> Result<Option<String>, String> {
     ))
 }
 
-fn tracked_env_var(name: &str) -> Option<String> {
+fn read_and_watch_env_var(name: &str) -> Option<String> {
     println!("cargo:rerun-if-env-changed={name}");
     env::var(name).ok()
 }
@@ -60,7 +60,7 @@ fn is_installed(program: &str) -> bool {
 /// bindgen searches many locations and this function checks only those used on Debian.
 fn may_have_libclang() -> bool {
     let is_libclang = |line: &str| line.contains("libclang") && !line.contains("libclang-cpp");
-    tracked_env_var("LIBCLANG_PATH").is_some()
+    read_and_watch_env_var("LIBCLANG_PATH").is_some()
         || is_installed("llvm-config")
         || !Path::new("/etc/debian_version").exists()
         || command_output("/sbin/ldconfig", &["-p"]).is_none_or(|libraries| libraries.lines().any(is_libclang))
@@ -73,7 +73,7 @@ fn main() {
     };
     let has_cxx_variable = env::vars_os().any(|(name, _)| name.to_string_lossy().split('_').any(|word| word == "CXX"));
     if cfg!(feature = "rocksdb")
-        && tracked_env_var("ROCKSDB_LIB_DIR").is_none()
+        && read_and_watch_env_var("ROCKSDB_LIB_DIR").is_none()
         && !has_cxx_variable
         && !is_installed("c++")
     {
@@ -82,7 +82,7 @@ fn main() {
     if cfg!(feature = "rocksdb") && !may_have_libclang() {
         report_missing("libclang (or set LIBCLANG_PATH to its directory)", "clang libclang-dev");
     }
-    if cfg!(feature = "jemalloc") && tracked_env_var("JEMALLOC_OVERRIDE").is_none() && !is_installed("make") {
+    if cfg!(feature = "jemalloc") && read_and_watch_env_var("JEMALLOC_OVERRIDE").is_none() && !is_installed("make") {
         report_missing("make", "make");
     }
     match if cfg!(feature = "z3") { z3_directory() } else { Ok(None) } {

@@ -7,12 +7,12 @@ use std::path::Path;
 
 /// The path fragment that identifies a cached RocksDB library. `scripts/prepare.sh` names the directory
 /// `seriatim/rocksdb-VERSION-KEY`.
-const CACHE_PATH_MARKER: &str = "/seriatim/rocksdb-";
+const CACHE_PATH_FRAGMENT: &str = "/seriatim/rocksdb-";
 /// The directory suffix of the unoptimised RocksDB build that release 0.4.0 used.
 const UNOPTIMISED_SUFFIX: &str = "-O0";
 
 fn check_cached_library(directory: &str) -> Result<(), String> {
-    let Some((_, cached_version)) = directory.rsplit_once(CACHE_PATH_MARKER) else { return Ok(()) };
+    let Some((_, cached_version)) = directory.rsplit_once(CACHE_PATH_FRAGMENT) else { return Ok(()) };
     if !Path::new(directory).join("librocksdb.a").exists() || directory.ends_with(UNOPTIMISED_SUFFIX) {
         return Err(format!("{directory} has no optimised RocksDB library. Run scripts/setup"));
     }

@@ -29,14 +29,14 @@ const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 128;
 const METHOD_BYTES_MAX: usize = 16;
 /// How long the desk reports that it is not ready after a failed write to the access log. The state must expire by
 /// itself, because a desk that is not ready receives no requests, so no successful write would clear it.
-const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(10);
+const NOT_READY_DURATION: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     directory: PathBuf,
     /// The current date and its open log file, or `None` after a failed write.
     current_file: Mutex<Option<(String, File)>>,
-    unauthenticated: Mutex<UnauthenticatedRequests>,
+    unauthenticated_requests: Mutex<UnauthenticatedRequests>,
     /// The time of the latest write to the access log if that write failed, and `None` otherwise.
     failed_at: Mutex<Option<Instant>>,
 }
@@ -70,7 +70,11 @@ pub(crate) enum AccessEntry<'a> {
 }
 
 impl<'a> AccessEntry<'a> {
-    pub(crate) fn result(index: usize, instruction: &'a Instruction, result: Result<TransactionId, u16>) -> Self {
+    pub(crate) fn instruction_result(
+        index: usize,
+        instruction: &'a Instruction,
+        result: Result<TransactionId, u16>,
+    ) -> Self {
         let transaction = result.ok().map(|transaction| transaction.to_string());
         Self::Result { index, reference: instruction.reference.as_deref(), transaction, code: result.err() }
     }
@@ -91,19 +95,19 @@ impl AccessLog {
         Ok(Self {
             directory,
             current_file: Mutex::default(),
-            unauthenticated: Mutex::default(),
+            unauthenticated_requests: Mutex::default(),
             failed_at: Mutex::default(),
         })
     }
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
-        let written = self.append(requester, entry);
-        *self.failed_at.lock() = written.is_err().then(Instant::now);
-        written.map_err(|fault| disk_failed("access log", fault))
+        let write_result = self.append(requester, entry);
+        *self.failed_at.lock() = write_result.is_err().then(Instant::now);
+        write_result.map_err(|fault| disk_failed("access log", fault))
     }
 
     pub(crate) fn has_failed_recently(&self) -> bool {
-        self.failed_at.lock().is_some_and(|at| at.elapsed() < UNREADY_AFTER_FAILURE)
+        self.failed_at.lock().is_some_and(|at| at.elapsed() < NOT_READY_DURATION)
     }
 
     /// Logs a request and its response status. Unauthenticated requests beyond the per-minute limit are only counted
@@ -115,7 +119,7 @@ impl AccessLog {
         path: &str,
         status: u16,
     ) -> Result<(), Problem> {
-        if requester.token.is_none() && !self.unauthenticated.lock().admit(requester.from) {
+        if requester.token.is_none() && !self.unauthenticated_requests.lock().try_reserve_log_line(requester.from) {
             return Ok(());
         }
         let path =
@@ -124,19 +128,19 @@ impl AccessLog {
     }
 
     /// Logs a summary of the unauthenticated requests counted since the previous summary.
-    pub(crate) fn summarise(&self) {
-        let unauthenticated = std::mem::take(&mut *self.unauthenticated.lock());
-        if unauthenticated.requests > 0 {
+    pub(crate) fn log_unauthenticated_summary(&self) {
+        let summary = std::mem::take(&mut *self.unauthenticated_requests.lock());
+        if summary.requests > 0 {
             let anonymous = Requester { request: String::new(), from: None, token: None };
             // Ignore the error, because `write` has already reported it in the desk's log.
-            drop(self.write(&anonymous, &AccessEntry::Unauthenticated(&unauthenticated)));
+            drop(self.write(&anonymous, &AccessEntry::Unauthenticated(&summary)));
         }
     }
 
     pub(crate) async fn summarise_periodically(&self) -> ! {
         loop {
             tokio::time::sleep(SUMMARY_INTERVAL).await;
-            self.summarise();
+            self.log_unauthenticated_summary();
         }
     }
 
@@ -163,11 +167,11 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 /// Opens a file for appending, and terminates any partial line left by a failed write.
 fn open_for_append(path: &Path) -> io::Result<File> {
     let mut file = File::options().read(true).append(true).create(true).mode(0o640).open(path)?;
-    let mut last = [b'\n'];
+    let mut last_byte = [b'\n'];
     if let Some(end) = file.metadata()?.len().checked_sub(1) {
-        file.read_exact_at(&mut last, end)?;
+        file.read_exact_at(&mut last_byte, end)?;
     }
-    if last != [b'\n'] {
+    if last_byte != [b'\n'] {
         file.write_all(b"\n")?;
     }
     Ok(file)

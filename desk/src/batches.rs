@@ -15,7 +15,7 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 
 /// A batch whose transactions are not decoded or fetched yet.
 #[derive(Debug)]
-pub(crate) enum ReadBatch {
+pub(crate) enum FetchedBatch {
     Full(BatchRecord),
     /// A batch of a private ledger, with only the records of the desk's parties.
     OwnPartiesOnly(Update),
@@ -28,16 +28,16 @@ pub(crate) type TransactionWithOutcome = (OutcomeRecord, ReceivedTransaction);
 pub(crate) async fn stream_from(
     client: &Client,
     first: u64,
-) -> Result<BoxStream<'static, Result<ReadBatch, Problem>>, Problem> {
+) -> Result<BoxStream<'static, Result<FetchedBatch, Problem>>, Problem> {
     client.cluster().await?;
     if !client.is_known_private() {
-        return Ok(client.evidence(first).await?.map_ok(ReadBatch::Full).boxed());
+        return Ok(client.evidence(first).await?.map_ok(FetchedBatch::Full).boxed());
     }
     let watch = Watch { from_batch: first, parties: Vec::new(), with_records: true };
-    Ok(client.updates(&watch).await?.map_ok(ReadBatch::OwnPartiesOnly).boxed())
+    Ok(client.updates(&watch).await?.map_ok(FetchedBatch::OwnPartiesOnly).boxed())
 }
 
-impl ReadBatch {
+impl FetchedBatch {
     pub(crate) const fn head(&self) -> Head {
         match self {
             Self::Full(batch) => batch.head,
@@ -98,7 +98,10 @@ impl ReadBatch {
 /// Returns whether the caller may see a transaction. A party-scoped caller sees only transactions that involve one of
 /// its parties.
 pub(crate) fn is_visible(visibility: &Visibility, (record, received): &TransactionWithOutcome) -> bool {
-    let changed = received.policy_change().map(|signed| signed.change.party);
+    let policy_owner = received.policy_change().map(|signed| signed.change.party);
     !visibility.is_scoped()
-        || record.audience(&received.transaction().body).chain(changed).any(|party| visibility.includes(&party))
+        || record
+            .audience(&received.transaction().body)
+            .chain(policy_owner)
+            .any(|party| visibility.includes_party(&party))
 }

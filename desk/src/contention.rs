@@ -14,14 +14,14 @@ use proto::Problem;
 use crate::batches::{self, TransactionWithOutcome};
 
 /// The number of most recent batches that are scanned for conflicts.
-pub(crate) const SCAN_BATCHES: u64 = 2_000;
+pub(crate) const SCANNED_BATCHES_MAX: u64 = 2_000;
 /// The maximum number of bytes of batches that one scan reads. The next scan resumes where it stopped.
 const SCAN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The number of most recent conflicts that are retained.
-pub(crate) const RACES_MAX: usize = 1_000;
+pub(crate) const CONFLICTS_MAX: usize = 1_000;
 /// The maximum number of winning transactions that one scan fetches from the ledger. A fetch is needed when a
 /// conflict's winner and loser are in different batches.
-const LOOKUPS_MAX: usize = 64;
+const WINNER_LOOKUPS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct ContentionScanner {
@@ -33,11 +33,11 @@ pub(crate) struct ContentionScanner {
 struct ScanState {
     /// The number of the last batch that was scanned for conflicts.
     last_batch: u64,
-    lost_races: VecDeque<LostRace>,
+    conflicts: VecDeque<TransactionConflict>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct LostRace {
+pub(crate) struct TransactionConflict {
     pub(crate) batch: u64,
     /// The first signer of the rejected transaction.
     pub(crate) loser: Option<Party>,
@@ -77,72 +77,77 @@ impl ContentionScanner {
         Self { engine: Arc::clone(engine), state: tokio::sync::Mutex::default() }
     }
 
-    /// Returns the conflicts found so far in the last [`SCAN_BATCHES`] batches. A party-scoped caller sees only
+    /// Returns the conflicts found so far in the last [`SCANNED_BATCHES_MAX`] batches. A party-scoped caller sees only
     /// conflicts that its parties lost, with other winners hidden. This method is cancel-safe.
-    pub(crate) async fn recent_conflicts(&self, visibility: &Visibility) -> Result<Vec<LostRace>, Problem> {
-        let mut races = self.state.lock().await;
-        let newest = self.engine.follower().reached_batch();
-        let oldest = newest.saturating_sub(SCAN_BATCHES);
-        races.lost_races.retain(|race| race.batch > oldest);
-        races.last_batch = races.last_batch.max(oldest);
-        if races.last_batch < newest {
-            match self.read_races(&mut races, newest).await {
-                Err(Problem { earliest_batch: Some(earliest), .. }) => races.last_batch = earliest.saturating_sub(1),
+    pub(crate) async fn recent_conflicts(&self, visibility: &Visibility) -> Result<Vec<TransactionConflict>, Problem> {
+        let mut state = self.state.lock().await;
+        let newest = self.engine.follower().last_written_batch();
+        let oldest = newest.saturating_sub(SCANNED_BATCHES_MAX);
+        state.conflicts.retain(|conflict| conflict.batch > oldest);
+        state.last_batch = state.last_batch.max(oldest);
+        if state.last_batch < newest {
+            match self.scan_batches(&mut state, newest).await {
+                Err(Problem { earliest_batch: Some(earliest), .. }) => state.last_batch = earliest.saturating_sub(1),
                 read => read?,
             }
         }
-        self.resolve_winners(&mut races).await?;
-        let is_visible =
-            |party: &Option<Party>| !visibility.is_scoped() || party.is_some_and(|party| visibility.includes(&party));
-        let visible = races.lost_races.iter().filter(|race| is_visible(&race.loser));
-        Ok(visible
-            .map(|race| LostRace { winner: race.winner.filter(|_| is_visible(&race.winner)), ..race.clone() })
+        self.resolve_winners(&mut state).await?;
+        let is_visible = |party: &Option<Party>| {
+            !visibility.is_scoped() || party.is_some_and(|party| visibility.includes_party(&party))
+        };
+        let visible_conflicts = state.conflicts.iter().filter(|conflict| is_visible(&conflict.loser));
+        Ok(visible_conflicts
+            .map(|conflict| TransactionConflict {
+                winner: conflict.winner.filter(|_| is_visible(&conflict.winner)),
+                ..conflict.clone()
+            })
             .collect())
     }
 
-    async fn read_races(&self, races: &mut ScanState, newest: u64) -> Result<(), Problem> {
-        let (mut batches, mut bytes) = (batches::stream_from(self.engine.client(), races.last_batch + 1).await?, 0);
-        while races.last_batch < newest && bytes < SCAN_BYTES_MAX {
+    async fn scan_batches(&self, state: &mut ScanState, newest: u64) -> Result<(), Problem> {
+        let (mut batches, mut bytes) = (batches::stream_from(self.engine.client(), state.last_batch + 1).await?, 0);
+        while state.last_batch < newest && bytes < SCAN_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
             let (number, length) = (batch.head().batch, batch.size_bytes());
-            if batch.records().iter().any(has_lost_race) {
-                races
-                    .lost_races
-                    .extend(lost_races_in(number, &batch.transactions(self.engine.client(), has_lost_race).await?));
+            if batch.records().iter().any(is_rejected_by_conflict) {
+                state.conflicts.extend(conflicts_in_batch(
+                    number,
+                    &batch.transactions(self.engine.client(), is_rejected_by_conflict).await?,
+                ));
             }
-            races.lost_races.drain(..races.lost_races.len().saturating_sub(RACES_MAX));
-            races.last_batch = number;
+            state.conflicts.drain(..state.conflicts.len().saturating_sub(CONFLICTS_MAX));
+            state.last_batch = number;
             bytes += length;
         }
         Ok(())
     }
 
-    async fn resolve_winners(&self, races: &mut ScanState) -> Result<(), Problem> {
-        for _ in 0..LOOKUPS_MAX {
-            let Some(id) = races.lost_races.iter().rev().find_map(|race| race.unresolved_winner) else { break };
+    async fn resolve_winners(&self, state: &mut ScanState) -> Result<(), Problem> {
+        for _ in 0..WINNER_LOOKUPS_MAX {
+            let Some(id) = state.conflicts.iter().rev().find_map(|conflict| conflict.unresolved_winner) else { break };
             let bytes = self.engine.client().transaction(&id, Consistency::Local, true).await?.body;
             let winner = bytes.and_then(|bytes| first_signer(&ReceivedTransaction::decode(&bytes).ok()?));
-            for race in races.lost_races.iter_mut().filter(|race| race.unresolved_winner == Some(id)) {
-                (race.winner, race.unresolved_winner) = (winner, None);
+            for conflict in state.conflicts.iter_mut().filter(|conflict| conflict.unresolved_winner == Some(id)) {
+                (conflict.winner, conflict.unresolved_winner) = (winner, None);
             }
         }
         Ok(())
     }
 }
 
-fn has_lost_race(record: &ledger::OutcomeRecord) -> bool {
+fn is_rejected_by_conflict(record: &ledger::OutcomeRecord) -> bool {
     winner_of(&record.outcome).is_some()
 }
 
-fn lost_races_in(batch: u64, transactions: &[TransactionWithOutcome]) -> Vec<LostRace> {
+fn conflicts_in_batch(batch: u64, transactions: &[TransactionWithOutcome]) -> Vec<TransactionConflict> {
     let signers: BTreeMap<_, _> =
         transactions.iter().map(|(_, transaction)| (transaction.id(), first_signer(transaction))).collect();
-    let lost = transactions.iter().filter_map(|(record, transaction)| {
+    let conflicts = transactions.iter().filter_map(|(record, transaction)| {
         let (winner, RecordedOutcome::Rejected(rejection)) = (winner_of(&record.outcome)?, &record.outcome) else {
             return None;
         };
         let (resource, output) = contended_resource(rejection, &transaction.transaction().body)?;
-        Some(LostRace {
+        Some(TransactionConflict {
             batch,
             loser: first_signer(transaction),
             winner: signers.get(&winner).copied().flatten(),
@@ -151,7 +156,7 @@ fn lost_races_in(batch: u64, transactions: &[TransactionWithOutcome]) -> Vec<Los
             unresolved_winner: Some(winner).filter(|winner| !signers.contains_key(winner)),
         })
     });
-    lost.collect()
+    conflicts.collect()
 }
 
 fn contended_resource(rejection: &Rejection, body: &Body) -> Option<(ContendedResource, Option<OutputId>)> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client::Client;
 use client::trust::TrustFile;
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, Results, StrategyChoice};
+use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, ResultStore, StrategyChoice};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
@@ -17,11 +17,11 @@ use crate::node_watch::NodeWatch;
 use crate::policy_watch::PolicyWatch;
 use crate::proof_alarms::ProofAlarms;
 use crate::sessions::Sessions;
-use crate::tokens::{TOKENS_FILE, Tokens};
+use crate::tokens::{TOKENS_FILE, TokenStore};
 use crate::trust::TrustWatch;
 use crate::uploads::Uploads;
 
-const FINAL_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
+const SHUTDOWN_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The configuration for opening a desk.
 #[derive(Debug)]
@@ -44,18 +44,18 @@ pub struct DeskOptions {
 #[derive(Debug)]
 pub struct Desk {
     pub(crate) engine: Arc<Engine>,
-    pub(crate) tokens: Arc<Tokens>,
+    pub(crate) tokens: Arc<TokenStore>,
     pub(crate) sessions: Sessions,
     pub(crate) access_log: Arc<AccessLog>,
     pub(crate) idempotency_keys: IdempotencyKeys,
-    pub(crate) results: Arc<Results>,
+    pub(crate) results: Arc<ResultStore>,
     pub(crate) uploads: Uploads,
     pub(crate) counters: Arc<DeskCounters>,
-    pub(crate) contention: ContentionScanner,
-    pub(crate) nodes: Arc<NodeWatch>,
+    pub(crate) contention_scanner: ContentionScanner,
+    pub(crate) node_watch: Arc<NodeWatch>,
     pub(crate) proof_alarms: ProofAlarms,
-    pub(crate) policies: PolicyWatch,
-    pub(crate) trust: OnceLock<TrustWatch>,
+    pub(crate) policy_watch: PolicyWatch,
+    pub(crate) trust_watch: OnceLock<TrustWatch>,
 }
 
 impl Desk {
@@ -67,14 +67,20 @@ impl Desk {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
         let (tokens, access_log) = (data_dir.join(TOKENS_FILE), data_dir.join("access"));
         let (sessions, directory) = (data_dir.join("sessions.json"), data_dir.clone());
-        let options =
-            EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
+        let options = EngineOptions {
+            disk: Arc::new(LocalDisk),
+            data_dir,
+            keys,
+            address_book,
+            strategies,
+            rebuild_journal: new_journal,
+        };
         // Open the engine first, because it creates and locks the data directory.
         let engine = Engine::open(client, options)?;
-        let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
+        let tokens = Arc::new(TokenStore::open(tokens, &token_file)?);
         engine
             .instruction_service()
-            .set_token_levels(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
+            .set_token_hold_privileges(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
         if tokens.all().iter().any(|token| token.is_scoped) {
             engine.client().separate_counterparties();
         }
@@ -83,14 +89,14 @@ impl Desk {
             tokens,
             access_log: Arc::new(AccessLog::open(access_log)?),
             idempotency_keys: IdempotencyKeys::default(),
-            results: Results::open(&engine, &LocalDisk, &directory, new_journal)?,
+            results: ResultStore::open(&engine, &LocalDisk, &directory, new_journal)?,
             uploads: Uploads::default(),
             counters: Arc::default(),
-            contention: ContentionScanner::new(&engine),
+            contention_scanner: ContentionScanner::new(&engine),
             proof_alarms: ProofAlarms::default(),
-            policies: PolicyWatch::new(&directory),
-            nodes: NodeWatch::new(engine.client()),
-            trust: OnceLock::new(),
+            policy_watch: PolicyWatch::new(&directory),
+            node_watch: NodeWatch::new(engine.client()),
+            trust_watch: OnceLock::new(),
             engine,
         }))
     }
@@ -101,13 +107,13 @@ impl Desk {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
             never = self.proof_alarms.poll_forever(self.engine.client()) => never,
-            never = Box::pin(self.policies.poll_forever(&self.engine)) => never,
+            never = Box::pin(self.policy_watch.poll_forever(&self.engine)) => never,
             never = self.access_log.summarise_periodically() => never,
         }
     }
 
     async fn run_engine(&self) -> DeskFault {
-        let Some(trust) = self.trust.get() else { return Arc::clone(&self.engine).run().await };
+        let Some(trust) = self.trust_watch.get() else { return Arc::clone(&self.engine).run().await };
         // Verify the ledger before the engine resubmits the transactions left by an earlier process.
         if let Err(fault) = trust.until_trusted(&self.engine).await {
             return fault;
@@ -124,7 +130,7 @@ impl Desk {
     /// Sets the trust file, so that [`Self::run`] fails on a fork, a rollback or a different ledger. Call this once,
     /// before `run`.
     pub fn set_trust_file(&self, file: TrustFile) {
-        self.trust.get_or_init(|| TrustWatch::new(file));
+        self.trust_watch.get_or_init(|| TrustWatch::new(file));
     }
 
     /// Makes the desk assume that the ledger contains all of the journal's events. Operators use this when the ledger
@@ -143,20 +149,23 @@ impl Desk {
     /// them before the next start. Gives up after a few seconds.
     pub async fn store_final_proofs(&self) {
         if self.engine.not_ready_reason().is_none() {
-            let last = futures::future::join(self.engine.proofs().archive_all(), self.engine.statements().record_all());
-            drop(tokio::time::timeout(FINAL_PROOFS_TIMEOUT, last).await);
+            let archive_future = futures::future::join(
+                self.engine.proofs().archive_all(),
+                self.engine.statements().wait_until_all_recorded(),
+            );
+            drop(tokio::time::timeout(SHUTDOWN_ARCHIVE_TIMEOUT, archive_future).await);
         }
     }
 
     /// Waits until the desk has started and is ready to serve requests.
     pub async fn until_started(&self) {
-        self.engine.until_started().await;
+        self.engine.wait_until_started().await;
     }
 
     /// Closes the event streams. In-flight instructions continue.
     pub fn stop(&self) {
         self.engine.stop();
-        self.access_log.summarise();
+        self.access_log.log_unauthenticated_summary();
     }
 
     /// Runs work on the blocking thread pool, for long computations and calls to the disk or a key service.

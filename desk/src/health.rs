@@ -20,14 +20,14 @@ impl Desk {
             let (starting, outage) = if desk.engine.has_started() { (None, outage) } else { (outage, None) };
             report.add_not_ready("starting", starting);
             report.add_not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact_reason()));
-            let unwritable =
+            let log_failure_message =
                 "the access log cannot be written, so instructions are refused. See the desk's log for the cause";
             report.add_not_ready(
                 "access_log_failed",
-                desk.access_log.has_failed_recently().then(|| unwritable.to_owned()),
+                desk.access_log.has_failed_recently().then(|| log_failure_message.to_owned()),
             );
             desk.proof_alarms.check_health(report);
-            desk.policies.check_health(report);
+            desk.policy_watch.check_health(report);
         })
     }
 

@@ -70,8 +70,8 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/submit", post(signing::submit))
         .route("/v1/tokens", get(tokens::list_tokens).post(tokens::add_token))
         .route("/v1/tokens/{name}", delete(tokens::revoke_token))
-        .route_layer(from_fn_with_state(Arc::clone(desk), idempotency::replay));
-    refuse_undeclared_inputs(routes, || DeclaredRoutes::from_openapi(&document::document()))
+        .route_layer(from_fn_with_state(Arc::clone(desk), idempotency::handle_idempotency_key));
+    refuse_undeclared_inputs(routes, || DeclaredRoutes::from_openapi(&document::openapi_document()))
         .route_layer(from_fn_with_state(Arc::clone(desk), guard::authenticate_and_log))
-        .merge(rest::documentation_routes(document::document))
+        .merge(rest::documentation_routes(document::openapi_document))
 }

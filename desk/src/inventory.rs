@@ -14,7 +14,7 @@ use client::{Client, KeySigner, Signer};
 use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
 use ledger::policy::PublicKey;
 use seams::sync::Mutex;
-use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
+use service::lost_state::{LostState, StateInventory, check_losses_accepted};
 
 use crate::desk::{Desk, DeskOptions};
 use crate::tokens::TOKENS_FILE;
@@ -35,7 +35,7 @@ const KEY_PREFIX: &str = "key ";
 /// separately from the founding key, because that key cannot make up for a lost party file.
 const PARTY_FILE_PREFIX: &str = "party-file ";
 
-type Signers = BTreeMap<String, Arc<dyn Signer>>;
+type SignersByName = BTreeMap<String, Arc<dyn Signer>>;
 
 impl Desk {
     /// Opens the desk after checking that none of its irreplaceable state (keys, queued instructions and tokens) is
@@ -50,14 +50,16 @@ impl Desk {
         accept_lost: Option<&str>,
     ) -> Result<Arc<Self>, DeskFault> {
         let (directory, signers) = (options.data_dir.clone(), options.keys.signers()?);
-        let inventory = Inventory::in_directory(&directory);
+        let inventory = StateInventory::in_directory(&directory);
         let mut party_files = BTreeSet::new();
         for (name, file) in options.keys.party_files()? {
             let file = file?;
-            party_files.extend(has_key(&*options.keys, &file).then(|| party_file_entry(&name, &file)));
+            party_files.extend(has_any_listed_key(&*options.keys, &file).then(|| party_file_entry(&name, &file)));
         }
-        let lost = find_lost_state(&inventory, &directory, &signers, &party_files).map_err(data_directory_fault)?;
-        refuse_unless_accepted(&lost, accept_lost).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+        let lost_state =
+            find_lost_state(&inventory, &directory, &signers, &party_files).map_err(data_directory_fault)?;
+        check_losses_accepted(&lost_state, accept_lost)
+            .map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
 
         let key_entries: Vec<String> =
             signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
@@ -69,20 +71,20 @@ impl Desk {
         });
         let desk = Self::open(client, DeskOptions { keys, ..options })?;
         let files = IRREPLACEABLE_FILES.map(|(file, ..)| file.to_owned());
-        let updated = inventory.update(|entries| {
+        let update_result = inventory.update(|entries| {
             entries.retain(|entry| {
                 !entry.starts_with(KEY_PREFIX) && !entry.starts_with(PARTY_FILE_PREFIX) && !files.contains(entry)
             });
             entries.extend(files.iter().filter(|file| directory.join(file).exists()).chain(&key_entries).cloned());
         });
-        updated.map(|()| desk).map_err(data_directory_fault)
+        update_result.map(|()| desk).map_err(data_directory_fault)
     }
 }
 
 fn find_lost_state(
-    inventory: &Inventory,
+    inventory: &StateInventory,
     directory: &Path,
-    signers: &Signers,
+    signers: &SignersByName,
     party_files: &BTreeSet<String>,
 ) -> io::Result<Vec<LostState>> {
     let mut entries = inventory.entries()?;
@@ -106,10 +108,10 @@ fn find_lost_state(
     let mut keys = names_by_party(&entries, KEY_PREFIX);
     keys.retain(|party, _| !parties.contains(*party) && !present.contains_key(party) && !expected.contains_key(party));
     let keys = keys.iter().map(|(party, name)| format!("the key {name}.key of party {party}"));
-    let rotated = expected.iter().filter(|(party, _)| !present.contains_key(*party));
-    let rotated =
-        rotated.map(|(party, name)| format!("the party file {name}.party of party {party}, or all of its keys"));
-    let keys = keys.chain(rotated).map(|description| LostState {
+    let lost_party_files = expected.iter().filter(|(party, _)| !present.contains_key(*party));
+    let lost_party_files = lost_party_files
+        .map(|(party, name)| format!("the party file {name}.party of party {party}, or all of its keys"));
+    let keys = keys.chain(lost_party_files).map(|description| LostState {
         name: "keys",
         description,
         consequence: "The desk then cannot move the funds of a party whose key is missing",
@@ -123,7 +125,7 @@ fn names_by_party<'a>(entries: &'a BTreeSet<String>, prefix: &str) -> BTreeMap<&
 
 /// Returns whether any key listed in a party file still exists. A key in an HSM is assumed to exist, even if the HSM is
 /// unreachable.
-fn has_key(service: &dyn KeyService, file: &PartyFile) -> bool {
+fn has_any_listed_key(service: &dyn KeyService, file: &PartyFile) -> bool {
     let is_absent = |source: &KeySource| matches!(source, KeySource::File(path) if is_missing(path));
     file.keys.iter().any(|source| !is_absent(source) || service.open_key(source, None).is_ok())
 }
@@ -143,12 +145,12 @@ fn key_entry(name: &str, signer: &dyn Signer) -> String {
 }
 
 fn data_directory_fault(error: io::Error) -> DeskFault {
-    DeskFault::Settings(format!("{error}. Check the permissions and the free space of --data-dir"))
+    DeskFault::InvalidSettings(format!("{error}. Check the permissions and the free space of --data-dir"))
 }
 
 /// Adds a newly written key or file to the inventory of irreplaceable state. A failure is only logged, because the next
 /// startup adds the entry.
-pub(crate) fn record(inventory: &Inventory, entry: &str) {
+pub(crate) fn add_to_inventory(inventory: &StateInventory, entry: &str) {
     if let Err(error) = inventory.record(entry) {
         tracing::warn!(%error, entry, "the inventory cannot be updated");
     }
@@ -160,25 +162,25 @@ pub(crate) fn record(inventory: &Inventory, entry: &str) {
 struct InventoryKeyService {
     service: Arc<dyn KeyService>,
     /// The signers, cached because a key service lists its keys only once.
-    signers: Signers,
+    signers: SignersByName,
     /// The party file entries that are already in the inventory.
     party_files: Mutex<BTreeSet<String>>,
-    inventory: Inventory,
+    inventory: StateInventory,
 }
 
 impl KeyService for InventoryKeyService {
-    fn signers(&self) -> Result<Signers, DeskFault> {
+    fn signers(&self) -> Result<SignersByName, DeskFault> {
         Ok(self.signers.clone())
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         let files = self.service.party_files()?;
-        let mut recorded = self.party_files.lock();
+        let mut recorded_entries = self.party_files.lock();
         for (name, file) in files.iter().filter_map(|(name, file)| Some((name, file.as_ref().ok()?))) {
             let entry = party_file_entry(name, file);
-            if !recorded.contains(&entry) && has_key(&*self.service, file) {
-                record(&self.inventory, &entry);
-                recorded.insert(entry);
+            if !recorded_entries.contains(&entry) && has_any_listed_key(&*self.service, file) {
+                add_to_inventory(&self.inventory, &entry);
+                recorded_entries.insert(entry);
             }
         }
         Ok(files)
@@ -189,6 +191,6 @@ impl KeyService for InventoryKeyService {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        self.service.create(name).inspect(|signer| record(&self.inventory, &key_entry(name, &**signer)))
+        self.service.create(name).inspect(|signer| add_to_inventory(&self.inventory, &key_entry(name, &**signer)))
     }
 }

@@ -10,11 +10,11 @@ use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// The age at which the result of probing the nodes is refreshed in the background.
-const REFRESH_AFTER: Duration = Duration::from_secs(2);
+const PROBE_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum age of a node probe result that the web UI shows. If the result is older, the request waits for a new
 /// probe.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(10);
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct NodeWatch {
@@ -27,7 +27,7 @@ struct WatchedNodes {
     probed_at: Option<Instant>,
     /// The id of the node that last responded at each endpoint.
     node_by_endpoint: BTreeMap<usize, u64>,
-    unresponsive: Vec<u64>,
+    unresponsive_nodes: Vec<u64>,
 }
 
 impl NodeWatch {
@@ -36,8 +36,8 @@ impl NodeWatch {
     }
 
     /// Returns the ids of the members that did not respond to the last probe.
-    pub(crate) fn unresponsive(&self) -> Vec<u64> {
-        self.state.lock().unresponsive.clone()
+    pub(crate) fn unresponsive_nodes(&self) -> Vec<u64> {
+        self.state.lock().unresponsive_nodes.clone()
     }
 
     /// Probes the nodes in the background if the last result is stale. Only the first web UI request after an idle
@@ -46,7 +46,7 @@ impl NodeWatch {
         let age = {
             let mut state = self.state.lock();
             let age = state.probed_at.map_or(Duration::MAX, |time| time.elapsed());
-            if age < REFRESH_AFTER {
+            if age < PROBE_REFRESH_INTERVAL {
                 return;
             }
             state.probed_at = Some(Instant::now());
@@ -60,7 +60,7 @@ impl NodeWatch {
 
     async fn probe(self: Arc<Self>) {
         let (probes, cluster) =
-            tokio::join!(self.client.probe_nodes(), timeout(MEMBERS_TIMEOUT, self.client.cluster()));
+            tokio::join!(self.client.probe_nodes(), timeout(MEMBERSHIP_QUERY_TIMEOUT, self.client.cluster()));
         let nodes: Vec<Option<u64>> = probes.into_iter().map(|probe| probe.ok().map(|probe| probe.node)).collect();
         let members = cluster.ok().and_then(Result::ok).map(|it| it.members.iter().map(|member| member.node).collect());
         self.state.lock().record_probe(&nodes, members);
@@ -79,7 +79,7 @@ impl WatchedNodes {
             self.node_by_endpoint.iter().any(|(endpoint, last)| last == node && responders[*endpoint].is_none())
         };
         let missing = members.into_iter().filter(|node| !responders.contains(&Some(*node)));
-        self.unresponsive = missing.filter(|node| may_reach_all || has_stopped_responding(node)).collect();
+        self.unresponsive_nodes = missing.filter(|node| may_reach_all || has_stopped_responding(node)).collect();
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
         let unresponsive_after = |rounds: &[&[Option<u64>]]| {
             let mut nodes = WatchedNodes::default();
             rounds.iter().for_each(|responders| nodes.record_probe(responders, Some([1, 2, 3].into())));
-            nodes.unresponsive
+            nodes.unresponsive_nodes
         };
         assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)]]), [2]);
         assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)], &[Some(1), Some(2), Some(3)]]), [0; 0]);

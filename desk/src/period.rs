@@ -10,12 +10,12 @@ use crate::desk::Desk;
 const DAY_MS: u64 = 86_400_000;
 
 /// Parses the inclusive start of a period. A date means the start of that day.
-pub(crate) fn period_start(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
+pub(crate) fn parse_period_start(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
     parse_boundary(desk, field, text, 0)
 }
 
 /// Parses the exclusive end of a period. A date means the end of that day.
-pub(crate) fn period_end(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
+pub(crate) fn parse_period_end(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
     parse_boundary(desk, field, text, 1)
 }
 
@@ -26,12 +26,16 @@ pub(crate) fn restrict_to_period(
     from: Option<&str>,
     to: Option<&str>,
 ) -> Result<SettlementFilter, Problem> {
-    let from = from.map(|text| period_start(desk, "from", text)).transpose()?;
-    let to = to.map(|text| period_end(desk, "to", text)).transpose()?;
+    let from = from.map(|text| parse_period_start(desk, "from", text)).transpose()?;
+    let to = to.map(|text| parse_period_end(desk, "to", text)).transpose()?;
     if from.zip(to).is_some_and(|(from, to)| to < from) {
         return Err(Problem::bad_request("to", "is before `from`"));
     }
-    Ok(SettlementFilter { since: filter.since.max(from), until: filter.until.into_iter().chain(to).min(), ..filter })
+    Ok(SettlementFilter {
+        start_time: filter.start_time.max(from),
+        end_time: filter.end_time.into_iter().chain(to).min(),
+        ..filter
+    })
 }
 
 /// Formats the date of `time` in the desk's time zone.
@@ -43,7 +47,7 @@ fn parse_boundary(desk: &Desk, field: &str, text: &str, days_later: u32) -> Resu
     let (zone, time) = (desk.engine.instruction_service().time_zone(), parse_time(field, text)?);
     let parses_with_suffix = |part: &str| parse_time(field, &format!("{}{part}", text.trim())).is_ok();
     if parses_with_suffix("T00") {
-        return Ok(zone.start_of(DeskTimeZone::default().date_at(time).plus(days_later)));
+        return Ok(zone.start_of_day(DeskTimeZone::default().date_at(time).plus_days(days_later)));
     }
     if !parses_with_suffix("Z") {
         let is_date_with_offset = !text.trim().contains(['T', 't', ' ']);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::PolicyStatus;
 use client::party_file::PartyFile;
-use desk_engine::{DeskDisk, Engine, LocalDisk, time_text};
+use desk_engine::{DeskDisk, Engine, LocalDisk, format_rfc3339};
 use ledger::Party;
 use service::health::HealthReport;
 use tokio::sync::watch;
@@ -18,21 +18,21 @@ use tokio::time::sleep;
 /// not policy changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The suffix added to a signing policy backup file when the ledger's policy changes diverge from the backup.
-const SUPERSEDED: &str = "superseded";
+const SUPERSEDED_SUFFIX: &str = "superseded";
 
-type CopyFault = Box<dyn Error + Send + Sync>;
+type PolicyBackupFault = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PolicyAlert {
     RecoveryPending,
     RolledBack,
-    Blocked,
-    CopyFailed,
+    KeysUnusable,
+    BackupFailed,
 }
 
 /// The health condition name and message for each signing policy alert. The messages identify no party, because the
 /// health endpoint is unauthenticated.
-const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
+const HEALTH_CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
     (
         PolicyAlert::RecoveryPending,
         "recovery_pending",
@@ -44,12 +44,12 @@ const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
         "the ledger has lost changes to a party's signing policy",
     ),
     (
-        PolicyAlert::Blocked,
+        PolicyAlert::KeysUnusable,
         "party_keys_unusable",
         "the desk cannot act for a party with the keys that it holds",
     ),
     (
-        PolicyAlert::CopyFailed,
+        PolicyAlert::BackupFailed,
         "policy_copy_failed",
         "the desk cannot store a copy of a party's policy changes",
     ),
@@ -75,7 +75,7 @@ impl PolicyWatch {
     }
 
     pub(crate) async fn poll_forever(&self, engine: &Engine) -> ! {
-        let mut copied = BTreeMap::new();
+        let mut backed_up_revisions = BTreeMap::new();
         loop {
             // Ignore a failure, because the task that follows the ledger already reports when the ledger is
             // unreachable.
@@ -86,34 +86,37 @@ impl PolicyWatch {
             }
             for status in &*statuses {
                 self.set_alert(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
-                self.set_alert(status.party, PolicyAlert::Blocked, engine.names().blocked_reason(&status.party));
+                self.set_alert(status.party, PolicyAlert::KeysUnusable, engine.names().blocked_reason(&status.party));
             }
             for status in &*statuses {
                 // Store policy changes only after startup. Until then, the desk has not verified that the nodes belong
                 // to the right ledger.
-                let is_due = engine.has_started() && copied.get(&status.party) != Some(&status.revision());
-                if is_due && self.update_copy(engine, status).await {
-                    copied.insert(status.party, status.revision());
+                let needs_backup =
+                    engine.has_started() && backed_up_revisions.get(&status.party) != Some(&status.revision());
+                if needs_backup && self.back_up_policy_changes(engine, status).await {
+                    backed_up_revisions.insert(status.party, status.revision());
                 }
             }
-            engine.names().recheck_blocks().await;
+            engine.names().recheck_blocked_parties().await;
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Backs up a party's signing policy changes and updates its alerts. Returns false if the backup failed, or if the
     /// ledger has lost a backed-up change that an operator must still review.
-    async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
+    async fn back_up_policy_changes(&self, engine: &Engine, status: &PolicyStatus) -> bool {
         let (party, directory, mut file) = (status.party, self.directory.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
         if status.revision() > 0 {
             let Ok(changes) = engine.client().policy_changes(&party).await else { return false };
             file.changes = changes;
         }
-        let stored = tokio::task::spawn_blocking(move || store_copy(&directory, &file)).await;
-        let (stored, name) =
-            (stored.unwrap_or_else(|stopped| Err(stopped.into())), engine.names().book().party_text(&party));
-        let rollback = matches!(stored, Ok(false)).then(|| {
+        let backup_result = tokio::task::spawn_blocking(move || write_policy_backup(&directory, &file)).await;
+        let (backup_result, name) = (
+            backup_result.unwrap_or_else(|stopped| Err(stopped.into())),
+            engine.names().address_book().party_text(&party),
+        );
+        let rollback = matches!(backup_result, Ok(false)).then(|| {
             format!(
                 "the ledger has lost changes to the signing policy of {name}, so a revoked key may be valid again. Send \
                  the desk's directory `policies` to the ledger's operator for `seriatim admin reapply`. If other changes \
@@ -122,9 +125,9 @@ impl PolicyWatch {
         });
         self.set_alert(party, PolicyAlert::RolledBack, rollback);
         let failure =
-            stored.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
-        self.set_alert(party, PolicyAlert::CopyFailed, failure);
-        stored.unwrap_or_default()
+            backup_result.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
+        self.set_alert(party, PolicyAlert::BackupFailed, failure);
+        backup_result.unwrap_or_default()
     }
 
     fn set_alert(&self, party: Party, alert: PolicyAlert, text: Option<String>) {
@@ -132,7 +135,7 @@ impl PolicyWatch {
             let before = alerts.remove(&(party, alert));
             let Some(text) = text else { return };
             // Log only new or changed alerts. Skip the alert for unusable keys, which the engine already logs.
-            if before.as_ref() != Some(&text) && alert != PolicyAlert::Blocked {
+            if before.as_ref() != Some(&text) && alert != PolicyAlert::KeysUnusable {
                 tracing::warn!(party = party.address(), "{text}");
             }
             alerts.insert((party, alert), text);
@@ -140,7 +143,7 @@ impl PolicyWatch {
     }
 
     /// The number of parties with this alert.
-    pub(crate) fn count(&self, alert: PolicyAlert) -> u64 {
+    pub(crate) fn alerted_party_count(&self, alert: PolicyAlert) -> u64 {
         self.alerts.borrow().keys().map(|(_, kind)| u64::from(*kind == alert)).sum()
     }
 
@@ -148,9 +151,9 @@ impl PolicyWatch {
     /// includes the remedy.
     pub(crate) fn warnings(&self, is_selected: impl Fn(&Party) -> bool) -> Vec<String> {
         let alerts = self.alerts.borrow();
-        let mut selected: Vec<_> = alerts.iter().filter(|((party, _), _)| is_selected(party)).collect();
-        selected.sort_by_key(|((_, alert), _)| *alert);
-        selected.into_iter().map(|(_, text)| text.clone()).collect()
+        let mut selected_alerts: Vec<_> = alerts.iter().filter(|((party, _), _)| is_selected(party)).collect();
+        selected_alerts.sort_by_key(|((_, alert), _)| *alert);
+        selected_alerts.into_iter().map(|(_, text)| text.clone()).collect()
     }
 
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
@@ -158,9 +161,9 @@ impl PolicyWatch {
             "hsm_unavailable",
             self.hsm_faults.borrow().iter().cloned().reduce(|all, next| format!("{all}; {next}")),
         );
-        for (alert, condition, cause) in CONDITIONS {
+        for (alert, condition, cause) in HEALTH_CONDITIONS {
             let message = || format!("{cause}. See the desk's log or GET /v1/parties for the party and the remedy");
-            report.add_warning(condition, (self.count(alert) > 0).then(message));
+            report.add_warning(condition, (self.alerted_party_count(alert) > 0).then(message));
         }
     }
 }
@@ -170,23 +173,24 @@ fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
     Some(format!(
         "a recovery of {} started at {}, and can replace its keys from {}. If the owner did not start it, run \
          `seriatim wallet policy veto` with the party's admin keys now",
-        engine.names().book().party_text(&status.party),
-        time_text(recovery.started_at),
-        time_text(recovery.started_at.plus_millis(delay_ms))
+        engine.names().address_book().party_text(&status.party),
+        format_rfc3339(recovery.started_at),
+        format_rfc3339(recovery.started_at.plus_millis(delay_ms))
     ))
 }
 
 /// Writes a party's signing policy changes to `directory`, without discarding any previously stored change. Returns
 /// false if the ledger is missing a stored change, including a change in a file that was set aside earlier.
-fn store_copy(directory: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
+fn write_policy_backup(directory: &Path, file: &PartyFile) -> Result<bool, PolicyBackupFault> {
     let path = directory.join(format!("{}.party", file.party.address()));
-    let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };
-    let shared = stored.changes.iter().zip(&file.changes).take_while(|(old, new)| old.change == new.change).count();
-    if let Some(lost) = stored.changes.get(shared) {
-        if shared == file.changes.len() && stored.ledger == file.ledger {
+    let existing_backup = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };
+    let common_change_count =
+        existing_backup.changes.iter().zip(&file.changes).take_while(|(old, new)| old.change == new.change).count();
+    if let Some(lost) = existing_backup.changes.get(common_change_count) {
+        if common_change_count == file.changes.len() && existing_backup.ledger == file.ledger {
             return Ok(false);
         }
-        let reason = if stored.ledger == file.ledger { SUPERSEDED } else { "other-ledger" };
+        let reason = if existing_backup.ledger == file.ledger { SUPERSEDED_SUFFIX } else { "other-ledger" };
         let archived_path = path.with_extension(format!("{reason}-{}", lost.change.hash()));
         std::fs::rename(&path, &archived_path)?;
         tracing::warn!(
@@ -194,14 +198,14 @@ fn store_copy(directory: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
             "the ledger has other policy changes than the desk had stored: check them with `seriatim wallet policy show --history`"
         );
     }
-    if shared < file.changes.len() {
+    if common_change_count < file.changes.len() {
         LocalDisk.create_directory(directory)?;
         file.save(&path)?;
     }
     if file.changes.is_empty() {
         return Ok(true);
     }
-    let prefix = format!("{}.{SUPERSEDED}-", file.party.address());
+    let prefix = format!("{}.{SUPERSEDED_SUFFIX}-", file.party.address());
     let entries = directory.read_dir()?.collect::<Result<Vec<_>, _>>()?;
     Ok(!entries.iter().any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)))
 }

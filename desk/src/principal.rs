@@ -3,26 +3,28 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, HoldLevel, Instruction, QueuedRequest, ResultOwner, Results, Visibility};
+use desk_engine::{
+    Caller, EngineError, HoldPrivilege, Instruction, QueuedRequest, RequestSender, ResultStore, Visibility,
+};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
 use crate::access_log::{AccessEntry, AccessLog, Requester};
 use crate::desk::Desk;
 use crate::metrics::DeskCounters;
-use crate::tokens::{AccessToken, TokenRight, Tokens};
+use crate::tokens::{AccessToken, TokenRight, TokenStore};
 
 /// The authenticated caller of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal {
     pub(crate) token: Arc<AccessToken>,
     requester: Requester,
-    tokens: Arc<Tokens>,
+    tokens: Arc<TokenStore>,
     access_log: Arc<AccessLog>,
     counters: Arc<DeskCounters>,
     /// The store for the caller's failed instructions. `None` while executing a trade file, whose results are recorded
     /// per line instead.
-    results: Option<Arc<Results>>,
+    results: Option<Arc<ResultStore>>,
 }
 
 impl Principal {
@@ -43,8 +45,8 @@ impl Principal {
         Arc::new(Self { results: None, ..self.clone() })
     }
 
-    pub(crate) fn owner(&self) -> ResultOwner {
-        ResultOwner { name: self.token.name.clone(), visibility: self.token.visibility() }
+    pub(crate) fn result_owner(&self) -> RequestSender {
+        RequestSender { name: self.token.name.clone(), visibility: self.token.visibility() }
     }
 
     pub(crate) fn log(&self, entry: &AccessEntry<'_>) -> Result<(), Problem> {
@@ -68,14 +70,14 @@ impl Caller for Principal {
     }
 
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
-        self.results.iter().for_each(|results| results.record_queueing_failure(&self.owner(), request, error));
+        self.results.iter().for_each(|results| results.record_queueing_failure(&self.result_owner(), request, error));
     }
 
     fn name(&self) -> &str {
         &self.token.name
     }
 
-    fn hold_level(&self) -> HoldLevel {
+    fn hold_privilege(&self) -> HoldPrivilege {
         self.token.hold_level()
     }
 
@@ -83,25 +85,25 @@ impl Caller for Principal {
         self.tokens.check_not_revoked(&self.token)
     }
 
-    fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
-        self.token.may_act_for(party)
+    fn check_may_act_for(&self, party: &Party) -> Result<(), Problem> {
+        self.token.check_may_act_for(party)
     }
 
     fn visibility(&self) -> Visibility {
         self.token.visibility()
     }
 
-    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
-        self.token.may_deliver(party, legs)
+    fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
+        self.token.check_may_deliver(party, legs)
     }
 
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
         self.counters.record_instruction(&result);
         // Ignore a failed write to the access log. The failure is already reported, and must not change the
         // instruction's outcome.
-        drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
+        drop(self.log(&AccessEntry::instruction_result(index, instruction, result.map_err(EngineError::code))));
         if let (Err(error), Some(results)) = (result, &self.results) {
-            results.record_failure(&self.owner(), instruction, error);
+            results.record_failure(&self.result_owner(), instruction, error);
         }
     }
 }

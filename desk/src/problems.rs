@@ -1,7 +1,7 @@
 //! Converts the engine's errors to HTTP error responses, including the errors in a file's line reports.
 
-use desk_engine::{EngineError, FileFault, FileSumView, LineReport, QueuedView, ReadingReport, SettlementView};
-use proto::problem::{REPORT_BYTES_MAX, abridged, codes};
+use desk_engine::{EngineError, FileFault, FileSumView, InterpretationReport, LineReport, QueuedView, SettlementView};
+use proto::problem::{REPORT_BYTES_MAX, codes, shorten_message};
 use rest::{HttpFailure, ProblemDetails, ViolationView};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -10,8 +10,8 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
     match error {
         EngineError::Problem(problem) => (*problem).into(),
         EngineError::Rejected(rejection) => (*rejection).into(),
-        EngineError::Insufficient(_)
-        | EngineError::ValidTooLong(_)
+        EngineError::InsufficientFunds(_)
+        | EngineError::ValidityTooLong(_)
         | EngineError::NotSent(_)
         | EngineError::NoKey(_)
         | EngineError::ReferenceTaken(_)
@@ -31,11 +31,12 @@ pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();
     match fault {
         FileFault::Failed(error) => http_failure(error),
-        FileFault::Questions(ambiguity) => {
-            let detail = ambiguity.reading.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
+        FileFault::Ambiguous(ambiguity) => {
+            let detail =
+                ambiguity.interpretation_report.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
             let violations = ambiguity.questions.iter().map(|question| ViolationView {
                 field: question.option.to_owned(),
-                description: abridged(question.to_string(), REPORT_BYTES_MAX),
+                description: shorten_message(question.to_string(), REPORT_BYTES_MAX),
             });
             ProblemDetails {
                 violations: violations.collect(),
@@ -112,9 +113,16 @@ struct ReadColumn {
     meaning: &'static str,
 }
 
-impl From<ReadingReport> for ColumnsView {
-    fn from(reading: ReadingReport) -> Self {
-        let ReadingReport { read, not_read, mapping, sheet, sheets_not_read, .. } = reading;
+impl From<InterpretationReport> for ColumnsView {
+    fn from(reading: InterpretationReport) -> Self {
+        let InterpretationReport {
+            used_fields: read,
+            ignored_fields: not_read,
+            mapping_name: mapping,
+            sheet,
+            sheets_not_read,
+            ..
+        } = reading;
         let read = read.into_iter().map(|(heading, meaning)| ReadColumn { heading, meaning }).collect();
         Self { read, not_read, mapping, sheet, sheets_not_read }
     }
@@ -131,7 +139,7 @@ impl From<LineReport> for LineReportView {
             settlement,
             warnings,
             error,
-            reading,
+            interpretation_report: reading,
             sums,
             ..
         } = report;

@@ -44,11 +44,11 @@ impl ProofAlarms {
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
         const REMEDY: &str = "Settlement continues. Ask the ledger's operator to follow docs/runbooks/proof-alarms.md";
         let provers = self.0.borrow();
-        let refuted = provers.iter().find_map(|prover| {
+        let refutation_warning = provers.iter().find_map(|prover| {
             let (batch, _) = prover.alarm.as_ref().filter(|(_, reason)| !reason.starts_with("INCONCLUSIVE"))?;
             Some(format!("prover {} disputes batch {batch}, so the ledger may be incorrect. {REMEDY}", prover.key))
         });
-        report.add_warning("proof_refuted", refuted);
+        report.add_warning("proof_refuted", refutation_warning);
         let inconclusive = provers.iter().find(|prover| prover.inconclusive > 0).map(|prover| {
             format!(
                 "prover {} could not decide a batch, so settlement proofs may lack attestations. {REMEDY}",
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_alarm_of_a_removed_key_lasts_until_its_batch_is_attested() {
+    fn a_removed_provers_alarm_remains_until_its_batch_is_attested() {
         let (key, alarm) = (ledger::Party::from_bytes([1; 32]), Some((7, "refuted".to_owned())));
         let prover = ProverStatus { key, last: None, number: 1, last_batch: 7, proved: 6, inconclusive: 0, alarm };
         let alarms = ProofAlarms::default();

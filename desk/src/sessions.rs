@@ -14,7 +14,7 @@ use seams::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::tokens::{AccessToken, Tokens, hash, new_secret};
+use crate::tokens::{AccessToken, TokenStore, hash_secret, new_secret};
 
 /// The lifetime of a session, which covers a long working day.
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
@@ -37,13 +37,13 @@ pub(crate) struct Sessions {
     /// The path of the session file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
     table: watch::Sender<SessionTable>,
-    tokens: Arc<Tokens>,
+    tokens: Arc<TokenStore>,
 }
 
 impl Sessions {
     /// Loads the sessions from `file`. If the file is unreadable, all users must sign in again.
-    pub(crate) fn open(file: PathBuf, tokens: &Arc<Tokens>, now: LogTime) -> Self {
-        let table = read(&file).unwrap_or_else(|fault| {
+    pub(crate) fn open(file: PathBuf, tokens: &Arc<TokenStore>, now: LogTime) -> Self {
+        let table = read_sessions(&file).unwrap_or_else(|fault| {
             tracing::warn!(%fault, file = %file.display(), "cannot read the session file, so all web UI users must sign in again");
             SessionTable::new()
         });
@@ -56,14 +56,15 @@ impl Sessions {
     /// Returns the access token for a session secret, or `None` if the session has ended.
     pub(crate) fn token(&self, session_secret: &str, now: LogTime) -> Option<Arc<AccessToken>> {
         let table = self.table.borrow();
-        self.tokens
-            .find_by_hash(&table.get(&hash(session_secret)).filter(|session| now.unix_millis() < session.until)?.token)
+        self.tokens.find_by_hash(
+            &table.get(&hash_secret(session_secret)).filter(|session| now.unix_millis() < session.until)?.token,
+        )
     }
 
     /// Starts a session, ends the sessions in `replaced`, and returns the new session secret. Blocks on disk I/O.
     pub(crate) fn begin(&self, secret: &str, replaced: &[String], now: LogTime) -> Result<String, Problem> {
-        let (session_secret, token) = (new_secret(), hash(secret));
-        let until = now.plus_millis(SESSION_LIFETIME.as_secs() * 1_000).unix_millis();
+        let (session_secret, token) = (new_secret(), hash_secret(secret));
+        let expires_at_ms = now.plus_millis(SESSION_LIFETIME.as_secs() * 1_000).unix_millis();
         self.update_table(replaced, now, |table| {
             let token_sessions = || table.iter().filter(|(_, session)| session.token == token);
             let oldest = token_sessions()
@@ -72,7 +73,7 @@ impl Sessions {
             if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
                 table.remove(&oldest);
             }
-            table.insert(hash(&session_secret), StoredSession { token, until });
+            table.insert(hash_secret(&session_secret), StoredSession { token, until: expires_at_ms });
         })?;
         Ok(session_secret)
     }
@@ -92,7 +93,7 @@ impl Sessions {
         let file = self.file.lock();
         let mut table = self.table.borrow().clone();
         for session_secret in ended {
-            table.remove(&hash(session_secret));
+            table.remove(&hash_secret(session_secret));
         }
         table.retain(|_, session| {
             now.unix_millis() < session.until && self.tokens.find_by_hash(&session.token).is_some()
@@ -113,6 +114,6 @@ impl Sessions {
     }
 }
 
-fn read(file: &Path) -> io::Result<SessionTable> {
+fn read_sessions(file: &Path) -> io::Result<SessionTable> {
     if file.try_exists()? { Ok(serde_json::from_slice(&fs::read(file)?)?) } else { Ok(SessionTable::new()) }
 }

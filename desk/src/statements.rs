@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use client::{AddressBook, with_decimals};
 use desk_engine::{
     AssetBalance, DeskTimeZone, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
-    Visibility, time_text,
+    Visibility, format_rfc3339,
 };
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, LogTime};
@@ -18,8 +18,8 @@ use proto::Problem;
 use rest::HttpFailure;
 use serde::{Deserialize, Serialize};
 use trades::{
-    CsvWriter, StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement,
-    XLSX_MEDIA_TYPE,
+    CsvWriter, FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedMovement, FormattedStatement,
+    StatementPage, XLSX_MEDIA_TYPE,
 };
 use utoipa::ToSchema;
 
@@ -166,20 +166,20 @@ pub(crate) struct StatementReport {
     pub(crate) assets: Vec<AssetType>,
     /// The decimals and display name of each asset.
     asset_formats: BTreeMap<AssetType, (u8, String)>,
-    book: Arc<AddressBook>,
+    address_book: Arc<AddressBook>,
     zone: DeskTimeZone,
     /// The log positions of the transactions that contain netted movements.
-    netted: BTreeSet<ledger::Sequence>,
-    limit: Option<usize>,
+    netted_transactions: BTreeSet<ledger::Sequence>,
+    movements_max: Option<usize>,
 }
 
 impl StatementReport {
     pub(crate) async fn load(desk: &Desk, visibility: &Visibility, request: StatementRequest) -> Result<Self, Problem> {
         let (limit, zone) = (request.limit, desk.engine.instruction_service().time_zone());
         let (statement, book) =
-            (desk.engine.statements().statement(visibility, request).await?, desk.engine.names().book());
-        let moved = statement.movements().map(|(_, movement)| movement.asset);
-        let assets: BTreeSet<AssetType> = statement.opening.keys().copied().chain(moved).collect();
+            (desk.engine.statements().generate(visibility, request).await?, desk.engine.names().address_book());
+        let moved_assets = statement.movements().map(|(_, movement)| movement.asset);
+        let assets: BTreeSet<AssetType> = statement.opening_balances.keys().copied().chain(moved_assets).collect();
         let decimals = desk.engine.assets().decimals(assets.clone()).await?;
         let mut units = BTreeMap::new();
         for asset in &assets {
@@ -187,8 +187,17 @@ impl StatementReport {
         }
         let mut assets: Vec<AssetType> = assets.into_iter().collect();
         assets.sort_by_key(|asset| &units[asset].1);
-        let netted = statement.postings.iter().filter(|it| it.is_netted()).map(|it| it.sequence).collect();
-        Ok(Self { statement, assets, asset_formats: units, book, zone, netted, limit })
+        let netted_log_positions =
+            statement.postings.iter().filter(|it| it.is_netted()).map(|it| it.sequence).collect();
+        Ok(Self {
+            statement,
+            assets,
+            asset_formats: units,
+            address_book: book,
+            zone,
+            netted_transactions: netted_log_positions,
+            movements_max: limit,
+        })
     }
 
     /// Builds the HTTP response in `format`, with a link to any next page. Formatting runs on the blocking pool,
@@ -201,41 +210,44 @@ impl StatementReport {
     ) -> Result<Response, HttpFailure> {
         let page = page.unwrap_or_else(|| PageToken::first(&self.statement, format));
         let Statement { party, to, period_end, has_more, .. } = &self.statement;
-        let link = self.limit.filter(|_| *has_more).map(|limit| {
-            let (from, to, next) =
-                (time_text(*to), time_text(*period_end), PageToken { number: page.number + 1, ..page.clone() });
+        let link = self.movements_max.filter(|_| *has_more).map(|limit| {
+            let (from, to, next) = (
+                format_rfc3339(*to),
+                format_rfc3339(*period_end),
+                PageToken { page_number: page.page_number + 1, ..page.clone() },
+            );
             let query = format!("format={}&from={from}&to={to}&limit={limit}&page={next}", format.name());
             [(header::LINK, format!("</v1/parties/{}/statement?{query}>; rel=\"next\"", party.address()))]
         });
-        desk.run_blocking(move |_| Ok((link, self.response(format, page)?).into_response())).await
+        desk.run_blocking(move |_| Ok((link, self.build_response(format, page)?).into_response())).await
     }
 
-    fn response(&self, format: StatementFormat, page: PageToken) -> Result<Response, Problem> {
-        fn unwritable(fault: impl ToString) -> Problem {
+    fn build_response(&self, format: StatementFormat, page: PageToken) -> Result<Response, Problem> {
+        fn invalid_format_problem(fault: impl ToString) -> Problem {
             Problem::bad_request("format", fault.to_string())
         }
         let (xml, document) = ("application/xml", || self.to_document(format, page));
         let (media, extension, content) = match format {
-            StatementFormat::Json => return Ok(axum::Json(self.view()).into_response()),
-            StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", document().csv().into_bytes()),
-            StatementFormat::Xlsx => (XLSX_MEDIA_TYPE, "xlsx", document().xlsx().map_err(unwritable)?),
+            StatementFormat::Json => return Ok(axum::Json(self.to_view()).into_response()),
+            StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", document().to_csv().into_bytes()),
+            StatementFormat::Xlsx => (XLSX_MEDIA_TYPE, "xlsx", document().to_xlsx().map_err(invalid_format_problem)?),
             StatementFormat::Holdings => {
-                (xml, "semt.002.xml", document().holdings_report().map_err(unwritable)?.into())
+                (xml, "semt.002.xml", document().holdings_report().map_err(invalid_format_problem)?.into())
             }
             StatementFormat::Postings => {
-                (xml, "semt.017.xml", document().postings_report().map_err(unwritable)?.into())
+                (xml, "semt.017.xml", document().postings_report().map_err(invalid_format_problem)?.into())
             }
         };
         let stem = format!(
             "statement {} {}",
-            self.book.party_text(&self.statement.party),
+            self.address_book.party_text(&self.statement.party),
             self.zone.date_at(last_millisecond_before(self.statement.to))
         );
-        Ok(attachment(media, &stem, extension, content))
+        Ok(download_response(media, &stem, extension, content))
     }
 
     pub(crate) fn is_netted(&self, posting: &Posting) -> bool {
-        self.netted.contains(&posting.sequence)
+        self.netted_transactions.contains(&posting.sequence)
     }
 
     /// Returns the explanatory notes to print on the statement. They mention pruned batches, netted movements, and
@@ -247,16 +259,21 @@ impl StatementReport {
                 true => "Their movements are missing, and are shown as one net movement of kind gap per asset",
                 false => "The period is shortened to leave them out",
             };
-            let (last, until) = (until.batch - 1, time_text(until.time));
+            let (last, until) = (until.batch - 1, format_rfc3339(until.time));
             format!(
                 "The ledger pruned batches {} to {last}, up to {until}, before this desk had read them. {effect}.",
                 first.batch
             )
         };
-        let next = has_more.then(|| format!("This statement is partial. The next part begins at {}.", time_text(*to)));
-        let netting =
+        let next =
+            has_more.then(|| format!("This statement is partial. The next part begins at {}.", format_rfc3339(*to)));
+        let netting_remark =
             "Netted rows of one transaction settled together. The running balance between them can be negative.";
-        gaps.iter().map(gap_remark).chain((!self.netted.is_empty()).then(|| netting.to_owned())).chain(next).collect()
+        gaps.iter()
+            .map(gap_remark)
+            .chain((!self.netted_transactions.is_empty()).then(|| netting_remark.to_owned()))
+            .chain(next)
+            .collect()
     }
 
     pub(crate) fn format_amount(&self, asset: &AssetType, units: MinorUnits) -> String {
@@ -264,8 +281,9 @@ impl StatementReport {
     }
 
     /// Returns the statement's opening and closing balances of `asset`, in that order.
-    pub(crate) fn opening_and_closing(&self, asset: &AssetType) -> [AssetBalance; 2] {
-        [&self.statement.opening, &self.statement.closing].map(|held| held.get(asset).copied().unwrap_or_default())
+    pub(crate) fn opening_and_closing_balances(&self, asset: &AssetType) -> [AssetBalance; 2] {
+        [&self.statement.opening_balances, &self.statement.closing_balances]
+            .map(|held| held.get(asset).copied().unwrap_or_default())
     }
 
     /// Groups the statement's movements by asset. Each entry has the posting, the movement and the running balance
@@ -276,13 +294,13 @@ impl StatementReport {
             let lines = lines.entry(movement.asset).or_default();
             let before = lines
                 .last()
-                .map_or_else(|| self.opening_and_closing(&movement.asset)[0].total(), |(_, _, total)| *total);
+                .map_or_else(|| self.opening_and_closing_balances(&movement.asset)[0].total(), |(_, _, total)| *total);
             lines.push((posting, movement, before + movement.change.total()));
         }
         lines
     }
 
-    fn view(&self) -> StatementView {
+    fn to_view(&self) -> StatementView {
         let Statement { party, from, to, head, gaps, has_more, .. } = &self.statement;
         let funds = |asset: &AssetType, funds: AssetBalance| {
             let parts = [funds.total(), funds.free, funds.locked];
@@ -292,18 +310,18 @@ impl StatementReport {
             FundsView { total, free, locked, minor_units, free_minor_units, locked_minor_units }
         };
         let balance = |asset: &AssetType| {
-            let [opening, closing] = self.opening_and_closing(asset).map(|held| funds(asset, held));
+            let [opening, closing] = self.opening_and_closing_balances(asset).map(|held| funds(asset, held));
             StatementBalanceView { asset: asset.to_string(), opening, closing }
         };
         let movement = |(posting, movement): (&Posting, &Movement)| MovementView {
             kind: movement.kind,
             date: self.zone.date_at(posting.time).to_string(),
             netted: self.is_netted(posting),
-            time: time_text(posting.time),
+            time: format_rfc3339(posting.time),
             asset: movement.asset.to_string(),
             change: funds(&movement.asset, movement.change),
             reference: movement.reference.as_ref().map(ToString::to_string),
-            counterparty: movement.counterparty.map(|other| self.book.party_text(&other)),
+            counterparty: movement.counterparty.map(|other| self.address_book.party_text(&other)),
             counterparty_reference: movement.counterparty_reference.as_ref().map(ToString::to_string),
             transaction: posting.transaction.map(|id| id.to_string()),
             batch: posting.batch,
@@ -311,30 +329,31 @@ impl StatementReport {
         let gap = |MovementGap { from, until, .. }: &MovementGap| MovementGapView {
             from_batch: from.batch,
             until_batch: until.batch,
-            since: time_text(from.time),
-            until: time_text(until.time),
+            since: format_rfc3339(from.time),
+            until: format_rfc3339(until.time),
         };
-        let WrittenHead { batch, time, hash, canonical } = self.format_head();
+        let FormattedLedgerHead { batch, time, hash, signed_head_hex: canonical } = self.format_head();
         let signers = head.signatures.iter().map(|signature| signature.node.to_string()).collect();
         StatementView {
-            party: self.book.party_text(party),
-            from: time_text(*from),
-            to: time_text(*to),
+            party: self.address_book.party_text(party),
+            from: format_rfc3339(*from),
+            to: format_rfc3339(*to),
             is_final: self.statement.is_final(),
             head: StatementHeadView { batch, time, hash, signers, canonical },
             balances: self.assets.iter().map(balance).collect(),
             movements: self.statement.movements().map(movement).collect(),
             gaps: gaps.iter().map(gap).collect(),
-            next: has_more.then(|| time_text(*to)),
+            next: has_more.then(|| format_rfc3339(*to)),
         }
     }
 
-    fn to_document(&self, format: StatementFormat, page: PageToken) -> WrittenStatement {
+    fn to_document(&self, format: StatementFormat, page: PageToken) -> FormattedStatement {
         let (Statement { party, from, to, has_more, .. }, mut lines) = (&self.statement, self.movements_by_asset());
         let account = |asset: &AssetType| {
-            let [opening, closing] = self.opening_and_closing(asset).map(|held| self.format_balance(asset, held));
+            let [opening, closing] =
+                self.opening_and_closing_balances(asset).map(|held| self.format_balance(asset, held));
             let lines = lines.remove(asset).unwrap_or_default().into_iter();
-            WrittenAccount {
+            FormattedAccount {
                 asset: self.asset_formats[asset].1.clone(),
                 symbol: asset.symbol.to_string(),
                 identifier: asset.to_string(),
@@ -344,7 +363,7 @@ impl StatementReport {
             }
         };
         let span = |from: LogTime, to| [from.min(last_millisecond_before(to)), last_millisecond_before(to)];
-        let period = span(page.start, self.statement.period_end).map(|time| self.zone.offset_text(time));
+        let period = span(page.period_start, self.statement.period_end).map(|time| self.zone.format_rfc3339(time));
         let mut references =
             self.statement.movements().flat_map(|(_, it)| it.reference.iter().chain(&it.counterparty_reference));
         let may_be_converted = format == StatementFormat::Csv
@@ -353,13 +372,13 @@ impl StatementReport {
             "A spreadsheet may convert references to numbers or dates. Import them as text or use the xlsx format."
                 .to_owned()
         });
-        WrittenStatement {
+        FormattedStatement {
             dates: span(*from, *to).map(|time| self.zone.date_at(time).to_string()),
-            page: StatementPage { id: page.id, number: page.number, period },
-            party: self.book.party_text(party),
+            page: StatementPage { id: page.statement_id, number: page.page_number, period },
+            party: self.address_book.party_text(party),
             address: party.address(),
-            from: time_text(*from),
-            to: time_text(*to),
+            opening_time: format_rfc3339(*from),
+            closing_time: format_rfc3339(*to),
             head: self.format_head(),
             accounts: self.assets.iter().map(account).collect(),
             remarks: self.remarks().into_iter().chain(warning).collect(),
@@ -367,47 +386,63 @@ impl StatementReport {
         }
     }
 
-    fn format_head(&self) -> WrittenHead {
+    fn format_head(&self) -> FormattedLedgerHead {
         let signed = &self.statement.head;
-        WrittenHead {
+        FormattedLedgerHead {
             batch: signed.head.batch,
-            time: time_text(signed.head.log_time),
+            time: format_rfc3339(signed.head.log_time),
             hash: signed.head.hash().to_string(),
-            canonical: hex::encode(canonical_bytes(signed)),
+            signed_head_hex: hex::encode(canonical_bytes(signed)),
         }
     }
 
-    fn format_balance(&self, asset: &AssetType, funds: AssetBalance) -> WrittenBalance {
+    fn format_balance(&self, asset: &AssetType, funds: AssetBalance) -> FormattedBalance {
         let [total, free, locked] =
             [funds.total(), funds.free, funds.locked].map(|units| self.format_amount(asset, units));
-        WrittenBalance { total, free, locked }
+        FormattedBalance { total, free, locked }
     }
 
-    fn format_movement(&self, posting: &Posting, moved: &Movement, total: MinorUnits) -> WrittenMovement {
-        let is_leg = |other: &&Movement| other.kind == MovementKind::Swap && other.event == moved.event;
+    fn format_movement(
+        &self,
+        posting: &Posting,
+        movement_to_format: &Movement,
+        total: MinorUnits,
+    ) -> FormattedMovement {
+        let is_leg = |other: &&Movement| {
+            other.kind == MovementKind::Swap && other.event_position == movement_to_format.event_position
+        };
         let is_outflow = |movement: &Movement| movement.change.total() < MinorUnits::ZERO;
         let legs: Vec<&Movement> =
-            if is_leg(&moved) { posting.movements.iter().filter(is_leg).collect() } else { Vec::new() };
-        let against =
-            legs.iter().find(|other| legs.len() == 2 && is_outflow(other) != is_outflow(moved)).map(|other| {
+            if is_leg(&movement_to_format) { posting.movements.iter().filter(is_leg).collect() } else { Vec::new() };
+        let against = legs
+            .iter()
+            .find(|other| legs.len() == 2 && is_outflow(other) != is_outflow(movement_to_format))
+            .map(|other| {
                 (
                     other.asset.symbol.to_string(),
                     self.format_amount(&other.asset, other.change.total()).replace('-', ""),
                 )
             });
-        WrittenMovement {
-            kind: moved.kind.name(),
-            local_time: self.zone.offset_text(posting.time),
+        FormattedMovement {
+            kind: movement_to_format.kind.name(),
+            local_time: self.zone.format_rfc3339(posting.time),
             is_netted: self.is_netted(posting),
-            time: time_text(posting.time),
-            change: self.format_balance(&moved.asset, moved.change),
-            balance: self.format_amount(&moved.asset, total),
-            reference: moved.reference.as_ref().map(ToString::to_string).unwrap_or_default(),
-            counterparty: moved.counterparty.map(|other| self.book.party_text(&other)).unwrap_or_default(),
-            counterparty_reference: moved.counterparty_reference.as_ref().map(ToString::to_string).unwrap_or_default(),
+            time: format_rfc3339(posting.time),
+            change: self.format_balance(&movement_to_format.asset, movement_to_format.change),
+            balance: self.format_amount(&movement_to_format.asset, total),
+            reference: movement_to_format.reference.as_ref().map(ToString::to_string).unwrap_or_default(),
+            counterparty: movement_to_format
+                .counterparty
+                .map(|other| self.address_book.party_text(&other))
+                .unwrap_or_default(),
+            counterparty_reference: movement_to_format
+                .counterparty_reference
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             other_leg: against,
             transaction: posting.transaction.map(|id| id.to_string()).unwrap_or_default(),
-            sequence: posting.sequence.get(),
+            log_position: posting.sequence.get(),
             batch: posting.batch,
         }
     }
@@ -419,7 +454,7 @@ const fn last_millisecond_before(end: LogTime) -> LogTime {
 }
 
 /// Builds a file download response. The file name is sanitised so that it is safe in an HTTP header and in a shell.
-pub(crate) fn attachment(media_type: &str, stem: &str, extension: &str, content: impl IntoResponse) -> Response {
+pub(crate) fn download_response(media_type: &str, stem: &str, extension: &str, content: impl IntoResponse) -> Response {
     let stem = stem.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     let disposition = format!("attachment; filename=\"{stem}.{extension}\"");
     ([(header::CONTENT_TYPE, media_type), (header::CONTENT_DISPOSITION, &disposition)], content).into_response()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use client::AddressBook;
-use desk_engine::{DeskFault, HoldLevel, Visibility, disk_failed};
+use desk_engine::{DeskFault, HoldPrivilege, Visibility, disk_failed};
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
@@ -15,7 +15,7 @@ use rest::HttpFailure;
 use seams::sync::Mutex;
 use seams::{Entropy, OsEntropy};
 use serde::{Deserialize, Serialize};
-use service::lost_state::Inventory;
+use service::lost_state::StateInventory;
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
@@ -52,12 +52,12 @@ pub(crate) struct AccessToken {
 impl AccessToken {
     pub(crate) fn require_right(&self, right: TokenRight) -> Result<(), Problem> {
         let right_name = format!("{right:?}").to_lowercase();
-        self.require(self.rights.contains(&right), || format!("does not have the right `{right_name}`"))
+        self.require_permission(self.rights.contains(&right), || format!("does not have the right `{right_name}`"))
     }
 
-    pub(crate) fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
-        let permitted = self.parties.as_ref().is_none_or(|parties| parties.contains(party));
-        self.require(permitted, || "may not act for this party".to_owned())
+    pub(crate) fn check_may_act_for(&self, party: &Party) -> Result<(), Problem> {
+        let is_permitted = self.parties.as_ref().is_none_or(|parties| parties.contains(party));
+        self.require_permission(is_permitted, || "may not act for this party".to_owned())
     }
 
     pub(crate) fn visibility(&self) -> Visibility {
@@ -65,12 +65,12 @@ impl AccessToken {
     }
 
     /// Fails if the token may not see the party's balances.
-    pub(crate) fn may_see(&self, party: &Party) -> Result<(), Problem> {
-        self.require(self.visibility().includes(party), || "sees only its own parties".to_owned())
+    pub(crate) fn check_may_see(&self, party: &Party) -> Result<(), Problem> {
+        self.require_permission(self.visibility().includes_party(party), || "sees only its own parties".to_owned())
     }
 
     /// Fails if the party's total payments in `legs` exceed the token's limits.
-    pub(crate) fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
+    pub(crate) fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         let Some(limits) = &self.limits else { return Ok(()) };
         let mut remaining = limits.clone();
         for Leg { asset, quantity, .. } in legs.iter().filter(|leg| leg.payer == *party) {
@@ -79,22 +79,24 @@ impl AccessToken {
                 .and_then(|remaining| remaining.checked_sub(*quantity))
                 .filter(|rest| !rest.is_negative());
             let reason = if limits.contains_key(asset) { "that much" } else { "any" };
-            self.require(rest.is_some(), || format!("may not deliver {reason} {}: see its limits", asset.symbol))?;
+            self.require_permission(rest.is_some(), || {
+                format!("may not deliver {reason} {}: see its limits", asset.symbol)
+            })?;
             remaining.extend(rest.map(|rest| (*asset, rest)));
         }
         Ok(())
     }
 
-    pub(crate) fn hold_level(&self) -> HoldLevel {
+    pub(crate) fn hold_level(&self) -> HoldPrivilege {
         match &self.parties {
-            _ if self.rights.contains(&TokenRight::Administer) => HoldLevel::Administrator,
-            None => HoldLevel::Desk,
-            Some(_) => HoldLevel::Party,
+            _ if self.rights.contains(&TokenRight::Administer) => HoldPrivilege::Administrator,
+            None => HoldPrivilege::Desk,
+            Some(_) => HoldPrivilege::Party,
         }
     }
 
-    fn require(&self, permitted: bool, reason: impl FnOnce() -> String) -> Result<(), Problem> {
-        if permitted {
+    fn require_permission(&self, is_permitted: bool, reason: impl FnOnce() -> String) -> Result<(), Problem> {
+        if is_permitted {
             Ok(())
         } else {
             Err(Problem::new(ProblemKind::Forbidden, format!("token {} {}", self.name, reason())))
@@ -125,26 +127,26 @@ pub(crate) const TOKENS_FILE: &str = "tokens.json";
 type TokenTable = BTreeMap<String, Arc<AccessToken>>;
 
 #[derive(Debug)]
-pub(crate) struct Tokens {
+pub(crate) struct TokenStore {
     /// The path of the token file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
     table: watch::Sender<TokenTable>,
 }
 
-impl Tokens {
+impl TokenStore {
     pub(crate) fn open(file: PathBuf, admin_token_file: &Path) -> Result<Self, DeskFault> {
-        let mut table = read(&file).map_err(|fault| DeskFault::file(&file, fault))?;
+        let mut table = read_tokens(&file).map_err(|fault| DeskFault::file(&file, fault))?;
         let secret =
             load_or_create_admin_secret(admin_token_file).map_err(|fault| DeskFault::file(admin_token_file, fault))?;
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
         let token =
             AccessToken { name: ADMIN_TOKEN_NAME.to_owned(), rights, parties: None, is_scoped: false, limits: None };
-        table.insert(hash(&secret), Arc::new(token));
+        table.insert(hash_secret(&secret), Arc::new(token));
         Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
     }
 
     pub(crate) fn find_by_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
-        self.find_by_hash(&hash(secret))
+        self.find_by_hash(&hash_secret(secret))
     }
 
     pub(crate) fn find_by_hash(&self, hash: &str) -> Option<Arc<AccessToken>> {
@@ -158,25 +160,25 @@ impl Tokens {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<AccessToken>> {
-        let mut all: Vec<_> = self.table.borrow().values().cloned().collect();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-        all
+        let mut tokens: Vec<_> = self.table.borrow().values().cloned().collect();
+        tokens.sort_by(|one, other| one.name.cmp(&other.name));
+        tokens
     }
 
     /// Adds a token and saves the token file. Blocks on disk I/O.
     pub(crate) fn add(&self, token: AccessToken, secret: &str) -> Result<(), HttpFailure> {
-        valid_secret(secret).map_err(|reason| Problem::bad_request("secret", reason))?;
+        validate_secret(secret).map_err(|reason| Problem::bad_request("secret", reason))?;
         self.update_table(|table| {
-            if table.get(&hash(secret)).is_some_and(|existing| **existing == token) {
+            if table.get(&hash_secret(secret)).is_some_and(|existing| **existing == token) {
                 return Ok(());
             }
-            if table.contains_key(&hash(secret)) || table.values().any(|existing| existing.name == token.name) {
+            if table.contains_key(&hash_secret(secret)) || table.values().any(|existing| existing.name == token.name) {
                 return Err(HttpFailure::from_code(
                     NAME_TAKEN,
                     "a token with this name or secret already exists: revoke it first",
                 ));
             }
-            table.insert(hash(secret), Arc::new(token));
+            table.insert(hash_secret(secret), Arc::new(token));
             Ok(())
         })
     }
@@ -199,17 +201,17 @@ impl Tokens {
         let file = self.file.lock();
         let mut table = self.table.borrow().clone();
         change(&mut table)?;
-        write(&file, &table).map_err(|fault| disk_failed("token file", fault))?;
+        write_tokens(&file, &table).map_err(|fault| disk_failed("token file", fault))?;
         self.table.send_replace(table);
-        let (inventory, entry) = Inventory::for_path(&file);
-        crate::inventory::record(&inventory, &entry);
+        let (inventory, entry) = StateInventory::for_path(&file);
+        crate::inventory::add_to_inventory(&inventory, &entry);
         Ok(())
     }
 }
 
 /// Validates a token name and converts it to lower case. The rules are stricter than for party names, because token
 /// names appear in URL paths and logs.
-pub(crate) fn valid_token_name(text: &str) -> Result<String, Problem> {
+pub(crate) fn parse_token_name(text: &str) -> Result<String, Problem> {
     let name = text.trim().to_ascii_lowercase();
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -224,14 +226,14 @@ pub(crate) fn new_secret() -> String {
     format!("seriatim_{}", hex::encode(random))
 }
 
-fn valid_secret(secret: &str) -> Result<(), String> {
+fn validate_secret(secret: &str) -> Result<(), String> {
     if secret.len() >= SECRET_CHARACTERS_MIN && secret.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(());
     }
     Err(format!("a token must have at least {SECRET_CHARACTERS_MIN} ASCII characters, and no spaces"))
 }
 
-pub(crate) fn hash(secret: &str) -> String {
+pub(crate) fn hash_secret(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_string()
 }
 
@@ -243,15 +245,15 @@ fn load_or_create_admin_secret(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("other users have access to this token: run chmod 600 on it"));
     }
     let secret = seams::files::read_text(path)?.trim().to_owned();
-    valid_secret(&secret).map_err(io::Error::other)?;
+    validate_secret(&secret).map_err(io::Error::other)?;
     Ok(secret)
 }
 
-fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
-    let stored: Vec<StoredToken> =
+fn read_tokens(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
+    let stored_tokens: Vec<StoredToken> =
         if file.try_exists()? { serde_json::from_str(&seams::files::read_text(file)?)? } else { Vec::new() };
     let (mut table, keys) = (TokenTable::new(), AddressBook::default());
-    for StoredToken { name, blake3, rights, parties, confined: is_scoped, limits } in stored {
+    for StoredToken { name, blake3, rights, parties, confined: is_scoped, limits } in stored_tokens {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
         let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
         let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
@@ -260,17 +262,18 @@ fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
     Ok(table)
 }
 
-fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
+fn write_tokens(file: &Path, table: &TokenTable) -> io::Result<()> {
     let limit = |(asset, quantity_max): (&AssetType, &Quantity)| (asset.to_string(), quantity_max.minor_units());
-    let stored = table.iter().filter(|(_, token)| token.name != ADMIN_TOKEN_NAME).map(|(hash, token)| StoredToken {
-        name: token.name.clone(),
-        blake3: hash.clone(),
-        rights: token.rights.clone(),
-        parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
-        confined: token.is_scoped,
-        limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
-    });
-    let content = serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?;
+    let stored_tokens =
+        table.iter().filter(|(_, token)| token.name != ADMIN_TOKEN_NAME).map(|(hash, token)| StoredToken {
+            name: token.name.clone(),
+            blake3: hash.clone(),
+            rights: token.rights.clone(),
+            parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
+            confined: token.is_scoped,
+            limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
+        });
+    let content = serde_json::to_vec_pretty(&stored_tokens.collect::<Vec<_>>())?;
     match file.exists() {
         true => seams::files::edit(file, 0o600, |_| Ok(content)),
         false => seams::files::replace_with_mode(file, &content, 0o600),

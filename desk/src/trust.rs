@@ -18,7 +18,7 @@ use tokio::time::sleep;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of consecutive trust checks that may fail while the ledger is advancing, before the desk stops. A
 /// leader election or a node restart causes one or two failures.
-const FAILURES_MAX: u32 = 10;
+const CONSECUTIVE_FAILURES_MAX: u32 = 10;
 
 /// Holds the desk's trust file and periodically checks the ledger against it.
 #[derive(Debug)]
@@ -61,9 +61,9 @@ impl TrustWatch {
                 Ok(false) => failures += u32::from(journal_head != previous),
             }
             previous = journal_head;
-            if failures > FAILURES_MAX {
+            if failures > CONSECUTIVE_FAILURES_MAX {
                 let reasons = self.warnings.lock().join("; ");
-                return DeskFault::Untrusted(format!(
+                return DeskFault::LedgerUntrusted(format!(
                     "the ledger is advancing, but has failed {failures} checks in a row: {reasons}"
                 ));
             }
@@ -76,9 +76,9 @@ impl TrustWatch {
         let mut file = TrustFile::clone(&self.file());
         let mut acceptance = Acceptance::default();
         acceptance.old_keys = true;
-        let updated = file.update(engine.client(), acceptance).await;
+        let update_result = file.update(engine.client(), acceptance).await;
         *self.current_file.lock() = Arc::new(file.clone());
-        let checked = match updated {
+        let check_result = match update_result {
             Ok(update) => {
                 update
                     .differences
@@ -93,35 +93,40 @@ impl TrustWatch {
             }
             Err(fault) => Err(fault),
         };
-        match checked {
-            Ok((Some(false), _)) => Err(DeskFault::Untrusted(
+        match check_result {
+            Ok((Some(false), _)) => Err(DeskFault::LedgerUntrusted(
                 "a node served events from a history that the trusted nodes did not sign. Settlements that this desk \
                  has reported may be false. Connect to different nodes and start once with --new-journal"
                     .to_owned(),
             )),
             Ok((Some(true), warnings)) => {
-                self.warn(warnings);
+                self.log_new_warnings(warnings);
                 Ok(true)
             }
             Ok((None, _)) => {
-                self.warn(vec!["the journal's head cannot yet be verified against the signed head".to_owned()]);
+                self.log_new_warnings(vec![
+                    "the journal's head cannot yet be verified against the signed head".to_owned(),
+                ]);
                 Ok(false)
             }
             Err(TrustFault::Problem(problem)) if !engine.has_started() && LedgerMismatch::of(&problem).is_some() => {
-                Err(DeskFault::Untrusted(problem.message))
+                Err(DeskFault::LedgerUntrusted(problem.message))
             }
             Err(fault) if fault.is_temporary() => {
-                self.warn(vec![format!("the ledger cannot be checked against the trust file: {fault}")]);
+                self.log_new_warnings(vec![format!("the ledger cannot be checked against the trust file: {fault}")]);
                 Ok(false)
             }
-            Err(fault) => Err(DeskFault::Untrusted(fault.to_string())),
+            Err(fault) => Err(DeskFault::LedgerUntrusted(fault.to_string())),
         }
     }
 
-    fn warn(&self, warnings: Vec<String>) {
-        let mut logged = self.warnings.lock();
-        warnings.iter().filter(|warning| !logged.contains(warning)).for_each(|warning| tracing::warn!("{warning}"));
-        *logged = warnings;
+    fn log_new_warnings(&self, warnings: Vec<String>) {
+        let mut logged_warnings = self.warnings.lock();
+        warnings
+            .iter()
+            .filter(|warning| !logged_warnings.contains(warning))
+            .for_each(|warning| tracing::warn!("{warning}"));
+        *logged_warnings = warnings;
     }
 }
 

@@ -11,7 +11,7 @@ use serde::Serialize;
 /// reset at the same time.
 pub(crate) const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of unauthenticated requests logged individually per interval.
-const LINES_MAX: u32 = 60;
+const LOGGED_REQUESTS_MAX: u32 = 60;
 /// The maximum number of client addresses listed in a summary.
 const ADDRESSES_MAX: usize = 32;
 
@@ -29,8 +29,8 @@ pub(crate) struct UnauthenticatedRequests {
 impl UnauthenticatedRequests {
     /// Returns whether an unauthenticated request may be logged individually under the rate limit. If not, counts the
     /// request for the next summary instead.
-    pub(crate) fn admit(&mut self, address: Option<IpAddr>) -> bool {
-        if self.lines < LINES_MAX {
+    pub(crate) fn try_reserve_log_line(&mut self, address: Option<IpAddr>) -> bool {
+        if self.lines < LOGGED_REQUESTS_MAX {
             self.lines += 1;
             return true;
         }

@@ -15,7 +15,7 @@ use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
 use seams::sync::Mutex;
 use tokio_util::sync::CancellationToken;
-use trades::{CalendarDay, FileQuestion, LineStatus, QueuedStatus, ReadingReport};
+use trades::{CalendarDay, FileQuestion, InterpretationReport, LineStatus, QueuedStatus};
 
 use crate::desk::Desk;
 use crate::http::mappings;
@@ -29,7 +29,7 @@ pub(crate) const UPLOADS_MAX: usize = 8;
 /// The maximum number of line results that are retained for display. The limit applies separately to failed lines and
 /// to all other lines.
 pub(crate) const SHOWN_LINES_MAX: usize = 100;
-pub(crate) const NAME_CHARACTERS_MAX: usize = 120;
+pub(crate) const FILE_NAME_CHARACTERS_MAX: usize = 120;
 
 #[derive(Debug, Default)]
 pub(crate) struct Uploads(Mutex<VecDeque<Arc<Upload>>>);
@@ -51,30 +51,30 @@ pub(crate) struct UploadRun {
     pub(crate) options: FileOptions,
     /// The name under which to save the chosen file options for reuse, if the user asked for that. They are saved only
     /// once they resolve every ambiguity in the file.
-    pub(crate) save_as: Option<String>,
+    pub(crate) save_mapping_as: Option<String>,
     /// How the file's columns were interpreted. `None` for ISO 20022, and until the header is found.
-    pub(crate) reading: Option<ReadingReport>,
+    pub(crate) column_report: Option<InterpretationReport>,
     /// The number of lines in the file, or `None` until the file has been read once.
-    pub(crate) lines: Option<u64>,
+    pub(crate) line_count: Option<u64>,
     /// The number of lines with each status, keyed by status name.
-    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) line_counts_by_status: BTreeMap<&'static str, u64>,
     /// The number of valid lines that had already settled before this run.
-    pub(crate) settled_before: u64,
-    pub(crate) first_lines: Vec<LineResult>,
+    pub(crate) already_settled_count: u64,
+    pub(crate) non_failed_lines: Vec<LineResult>,
     pub(crate) failed_lines: Vec<LineResult>,
     /// Whether the file's new instructions need approval.
     pub(crate) needs_approval: bool,
     /// The id of the file that must be approved before these lines can settle: either this file, or an earlier file
     /// that first submitted the same lines.
-    pub(crate) approval_file: Option<u64>,
+    pub(crate) approval_file_id: Option<u64>,
     /// The totals that the file would move, as calculated by a dry run.
-    pub(crate) sums: Vec<FileSumView>,
+    pub(crate) totals: Vec<FileSumView>,
     pub(crate) outcome: Option<RunOutcome>,
     /// Whether this is a dry run that was started instead of the requested settlement, because the date or the address
     /// book changed after the previous dry run.
-    pub(crate) is_recheck: bool,
+    pub(crate) is_forced_dry_run: bool,
     date_and_address_book: Option<(CalendarDay, Arc<AddressBook>)>,
-    stop: CancellationToken,
+    cancellation_token: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
@@ -93,21 +93,21 @@ impl Uploads {
         name: String,
         file: SpooledFile,
     ) -> Result<Arc<Upload>, Problem> {
-        let mut all = self.0.lock();
-        if all.len() >= UPLOADS_MAX {
-            let idle = all.iter().position(|upload| upload.lock().outcome.is_some());
-            all.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
+        let mut uploads = self.0.lock();
+        if uploads.len() >= UPLOADS_MAX {
+            let idle = uploads.iter().position(|upload| upload.lock().outcome.is_some());
+            uploads.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
         }
         let latest_run = Mutex::new(UploadRun { outcome: Some(RunOutcome::Stopped), ..UploadRun::default() });
         let upload = Arc::new(Upload { id, name, owner: Arc::clone(&principal.token), file, latest_run });
-        all.push_back(Arc::clone(&upload));
+        uploads.push_back(Arc::clone(&upload));
         Ok(upload)
     }
 
     /// Returns the caller's uploads, newest first.
     pub(crate) fn owned_by(&self, principal: &Principal) -> Vec<Arc<Upload>> {
-        let all = self.0.lock();
-        all.iter().rev().filter(|upload| upload.owner == principal.token).cloned().collect()
+        let uploads = self.0.lock();
+        uploads.iter().rev().filter(|upload| upload.owner == principal.token).cloned().collect()
     }
 }
 
@@ -118,13 +118,13 @@ impl Upload {
 
     /// Stops processing the uploaded file. Lines that are already in flight still complete.
     pub(crate) fn stop(&self) {
-        self.lock().stop.cancel();
+        self.lock().cancellation_token.cancel();
     }
 
     /// Starts a dry run or the settlement of the uploaded file, unless a run is in progress. Settlement requires a
     /// completed dry run, and uses its options. If the date, the address book or the column mapping has changed since,
     /// the dry run must be repeated instead.
-    pub(crate) fn begin(
+    pub(crate) fn start_run(
         self: &Arc<Self>,
         desk: &Arc<Desk>,
         principal: &Arc<Principal>,
@@ -134,7 +134,7 @@ impl Upload {
         let (engine, mut latest_run) = (&desk.engine, self.lock());
         let date_and_address_book = Some((
             engine.instruction_service().time_zone().date_at(engine.instruction_service().now()).into(),
-            engine.names().book(),
+            engine.names().address_book(),
         ));
         let (options, is_recheck) = match &latest_run.outcome {
             Some(_) if requested.dry_run => (requested, false),
@@ -145,17 +145,17 @@ impl Upload {
             Some(_) | None => return,
         };
         let (reading, save_as) =
-            (latest_run.reading.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
+            (latest_run.column_report.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
         *latest_run = UploadRun {
             options: options.clone(),
-            save_as,
-            reading,
+            save_mapping_as: save_as,
+            column_report: reading,
             date_and_address_book,
-            is_recheck,
+            is_forced_dry_run: is_recheck,
             ..UploadRun::default()
         };
         let (upload, desk, principal, stop) =
-            (Arc::clone(self), Arc::clone(desk), Arc::clone(principal), latest_run.stop.clone());
+            (Arc::clone(self), Arc::clone(desk), Arc::clone(principal), latest_run.cancellation_token.clone());
         drop(seams::tasks::spawn(async move {
             let outcome = match stop.run_until_cancelled(upload.run(&desk, principal, options)).await {
                 Some(outcome) => outcome.unwrap_or_else(|failure| RunOutcome::Failed(failure.0)),
@@ -172,41 +172,43 @@ impl Upload {
         options: FileOptions,
     ) -> Result<RunOutcome, HttpFailure> {
         let (engine, files) = (&desk.engine, desk.engine.files());
-        let reviewed = match files
+        let reviewed_file = match files
             .review(
                 &*principal,
                 self.file.clone(),
-                FileOptions { with_sums: true, id: Some(self.id), ..options.clone() },
+                FileOptions { include_totals: true, id: Some(self.id), ..options.clone() },
                 files.mappings(),
             )
             .await
         {
-            Err(FileFault::Questions(ambiguity)) => {
+            Err(FileFault::Ambiguous(ambiguity)) => {
                 let mut latest_run = self.lock();
-                (latest_run.reading, latest_run.options.dry_run) = (ambiguity.reading, true);
+                (latest_run.column_report, latest_run.options.dry_run) = (ambiguity.interpretation_report, true);
                 return Ok(RunOutcome::Ambiguous(ambiguity.questions));
             }
-            reviewed => reviewed.map_err(file_failure)?,
+            reviewed_file => reviewed_file.map_err(file_failure)?,
         };
-        let checked = std::mem::replace(&mut self.lock().reading, reviewed.reading().cloned());
-        if !options.dry_run && checked.as_ref() != reviewed.reading() {
+        let dry_run_report =
+            std::mem::replace(&mut self.lock().column_report, reviewed_file.interpretation_report().cloned());
+        if !options.dry_run && dry_run_report.as_ref() != reviewed_file.interpretation_report() {
             self.lock().options.dry_run = true;
             return Err(Problem::bad_request("mapping", "has changed since the check. Nothing has settled").into());
         }
-        let save_as = self.lock().save_as.take();
+        let save_as = self.lock().save_mapping_as.take();
         if let Some(name) = save_as {
-            let name = mappings::save(desk, &principal, reviewed.mapping(&name)?).await?.name;
-            self.lock().reading.iter_mut().for_each(|reading| reading.mapping = Some(name.clone()));
+            let name = mappings::store_mapping(desk, &principal, reviewed_file.mapping(&name)?).await?.name;
+            self.lock().column_report.iter_mut().for_each(|reading| reading.mapping_name = Some(name.clone()));
             self.lock().options.mapping = Some(name);
         }
-        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), owner: principal.owner() };
-        let run = files.begin(principal.for_file(), reviewed).await.map_err(file_failure)?;
+        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), sender: principal.result_owner() };
+        let run = files.start_execution(principal.for_file(), reviewed_file).await.map_err(file_failure)?;
         self.lock().needs_approval = run.needs_approval;
-        let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
-        self.lock().lines = Some(lines);
+        let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
+            desk.results.record_file(origin, run);
+        self.lock().line_count = Some(lines);
         let bytes = parts.map_ok(|part| {
             let mut latest_run = self.lock();
-            part.reports.iter().for_each(|report| latest_run.record(report));
+            part.reports.iter().for_each(|report| latest_run.record_line(report));
             part.response
         });
         Ok(RunOutcome::Completed { response: engine.spool().store(bytes).await?, media_type, extension })
@@ -218,25 +220,26 @@ impl Upload {
 }
 
 impl UploadRun {
-    pub(crate) fn count(&self, status: LineStatus) -> u64 {
-        self.counts.get(status.name()).copied().unwrap_or_default()
+    pub(crate) fn count_with_status(&self, status: LineStatus) -> u64 {
+        self.line_counts_by_status.get(status.name()).copied().unwrap_or_default()
     }
 
     /// Returns the number of lines that passed the dry run and have not already settled.
-    pub(crate) fn new_lines(&self) -> u64 {
-        self.count(LineStatus::Understood).saturating_sub(self.settled_before)
+    pub(crate) fn new_line_count(&self) -> u64 {
+        self.count_with_status(LineStatus::DryRunPassed).saturating_sub(self.already_settled_count)
     }
 
-    fn record(&mut self, report: &LineReport) {
-        *self.counts.entry(report.status_name()).or_default() += 1;
+    fn record_line(&mut self, report: &LineReport) {
+        *self.line_counts_by_status.entry(report.status_name()).or_default() += 1;
         let awaits = report.queued_outcome.is_some_and(|queued| queued.status == QueuedStatus::AwaitingApproval);
-        self.approval_file =
-            self.approval_file.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
-        self.settled_before += u64::from(report.has_settled_before);
-        let shown = if report.status == LineStatus::Failed { &mut self.failed_lines } else { &mut self.first_lines };
-        if shown.len() < SHOWN_LINES_MAX {
-            shown.push(report.into());
+        self.approval_file_id =
+            self.approval_file_id.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
+        self.already_settled_count += u64::from(report.has_settled_before);
+        let retained_lines =
+            if report.status == LineStatus::Failed { &mut self.failed_lines } else { &mut self.non_failed_lines };
+        if retained_lines.len() < SHOWN_LINES_MAX {
+            retained_lines.push(report.into());
         }
-        self.sums.extend(report.sums.iter().flatten().cloned());
+        self.totals.extend(report.sums.iter().flatten().cloned());
     }
 }

@@ -59,7 +59,7 @@ use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, refuse_unde
 use crate::desk::Desk;
 use crate::http::guard::authenticate_and_log;
 
-pub(crate) use components::file_stem;
+pub(crate) use components::safe_file_stem;
 
 /// The Content Security Policy, which forbids inline code, external resources and framing.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -68,35 +68,35 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
     let screens = Router::new()
         .route("/", get(today::show))
-        .route("/instructions", get(queued_list::show).post(queue_form::send))
+        .route("/instructions", get(queued_list::show).post(queue_form::submit))
         .route("/instructions/new", get(queue_form::show))
         .route("/instructions/review", post(queue_form::review))
-        .route("/instruction", get(queued::show).post(queued_change::send))
+        .route("/instruction", get(queued::show).post(queued_change::submit))
         .route("/instruction/amend", get(queued_change::show_amendment))
         .route("/instruction/review", post(queued_change::review))
-        .route("/settings", get(settings::show).post(settings::send))
+        .route("/settings", get(settings::show).post(settings::submit))
         .route("/settings/review", post(settings::review))
         .route("/blotter", get(blotter::show))
-        .route("/new", get(instruct::show).post(instruct::send))
+        .route("/new", get(instruct::show).post(instruct::submit))
         .route("/new/review", post(instruct::review))
         .route("/submit", post(signing::submit))
         .route("/settlements/{position}", get(settlement::show).post(settlement::respond_to_proposal))
         .route("/settlements/{position}/review", post(settlement::review))
         .route("/settlements/{position}/proof", get(proof::download))
-        .route("/files", get(files::show_all).post(files::receive))
+        .route("/files", get(files::show_file_list).post(files::receive_upload))
         .route("/files/{id}", get(files::show).post(files::handle_action))
-        .route("/files/{id}/answer", get(files::download))
+        .route("/files/{id}/answer", get(files::download_response_file))
         .route("/files/{id}/approve", get(file_approval::show).post(file_approval::approve))
         .route("/failures", get(failures::show))
         .route("/failures/{id}/dismiss", post(failures::dismiss))
-        .route("/parties", get(parties::show).post(parties::add))
-        .route("/parties/review", post(parties::review))
+        .route("/parties", get(parties::show).post(parties::add_party))
+        .route("/parties/review", post(parties::review_party))
         .route("/tokens", post(access::add_token))
         .route("/tokens/review", post(access::review_token))
         .route("/passes", get(access::show_credential_form).post(access::add_read_credential))
         .route("/assets", post(parties::add_asset))
         .route("/assets/review", post(parties::review_asset))
-        .route("/example", post(parties::add_example))
+        .route("/example", post(parties::add_example_data))
         .route("/blotter/export", get(export::download))
         .route("/statements", get(statement::show))
         .route("/statements/download", get(statement::download))
@@ -104,18 +104,18 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/batches", get(batch::redirect_to_batch))
         .route("/batches/{number}", get(batch::show));
     let sessions = Router::new()
-        .route("/sign-in", get(session::show).post(session::sign_in))
+        .route("/sign-in", get(session::redirect_to_home).post(session::sign_in))
         .route("/sign-out", post(session::sign_out));
     refuse_undeclared_inputs(screens, declared_routes)
         .route_layer(from_fn_with_state(Arc::clone(desk), authenticate_and_log))
         .merge(refuse_undeclared_inputs(sessions, declared_routes))
-        .route("/page/{file}", get(static_file))
+        .route("/page/{file}", get(serve_static_file))
         .route_layer(from_fn_with_state(Arc::clone(desk), browser_middleware))
 }
 
 /// Declares the query parameters and form fields that each route accepts. All others are refused.
 fn declared_routes() -> DeclaredRoutes {
-    use DeclaredBody::{Form, None, Other};
+    use DeclaredBody::{CheckedByHandler, Form, None};
     const INSTRUCTION_FIELDS: &[&str] = &[
         "action",
         "party",
@@ -144,12 +144,12 @@ fn declared_routes() -> DeclaredRoutes {
         "mapping-saved",
         "save_mapping",
     ];
-    const BLOTTER_PARAMETERS: &[&str] = blotter::PARAMETERS;
+    const BLOTTER_PARAMETERS: &[&str] = blotter::QUERY_PARAMETERS;
     const PROPOSAL_RESPONSE_FIELDS: &[&str] = &["action", "party", "terms", "reference"];
     const PARTY_FIELDS: &[&str] = &["name", "key", "address"];
     const TOKEN_FIELDS: &[&str] = &["token", "party", "rights", "sight"];
     const ASSET_FIELDS: &[&str] = &["issuer", "symbol", "name", "decimals"];
-    const PARTY_FORMS: &[&str] =
+    const PARTIES_SCREEN_PARAMETERS: &[&str] =
         &["name", "key", "address", "token", "party", "rights", "sight", "issuer", "symbol", "decimals"];
     DeclaredRoutes::default()
         .with_route("GET", "/", BLOTTER_PARAMETERS, None)
@@ -157,17 +157,17 @@ fn declared_routes() -> DeclaredRoutes {
         .with_route("GET", "/new", INSTRUCTION_FIELDS, None)
         .with_route("POST", "/new", &[], Form(INSTRUCTION_FIELDS))
         .with_route("POST", "/new/review", &[], Form(INSTRUCTION_FIELDS))
-        .with_route("GET", "/instructions", queued_list::PARAMETERS, None)
-        .with_route("POST", "/instructions", &[], Form(queue_form::FIELDS))
-        .with_route("GET", "/instructions/new", queue_form::FIELDS, None)
-        .with_route("POST", "/instructions/review", &[], Form(queue_form::FIELDS))
+        .with_route("GET", "/instructions", queued_list::QUERY_PARAMETERS, None)
+        .with_route("POST", "/instructions", &[], Form(queue_form::FORM_FIELDS))
+        .with_route("GET", "/instructions/new", queue_form::FORM_FIELDS, None)
+        .with_route("POST", "/instructions/review", &[], Form(queue_form::FORM_FIELDS))
         .with_route("GET", "/instruction", &["party", "reference"], None)
-        .with_route("POST", "/instruction", &[], Form(queued_change::FIELDS))
-        .with_route("GET", "/instruction/amend", queued_change::FIELDS, None)
-        .with_route("POST", "/instruction/review", &[], Form(queued_change::FIELDS))
-        .with_route("GET", "/settings", settings::FIELDS, None)
-        .with_route("POST", "/settings", &[], Form(settings::FIELDS))
-        .with_route("POST", "/settings/review", &[], Form(settings::FIELDS))
+        .with_route("POST", "/instruction", &[], Form(queued_change::FORM_FIELDS))
+        .with_route("GET", "/instruction/amend", queued_change::FORM_FIELDS, None)
+        .with_route("POST", "/instruction/review", &[], Form(queued_change::FORM_FIELDS))
+        .with_route("GET", "/settings", settings::FORM_FIELDS, None)
+        .with_route("POST", "/settings", &[], Form(settings::FORM_FIELDS))
+        .with_route("POST", "/settings/review", &[], Form(settings::FORM_FIELDS))
         .with_route("POST", "/submit", &[], Form(&["body", "signature-*", "policy", "key-*", "key-signature-*"]))
         .with_route(
             "GET",
@@ -178,11 +178,11 @@ fn declared_routes() -> DeclaredRoutes {
         .with_route("GET", "/files", &["after"], None)
         .with_route("POST", "/settlements/{position}", &[], Form(PROPOSAL_RESPONSE_FIELDS))
         .with_route("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_RESPONSE_FIELDS))
-        .with_route("POST", "/files", &["name"], Other)
+        .with_route("POST", "/files", &["name"], CheckedByHandler)
         .with_route("GET", "/files/{id}", &["status", "after"], None)
         .with_route("POST", "/files/{id}/approve", &[], Form(&["digest"]))
         .with_route("POST", "/files/{id}", &[], Form(FILE_OPTION_FIELDS))
-        .with_route("GET", "/parties", PARTY_FORMS, None)
+        .with_route("GET", "/parties", PARTIES_SCREEN_PARAMETERS, None)
         .with_route("POST", "/parties", &[], Form(PARTY_FIELDS))
         .with_route("POST", "/parties/review", &[], Form(PARTY_FIELDS))
         .with_route("POST", "/tokens", &[], Form(TOKEN_FIELDS))
@@ -192,7 +192,7 @@ fn declared_routes() -> DeclaredRoutes {
         .with_route("POST", "/assets", &[], Form(ASSET_FIELDS))
         .with_route("POST", "/assets/review", &[], Form(ASSET_FIELDS))
         .with_route("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
-        .with_route("GET", "/statements", statement::PARAMETERS, None)
+        .with_route("GET", "/statements", statement::QUERY_PARAMETERS, None)
         .with_route("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
         .with_route("GET", "/batches", &["number"], None)
         .with_route("POST", "/sign-in", &[], Form(&["token", "next"]))
@@ -212,7 +212,7 @@ async fn browser_middleware(State(desk): State<Arc<Desk>>, mut request: Request,
         Ok(()) | Err(_) => next.run(request).await,
     };
     let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
-        StatusCode::UNAUTHORIZED => session::screen(&current_path, None),
+        StatusCode::UNAUTHORIZED => session::sign_in_screen(&current_path, None),
         // Disable automatic updates, because reloading a form's response would resubmit the form.
         _ if !is_read => layout::error_screen(failure).with_auto_updates(false),
         _ => layout::error_screen(failure),
@@ -222,7 +222,7 @@ async fn browser_middleware(State(desk): State<Arc<Desk>>, mut request: Request,
             let (mut parts, _problem) = response.into_parts();
             parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
             parts.headers.remove(header::CONTENT_LENGTH);
-            Response::from_parts(parts, layout::document(&desk, token.as_deref(), &screen).into_string().into())
+            Response::from_parts(parts, layout::render_document(&desk, token.as_deref(), &screen).into_string().into())
         }
         None => response,
     };
@@ -235,7 +235,7 @@ async fn browser_middleware(State(desk): State<Arc<Desk>>, mut request: Request,
     (headers, response).into_response()
 }
 
-async fn static_file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
+async fn serve_static_file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
     let (media, content) = match name.as_str() {
         "page.css" => ("text/css", include_str!("../web_ui/page.css")),
         "page.js" => ("text/javascript", include_str!("../web_ui/page.js")),

@@ -8,7 +8,7 @@ const CHILD: &str = "SERIATIM_TEST_OWN_PROCESS";
 
 /// Returns `true` if the calling test is the only test in its process. Otherwise, reruns the test in a child process,
 /// asserts that it passes, and returns `false`, after which the caller must return.
-pub(crate) fn is_alone_or_rerun() -> bool {
+pub(crate) fn ensure_own_process() -> bool {
     if env::var_os(CHILD).is_some() || env::var("NEXTEST_EXECUTION_MODE").is_ok_and(|mode| mode == "process-per-test") {
         return true;
     }

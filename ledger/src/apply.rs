@@ -42,7 +42,7 @@ use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 use authority::BatchPolicies;
 pub use authority::{PolicyEffects, PolicyRefusal, PolicyTable, PolicyView};
 pub use decode::DecodedBundle;
-use prepare::PreparedMember;
+use prepare::PreparedTransaction;
 use resolve::ResolvedTransaction;
 
 /// A bundle whose certificates were checked against the active validator set.
@@ -91,7 +91,7 @@ impl<'a> AdmittedBundle<'a> {
     ) -> Result<Self, AdmissionFault> {
         let bytes = bundle::unpack(&certified.bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
-        let verdicts = validators.admit_with_verified(
+        let verdicts = validators.check_certificates_skipping_verified(
             &layout.digest(),
             layout.members().len(),
             &certified.certificates,
@@ -113,10 +113,10 @@ impl<'a> AdmittedBundle<'a> {
         let layout = BundleLayout::read(&bytes, limits)?;
         let is_sequenced =
             |member: usize| u32::try_from(member).is_ok_and(|member| sequenced.binary_search(&member).is_ok());
-        let passed = layout.submissions().iter().flat_map(|submission| {
+        let validity_flags = layout.submissions().iter().flat_map(|submission| {
             std::iter::repeat_n(submission.members.clone().any(is_sequenced), submission.members.len())
         });
-        let verdicts = Cow::Owned(VerdictBitmap::of(&passed.collect::<Vec<_>>()));
+        let verdicts = Cow::Owned(VerdictBitmap::of(&validity_flags.collect::<Vec<_>>()));
         Ok(Self { bytes, layout, verdicts })
     }
 
@@ -253,7 +253,7 @@ pub fn apply_decoded(
     context: &BatchContext<'_>,
     bundle: &DecodedBundle,
 ) -> Result<BatchEffects, ViewFault> {
-    if bundle.members.iter().flatten().any(|member| member.received.uses_policies()) {
+    if bundle.transactions.iter().flatten().any(|member| member.transaction.uses_policies()) {
         return Err(ViewFault("the bundle uses signing policies, which this view does not provide".into()));
     }
     apply_with_policies(view, &PolicyTable::default(), threads, context, bundle).map(|(effects, _)| effects)
@@ -274,19 +274,20 @@ pub fn apply_with_policies(
     bundle: &DecodedBundle,
 ) -> Result<(BatchEffects, PolicyEffects), ViewFault> {
     assert_eq!(bundle.protocol, context.protocol, "a bundle is decoded for the active version");
-    let members = prepare::prepare_members(view, policies, threads, context, bundle)?;
+    let members = prepare::prepare_transactions(view, policies, threads, context, bundle)?;
     assert_eq!(members.len(), bundle.layout.members().len(), "every member of the bundle has one slot");
     let id_hasher = IdHasherBuilder::new(bundle.layout.digest().as_bytes());
     let mut policies = BatchPolicies::new(policies, context.log_time);
-    let sequenced =
+    let sequenced_bundle =
         prepare::assign_log_positions(&members, bundle.layout.submissions(), context, &mut policies, id_hasher)?;
-    let components = &bundle.components;
+    let components = &bundle.conflict_components;
     debug_assert!(
         components.iter().all(|submissions| submissions.is_sorted()),
         "a component keeps the order of the log"
     );
-    let resolved = parallel_resolve(view, threads, context, &members, &sequenced, components)?;
-    let mut effects = assemble_effects(threads, context, &members, sequenced, resolved);
+    let resolved_transactions =
+        resolve_outcomes_in_parallel(view, threads, context, &members, &sequenced_bundle, components)?;
+    let mut effects = assemble_effects(threads, context, &members, sequenced_bundle, resolved_transactions);
     if is_injected(InjectedBug::NondeterministicOutcomes) && injected_bugs::random_bool() {
         effects.leaves.reverse();
     }
@@ -308,8 +309,8 @@ pub fn command_outputs(
 
 /// A transaction of a bundle that has been assigned a log position.
 #[derive(Debug, Clone, Copy)]
-struct SequencedMember {
-    member: usize,
+struct SequencedTransaction {
+    index_in_bundle: usize,
     sequence: Sequence,
     stamp: Sequence,
 }
@@ -321,31 +322,31 @@ struct SequencedSubmission {
     transaction_range: Range<usize>,
     /// The index of the first transaction in the submission that was already sequenced, if any. The rest of its atomic
     /// group is then rejected.
-    first_duplicate: Option<usize>,
+    first_duplicate_index: Option<usize>,
 }
 
 /// A bundle whose transactions have been assigned log positions but not yet outcomes.
 struct SequencedBundle {
-    transactions: Vec<SequencedMember>,
+    transactions: Vec<SequencedTransaction>,
     submissions: Vec<SequencedSubmission>,
     results: Vec<MemberResult>,
     has_commands: bool,
     id_hasher: IdHasherBuilder,
 }
 
-fn parallel_resolve(
+fn resolve_outcomes_in_parallel(
     view: &dyn LedgerView,
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
-    members: &[Option<PreparedMember<'_>>],
+    members: &[Option<PreparedTransaction<'_>>],
     sequenced: &SequencedBundle,
     components: &[Vec<usize>],
 ) -> Result<Vec<Option<ResolvedTransaction>>, ViewFault> {
-    let resolved = parallel::map(threads, components, |submissions| {
-        resolve::resolve_component(view, context, members, sequenced, submissions)
+    let outcomes_by_component = parallel::map(threads, components, |submissions| {
+        resolve::resolve_conflict_component(view, context, members, sequenced, submissions)
     });
     let mut by_index: Vec<Option<ResolvedTransaction>> = sequenced.transactions.iter().map(|_| None).collect();
-    for component in resolved {
+    for component in outcomes_by_component {
         for (index, outcome) in component? {
             let slot = by_index.get_mut(index).expect("only sequenced transactions are resolved");
             assert!(slot.replace(outcome).is_none(), "a transaction is resolved once");
@@ -357,38 +358,41 @@ fn parallel_resolve(
 fn assemble_effects(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
-    members: &[Option<PreparedMember<'_>>],
+    members: &[Option<PreparedTransaction<'_>>],
     sequenced: SequencedBundle,
     resolved: Vec<Option<ResolvedTransaction>>,
 ) -> BatchEffects {
     let mut effects = BatchEffects { results: sequenced.results, ..BatchEffects::default() };
-    let created = resolved.iter().flatten().map(|resolved| resolved.created.len()).sum();
-    let consumed = resolved.iter().flatten().map(|resolved| resolved.consumed.len()).sum();
-    let mut is_consumed = vec![false; created];
+    let created_count = resolved.iter().flatten().map(|resolved| resolved.created_outputs.len()).sum();
+    let consumed_count = resolved.iter().flatten().map(|resolved| resolved.consumed_outputs.len()).sum();
+    let mut is_consumed = vec![false; created_count];
     effects.records.reserve(resolved.len());
-    effects.created.reserve(created);
-    effects.consumed.reserve(consumed);
+    effects.created.reserve(created_count);
+    effects.consumed.reserve(consumed_count);
     for (member, resolved) in sequenced.transactions.iter().zip(resolved) {
         let resolved = resolved.expect("every sequenced transaction is in exactly one component");
-        let prepared = members.get(member.member).and_then(Option::as_ref);
-        let prepared = prepared.expect("only prepared members are sequenced");
-        let transaction = prepared.id();
+        let prepared_transaction = members.get(member.index_in_bundle).and_then(Option::as_ref);
+        let prepared_transaction = prepared_transaction.expect("only prepared members are sequenced");
+        let transaction = prepared_transaction.id();
         assert!(
             resolved.outcome.is_committed()
-                || (resolved.consumed.is_empty() && resolved.created.is_empty() && resolved.claimed_keys.is_empty()),
+                || (resolved.consumed_outputs.is_empty()
+                    && resolved.created_outputs.is_empty()
+                    && resolved.committed_terms_and_notes.is_empty()),
             "a rejected transaction has no effect"
         );
-        effects.expired_by = effects.expired_by.max(prepared.body().valid_until);
-        for output in resolved.consumed {
+        effects.expired_by = effects.expired_by.max(prepared_transaction.body().valid_until);
+        for output in resolved.consumed_outputs {
             // `effects.created` is sorted by log position and output index, so a binary search works.
-            let find = || effects.created.binary_search_by_key(&(output.place, output.id), |it| (it.place, it.id)).ok();
-            let creation = (output.place.sequence >= context.next).then(find).flatten();
+            let find_creation_index =
+                || effects.created.binary_search_by_key(&(output.place, output.id), |it| (it.place, it.id)).ok();
+            let creation = (output.place.sequence >= context.next).then(find_creation_index).flatten();
             let slot = creation.and_then(|index| is_consumed.get_mut(index));
             let born_in_batch = slot.is_some_and(|slot| !std::mem::replace(slot, true));
             effects.consumed.push(ConsumedOutput { output, spender: member.sequence, born_in_batch });
         }
-        effects.settled.extend(resolved.claimed_keys.into_iter().map(|key| (key, member.sequence)));
-        effects.created.extend(resolved.created);
+        effects.settled.extend(resolved.committed_terms_and_notes.into_iter().map(|key| (key, member.sequence)));
+        effects.created.extend(resolved.created_outputs);
         let record = OutcomeRecord {
             sequence: member.sequence,
             transaction,
@@ -396,8 +400,8 @@ fn assemble_effects(
             log_time: context.log_time,
             outcome: resolved.outcome,
         };
-        effects.refunds.extend(refunds(&record, &prepared.body().intent));
-        for note in prepared.body().notes.iter().filter(|_| record.outcome.is_committed()) {
+        effects.refunds.extend(refunds(&record, &prepared_transaction.body().intent));
+        for note in prepared_transaction.body().notes.iter().filter(|_| record.outcome.is_committed()) {
             if let Note::Description(description) = note {
                 effects.descriptions.push((description.clone(), member.sequence));
             }
@@ -413,8 +417,8 @@ fn assemble_effects(
     effects
 }
 
-fn unspent_output(
-    member: &SequencedMember,
+fn new_unspent_output(
+    member: &SequencedTransaction,
     transaction: &TransactionId,
     position: usize,
     id: OutputId,

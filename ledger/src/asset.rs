@@ -21,9 +21,9 @@ pub struct Symbol {
 
 /// The error returned when text is not a valid asset symbol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a symbol is 1 to 16 ASCII letters, digits, '.', '-' or '_', found {found:?}")]
+#[error("a symbol is 1 to 16 ASCII letters, digits, '.', '-' or '_', found {invalid_text:?}")]
 pub struct SymbolSyntax {
-    found: String,
+    invalid_text: String,
 }
 
 impl Symbol {
@@ -31,10 +31,10 @@ impl Symbol {
     #[must_use]
     pub fn as_str(&self) -> &str {
         // The conversion cannot fail, because the constructor accepts only ASCII.
-        std::str::from_utf8(self.unpadded()).unwrap_or_default()
+        std::str::from_utf8(self.unpadded_bytes()).unwrap_or_default()
     }
 
-    fn unpadded(&self) -> &[u8] {
+    fn unpadded_bytes(&self) -> &[u8] {
         let length = self.bytes.iter().position(|byte| *byte == 0).unwrap_or(SYMBOL_BYTES_MAX);
         self.bytes.get(..length).unwrap_or_default()
     }
@@ -56,7 +56,7 @@ impl FromStr for Symbol {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if !is_symbol(text.as_bytes()) {
-            return Err(SymbolSyntax { found: text.chars().take(40).collect() });
+            return Err(SymbolSyntax { invalid_text: text.chars().take(40).collect() });
         }
         let mut bytes = [0_u8; SYMBOL_BYTES_MAX];
         for (slot, byte) in bytes.iter_mut().zip(text.bytes()) {
@@ -81,7 +81,7 @@ impl fmt::Debug for Symbol {
 // A symbol is encoded as one length byte followed by its text. Decoding accepts only this canonical form.
 impl BorshSerialize for Symbol {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
-        let text = self.unpadded();
+        let text = self.unpadded_bytes();
         let length = u8::try_from(text.len()).expect("a symbol has at most 16 bytes");
         writer.write_all(&[length])?;
         writer.write_all(text)
@@ -98,7 +98,7 @@ impl BorshDeserialize for Symbol {
         reader.read_exact(text)?;
         if !is_symbol(text) {
             let found = String::from_utf8_lossy(text).into_owned();
-            return Err(io::Error::new(io::ErrorKind::InvalidData, SymbolSyntax { found }));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, SymbolSyntax { invalid_text: found }));
         }
         Ok(Self { bytes })
     }

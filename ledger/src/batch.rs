@@ -44,12 +44,12 @@ pub struct BatchRecord {
     /// The outcomes of the transactions that this batch sequenced, in log order.
     pub records: Vec<OutcomeRecord>,
     /// For each outcome record, the index of its transaction in the bundle.
-    members: Vec<u32>,
+    indices_in_bundle: Vec<u32>,
     /// The outputs that commands consumed, in order. They are stored because a command does not list its inputs.
-    chosen: Vec<StoredOutput>,
+    command_inputs: Vec<StoredOutput>,
     /// The log position at which each explicit input was created, for all committed transactions in order. All other
     /// data about an input is in the transaction that consumes it.
-    creators: Vec<Sequence>,
+    input_creator_positions: Vec<Sequence>,
     /// The configuration change that this batch applied, if any.
     #[borsh(serialize_with = "write_change", deserialize_with = "read_change")]
     pub change: Option<ConfigurationChange>,
@@ -78,7 +78,7 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
     let signed = change
         .map(DecodedChange::decode_with_newest_protocol)
-        .and_then(DecodedChange::signed)
+        .and_then(DecodedChange::into_signed_change)
         .map(|signed| (signed.change.before.protocol, signed.change.after.protocol));
     match (change, signed) {
         (Some(ConfigurationChange::RaiseProtocol(raised)), _) if *raised >= Protocol::REFERENCES => raised.number(),
@@ -140,24 +140,32 @@ impl BatchRecord {
                 *slot = u32::try_from(member).expect("the limits keep bundles small");
             }
         }
-        let first = effects.records.first().map(|record| record.sequence.get()).unwrap_or_default();
+        let first_log_position = effects.records.first().map(|record| record.sequence.get()).unwrap_or_default();
         let by_command = |sequence: Sequence| {
-            let position = usize::try_from(sequence.get().checked_sub(first)?).ok()?;
+            let position = usize::try_from(sequence.get().checked_sub(first_log_position)?).ok()?;
             match &effects.records.get(position)?.outcome {
-                RecordedOutcome::Committed { chosen } => (!chosen.is_empty()).then_some(()),
+                RecordedOutcome::Committed { chosen: command_inputs } => (!command_inputs.is_empty()).then_some(()),
                 RecordedOutcome::Rejected(_) => None,
             }
         };
-        let mut chosen = Vec::new();
+        let mut command_inputs = Vec::new();
         let mut creators = Vec::new();
         for consumed in &effects.consumed {
             match by_command(consumed.spender) {
-                Some(()) => chosen.push(StoredOutput::from_output(&consumed.output)),
+                Some(()) => command_inputs.push(StoredOutput::from_output(&consumed.output)),
                 None => creators.push(consumed.output.place.sequence),
             }
         }
         (
-            Self { head, bundle, records: effects.records, members, chosen, creators, change: None },
+            Self {
+                head,
+                bundle,
+                records: effects.records,
+                indices_in_bundle: members,
+                command_inputs,
+                input_creator_positions: creators,
+                change: None,
+            },
             effects.results,
         )
     }
@@ -169,9 +177,9 @@ impl BatchRecord {
             head,
             bundle: Vec::new(),
             records: Vec::new(),
-            members: Vec::new(),
-            chosen: Vec::new(),
-            creators: Vec::new(),
+            indices_in_bundle: Vec::new(),
+            command_inputs: Vec::new(),
+            input_creator_positions: Vec::new(),
             change: Some(change),
         }
     }
@@ -179,9 +187,9 @@ impl BatchRecord {
     /// The canonical encoding, in which nodes store and serve the record.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        const RECORD_BYTES: usize = 96;
+        const OUTCOME_RECORD_BYTES_ESTIMATE: usize = 96;
         const OVERHEAD_BYTES: usize = 1024;
-        let records_bytes = self.records.len().saturating_mul(RECORD_BYTES);
+        let records_bytes = self.records.len().saturating_mul(OUTCOME_RECORD_BYTES_ESTIMATE);
         let estimated_bytes = self.bundle.len().saturating_add(records_bytes).saturating_add(OVERHEAD_BYTES);
         let mut bytes = Vec::with_capacity(estimated_bytes);
         append_canonical_bytes(&mut bytes, self);
@@ -191,40 +199,40 @@ impl BatchRecord {
     /// Returns, for each outcome record, the index of its transaction in the bundle.
     #[must_use]
     pub fn members(&self) -> &[u32] {
-        &self.members
+        &self.indices_in_bundle
     }
 
     /// Returns the outputs that commands consumed, in order. A command does not list its own inputs.
     pub fn chosen(&self) -> impl Iterator<Item = LiveOutput> {
-        self.chosen.iter().map(StoredOutput::output)
+        self.command_inputs.iter().map(StoredOutput::to_output)
     }
 
     /// Estimates the bytes that the inputs of commands occupy in this record, including their ids in the outcomes.
     #[must_use]
     pub const fn chosen_bytes_about(&self) -> usize {
         const COMMAND_INPUT_BYTES: usize = 256;
-        self.chosen.len().saturating_mul(COMMAND_INPUT_BYTES)
+        self.command_inputs.len().saturating_mul(COMMAND_INPUT_BYTES)
     }
 
     /// Returns the log position at which each explicit input was created, for all committed transactions in order. All
     /// other data about an input is in the transaction that consumes it.
     #[must_use]
     pub fn creators(&self) -> &[Sequence] {
-        &self.creators
+        &self.input_creator_positions
     }
 
     /// Returns the outcome record at log position `sequence`, or `None` if it is not in this batch.
     #[must_use]
     pub fn record(&self, sequence: Sequence) -> Option<&OutcomeRecord> {
-        let first = self.records.first()?.sequence.get();
-        self.records.get(usize::try_from(sequence.get().checked_sub(first)?).ok()?)
+        let first_log_position = self.records.first()?.sequence.get();
+        self.records.get(usize::try_from(sequence.get().checked_sub(first_log_position)?).ok()?)
     }
 
     /// Returns the canonical bytes of the transaction at index `position` in [`Self::records`].
     #[must_use]
     pub fn transaction_bytes(&self, position: usize, limits: &Limits) -> Option<Vec<u8>> {
         let (bundle, layout) = self.unpacked(limits).ok()?;
-        bundle.get(self.member_range(position, &layout)?).map(<[u8]>::to_vec)
+        bundle.get(self.transaction_byte_range(position, &layout)?).map(<[u8]>::to_vec)
     }
 
     /// Returns the decompressed bundle, and the locations of the submissions and transactions within it.
@@ -238,8 +246,8 @@ impl BatchRecord {
     }
 
     /// Returns the byte range within the bundle of the transaction at index `position` in [`Self::records`].
-    fn member_range(&self, position: usize, layout: &BundleParts) -> Option<Range<usize>> {
-        let member = usize::try_from(*self.members.get(position)?).ok()?;
+    fn transaction_byte_range(&self, position: usize, layout: &BundleParts) -> Option<Range<usize>> {
+        let member = usize::try_from(*self.indices_in_bundle.get(position)?).ok()?;
         layout.members().get(member).cloned()
     }
 
@@ -262,7 +270,7 @@ impl BatchRecord {
         bundle: &[u8],
         layout: &BundleParts,
     ) -> Result<ReceivedTransaction, BatchFault> {
-        let bytes = self.member_range(position, layout).and_then(|range| bundle.get(range));
+        let bytes = self.transaction_byte_range(position, layout).and_then(|range| bundle.get(range));
         ReceivedTransaction::decode(bytes.ok_or(BatchFault("batches (member)"))?)
             .map_err(|_reason| BatchFault("batches (transaction)"))
     }
@@ -277,15 +285,15 @@ impl BatchRecord {
         limits: &Limits,
     ) -> Result<BTreeMap<TermsId, Terms>, BatchFault> {
         let (bundle, layout) = self.unpacked(limits).map_err(|_reason| BatchFault("batches (bundle)"))?;
-        let mut proposed = BTreeMap::new();
+        let mut proposed_terms = BTreeMap::new();
         for position in positions {
             let received = self.decode_transaction(*position, &bundle, &layout)?;
             if let Intent::Movements(movements) = received.into_transaction().body.intent {
                 let entries = movements.terms.into_iter().filter(|entry| entry.action == TermsAction::Propose);
-                proposed.extend(entries.map(|entry| (entry.terms.id(), entry.terms)));
+                proposed_terms.extend(entries.map(|entry| (entry.terms.id(), entry.terms)));
             }
         }
-        Ok(proposed)
+        Ok(proposed_terms)
     }
 
     /// The terms that the batch settled or refunded.
@@ -293,16 +301,18 @@ impl BatchRecord {
     /// # Errors
     /// Fails if the stored bundle cannot be decoded.
     pub fn closed_terms(&self, limits: &Limits) -> Result<ClosedTerms, BatchFault> {
-        let mut closed = ClosedTerms::default();
+        let mut closed_terms = ClosedTerms::default();
         let transactions = self.records.iter().zip(self.transactions(limits)?);
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
             let intent = &received.transaction().body.intent;
-            closed.settled.extend(effects::settled(intent).into_iter().map(|terms| (terms, record.sequence)));
+            closed_terms
+                .settled
+                .extend(effects::settled_terms_ids(intent).into_iter().map(|terms| (terms, record.sequence)));
             let notes = received.transaction().body.notes.iter();
-            closed.settled.extend(notes.map(|note| (note.id().index_key(), record.sequence)));
-            closed.refunds.extend(effects::refunds(record, intent));
+            closed_terms.settled.extend(notes.map(|note| (note.id().index_key(), record.sequence)));
+            closed_terms.refunds.extend(effects::refunds(record, intent));
         }
-        Ok(closed)
+        Ok(closed_terms)
     }
 
     /// Computes the batch's changes to the UTXO set from its committed transactions.
@@ -318,15 +328,15 @@ impl BatchRecord {
             revealed: BTreeMap::new(),
             events: Vec::new(),
         };
-        let mut chosen = self.chosen.iter();
-        let mut creators = self.creators.iter();
+        let mut command_inputs = self.command_inputs.iter();
+        let mut creators = self.input_creator_positions.iter();
         for (record, received) in self.records.iter().zip(self.transactions(limits)?) {
             let RecordedOutcome::Committed { chosen: chosen_ids } = &record.outcome else { continue };
             update.events.extend(record.events(&received));
             match &received.transaction().body.intent {
                 Intent::Movements(movements) => {
                     let effects = Effects::of(&received.id(), &received.transaction().body);
-                    let first = update.created.len();
+                    let first_created_index = update.created.len();
                     for (position, (id, contract)) in effects.created.iter().enumerate() {
                         update.created.push(created_output(record, position, *id, *contract));
                     }
@@ -336,15 +346,15 @@ impl BatchRecord {
                         let output = LiveOutput { id: *id, origin: *origin, place: location, contract: input.contract };
                         update.consumed.push((output, record.sequence));
                     }
-                    let created = update.created.get(first..).unwrap_or_default();
-                    update.proposals.extend(proposals(&movements.terms, created));
-                    update.revealed.extend(revealed(movements));
+                    let created_outputs = update.created.get(first_created_index..).unwrap_or_default();
+                    update.proposals.extend(proposals_with_allocations(&movements.terms, created_outputs));
+                    update.revealed.extend(parties_by_consumed_allocation(movements));
                 }
                 Intent::Command(command) => {
                     let outputs: Vec<LiveOutput> =
-                        chosen.by_ref().take(chosen_ids.len()).map(StoredOutput::output).collect();
-                    let created = recompute_command_outputs(&received.id(), command, &outputs)?;
-                    for (position, (id, contract)) in created.into_iter().enumerate() {
+                        command_inputs.by_ref().take(chosen_ids.len()).map(StoredOutput::to_output).collect();
+                    let created_outputs = recompute_command_outputs(&received.id(), command, &outputs)?;
+                    for (position, (id, contract)) in created_outputs.into_iter().enumerate() {
                         update.created.push(created_output(record, position, id, contract));
                     }
                     update.consumed.extend(outputs.into_iter().map(|output| (output, record.sequence)));
@@ -373,26 +383,26 @@ fn created_output(record: &OutcomeRecord, position: usize, id: OutputId, contrac
     }
 }
 
-fn proposals(terms: &[TermsEntry], created: &[LiveOutput]) -> Vec<(TermsEntry, Vec<LiveOutput>)> {
+fn proposals_with_allocations(terms: &[TermsEntry], created: &[LiveOutput]) -> Vec<(TermsEntry, Vec<LiveOutput>)> {
     let locked_to = |entry: &TermsEntry| {
         let id = entry.terms.id();
-        let locked = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == id);
-        created.iter().filter(locked).copied().collect::<Vec<_>>()
+        let is_allocation_for_terms = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == id);
+        created.iter().filter(is_allocation_for_terms).copied().collect::<Vec<_>>()
     };
-    let proposed = terms.iter().filter(|entry| entry.action == TermsAction::Propose);
-    proposed.map(|entry| (entry.clone(), locked_to(entry))).collect()
+    let proposed_terms = terms.iter().filter(|entry| entry.action == TermsAction::Propose);
+    proposed_terms.map(|entry| (entry.clone(), locked_to(entry))).collect()
 }
 
 /// Returns the id of each allocation that the transaction settles or rejects, with the parties named in the
 /// allocation's terms.
-fn revealed(movements: &Movements) -> impl Iterator<Item = (OutputId, BTreeSet<Party>)> {
-    let concluded = movements.terms.iter().filter(|entry| entry.action != TermsAction::Propose);
-    concluded.flat_map(|entry| {
+fn parties_by_consumed_allocation(movements: &Movements) -> impl Iterator<Item = (OutputId, BTreeSet<Party>)> {
+    let closed_terms = movements.terms.iter().filter(|entry| entry.action != TermsAction::Propose);
+    closed_terms.flat_map(|entry| {
         let id = entry.terms.id();
         let parties = entry.terms.parties();
-        let locked =
+        let is_allocation_for_terms =
             move |input: &&Input| matches!(&input.contract, Contract::Allocation(allocation) if allocation.terms == id);
-        movements.inputs.iter().filter(locked).map(move |input| (input.output_id(), parties.clone()))
+        movements.inputs.iter().filter(is_allocation_for_terms).map(move |input| (input.output_id(), parties.clone()))
     })
 }
 
@@ -401,7 +411,7 @@ impl StoredOutput {
         Self { origin: output.origin, location: output.place, contract: output.contract }
     }
 
-    fn output(&self) -> LiveOutput {
+    fn to_output(&self) -> LiveOutput {
         let id = self.origin.output_id(&self.contract);
         LiveOutput { id, origin: self.origin, place: self.location, contract: self.contract }
     }

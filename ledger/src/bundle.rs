@@ -48,7 +48,7 @@ pub struct Submission {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleParts {
     submissions: Vec<Submission>,
-    members: Vec<Range<usize>>,
+    transaction_byte_ranges: Vec<Range<usize>>,
 }
 
 /// A bundle's digest, and the locations of the submissions and transactions in its bytes.
@@ -105,23 +105,23 @@ impl BundleParts {
         let mut members = Vec::new();
         for _ in 0..submissions_count {
             let stamp = Sequence::new(u64::from_le_bytes(cursor.take()?));
-            let first = members.len();
+            let first_member_index = members.len();
             for _ in 0..u16::from_le_bytes(cursor.take()?) {
                 let length = u32::from_le_bytes(cursor.take()?);
                 members.push(cursor.skip(usize::try_from(length).unwrap_or(usize::MAX))?);
             }
-            if members.len() == first {
+            if members.len() == first_member_index {
                 return Err(BundleFault::Malformed("a submission without members"));
             }
             if members.len() > limits.bundle_transactions_max {
                 return Err(BundleFault::TooLarge("transactions"));
             }
-            submissions.push(Submission { stamp, members: first..members.len() });
+            submissions.push(Submission { stamp, members: first_member_index..members.len() });
         }
         if cursor.position != bytes.len() {
             return Err(BundleFault::Malformed("bytes after the last submission"));
         }
-        Ok(Self { submissions, members })
+        Ok(Self { submissions, transaction_byte_ranges: members })
     }
 
     /// The submissions in order.
@@ -133,7 +133,7 @@ impl BundleParts {
     /// Byte ranges of the transactions in order.
     #[must_use]
     pub fn members(&self) -> &[Range<usize>] {
-        &self.members
+        &self.transaction_byte_ranges
     }
 }
 
@@ -228,7 +228,7 @@ impl Cursor<'_> {
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BundleFault> {
         let range = self.skip(N)?;
-        let taken = self.bytes.get(range).and_then(|bytes| bytes.try_into().ok());
-        taken.ok_or(BundleFault::Malformed("unexpected end of data"))
+        let array = self.bytes.get(range).and_then(|bytes| bytes.try_into().ok());
+        array.ok_or(BundleFault::Malformed("unexpected end of data"))
     }
 }

@@ -16,7 +16,7 @@ use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 /// the first byte, and zeros in the unused bits. Anything else does not decode.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct VerdictBitmap {
-    transactions: u32,
+    transaction_count: u32,
     bits: Vec<u8>,
 }
 
@@ -30,7 +30,7 @@ impl VerdictBitmap {
         // Fold each byte's verdicts in reverse, so that the first verdict lands in the lowest bit.
         let pack = |verdicts: &[bool]| verdicts.iter().rev().fold(0_u8, |byte, passed| (byte << 1) | u8::from(*passed));
         let bits = verdicts.chunks(8).map(pack).collect();
-        Self { transactions: u32::try_from(verdicts.len()).expect("bundles are small"), bits }
+        Self { transaction_count: u32::try_from(verdicts.len()).expect("bundles are small"), bits }
     }
 
     /// Returns whether the transaction at `index` passed stateless validation, or `None` if `index` is out of range.
@@ -47,13 +47,13 @@ impl VerdictBitmap {
     /// Number of verdicts.
     #[must_use]
     pub fn len(&self) -> usize {
-        usize::try_from(self.transactions).unwrap_or(usize::MAX)
+        usize::try_from(self.transaction_count).unwrap_or(usize::MAX)
     }
 
     /// Whether there are no verdicts.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.transactions == 0
+        self.transaction_count == 0
     }
 
     /// Whether every transaction in the bundle failed stateless validation.
@@ -73,7 +73,7 @@ impl BorshDeserialize for VerdictBitmap {
         if !has_exact_length || padding_bits != 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a verdict bitmap has one bit per transaction"));
         }
-        Ok(Self { transactions, bits })
+        Ok(Self { transaction_count: transactions, bits })
     }
 }
 
@@ -89,14 +89,14 @@ pub struct Attested {
 }
 
 impl Attested {
-    fn message(&self) -> [u8; 48] {
+    fn signing_message(&self) -> [u8; 48] {
         message(b"seriatim certify", &tagged_hash(b"seriatim verdict", &[&canonical_bytes(self)]))
     }
 
     /// Signs the statement with a validator's key.
     #[must_use]
     pub fn certify(self, key: &SigningKey) -> Certificate {
-        let signature = key.sign(&self.message());
+        let signature = key.sign(&self.signing_message());
         Certificate { validator: key.party(), attested: self, signature }
     }
 }
@@ -116,7 +116,7 @@ impl Certificate {
     /// Returns the certificate's signer, message and signature, for batch verification.
     #[must_use]
     pub fn claim(&self) -> SignatureClaim {
-        SignatureClaim { signer: self.validator, message: self.attested.message(), signature: self.signature }
+        SignatureClaim { signer: self.validator, message: self.attested.signing_message(), signature: self.signature }
     }
 
     fn verify(&self) -> Result<(), CertificateFault> {
@@ -183,11 +183,11 @@ impl ValidatorSet {
         transactions: usize,
         certificates: &'a [Certificate],
     ) -> Result<&'a VerdictBitmap, CertificateFault> {
-        self.admit_with_verified(bundle, transactions, certificates, &[])
+        self.check_certificates_skipping_verified(bundle, transactions, certificates, &[])
     }
 
     /// Like [`Self::admit`], but skips the signature check for certificates that are equal to one in `verified`.
-    pub(crate) fn admit_with_verified<'a>(
+    pub(crate) fn check_certificates_skipping_verified<'a>(
         &self,
         bundle: &BundleDigest,
         transactions: usize,
@@ -197,7 +197,7 @@ impl ValidatorSet {
         let mut validators = BTreeSet::new();
         let mut agreed_verdicts: Option<&VerdictBitmap> = None;
         for certificate in certificates {
-            self.check(bundle, transactions, certificate)?;
+            self.check_certificate_metadata(bundle, transactions, certificate)?;
             if !verified.contains(certificate) {
                 certificate.verify()?;
             }
@@ -212,7 +212,7 @@ impl ValidatorSet {
             .ok_or(CertificateFault::TooFew { found: validators.len(), required: self.required })
     }
 
-    fn check(
+    fn check_certificate_metadata(
         &self,
         bundle: &BundleDigest,
         transactions: usize,

@@ -15,11 +15,11 @@ use crate::setting::Setting;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodedChange<'a> {
     /// An ordinary change, with no embedded setting or signed change.
-    Plain(&'a ConfigurationChange),
+    Ordinary(&'a ConfigurationChange),
     /// A change to a replicated setting.
     Setting(Setting),
     /// A change that governors have signed.
-    Signed(Box<SignedChange>),
+    GovernorSigned(Box<SignedChange>),
 }
 
 impl<'a> DecodedChange<'a> {
@@ -28,9 +28,11 @@ impl<'a> DecodedChange<'a> {
     #[must_use]
     pub fn decode(protocol: Protocol, change: &'a ConfigurationChange) -> Self {
         if let Some(signed) = SignedChange::of(change).filter(|_| protocol >= Protocol::GOVERNORS) {
-            return Self::Signed(Box::new(signed));
+            return Self::GovernorSigned(Box::new(signed));
         }
-        Setting::of(change).filter(|setting| protocol >= setting.protocol()).map_or(Self::Plain(change), Self::Setting)
+        Setting::of(change)
+            .filter(|setting| protocol >= setting.protocol())
+            .map_or(Self::Ordinary(change), Self::Setting)
     }
 
     /// Decodes a configuration change under the newest protocol, regardless of the active version. This is correct for
@@ -42,13 +44,13 @@ impl<'a> DecodedChange<'a> {
 
     /// Returns the governor-signed change, or `None` for any other kind of change.
     #[must_use]
-    pub fn signed(self) -> Option<SignedChange> {
-        if let Self::Signed(signed) = self { Some(*signed) } else { None }
+    pub fn into_signed_change(self) -> Option<SignedChange> {
+        if let Self::GovernorSigned(signed) = self { Some(*signed) } else { None }
     }
 
     /// Returns the setting, or `None` for any other kind of change.
     #[must_use]
-    pub fn setting(self) -> Option<Setting> {
+    pub fn into_setting(self) -> Option<Setting> {
         if let Self::Setting(setting) = self { Some(setting) } else { None }
     }
 }
@@ -58,9 +60,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_is_a_plain_removal_before_its_protocol() {
+    fn a_setting_is_not_decoded_until_its_protocol_version_is_active() {
         let change = Setting::MakePrivate.change();
-        assert_eq!(DecodedChange::decode(Protocol::REFERENCES, &change), DecodedChange::Plain(&change));
+        assert_eq!(DecodedChange::decode(Protocol::REFERENCES, &change), DecodedChange::Ordinary(&change));
         assert_eq!(DecodedChange::decode(Protocol::PRIVACY, &change), DecodedChange::Setting(Setting::MakePrivate));
     }
 }

@@ -15,7 +15,7 @@ use injected_bugs::{InjectedBug, is_injected};
 
 use crate::identifier::{AtomicGroupId, ClusterId, TransactionId};
 use crate::limits::Limits;
-use crate::policy::{KeyClaim, Policy, SIGNATURES_MAX};
+use crate::policy::{Policy, SIGNATURES_MAX, UnverifiedSignature};
 use crate::rejection::{Counted, Rejection};
 use crate::transaction::{Intent, ReceivedTransaction};
 
@@ -31,14 +31,14 @@ pub struct LedgerIdentity {
 /// A transaction that passed stateless validation, including signature verification.
 #[derive(Debug, Clone, Copy)]
 pub struct Checked<'a> {
-    received: &'a ReceivedTransaction,
+    transaction: &'a ReceivedTransaction,
 }
 
 impl<'a> Checked<'a> {
     /// The transaction that was checked.
     #[must_use]
     pub const fn received(&self) -> &'a ReceivedTransaction {
-        self.received
+        self.transaction
     }
 }
 
@@ -53,9 +53,9 @@ pub fn check_submissions<'a>(
     let mut verdicts: Vec<Vec<Result<(), Rejection>>> = submissions
         .iter()
         .map(|members| {
-            let group = check_group(members, limits);
+            let group = check_atomic_group(members, limits);
             let structure = |member| check_structure(member, identity, limits);
-            members.iter().map(|member| lowest_rejection(structure(member), group.clone())).collect()
+            members.iter().map(|member| rejection_with_lowest_code(structure(member), group.clone())).collect()
         })
         .collect();
     reject_invalid_signatures(submissions, &mut verdicts);
@@ -64,7 +64,11 @@ pub fn check_submissions<'a>(
         .zip(verdicts)
         .map(|(members, verdicts)| {
             let verdicts = propagate_group_rejection(verdicts);
-            members.iter().zip(verdicts).map(|(received, verdict)| verdict.map(|()| Checked { received })).collect()
+            members
+                .iter()
+                .zip(verdicts)
+                .map(|(received, verdict)| verdict.map(|()| Checked { transaction: received }))
+                .collect()
         })
         .collect()
 }
@@ -81,8 +85,8 @@ pub fn check_structure(
     let body = &received.transaction().body;
     if received.encoded_bytes() > limits.transaction_bytes_max {
         return Err(Rejection::TooLarge {
-            bytes: count(received.encoded_bytes()),
-            bytes_max: count(limits.transaction_bytes_max),
+            bytes: length_to_u64(received.encoded_bytes()),
+            bytes_max: length_to_u64(limits.transaction_bytes_max),
         });
     }
     if body.cluster != identity.cluster {
@@ -100,7 +104,7 @@ pub fn check_structure(
     }
     match &body.intent {
         Intent::Movements(movements) => {
-            movements::check_counts(movements, limits)?;
+            movements::check_count_limits(movements, limits)?;
             if body.notes.is_empty() {
                 movements::check_not_empty(movements)?;
             }
@@ -108,7 +112,7 @@ pub fn check_structure(
             movements::check(movements, body, &received.id())?;
         }
         Intent::Command(command) => {
-            command::check_counts(command, limits)?;
+            command::check_count_limits(command, limits)?;
             check_signers(received)?;
             command::check(command, &body.signers)?;
         }
@@ -118,19 +122,22 @@ pub fn check_structure(
 
 fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {
     let signers = &received.transaction().body.signers;
-    let unsorted = signers.iter().zip(signers.iter().skip(1)).position(|(earlier, later)| earlier >= later);
-    if let Some(position) = unsorted {
-        return Err(Rejection::SignersUnsorted { signer: index(position.saturating_add(1)) });
+    let first_unsorted_index = signers.iter().zip(signers.iter().skip(1)).position(|(earlier, later)| earlier >= later);
+    if let Some(position) = first_unsorted_index {
+        return Err(Rejection::SignersUnsorted { signer: index_to_u16(position.saturating_add(1)) });
     }
     let signed = received.authorizations().filter(|authorization| authorization.signature_count() > 0).count();
     if signed != signers.len() {
-        return Err(Rejection::SignatureCount { signatures: count(signed), signers: count(signers.len()) });
+        return Err(Rejection::SignatureCount {
+            signatures: length_to_u64(signed),
+            signers: length_to_u64(signers.len()),
+        });
     }
     Ok(())
 }
 
 /// Combines two verdicts. If both are rejections, returns the rejection with the lower error code.
-fn lowest_rejection(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejection> {
+fn rejection_with_lowest_code(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejection> {
     match (a, b) {
         (Err(a), Err(b)) => Err(if b.code() < a.code() { b } else { a }),
         (a, b) => a.and(b),
@@ -138,7 +145,7 @@ fn lowest_rejection(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Resul
 }
 
 /// Checks that an atomic group is within the size limit, complete and in its signed order.
-fn check_group(members: &[ReceivedTransaction], limits: &Limits) -> Result<(), Rejection> {
+fn check_atomic_group(members: &[ReceivedTransaction], limits: &Limits) -> Result<(), Rejection> {
     check_count_limit(Counted::GroupMembers, members.len(), limits.group_members_max)?;
     if group_is_complete(members) { Ok(()) } else { Err(Rejection::GroupIncomplete {}) }
 }
@@ -159,23 +166,25 @@ pub fn group_is_complete(members: &[ReceivedTransaction]) -> bool {
 
 /// Rejects every member of an atomic group if any member is rejected.
 fn propagate_group_rejection(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result<(), Rejection>> {
-    let first = verdicts
+    let first_rejection = verdicts
         .iter()
         .enumerate()
-        .find_map(|(member, verdict)| verdict.as_ref().err().map(|reason| (index(member), reason.code())));
-    let Some((member, code)) = first else { return verdicts };
+        .find_map(|(member, verdict)| verdict.as_ref().err().map(|reason| (index_to_u16(member), reason.code())));
+    let Some((member, code)) = first_rejection else { return verdicts };
     verdicts.into_iter().map(|verdict| verdict.and(Err(Rejection::GroupMemberRejected { member, code }))).collect()
 }
 
 /// Rejects the otherwise valid transactions that have an invalid signature. All signatures are first verified in one
 /// batch, and transactions are checked individually only if that batch fails.
 fn reject_invalid_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mut [Vec<Result<(), Rejection>>]) {
-    let passed = || {
+    let valid_transactions = || {
         submissions.iter().zip(verdicts.iter()).flat_map(|(members, verdicts)| {
             members.iter().zip(verdicts).filter(|(_, verdict)| verdict.is_ok()).map(|(member, _)| member)
         })
     };
-    if is_injected(InjectedBug::SignatureUnchecked) || KeyClaim::all_valid(passed().flat_map(signature_claims)) {
+    if is_injected(InjectedBug::SignatureUnchecked)
+        || UnverifiedSignature::all_valid(valid_transactions().flat_map(signatures_to_verify))
+    {
         return;
     }
     for (members, verdicts) in submissions.iter().zip(verdicts.iter_mut()) {
@@ -187,32 +196,32 @@ fn reject_invalid_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &
 
 fn check_signatures(received: &ReceivedTransaction) -> Result<(), Rejection> {
     // Skip batch verification for a single signature, so that it is not verified twice.
-    if received.signature_count() > 1 && KeyClaim::all_valid(signature_claims(received)) {
+    if received.signature_count() > 1 && UnverifiedSignature::all_valid(signatures_to_verify(received)) {
         return Ok(());
     }
-    match received.claims().find(|(_, claim)| !claim.is_valid()) {
-        Some((signer, _)) => Err(Rejection::SignatureInvalid { signer: index(signer) }),
+    match received.signatures_to_verify().find(|(_, claim)| !claim.is_valid()) {
+        Some((signer, _)) => Err(Rejection::SignatureInvalid { signer: index_to_u16(signer) }),
         None => Ok(()),
     }
 }
 
-fn signature_claims(received: &ReceivedTransaction) -> impl Iterator<Item = KeyClaim> {
+fn signatures_to_verify(received: &ReceivedTransaction) -> impl Iterator<Item = UnverifiedSignature> {
     let is_skipped = is_injected(InjectedBug::PolicySignatureUnchecked) && received.uses_policies();
-    received.claims().map(|(_, claim)| claim).filter(move |_| !is_skipped)
+    received.signatures_to_verify().map(|(_, claim)| claim).filter(move |_| !is_skipped)
 }
 
 fn check_count_limit(counted: Counted, length: usize, length_max: usize) -> Result<(), Rejection> {
     if length <= length_max {
         return Ok(());
     }
-    Err(Rejection::TooMany { counted, count: count(length), count_max: count(length_max) })
+    Err(Rejection::TooMany { counted, count: length_to_u64(length), count_max: length_to_u64(length_max) })
 }
 
-fn count(length: usize) -> u64 {
+fn length_to_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
 /// Converts an index to `u16`, saturating on overflow. The protocol limits keep valid indices below 2^16.
-fn index(position: usize) -> u16 {
+fn index_to_u16(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }

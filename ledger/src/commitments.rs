@@ -63,7 +63,7 @@ impl Commitments {
             self.head.unspent.insert(&created.id);
         }
         assert!(
-            log_time >= self.head.log_time || is_injected(InjectedBug::LogTimeRunsBack),
+            log_time >= self.head.log_time || is_injected(InjectedBug::LogTimeRunsBackwards),
             "log time never runs backwards"
         );
         self.head = Head {

@@ -12,18 +12,18 @@ use crate::identifier::Party;
 
 /// A node's report of which batches are proved and archived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Coverage {
+pub struct ProofCoverage {
     /// Whether the ledger tracks which batches have been proved. This is `false` before protocol 12, and the batch sets
     /// in this report are then empty.
     pub is_tracked: bool,
     /// The batches that the required number of provers have proved.
-    pub proved: BatchSet,
+    pub proved_batches: BatchSet,
     /// The batches that were skipped or pruned without being proved. Attestation and pruning cannot advance past them.
-    pub gaps: BatchSet,
+    pub proof_gaps: BatchSet,
     /// Unproved batches that the operator or the governors have acknowledged.
-    pub acknowledged: BatchSet,
+    pub acknowledged_gaps: BatchSet,
     /// The batches that each prover key has proved, including keys that have since been removed.
-    pub proved_by: BTreeMap<Party, BatchSet>,
+    pub batches_by_prover: BTreeMap<Party, BatchSet>,
     /// The first batch whose evidence the nodes retain.
     pub earliest_evidence_batch: u64,
     /// The cluster's incarnation; empty before protocol 6.
@@ -31,14 +31,14 @@ pub struct Coverage {
     /// The first batch of this incarnation; 0 before protocol 6.
     pub incarnation_first_batch: u64,
     /// The last batch that the archive has confirmed; `None` if pruning does not wait for an archive.
-    pub archived_batch: Option<u64>,
+    pub last_archived_batch: Option<u64>,
 }
 
-impl Coverage {
+impl ProofCoverage {
     /// Returns the first batch at or after `from` that is neither proved nor acknowledged.
     #[must_use]
-    pub fn first_needing_proof(&self, from: u64) -> u64 {
-        self.proved.union(&self.acknowledged).first_missing(from)
+    pub fn first_batch_needing_proof(&self, from: u64) -> u64 {
+        self.proved_batches.union(&self.acknowledged_gaps).first_missing(from)
     }
 }
 
@@ -48,13 +48,13 @@ pub struct BatchSet(Vec<(u64, u64)>);
 
 impl BatchSet {
     /// Returns the batches that occur in at least `required` of the sets. A `required` of 0 is treated as 1.
-    pub fn quorum<'a>(sets: impl IntoIterator<Item = &'a Self>, required: usize) -> Self {
+    pub fn batches_with_quorum<'a>(sets: impl IntoIterator<Item = &'a Self>, required: usize) -> Self {
         // `levels[n]` contains the batches that occur in more than `n` of the sets processed so far.
         let mut levels = vec![Self::default(); required.max(1)];
         for set in sets {
-            let mut carried = set.clone();
+            let mut carry = set.clone();
             for level in &mut levels {
-                (*level, carried) = (level.union(&carried), level.intersection(set));
+                (*level, carry) = (level.union(&carry), level.intersection(set));
             }
         }
         levels.pop().unwrap_or_default()
@@ -68,8 +68,9 @@ impl BatchSet {
         let (first, last) = batches.into_inner();
         let start = self.0.partition_point(|(_, end)| end.saturating_add(1) < first);
         let end = self.0.partition_point(|(start, _)| *start <= last.saturating_add(1));
-        let merged = self.0.drain(start..end).fold((first, last), |all, one| (all.0.min(one.0), all.1.max(one.1)));
-        self.0.insert(start, merged);
+        let merged_range =
+            self.0.drain(start..end).fold((first, last), |all, one| (all.0.min(one.0), all.1.max(one.1)));
+        self.0.insert(start, merged_range);
     }
 
     /// The ranges in ascending order.
@@ -132,8 +133,8 @@ impl BatchSet {
         let mut rest = Vec::new();
         for &(first, last) in &self.0 {
             let mut next = Some(first);
-            let later = other.0.iter().skip(other.0.partition_point(|(_, end)| *end < first));
-            for (start, end) in later.take_while(|(start, _)| *start <= last) {
+            let remaining_ranges = other.0.iter().skip(other.0.partition_point(|(_, end)| *end < first));
+            for (start, end) in remaining_ranges.take_while(|(start, _)| *start <= last) {
                 rest.extend(next.zip(start.checked_sub(1)));
                 next = end.checked_add(1);
             }
@@ -184,7 +185,7 @@ impl fmt::Display for BatchSet {
 mod tests {
     use super::*;
 
-    fn set(bits: u8) -> BatchSet {
+    fn set_from_bits(bits: u8) -> BatchSet {
         let batches = (0..8).rev().filter(|bit| bits.rotate_right(*bit) & 1 == 1).map(u64::from);
         batches.map(|batch| batch..=batch).collect()
     }
@@ -193,16 +194,17 @@ mod tests {
     fn sets_behave_like_bit_masks() {
         let third = 0b10_1101;
         for (one, other) in (0..64).flat_map(|one| (0..64).map(move |other| (one, other))) {
-            assert_eq!(set(one).union(&set(other)), set(one | other));
-            assert_eq!(set(one).intersection(&set(other)), set(one & other));
-            assert_eq!(set(one).difference(&set(other)), set(one & !other));
-            assert_eq!(set(one).count(), u64::from(one.count_ones()));
-            assert_eq!(set(one).first_missing(0), u64::from(one.trailing_ones()));
-            let quorums = [1, 2, 3, 4].map(|required| BatchSet::quorum(&[one, other, third].map(set), required));
+            assert_eq!(set_from_bits(one).union(&set_from_bits(other)), set_from_bits(one | other));
+            assert_eq!(set_from_bits(one).intersection(&set_from_bits(other)), set_from_bits(one & other));
+            assert_eq!(set_from_bits(one).difference(&set_from_bits(other)), set_from_bits(one & !other));
+            assert_eq!(set_from_bits(one).count(), u64::from(one.count_ones()));
+            assert_eq!(set_from_bits(one).first_missing(0), u64::from(one.trailing_ones()));
+            let quorums = [1, 2, 3, 4]
+                .map(|required| BatchSet::batches_with_quorum(&[one, other, third].map(set_from_bits), required));
             let majority = (one & other) | (third & (one | other));
-            assert_eq!(quorums, [one | other | third, majority, one & other & third, 0].map(set));
+            assert_eq!(quorums, [one | other | third, majority, one & other & third, 0].map(set_from_bits));
         }
         assert!(BatchSet::from(5..=u64::MAX).difference(&(0..=u64::MAX).into()).is_empty());
-        assert_eq!([0b100, 0b10_1110].map(|bits| set(bits).to_string()), ["batch 2", "batches 1-3, 5"]);
+        assert_eq!([0b100, 0b10_1110].map(|bits| set_from_bits(bits).to_string()), ["batch 2", "batches 1-3, 5"]);
     }
 }

@@ -55,7 +55,7 @@ pub struct Dependencies {
     /// The depth of each transaction in the dependency graph.
     levels: Vec<usize>,
     /// For each transaction, its predecessor on the longest dependency chain that leads to it, if any.
-    critical_predecessors: Vec<Option<usize>>,
+    critical_path_predecessors: Vec<Option<usize>>,
 }
 
 impl Dependencies {
@@ -69,7 +69,7 @@ impl Dependencies {
         let mut access_table =
             AccessTable::new(IdHasherBuilder::new(&tagged_hash(b"seriatim depends", &id_bytes)), outputs);
         let mut dependencies =
-            Self { transactions, conflicts: Vec::new(), levels: Vec::new(), critical_predecessors: Vec::new() };
+            Self { transactions, conflicts: Vec::new(), levels: Vec::new(), critical_path_predecessors: Vec::new() };
         for (index, (_, effects)) in batch.iter().enumerate() {
             let first_conflict = dependencies.conflicts.len();
             for (access, name) in accesses(effects) {
@@ -86,13 +86,13 @@ impl Dependencies {
     fn assign_level(&mut self, first_conflict: usize) {
         let predecessors =
             self.conflicts.get(first_conflict..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
-        let ranked = predecessors.map(|index| (self.level(index), std::cmp::Reverse(index)));
-        let (level, critical_predecessor) = match ranked.max() {
+        let ranked_predecessors = predecessors.map(|index| (self.level(index), std::cmp::Reverse(index)));
+        let (level, critical_predecessor) = match ranked_predecessors.max() {
             Some((level, std::cmp::Reverse(index))) => (level.saturating_add(1), Some(index)),
             None => (0, None),
         };
         self.levels.push(level);
-        self.critical_predecessors.push(critical_predecessor);
+        self.critical_path_predecessors.push(critical_predecessor);
     }
 
     fn level(&self, index: usize) -> usize {
@@ -153,9 +153,10 @@ impl Dependencies {
     #[must_use]
     pub fn critical_path(&self) -> Vec<usize> {
         let highest = self.levels.iter().enumerate().max_by_key(|(index, level)| (**level, std::cmp::Reverse(*index)));
-        let last = highest.map(|(index, _)| index);
+        let last_index = highest.map(|(index, _)| index);
         let mut path: Vec<usize> =
-            std::iter::successors(last, |index| self.critical_predecessors.get(*index).copied().flatten()).collect();
+            std::iter::successors(last_index, |index| self.critical_path_predecessors.get(*index).copied().flatten())
+                .collect();
         path.reverse();
         path
     }
@@ -179,12 +180,12 @@ enum AccessKind {
 }
 
 fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> {
-    let needed = effects.needed_names().map(|name| (AccessKind::Reference, name));
-    let consumed = effects.consumed.iter().map(|(id, _)| (AccessKind::Consume, id.as_bytes()));
-    let settled = effects.settled.iter().map(|terms| (AccessKind::Consume, terms.as_bytes()));
-    let created = effects.created.iter().map(|(id, _)| (AccessKind::Create, id.as_bytes()));
-    let noted = effects.noted.iter().map(|note| (AccessKind::Consume, note.as_bytes()));
-    needed.chain(consumed).chain(settled).chain(noted).chain(created)
+    let reads = effects.needed_names().map(|name| (AccessKind::Reference, name));
+    let input_writes = effects.consumed.iter().map(|(id, _)| (AccessKind::Consume, id.as_bytes()));
+    let terms_writes = effects.settled.iter().map(|terms| (AccessKind::Consume, terms.as_bytes()));
+    let output_writes = effects.created.iter().map(|(id, _)| (AccessKind::Create, id.as_bytes()));
+    let note_writes = effects.noted.iter().map(|note| (AccessKind::Consume, note.as_bytes()));
+    reads.chain(input_writes).chain(terms_writes).chain(note_writes).chain(output_writes)
 }
 
 /// A map from each output id to its latest reads and writes. The hash table stores only indices into `entries`, so that
@@ -216,8 +217,8 @@ impl<'a> AccessTable<'a> {
 /// The latest write to an output, and the reads since that write. The next access can depend directly only on these.
 #[derive(Debug, Default)]
 struct LastAccesses {
-    last_change: Option<(usize, AccessKind)>,
-    references_since_change: Vec<usize>,
+    last_write: Option<(usize, AccessKind)>,
+    reads_since_write: Vec<usize>,
 }
 
 impl LastAccesses {
@@ -228,21 +229,21 @@ impl LastAccesses {
                 conflicts.push(Conflict { earlier, later: index, kind, output });
             }
         };
-        if let Some((earlier, change)) = self.last_change {
-            conflict(earlier, kind_after_change(change, access));
+        if let Some((earlier, change)) = self.last_write {
+            conflict(earlier, conflict_kind_after_write(change, access));
         }
         if access == AccessKind::Reference {
-            self.references_since_change.push(index);
+            self.reads_since_write.push(index);
             return;
         }
-        for earlier in self.references_since_change.drain(..) {
+        for earlier in self.reads_since_write.drain(..) {
             conflict(earlier, ConflictKind::WriteAfterRead);
         }
-        self.last_change = Some((index, access));
+        self.last_write = Some((index, access));
     }
 }
 
-fn kind_after_change(change: AccessKind, access: AccessKind) -> ConflictKind {
+fn conflict_kind_after_write(change: AccessKind, access: AccessKind) -> ConflictKind {
     match (change, access) {
         (_, AccessKind::Reference) | (AccessKind::Create, AccessKind::Consume) => ConflictKind::ReadAfterWrite,
         (_, AccessKind::Consume) => ConflictKind::WriteAfterWrite,
@@ -261,9 +262,9 @@ mod tests {
 
     /// Builds a dependency graph from text with one transaction per line. `r1` references output 1, `-1` consumes it,
     /// and `+1` creates it.
-    fn analyse(batch: &str) -> Dependencies {
+    fn dependencies_from_text(batch: &str) -> Dependencies {
         let effects: Vec<Effects> =
-            batch.lines().map(|line| line.trim()).filter(|line| !line.is_empty()).map(effects).collect();
+            batch.lines().map(|line| line.trim()).filter(|line| !line.is_empty()).map(parse_effects).collect();
         let named: Vec<_> =
             (0_u8..).zip(&effects).map(|(n, effects)| (TransactionId::from_bytes([n; 32]), effects)).collect();
         Dependencies::of(&named)
@@ -273,7 +274,7 @@ mod tests {
         OutputId::from_bytes([number; 32])
     }
 
-    fn effects(line: &str) -> Effects {
+    fn parse_effects(line: &str) -> Effects {
         let party = Party::from_bytes([0; 32]);
         let symbol: Symbol = "USD".parse().expect("a symbol");
         let contract = Contract::Grant(Grant { asset: AssetType { issuer: party, symbol }, owner: party });
@@ -293,11 +294,15 @@ mod tests {
     }
 
     fn conflicts(batch: &str) -> Vec<(usize, usize, ConflictKind)> {
-        analyse(batch).conflicts().iter().map(|conflict| (conflict.earlier, conflict.later, conflict.kind)).collect()
+        dependencies_from_text(batch)
+            .conflicts()
+            .iter()
+            .map(|conflict| (conflict.earlier, conflict.later, conflict.kind))
+            .collect()
     }
 
     #[test]
-    fn spending_or_referencing_what_another_creates_is_read_after_write() {
+    fn using_an_output_created_in_the_batch_is_read_after_write() {
         assert_eq!(conflicts("+1 +2\n -1 +3\n r2"), [(0, 1, ReadAfterWrite), (0, 2, ReadAfterWrite)]);
     }
 
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn consuming_what_another_references_is_write_after_read() {
+    fn consuming_a_referenced_output_is_write_after_read() {
         assert_eq!(conflicts("r1 \n r1 \n -1"), [(0, 2, WriteAfterRead), (1, 2, WriteAfterRead)]);
     }
 
@@ -317,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn creating_an_output_that_was_named_earlier_is_write_after_read() {
+    fn creating_an_output_that_was_accessed_earlier_is_write_after_read() {
         assert_eq!(conflicts("-1 \n r2 \n +1 +2"), [(0, 2, WriteAfterRead), (1, 2, WriteAfterRead)]);
     }
 
     #[test]
     fn references_alone_cause_no_conflict() {
-        let dependencies = analyse("r1 \n r1 \n r1");
+        let dependencies = dependencies_from_text("r1 \n r1 \n r1");
         assert_eq!(dependencies.conflicts(), []);
         assert_eq!((dependencies.width(), dependencies.levels().len()), (3, 1));
     }
@@ -334,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn many_readers_and_many_writers_make_conflicts_linear_in_both() {
+    fn the_conflict_count_is_linear_in_readers_and_writers() {
         let readers = "r1\n".repeat(100);
         let writers = "-1\n".repeat(100);
         assert_eq!(conflicts(&format!("{readers}{writers}")).len(), 100 + 99);
@@ -342,7 +347,7 @@ mod tests {
 
     #[test]
     fn levels_critical_path_and_width_follow_the_longest_chains() {
-        let dependencies = analyse(
+        let dependencies = dependencies_from_text(
             "+1 +2
              +3
              -1 +4
@@ -359,14 +364,14 @@ mod tests {
     }
 
     #[test]
-    fn two_outputs_between_one_pair_are_two_conflicts_and_one_edge() {
-        let dependencies = analyse("+1 +2 \n -1 -2");
+    fn two_shared_outputs_produce_two_conflicts_but_one_edge() {
+        let dependencies = dependencies_from_text("+1 +2 \n -1 -2");
         assert_eq!((dependencies.conflicts().len(), dependencies.edges()), (2, vec![(0, 1)]));
     }
 
     #[test]
     fn an_empty_batch_has_no_levels() {
-        let dependencies = analyse("");
+        let dependencies = dependencies_from_text("");
         assert_eq!((dependencies.width(), dependencies.critical_path(), dependencies.levels().len()), (0, vec![], 0));
     }
 

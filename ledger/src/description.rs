@@ -42,16 +42,16 @@ impl FirstDescription {
     /// Signs this statement with a node's key.
     #[must_use]
     pub fn sign(&self, key: &SigningKey) -> HeadSignature {
-        HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
+        HeadSignature { node: key.party(), signature: key.sign(&self.signing_message()) }
     }
 
     /// Whether `signed` contains a node's valid signature of this asset description statement.
     #[must_use]
     pub fn is_signed(&self, signed: &HeadSignature) -> bool {
-        SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
+        SignatureClaim { signer: signed.node, message: self.signing_message(), signature: signed.signature }.holds()
     }
 
-    fn message(&self) -> [u8; 48] {
+    fn signing_message(&self) -> [u8; 48] {
         message(b"seriatim sign ds", &tagged_hash(b"seriatim first..", &[&canonical_bytes(self)]))
     }
 }
@@ -76,8 +76,9 @@ impl SignedDescription {
     /// Returns the number of distinct `trusted` nodes that have validly signed the description.
     #[must_use]
     pub fn signers_among(&self, trusted: &[Party]) -> usize {
-        let counted = self.signatures.iter().filter(|it| trusted.contains(&it.node) && self.first.is_signed(it));
-        counted.map(|it| it.node).collect::<BTreeSet<_>>().len()
+        let valid_signatures =
+            self.signatures.iter().filter(|it| trusted.contains(&it.node) && self.first.is_signed(it));
+        valid_signatures.map(|it| it.node).collect::<BTreeSet<_>>().len()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::identifier::OutputId;
 /// The UTXO set digest: the sum of the ids of all unspent outputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct UnspentDigest {
-    lanes: [u64; 4],
+    word_sums: [u64; 4],
 }
 
 impl UnspentDigest {
@@ -26,7 +26,7 @@ impl UnspentDigest {
     }
 
     fn combine(&mut self, id: &OutputId, operation: fn(u64, u64) -> u64) {
-        for (lane, bytes) in self.lanes.iter_mut().zip(id.as_bytes().chunks_exact(8)) {
+        for (lane, bytes) in self.word_sums.iter_mut().zip(id.as_bytes().chunks_exact(8)) {
             let value = u64::from_le_bytes(bytes.try_into().expect("the chunks have 8 bytes"));
             *lane = operation(*lane, value);
         }
@@ -35,7 +35,7 @@ impl UnspentDigest {
 
 impl std::fmt::Display for UnspentDigest {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for lane in self.lanes {
+        for lane in self.word_sums {
             formatter.write_str(&hex::encode(lane.to_le_bytes()))?;
         }
         Ok(())

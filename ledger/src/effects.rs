@@ -39,10 +39,10 @@ impl Effects {
     /// Computes the effects of the transaction with the given `id` and `body`.
     #[must_use]
     pub fn of(id: &TransactionId, body: &Body) -> Self {
-        let noted = body.notes.iter().map(Note::id).collect();
+        let note_ids = body.notes.iter().map(Note::id).collect();
         match &body.intent {
-            Intent::Movements(movements) => Self::from_movements(id, movements, noted),
-            Intent::Command(_) => Self { settled: settled(&body.intent), noted, ..Self::default() },
+            Intent::Movements(movements) => Self::from_movements(id, movements, note_ids),
+            Intent::Command(_) => Self { settled: settled_terms_ids(&body.intent), noted: note_ids, ..Self::default() },
         }
     }
 
@@ -71,7 +71,7 @@ impl Effects {
             // Take the ids of the proposed terms from the new allocations, because every proposal creates at least one
             // allocation.
             proposed: sorted_unique(movements.outputs.iter().filter_map(allocation_terms)),
-            settled: settled_by_movements(movements),
+            settled: terms_settled_by_movements(movements),
             noted,
         }
     }
@@ -101,15 +101,15 @@ impl Effects {
 }
 
 /// The terms that a transaction settles, in ascending order.
-pub(crate) fn settled(intent: &Intent) -> Vec<TermsId> {
+pub(crate) fn settled_terms_ids(intent: &Intent) -> Vec<TermsId> {
     match intent {
-        Intent::Movements(movements) => settled_by_movements(movements),
+        Intent::Movements(movements) => terms_settled_by_movements(movements),
         Intent::Command(Command::Settle { terms }) => vec![terms.id()],
         Intent::Command(Command::Transfer { .. }) => Vec::new(),
     }
 }
 
-fn settled_by_movements(movements: &Movements) -> Vec<TermsId> {
+fn terms_settled_by_movements(movements: &Movements) -> Vec<TermsId> {
     let entries = || movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
     let inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
     let from_allocations = sorted_unique(inputs.filter_map(|input| allocation_terms(&input.contract)));

@@ -93,7 +93,7 @@ impl ProverSet {
         Self { required: 1, keys: BTreeSet::new() }
     }
 
-    fn is_satisfiable(&self) -> bool {
+    fn is_quorum_attainable(&self) -> bool {
         self.required > 0 && usize::from(self.required) <= self.keys.len().max(1)
     }
 }
@@ -139,7 +139,9 @@ impl Configuration {
             ConfigurationChange::RemoveValidators(keys) => {
                 next.validators.keys.retain(|key| !keys.contains(key));
             }
-            ConfigurationChange::RequireCertificates(required) => next.validators.required = *required,
+            ConfigurationChange::RequireCertificates(required_certificates) => {
+                next.validators.required = *required_certificates
+            }
             ConfigurationChange::RegisterNode { node, key } => {
                 // Refuse to register a node twice, because that could restore a key that was removed from the validator
                 // set.
@@ -152,16 +154,18 @@ impl Configuration {
             ConfigurationChange::KeepHistory(millis) => next.keep_history_ms = *millis,
             ConfigurationChange::AddProvers(keys) => next.provers.keys.extend(keys),
             ConfigurationChange::RemoveProvers(keys) => next.provers.keys.retain(|key| !keys.contains(key)),
-            ConfigurationChange::RequireProvers(required) => next.provers.required = *required,
+            ConfigurationChange::RequireProvers(required_certificates) => {
+                next.provers.required = *required_certificates
+            }
             ConfigurationChange::RaiseProtocol(raised) if Some(*raised) == self.protocol.next() => {
                 next.protocol = *raised;
             }
             ConfigurationChange::RaiseProtocol(_) => return None,
         }
-        let required = usize::from(next.validators.required);
-        let can_certify =
-            next.validators == self.validators || (required > 0 && required <= next.validators.keys.len());
-        if next == *self || !can_certify || !next.provers.is_satisfiable() {
+        let required_certificates = usize::from(next.validators.required);
+        let can_certify = next.validators == self.validators
+            || (required_certificates > 0 && required_certificates <= next.validators.keys.len());
+        if next == *self || !can_certify || !next.provers.is_quorum_attainable() {
             return None;
         }
         next.validators.epoch = self.validators.epoch.checked_add(1)?;

@@ -84,7 +84,7 @@ impl SettlementEvent {
     /// come first, then payments in note order, then refunds.
     #[must_use]
     pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
-        let blank = |kind| Self::blank(transaction, sequence, kind);
+        let blank = |kind| Self::empty(transaction, sequence, kind);
         let terms_event = |kind, terms: &Terms| Self {
             terms: Some(terms.id()),
             legs: terms.legs.clone(),
@@ -92,9 +92,11 @@ impl SettlementEvent {
             ..blank(kind)
         };
         let mut events: Vec<Self> = match &body.intent {
-            Intent::Movements(movements) => {
-                movements.terms.iter().map(|entry| terms_event(kind_of(entry.action), &entry.terms)).collect()
-            }
+            Intent::Movements(movements) => movements
+                .terms
+                .iter()
+                .map(|entry| terms_event(event_kind_for_action(entry.action), &entry.terms))
+                .collect(),
             Intent::Command(Command::Settle { terms }) => vec![terms_event(EventKind::Settled, terms)],
             Intent::Command(Command::Transfer { .. }) => Vec::new(),
         };
@@ -109,7 +111,7 @@ impl SettlementEvent {
                         .for_each(|event| event.references.push(reference.clone()));
                 }
                 ReferenceTarget::Payment(output) => {
-                    events.extend(payment(&body.intent, *party, output).map(|(kind, leg)| Self {
+                    events.extend(referenced_payment(&body.intent, *party, output).map(|(kind, leg)| Self {
                         legs: vec![leg],
                         references: vec![reference],
                         ..blank(kind)
@@ -118,9 +120,9 @@ impl SettlementEvent {
             }
         }
         if let Intent::Movements(movements) = &body.intent {
-            let keyed = |(index, event): (usize, &Self)| Some(((event.terms?, event.kind), index));
-            let mut event_indices: BTreeMap<_, _> = events.iter().enumerate().filter_map(keyed).collect();
-            for (kind, origin, locked) in allocations(transaction, movements) {
+            let to_index_entry = |(index, event): (usize, &Self)| Some(((event.terms?, event.kind), index));
+            let mut event_indices: BTreeMap<_, _> = events.iter().enumerate().filter_map(to_index_entry).collect();
+            for (kind, origin, locked) in locked_and_refunded_allocations(transaction, movements) {
                 let index = *event_indices.entry((locked.terms, kind)).or_insert_with(|| {
                     let index = events.len();
                     events.push(Self { terms: Some(locked.terms), ..blank(kind) });
@@ -133,7 +135,7 @@ impl SettlementEvent {
         events
     }
 
-    pub(crate) const fn blank(transaction: TransactionId, sequence: Sequence, kind: EventKind) -> Self {
+    pub(crate) const fn empty(transaction: TransactionId, sequence: Sequence, kind: EventKind) -> Self {
         Self {
             transaction,
             sequence,
@@ -173,7 +175,7 @@ impl OutcomeRecord {
     }
 }
 
-const fn kind_of(action: TermsAction) -> EventKind {
+const fn event_kind_for_action(action: TermsAction) -> EventKind {
     match action {
         TermsAction::Propose => EventKind::Proposed,
         TermsAction::Settle => EventKind::Settled,
@@ -182,12 +184,12 @@ const fn kind_of(action: TermsAction) -> EventKind {
 }
 
 /// Returns the event kind and leg of a payment to which `payer` attached a reference.
-fn payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
+fn referenced_payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
     match intent {
         Intent::Movements(movements) => {
             let Contract::Position(position) = movements.outputs.get(usize::from(output))? else { return None };
-            let mut issued = movements.supply.iter().filter(|change| change.quantity.is_positive());
-            let is_issued = position.asset.issuer == payer && issued.any(|change| change.asset == position.asset);
+            let mut issuances = movements.supply.iter().filter(|change| change.quantity.is_positive());
+            let is_issued = position.asset.issuer == payer && issuances.any(|change| change.asset == position.asset);
             let kind = if is_issued { EventKind::Issued } else { EventKind::Paid };
             Some((kind, Leg { payer, receiver: position.owner, asset: position.asset, quantity: position.quantity }))
         }
@@ -199,7 +201,7 @@ fn payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg
 }
 
 /// The allocations that a transaction locks or returns.
-fn allocations(
+fn locked_and_refunded_allocations(
     transaction: TransactionId,
     movements: &Movements,
 ) -> impl Iterator<Item = (EventKind, Origin, Allocation)> {
@@ -207,7 +209,7 @@ fn allocations(
         let Contract::Allocation(locked) = output else { return None };
         Some((EventKind::Proposed, Origin { transaction, index: index_to_u16(position) }, *locked))
     });
-    let returned = movements.inputs.iter().filter_map(|input| {
+    let refunded_allocations = movements.inputs.iter().filter_map(|input| {
         let Contract::Allocation(locked) = input.contract else { return None };
         let kind = match input.unlock {
             Unlock::Reject => EventKind::Rejected,
@@ -217,5 +219,5 @@ fn allocations(
         };
         Some((kind, input.origin, locked))
     });
-    locked.chain(returned)
+    locked.chain(refunded_allocations)
 }

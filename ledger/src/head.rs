@@ -38,10 +38,10 @@ impl Head {
     /// Signs the head with a node's key.
     #[must_use]
     pub fn sign(&self, key: &SigningKey) -> HeadSignature {
-        HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
+        HeadSignature { node: key.party(), signature: key.sign(&self.signing_message()) }
     }
 
-    fn message(&self) -> [u8; 48] {
+    fn signing_message(&self) -> [u8; 48] {
         message(b"seriatim sign hd", self.hash().as_bytes())
     }
 }
@@ -68,7 +68,7 @@ impl SignedHead {
     /// How many of the trusted nodes signed this head, each counted once.
     #[must_use]
     pub fn signers_among(&self, trusted: &[Party]) -> usize {
-        let message = self.head.message();
+        let message = self.head.signing_message();
         let signed = |node: &&Party| {
             self.signatures.iter().any(|candidate| {
                 candidate.node == **node

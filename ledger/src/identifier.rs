@@ -14,15 +14,15 @@ pub const DOMAIN_BYTES: usize = 16;
 
 /// The error for text that is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected {expected}, found {found:?}")]
+#[error("expected {expected_format}, found {invalid_text:?}")]
 pub struct IdentifierSyntax {
-    expected: &'static str,
-    found: String,
+    expected_format: &'static str,
+    invalid_text: String,
 }
 
 impl IdentifierSyntax {
     pub(crate) fn new(expected: &'static str, found: &str) -> Self {
-        Self { expected, found: found.to_owned() }
+        Self { expected_format: expected, invalid_text: found.to_owned() }
     }
 }
 
@@ -148,18 +148,22 @@ pub fn tagged_hash(domain: &[u8; DOMAIN_BYTES], parts: &[&[u8]]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// The size of the stack buffer in which [`tagged_hash_of`] assembles its input, in bytes. It is large enough to hash
-/// any output without allocating.
+/// The size of the stack buffer in which [`tagged_hash_of_value`] assembles its input, in bytes. It is large enough to
+/// hash any output without allocating.
 const STACK_BUFFER_BYTES: usize = 320;
 
 /// BLAKE3 over a domain tag, the parts, and a value's canonical encoding.
 #[must_use]
-pub(crate) fn tagged_hash_of<T: BorshSerialize>(domain: &[u8; DOMAIN_BYTES], parts: &[&[u8]], value: &T) -> [u8; 32] {
+pub(crate) fn tagged_hash_of_value<T: BorshSerialize>(
+    domain: &[u8; DOMAIN_BYTES],
+    parts: &[&[u8]],
+    value: &T,
+) -> [u8; 32] {
     let mut message = [0; STACK_BUFFER_BYTES];
     let mut unwritten = message.as_mut_slice();
-    let written =
+    let write_result =
         unwritten.write_all(domain).and_then(|()| parts.iter().try_for_each(|part| unwritten.write_all(part)));
-    if written.and_then(|()| value.serialize(&mut unwritten)).is_ok() {
+    if write_result.and_then(|()| value.serialize(&mut unwritten)).is_ok() {
         let length = STACK_BUFFER_BYTES.saturating_sub(unwritten.len());
         return *blake3::hash(message.get(..length).unwrap_or_default()).as_bytes();
     }
@@ -174,14 +178,14 @@ pub(crate) fn tagged_hash_of<T: BorshSerialize>(domain: &[u8; DOMAIN_BYTES], par
 /// Panics if a list has 2^32 items or more, which is impossible for a list that was decoded or is within the limits.
 #[must_use]
 pub fn canonical_bytes<T: BorshSerialize>(value: &T) -> Vec<u8> {
-    let mut bytes = buffer_for(value);
+    let mut bytes = allocate_encoding_buffer(value);
     append_canonical_bytes(&mut bytes, value);
     bytes
 }
 
 /// Returns an empty buffer with exactly the capacity needed to encode `value`. Measuring the encoding first is cheaper
 /// than growing the buffer.
-pub(crate) fn buffer_for<T: BorshSerialize>(value: &T) -> Vec<u8> {
+pub(crate) fn allocate_encoding_buffer<T: BorshSerialize>(value: &T) -> Vec<u8> {
     Vec::with_capacity(borsh::object_length(value).unwrap_or_default())
 }
 
@@ -196,9 +200,9 @@ pub fn append_canonical_bytes<T: BorshSerialize>(bytes: &mut Vec<u8>, value: &T)
 
 /// Deserialises a Borsh-encoded `Vec<u8>` without first zeroing its buffer, which is faster for large vectors.
 pub(crate) fn read_bytes<R: Read>(reader: &mut R) -> io::Result<Vec<u8>> {
-    const CAPACITY_MAX: u32 = 1 << 20;
+    const INITIAL_CAPACITY_MAX: u32 = 1 << 20;
     let length = u32::deserialize_reader(reader)?;
-    let mut bytes = Vec::with_capacity(usize::try_from(length.min(CAPACITY_MAX)).unwrap_or_default());
+    let mut bytes = Vec::with_capacity(usize::try_from(length.min(INITIAL_CAPACITY_MAX)).unwrap_or_default());
     let read = reader.take(length.into()).read_to_end(&mut bytes)?;
     if u32::try_from(read).ok() != Some(length) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{read} bytes of {length}")));
@@ -208,9 +212,9 @@ pub(crate) fn read_bytes<R: Read>(reader: &mut R) -> io::Result<Vec<u8>> {
 
 /// Deserialises a Borsh-encoded `Vec<T>`, preallocating space for up to 256 items.
 pub(crate) fn read_list<T: BorshDeserialize, R: Read>(reader: &mut R) -> io::Result<Vec<T>> {
-    const CAPACITY_MAX: u32 = 256;
+    const INITIAL_CAPACITY_MAX: u32 = 256;
     let length = u32::deserialize_reader(reader)?;
-    let mut list = Vec::with_capacity(usize::try_from(length.min(CAPACITY_MAX)).unwrap_or_default());
+    let mut list = Vec::with_capacity(usize::try_from(length.min(INITIAL_CAPACITY_MAX)).unwrap_or_default());
     for _ in 0..length {
         list.push(T::deserialize_reader(reader)?);
     }
@@ -222,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_read_as_it_was_written() {
+    fn a_list_round_trips_through_its_encoding() {
         for length in [0, 1, 256, 257, 1_000] {
             let list = vec![(7_u16, true); length];
             let encoded = canonical_bytes(&list);

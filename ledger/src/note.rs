@@ -12,7 +12,7 @@ use std::str::FromStr;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
-use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of};
+use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of_value};
 
 /// The maximum length of a reference in bytes, which matches the remittance information field of ISO 20022.
 pub const REFERENCE_BYTES_MAX: usize = 140;
@@ -159,7 +159,7 @@ impl Note {
         match self {
             Self::Reference { party, reference, .. } => NoteId::of_reference(party, reference),
             Self::Description(description) => {
-                NoteId::from_bytes(tagged_hash_of(b"seriatim asset..", &[], &description.asset))
+                NoteId::from_bytes(tagged_hash_of_value(b"seriatim asset..", &[], &description.asset))
             }
         }
     }
@@ -179,7 +179,7 @@ impl NoteId {
     /// is attached to.
     #[must_use]
     pub fn of_reference(party: &Party, reference: &SettlementReference) -> Self {
-        Self::from_bytes(tagged_hash_of(b"seriatim ref....", &[party.as_bytes()], reference))
+        Self::from_bytes(tagged_hash_of_value(b"seriatim ref....", &[party.as_bytes()], reference))
     }
 
     /// Returns the key under which the note is stored for duplicate detection. Notes and settled terms share one index,

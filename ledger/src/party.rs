@@ -9,7 +9,7 @@ use curve25519_dalek::edwards::CompressedEdwardsY;
 use crate::identifier::{IdentifierSyntax, Party, parse_hex_id};
 
 /// The Bech32m human-readable prefix of an address, which precedes the separator `1`.
-const PREFIX: Hrp = Hrp::parse_unchecked("party");
+const ADDRESS_PREFIX: Hrp = Hrp::parse_unchecked("party");
 
 impl Party {
     /// Formats the party id as a Bech32m address (BIP 350), whose checksum detects up to four wrong characters. An
@@ -17,7 +17,7 @@ impl Party {
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "it is short enough")]
     pub fn address(&self) -> String {
-        bech32::encode::<Bech32m>(PREFIX, self.as_bytes()).expect("32 bytes are within the limit of the code")
+        bech32::encode::<Bech32m>(ADDRESS_PREFIX, self.as_bytes()).expect("32 bytes are within the limit of the code")
     }
 }
 
@@ -28,8 +28,8 @@ impl FromStr for Party {
         let text = text.trim();
         let bytes = if text.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("party1")) {
             let syntax_error = || IdentifierSyntax::new("a valid party address (check for typing errors)", text);
-            let checked = CheckedHrpstring::new::<Bech32m>(text).map_err(|_fault| syntax_error())?;
-            let bytes: Vec<u8> = checked.byte_iter().collect();
+            let address = CheckedHrpstring::new::<Bech32m>(text).map_err(|_fault| syntax_error())?;
+            let bytes: Vec<u8> = address.byte_iter().collect();
             bytes.try_into().map_err(|_other| syntax_error())?
         } else {
             let syntax_error =

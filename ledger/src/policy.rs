@@ -20,7 +20,7 @@ mod statement;
 pub use authorization::{Authorization, AuthorizationFault, SIGNATURES_MAX, authorization_message};
 pub use change::{PolicyAction, PolicyChange, SignedPolicyChange};
 pub use credential::ReadCredential;
-pub use key::{KeyClaim, KeySignatures, P256Key, PublicKey};
+pub use key::{KeySignatures, P256Key, PublicKey, UnverifiedSignature};
 pub use rules::{KEYS_MAX, Policy, PolicyFault, PolicyId, Quorum, Recovery};
 pub use state::{ChangeRefusal, PendingRecovery, PolicyRecord, PolicyState, RecoveryClock};
 pub use statement::{PolicyStatement, SignedPolicyStatement};

@@ -19,12 +19,12 @@ use crate::quantity::{LogTime, Sequence};
 /// The reference retention state: the retention period, and the boundary before which references have been pruned.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReferenceMemory {
-    made_after_batch: u64,
-    keep_ms: Option<u64>,
-    beginning: Mark,
+    last_batch_before_activation: u64,
+    retention_ms: Option<u64>,
+    start_boundary: Mark,
     /// Tracks how far the reference retention period alone would allow pruning. Actual pruning is also limited by the
     /// start of the retained history.
-    period_window: KeptHistory,
+    retention_tracker: KeptHistory,
 }
 
 impl ReferenceMemory {
@@ -33,44 +33,45 @@ impl ReferenceMemory {
     #[must_use]
     pub fn of(history: &KeptHistory, batch: u64) -> Self {
         Self {
-            made_after_batch: batch,
-            keep_ms: None,
-            beginning: history.beginning(),
-            period_window: KeptHistory::default(),
+            last_batch_before_activation: batch,
+            retention_ms: None,
+            start_boundary: history.beginning(),
+            retention_tracker: KeptHistory::default(),
         }
     }
 
     /// Returns the last batch that was sequenced before [`Protocol::REFERENCES`] was active.
     #[must_use]
     pub const fn made_after_batch(&self) -> u64 {
-        self.made_after_batch
+        self.last_batch_before_activation
     }
 
     /// Returns the boundary at which the retained references begin.
     #[must_use]
     pub const fn beginning(&self) -> Mark {
-        self.beginning
+        self.start_boundary
     }
 
     /// Returns the reference retention period in milliseconds of log time, or `None` if references are never pruned.
     #[must_use]
     pub const fn keep_ms(&self) -> Option<u64> {
-        self.keep_ms
+        self.retention_ms
     }
 
     /// Returns a copy with the retention period `keep_ms`, or `None` if that period is unchanged or too short.
     #[must_use]
     pub fn keeping(&self, keep_ms: Option<u64>) -> Option<Self> {
-        let is_allowed = keep_ms != self.keep_ms && keep_ms.is_none_or(|keep_ms| keep_ms >= KEEP_HISTORY_MS_MIN);
-        is_allowed.then(|| Self { keep_ms, ..self.clone() })
+        let is_allowed = keep_ms != self.retention_ms && keep_ms.is_none_or(|keep_ms| keep_ms >= KEEP_HISTORY_MS_MIN);
+        is_allowed.then(|| Self { retention_ms: keep_ms, ..self.clone() })
     }
 
     /// Records a batch, given as its number, first log position and log time. `history` must already include the batch.
     pub fn advance(&mut self, batch: (u64, Sequence, LogTime), history: &KeptHistory) {
-        self.period_window.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.keep_ms);
-        let allowed = std::cmp::min_by_key(self.period_window.beginning(), history.beginning(), |mark| mark.batch);
-        if self.keep_ms.is_some() && allowed.batch > self.beginning.batch {
-            self.beginning = allowed;
+        self.retention_tracker.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.retention_ms);
+        let prunable_boundary =
+            std::cmp::min_by_key(self.retention_tracker.beginning(), history.beginning(), |mark| mark.batch);
+        if self.retention_ms.is_some() && prunable_boundary.batch > self.start_boundary.batch {
+            self.start_boundary = prunable_boundary;
         }
     }
 }

@@ -15,14 +15,14 @@ use crate::protocol::Protocol;
 
 /// The prefix that marks a 32-byte key as an encoded setting instead of a real public key. Finding a real key with this
 /// prefix takes 2^128 attempts.
-const TAG: &[u8; 16] = b"seriatim setting";
+const SETTING_TAG: &[u8; 16] = b"seriatim setting";
 /// The maximum number of separate proof gaps that a ledger can acknowledge. Each gap is encoded as a 32-byte dummy key
 /// in governor-signed changes.
 #[doc(hidden)]
 pub const ACKNOWLEDGED_GAPS_MAX: usize = 128;
 /// The largest batch number that a setting can encode. Batch numbers take 7 bytes, so that two fit in the 32-byte dummy
 /// key that carries the setting.
-const BATCH_MAX: u64 = (1 << 56) - 1;
+const BATCH_NUMBER_MAX: u64 = (1 << 56) - 1;
 
 /// A change to a replicated setting. Like any configuration change, it is applied as its own batch and starts a new
 /// epoch.
@@ -51,7 +51,7 @@ pub enum Setting {
 }
 
 fn write_batch<W: io::Write>(batch: &u64, writer: &mut W) -> io::Result<()> {
-    let [bytes @ .., _] = BATCH_MAX.min(*batch).to_le_bytes();
+    let [bytes @ .., _] = BATCH_NUMBER_MAX.min(*batch).to_le_bytes();
     writer.write_all(&bytes)
 }
 
@@ -77,19 +77,19 @@ impl Setting {
     /// Encodes the setting as the [`ConfigurationChange`] that is written to the log.
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
-        ConfigurationChange::RemoveProvers(vec![self.pseudo_key()])
+        ConfigurationChange::RemoveProvers(vec![self.encode_as_key()])
     }
 
     /// Returns one [`Self::AcknowledgeGap`] setting for each range of unproved batches in `gaps`.
-    pub(crate) fn acknowledgements(gaps: &BatchSet) -> impl Iterator<Item = Self> {
+    pub(crate) fn gap_acknowledgements(gaps: &BatchSet) -> impl Iterator<Item = Self> {
         gaps.ranges().map(|gap| Self::AcknowledgeGap { first_batch: *gap.start(), last_batch: *gap.end() })
     }
 
     /// Encodes the setting as a 32-byte dummy key, so that it can be carried in a list of keys. The key is a fixed
     /// prefix followed by the setting's bytes.
-    pub(crate) fn pseudo_key(&self) -> Party {
+    pub(crate) fn encode_as_key(&self) -> Party {
         let mut key = [0; 32];
-        key.iter_mut().zip(TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
+        key.iter_mut().zip(SETTING_TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
         Party::from_bytes(key)
     }
 
@@ -97,7 +97,7 @@ impl Setting {
     #[must_use]
     pub fn of(change: &ConfigurationChange) -> Option<Self> {
         let ConfigurationChange::RemoveProvers(keys) = change else { return None };
-        let setting = Self::deserialize(&mut keys.first()?.as_bytes().strip_prefix(TAG)?).ok()?;
+        let setting = Self::deserialize(&mut keys.first()?.as_bytes().strip_prefix(SETTING_TAG)?).ok()?;
         (setting.change() == *change).then_some(setting)
     }
 }
@@ -108,8 +108,8 @@ mod tests {
     use crate::entry::Configuration;
 
     #[test]
-    fn a_setting_has_one_encoding_which_changes_no_other_configuration() {
-        let key = |rest: &[u8; 16]| Party::from_bytes([*TAG, *rest].concat().try_into().unwrap_or_default());
+    fn a_setting_has_a_unique_encoding_and_leaves_the_configuration_unchanged() {
+        let key = |rest: &[u8; 16]| Party::from_bytes([*SETTING_TAG, *rest].concat().try_into().unwrap_or_default());
         let day = key(&[0, 1, 0, 0x5c, 0x26, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         for (keep_ms, key) in [(None, key(&[0; 16])), (Some(86_400_000), day)] {
             let (setting, change) = (Setting::KeepReferences(keep_ms), ConfigurationChange::RemoveProvers(vec![key]));
@@ -118,8 +118,8 @@ mod tests {
         }
         let private = ConfigurationChange::RemoveProvers(vec![key(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])]);
         assert_eq!((Setting::of(&private), Setting::MakePrivate.change()), (Some(Setting::MakePrivate), private));
-        let gap = Setting::AcknowledgeGap { first_batch: 0x102, last_batch: BATCH_MAX };
-        assert_eq!(gap.pseudo_key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
+        let gap = Setting::AcknowledgeGap { first_batch: 0x102, last_batch: BATCH_NUMBER_MAX };
+        assert_eq!(gap.encode_as_key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
         assert_eq!(Setting::of(&gap.change()), Some(gap));
         let padded = key(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         for keys in [vec![], vec![day, day], vec![padded], vec![key(&[9; 16])], vec![Party::from_bytes([0; 32])]] {

@@ -68,7 +68,7 @@ pub struct SigningKey {
     seed: [u8; 32],
     party: Party,
     // The key pair is cached, because deriving it takes as long as making two signatures.
-    pair: Arc<Ed25519KeyPair>,
+    key_pair: Arc<Ed25519KeyPair>,
 }
 
 impl SigningKey {
@@ -78,7 +78,7 @@ impl SigningKey {
     pub fn from_seed(seed: [u8; 32]) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("every seed is that of a key");
         let party = pair.public_key().as_ref().try_into().expect("a verification key has 32 bytes");
-        Self { seed, party: Party::from_bytes(party), pair: Arc::new(pair) }
+        Self { seed, party: Party::from_bytes(party), key_pair: Arc::new(pair) }
     }
 
     /// Returns the secret seed from which the key is derived. Anyone who has the seed can sign.
@@ -97,11 +97,11 @@ impl SigningKey {
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "every signature has 64 bytes")]
     pub fn sign(&self, message: &[u8; 48]) -> Signature {
-        let signature = self.pair.sign(message).as_ref().try_into().expect("a signature has 64 bytes");
+        let signature = self.key_pair.sign(message).as_ref().try_into().expect("a signature has 64 bytes");
         let signature = Signature::from_bytes(signature);
         // Cache the new signature as valid, so that simulations do not spend time verifying it.
-        if is_caching() {
-            cache(SignatureClaim { signer: self.party(), message: *message, signature });
+        if is_signature_cache_enabled() {
+            cache_valid_signature(SignatureClaim { signer: self.party(), message: *message, signature });
         }
         signature
     }
@@ -133,7 +133,7 @@ impl SignatureClaim {
         }
         let is_valid = self.is_valid_strict() || self.is_valid_zip_215();
         if is_valid {
-            cache(*self);
+            cache_valid_signature(*self);
         }
         is_valid
     }
@@ -153,30 +153,30 @@ impl SignatureClaim {
     }
 
     fn is_cached(&self) -> bool {
-        VERIFIED.with_borrow(|verified| verified.as_ref().is_some_and(|verified| verified.contains(self)))
+        VALID_SIGNATURE_CACHE.with_borrow(|verified| verified.as_ref().is_some_and(|verified| verified.contains(self)))
     }
 }
 
 thread_local! {
     /// This thread's cache of valid signatures. It is `Some` only while [`verifying_once`] runs.
-    static VERIFIED: RefCell<Option<HashSet<SignatureClaim>>> = const { RefCell::new(None) };
+    static VALID_SIGNATURE_CACHE: RefCell<Option<HashSet<SignatureClaim>>> = const { RefCell::new(None) };
 }
 
-fn is_caching() -> bool {
-    VERIFIED.with_borrow(Option::is_some)
+fn is_signature_cache_enabled() -> bool {
+    VALID_SIGNATURE_CACHE.with_borrow(Option::is_some)
 }
 
-fn cache(claim: SignatureClaim) {
-    VERIFIED.with_borrow_mut(|verified| verified.as_mut().is_some_and(|verified| verified.insert(claim)));
+fn cache_valid_signature(claim: SignatureClaim) {
+    VALID_SIGNATURE_CACHE.with_borrow_mut(|verified| verified.as_mut().is_some_and(|verified| verified.insert(claim)));
 }
 
 /// Calls `run` with a thread-local signature cache, so that each valid signature is verified at most once, and
 /// signatures made on this thread are not verified at all. This is for simulations, where one thread runs all nodes and
 /// clients.
 pub fn verifying_once<T>(run: impl FnOnce() -> T) -> T {
-    VERIFIED.set(Some(HashSet::new()));
+    VALID_SIGNATURE_CACHE.set(Some(HashSet::new()));
     let result = run();
-    VERIFIED.set(None);
+    VALID_SIGNATURE_CACHE.set(None);
     result
 }
 
@@ -187,7 +187,7 @@ const UNBATCHED_SIGNATURES_MAX: usize = 1;
 /// separately. The result is deterministic.
 #[must_use]
 pub fn all_hold(claims: &[SignatureClaim]) -> bool {
-    if is_caching() || claims.len() <= UNBATCHED_SIGNATURES_MAX {
+    if is_signature_cache_enabled() || claims.len() <= UNBATCHED_SIGNATURES_MAX {
         return claims.iter().all(SignatureClaim::holds);
     }
     equation::verify_batch(claims)
@@ -224,14 +224,14 @@ mod tests {
     fn single_and_batch_verification_both_follow_zip_215() {
         // `R` is the identity point and `s` is zero. Under cofactored verification, this is the key's signature of
         // every message.
-        let mut neutral = [0; 64];
-        neutral[0] = 1;
+        let mut identity_signature = [0; 64];
+        identity_signature[0] = 1;
         // Build the party from raw bytes, because parsing would refuse a small-order key.
         let signer = Party::from_bytes(parse_hex_id(SMALL_ORDER_KEY).expect("64 digits"));
         let claim = |number| SignatureClaim {
             signer,
             message: message(b"seriatim sign tx", &[number; 32]),
-            signature: Signature::from_bytes(neutral),
+            signature: Signature::from_bytes(identity_signature),
         };
         let claims: Vec<SignatureClaim> = (0..64).map(claim).collect();
         let strictly_valid = claims.iter().filter(|claim| claim.is_valid_strict()).count();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
-use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of};
+use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of_value};
 use crate::note::SettlementReference;
 use crate::quantity::Quantity;
 
@@ -44,7 +44,7 @@ impl Terms {
     /// Returns the hash of the terms, by which allocations refer to them.
     #[must_use]
     pub fn id(&self) -> TermsId {
-        TermsId::from_bytes(tagged_hash_of(b"seriatim terms..", &[], self))
+        TermsId::from_bytes(tagged_hash_of_value(b"seriatim terms..", &[], self))
     }
 
     /// Every party that pays or receives in any leg.

@@ -13,8 +13,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::asset::AssetType;
 use crate::contract::Contract;
 use crate::identifier::{
-    AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, append_canonical_bytes, buffer_for,
-    canonical_bytes, read_list, tagged_hash, tagged_hash_of,
+    AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, allocate_encoding_buffer, append_canonical_bytes,
+    canonical_bytes, read_list, tagged_hash, tagged_hash_of_value,
 };
 use crate::note::Note;
 use crate::quantity::{LogTime, Quantity, Sequence};
@@ -46,7 +46,7 @@ impl Origin {
 #[must_use]
 pub fn output_id(transaction: &TransactionId, index: u16, contract: &Contract) -> OutputId {
     let parts: [&[u8]; 2] = [transaction.as_bytes(), &index.to_le_bytes()];
-    OutputId::from_bytes(tagged_hash_of(b"seriatim output.", &parts, contract))
+    OutputId::from_bytes(tagged_hash_of_value(b"seriatim output.", &parts, contract))
 }
 
 /// The way in which a transaction spends an input, which determines who must sign and which rules apply.
@@ -316,7 +316,7 @@ impl Transaction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReceivedTransaction {
     transaction: Transaction,
-    extension: Option<Extension>,
+    policy_extension: Option<Extension>,
     id: TransactionId,
     encoded_bytes: usize,
 }
@@ -325,11 +325,11 @@ impl ReceivedTransaction {
     /// Encodes a locally built transaction. Returns it as a [`ReceivedTransaction`], together with its canonical bytes.
     #[must_use]
     pub fn encode(transaction: Transaction) -> (Self, Vec<u8>) {
-        let mut bytes = buffer_for(&transaction);
+        let mut bytes = allocate_encoding_buffer(&transaction);
         append_canonical_bytes(&mut bytes, &transaction.body);
         let id = transaction_id(transaction.body.id_preimage(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
-        (Self { transaction, extension: None, id, encoded_bytes: bytes.len() }, bytes)
+        (Self { transaction, policy_extension: None, id, encoded_bytes: bytes.len() }, bytes)
     }
 
     /// Decodes exactly one transaction from its canonical bytes.
@@ -343,12 +343,13 @@ impl ReceivedTransaction {
         // Hash the received bytes without re-encoding the body, because a body has only one valid encoding.
         let id = transaction_id(body.id_preimage(bytes.get(..body_length).unwrap_or_default()));
         let transaction = Transaction { body, signatures: Vec::deserialize(&mut rest)? };
-        let trailing =
+        let trailing_bytes_error =
             || io::Error::new(io::ErrorKind::InvalidData, format!("{} bytes follow the transaction", rest.len()));
-        let extension =
-            (!rest.is_empty()).then(|| Extension::decode(rest, &transaction).ok_or_else(trailing)).transpose()?;
+        let extension = (!rest.is_empty())
+            .then(|| Extension::decode(rest, &transaction).ok_or_else(trailing_bytes_error))
+            .transpose()?;
         let id = extension.as_ref().map_or(id, |extension| extension.transaction_id(id));
-        Ok(Self { transaction, extension, id, encoded_bytes: bytes.len() })
+        Ok(Self { transaction, policy_extension: extension, id, encoded_bytes: bytes.len() })
     }
 
     /// Returns the decoded transaction. Its signature list is empty if it [uses signing policies](Self::uses_policies),

@@ -19,7 +19,7 @@ pub(crate) enum ExpectedRole {
     /// The peer must present a node certificate.
     Node,
     /// The peer must present the certificate of the node with this id.
-    Member(u64),
+    SpecificNode(u64),
     /// The peer must present a validator or node certificate, because both can validate bundles.
     Validator,
 }
@@ -44,7 +44,7 @@ impl ExpectedRole {
     /// Returns the id of the node that must serve the call, if a specific node is required.
     pub(crate) const fn node_id(self) -> Option<u64> {
         match self {
-            Self::Member(node_id) => Some(node_id),
+            Self::SpecificNode(node_id) => Some(node_id),
             Self::Node | Self::Validator => None,
         }
     }
@@ -53,7 +53,7 @@ impl ExpectedRole {
     pub(crate) fn accepts(self, peer_role: Option<Role>) -> bool {
         match self {
             Self::Node => peer_role.is_some_and(Role::is_node),
-            Self::Member(node_id) => peer_role == Some(Role::Node(node_id)),
+            Self::SpecificNode(node_id) => peer_role == Some(Role::Node(node_id)),
             Self::Validator => matches!(peer_role, Some(Role::Validator | Role::Node(_))),
         }
     }
@@ -63,7 +63,7 @@ impl fmt::Display for ExpectedRole {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node => formatter.write_str("a node"),
-            Self::Member(node_id) => Role::Node(*node_id).fmt(formatter),
+            Self::SpecificNode(node_id) => Role::Node(*node_id).fmt(formatter),
             Self::Validator => formatter.write_str("a validator"),
         }
     }
@@ -73,9 +73,9 @@ impl fmt::Display for ExpectedRole {
 /// that node.
 pub(crate) fn authorise(peer: Peer, method: Method, body: &[u8]) -> Result<(), Problem> {
     match (peer, method) {
-        (Peer::Plain, _) | (Peer::Known(Role::Validator), Method::AnnounceValidator) => Ok(()),
+        (Peer::Plain, _) | (Peer::WithRole(Role::Validator), Method::AnnounceValidator) => Ok(()),
         (_, Method::AnnounceValidator) => Err(access_denied(peer, "announcing a validator", "a validator")),
-        (Peer::Known(Role::Node(node_id)), _) => {
+        (Peer::WithRole(Role::Node(node_id)), _) => {
             match peers::claimed_senders(method, body).find(|sender| *sender != node_id) {
                 Some(sender) => {
                     let message =
@@ -86,9 +86,9 @@ pub(crate) fn authorise(peer: Peer, method: Method, body: &[u8]) -> Result<(), P
             }
         }
         (
-            Peer::Unknown
+            Peer::WithoutCertificate
             | Peer::WithoutRole
-            | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk | Role::Auditor),
+            | Peer::WithRole(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk | Role::Auditor),
             _,
         ) => Err(access_denied(peer, &format!("{method:?}"), "a node")),
     }
@@ -99,15 +99,23 @@ mod tests {
     use super::*;
 
     const UNAUTHORISED_PEERS: [Peer; 4] =
-        [Peer::Unknown, Peer::WithoutRole, Peer::Known(Role::Prover), Peer::Known(Role::Client)];
+        [Peer::WithoutCertificate, Peer::WithoutRole, Peer::WithRole(Role::Prover), Peer::WithRole(Role::Client)];
 
     #[test]
     fn each_internal_method_is_permitted_to_one_role() {
         for method in Method::ALL {
             let is_for_validators = *method == Method::AnnounceValidator;
-            assert_eq!(authorise(Peer::Known(Role::Node(1)), *method, b"").is_ok(), !is_for_validators, "{method:?}");
-            assert_eq!(authorise(Peer::Known(Role::Validator), *method, b"").is_ok(), is_for_validators, "{method:?}");
-            assert!(authorise(Peer::Known(Role::Operator), *method, b"").is_err(), "{method:?}");
+            assert_eq!(
+                authorise(Peer::WithRole(Role::Node(1)), *method, b"").is_ok(),
+                !is_for_validators,
+                "{method:?}"
+            );
+            assert_eq!(
+                authorise(Peer::WithRole(Role::Validator), *method, b"").is_ok(),
+                is_for_validators,
+                "{method:?}"
+            );
+            assert!(authorise(Peer::WithRole(Role::Operator), *method, b"").is_err(), "{method:?}");
             for peer in UNAUTHORISED_PEERS {
                 assert!(authorise(peer, *method, b"").is_err(), "{peer:?} {method:?}");
             }

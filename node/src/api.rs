@@ -58,7 +58,7 @@ use tonic::transport::Channel;
 
 use crate::access::ExpectedRole;
 use crate::gateway::GatewayOptions;
-use crate::integrity::Integrity;
+use crate::integrity::IntegrityTracker;
 use crate::message_limits::MessageLimits;
 use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
@@ -66,10 +66,10 @@ use fair_queue::FairQueue;
 use progress::Outage;
 use rates::ClientRateLimiter;
 use reader::VerifiedCredentials;
-use updates::{RecentUpdates, SharedFeed};
+use updates::{BatchFeedHandle, DecodedBatchCache};
 
 pub use rates::RateLimitKey;
-pub(crate) use rates::RateMetrics;
+pub(crate) use rates::RateLimitMetrics;
 pub use reader::Reader;
 
 /// How long a read may wait to reach its requested consistency level. The timeout is long enough to outlast a leader
@@ -78,7 +78,7 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC metadata key of the header that identifies the sending and receiving nodes in an admin request between
 /// members.
-pub(crate) const ENVELOPE_KEY: &str = "seriatim-envelope-bin";
+pub(crate) const ENVELOPE_METADATA_KEY: &str = "seriatim-envelope-bin";
 
 /// A client for another member's admin service.
 pub(crate) type MemberAdminClient = AdminClient<InterceptedService<Channel, EnvelopeInterceptor>>;
@@ -94,7 +94,7 @@ pub(crate) struct EnvelopeInterceptor(MetadataValue<Binary>);
 
 impl Interceptor for EnvelopeInterceptor {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-        request.metadata_mut().insert_bin(ENVELOPE_KEY, self.0.clone());
+        request.metadata_mut().insert_bin(ENVELOPE_METADATA_KEY, self.0.clone());
         Ok(request)
     }
 }
@@ -129,20 +129,20 @@ pub struct Api(Arc<ApiInner>);
 struct ApiInner {
     info: NodeInfo,
     channels: Channels,
-    member_status: OnceLock<MemberStatusSource>,
+    member_status_source: OnceLock<MemberStatusSource>,
     tasks: TaskGroup,
     replica: OnceLock<Replica>,
-    integrity: OnceLock<Integrity>,
-    is_forming: AtomicBool,
-    stopping: AtomicBool,
+    integrity_tracker: OnceLock<IntegrityTracker>,
+    is_forming_cluster: AtomicBool,
+    is_stopping: AtomicBool,
     process_health: ProcessHealth,
     outage: watch::Sender<Option<Outage>>,
-    recent_updates: RecentUpdates,
-    feed: SharedFeed,
-    credentials: VerifiedCredentials,
+    decoded_batch_cache: DecodedBatchCache,
+    batch_feed: BatchFeedHandle,
+    verified_credentials: VerifiedCredentials,
     message_limits: MessageLimits,
-    oldest_unattested_batch: seams::sync::Mutex<proof_health::WaitingBatch>,
-    oldest_unarchived_batch: seams::sync::Mutex<proof_health::WaitingBatch>,
+    oldest_unattested_batch: seams::sync::Mutex<proof_health::OldestPendingBatchCache>,
+    oldest_unarchived_batch: seams::sync::Mutex<proof_health::OldestPendingBatchCache>,
     idempotency_keys: IdempotencyKeys,
     rate_limiter: ClientRateLimiter,
     fair_queue: FairQueue,
@@ -168,15 +168,15 @@ impl Api {
             process_health: ProcessHealth::new(channels.identity().cloned()),
             outage: watch::Sender::new(None),
             channels,
-            member_status: OnceLock::new(),
+            member_status_source: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),
             replica: OnceLock::new(),
-            integrity: OnceLock::new(),
-            is_forming: AtomicBool::new(false),
-            stopping: AtomicBool::new(false),
-            recent_updates: RecentUpdates::default(),
-            feed: SharedFeed::default(),
-            credentials: VerifiedCredentials::default(),
+            integrity_tracker: OnceLock::new(),
+            is_forming_cluster: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            decoded_batch_cache: DecodedBatchCache::default(),
+            batch_feed: BatchFeedHandle::default(),
+            verified_credentials: VerifiedCredentials::default(),
             message_limits: MessageLimits::default(),
             oldest_unattested_batch: seams::sync::Mutex::default(),
             oldest_unarchived_batch: seams::sync::Mutex::default(),
@@ -196,7 +196,7 @@ impl Api {
     pub fn set_replica(&self, replica: Replica) {
         let integrity = replica.integrity().clone();
         assert!(self.0.replica.set(replica).is_ok(), "a node starts one replica");
-        integrity.replica_started();
+        integrity.clear_pending_repair();
     }
 
     /// Replaces gRPC with `source` for fetching other members' status. Simulations use this.
@@ -204,17 +204,17 @@ impl Api {
     /// # Panics
     /// Panics if called twice.
     pub fn set_member_status_source(&self, source: MemberStatusSource) {
-        assert!(self.0.member_status.set(source).is_ok(), "the member status source is set only once");
+        assert!(self.0.member_status_source.set(source).is_ok(), "the member status source is set only once");
     }
 
     /// Marks the node as stopping, so that new requests are refused.
     pub fn mark_stopping(&self) {
-        self.0.stopping.store(true, Ordering::Release);
+        self.0.is_stopping.store(true, Ordering::Release);
     }
 
     /// Whether the node is stopping.
     pub fn is_stopping(&self) -> bool {
-        self.0.stopping.load(Ordering::Acquire)
+        self.0.is_stopping.load(Ordering::Acquire)
     }
 
     /// Returns the node's identity, addresses and startup options, which are known before its replica starts.
@@ -232,12 +232,12 @@ impl Api {
     /// # Errors
     /// Fails while the replica is starting.
     pub fn replica(&self) -> Result<&Replica, Problem> {
-        let starting = || {
+        let starting_problem = || {
             let reason =
                 if self.is_repairing() { "this node is repairing its tables" } else { "this node is starting" };
             Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500))
         };
-        self.0.replica.get().ok_or_else(starting)
+        self.0.replica.get().ok_or_else(starting_problem)
     }
 
     /// Spawns a task in the node's task group, so that it stops with the node regardless of which server spawned it.
@@ -253,11 +253,11 @@ impl Api {
     /// Returns the amount of work waiting in the fair queue (in units of one transaction or 4 KiB), and the number of
     /// submissions that the queue has refused.
     pub(crate) fn fair_queue_metrics(&self) -> (u64, u64) {
-        (self.fair_queue().waiting_pieces(), self.fair_queue().refused_submissions().get())
+        (self.fair_queue().queued_weight(), self.fair_queue().refused_submissions().get())
     }
 
     /// Returns the rate limiter's metrics.
-    pub(crate) fn rate_metrics(&self) -> RateMetrics {
+    pub(crate) fn rate_limit_metrics(&self) -> RateLimitMetrics {
         self.rate_limiter().metrics()
     }
 
@@ -275,7 +275,7 @@ impl Api {
     /// capacity.
     fn fair_queue(&self) -> &FairQueue {
         if let Ok(replica) = self.replica() {
-            self.0.fair_queue.resize(replica.gateway().window());
+            self.0.fair_queue.resize(replica.gateway().in_flight_window());
         }
         &self.0.fair_queue
     }
@@ -287,20 +287,22 @@ impl Api {
     /// Connects to another member's admin service. The client adds a header that identifies both nodes to every
     /// request.
     pub(crate) async fn member_admin_client(&self, node: NodeId) -> Result<MemberAdminClient, Problem> {
-        let unreachable = |reason: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {reason}"));
+        let unreachable_problem =
+            |reason: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {reason}"));
         let peers = self.replica()?.peers();
-        let address = peers.address_of(node).ok_or_else(|| unreachable("not a member".to_owned()))?;
-        let connection = self.channels().get(&address, ExpectedRole::Member(node), TrafficClass::Control).await;
-        let channel = connection.map_err(|reason| unreachable(reason.to_string()))?.channel;
+        let address = peers.address_of(node).ok_or_else(|| unreachable_problem("not a member".to_owned()))?;
+        let connection =
+            self.channels().get_or_connect(&address, ExpectedRole::SpecificNode(node), TrafficClass::Control).await;
+        let channel = connection.map_err(|reason| unreachable_problem(reason.to_string()))?.channel;
         Ok(AdminClient::with_interceptor(
             channel,
-            EnvelopeInterceptor(MetadataValue::from_bytes(&peers.seal(node, &[]))),
+            EnvelopeInterceptor(MetadataValue::from_bytes(&peers.wrap_in_envelope(node, &[]))),
         ))
     }
 
     /// The status of another member.
     async fn fetch_member_status(&self, node: NodeId) -> Result<wire::NodeStatus, Problem> {
-        if let Some(source) = self.0.member_status.get() {
+        if let Some(source) = self.0.member_status_source.get() {
             return source(node).await;
         }
         let response = self.member_admin_client(node).await?.get_status(wire::GetStatusRequest {}).await;

@@ -20,10 +20,12 @@ mod writer;
 
 pub use fault::BackupFault;
 pub use manifest::{BackupManifest, BackupOrigin};
-pub use restore::{LostChanges, RestoreSummary, Successor, continue_ledger, refuse_unfinished, restore};
+pub use restore::{
+    LostPolicyChanges, RestoreSummary, RestoreTarget, bootstrap_restored_cluster, refuse_unfinished_restore, restore,
+};
 pub use signatures::verify_signatures;
 pub use verify::{Backup, BackupContents, BackupSource};
-pub use writer::{BackupWriter, ReceivedSize};
+pub use writer::{BackupWriter, DownloadProgress};
 
 /// The file that describes a backup.
 pub const MANIFEST_FILE: &str = "manifest.json";
@@ -31,4 +33,4 @@ pub const MANIFEST_FILE: &str = "manifest.json";
 pub const FILES_DIRECTORY: &str = "files";
 
 /// A progress callback that receives the number of bytes processed and the total number of bytes.
-pub type BackupProgress<'a> = &'a dyn Fn(u64, u64);
+pub type BackupProgressCallback<'a> = &'a dyn Fn(u64, u64);

@@ -8,8 +8,8 @@
 //! With only two known clocks, the wrong clock cannot be identified. The earlier clock is used, because log time that
 //! lags can catch up.
 //!
-//! A single voter has no other clock to compare with. It sequences nothing while its clock is more than [`LEAP_MS_MAX`]
-//! ahead of log time, unless an operator has confirmed the date.
+//! A single voter has no other clock to compare with. It sequences nothing while its clock is more than
+//! [`CLOCK_JUMP_MS_MAX`] ahead of log time, unless an operator has confirmed the date.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,27 +35,27 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// The longest round trip that gives a usable clock reading. Readings from slower responses are too imprecise and are
 /// discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
-const TIME_BYTES: usize = 8;
+const TIMESTAMP_BYTES: usize = 8;
 const DAY_MS: u64 = 86_400_000;
 /// The largest jump in log time that a single voter accepts without an operator's confirmation, in milliseconds. The
 /// limit exceeds a ledger's usual idle periods.
-const LEAP_MS_MAX: u64 = 28 * DAY_MS;
+const CLOCK_JUMP_MS_MAX: u64 = 28 * DAY_MS;
 
 /// The error for a single-voter cluster whose clock has jumped too far ahead of log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the only voter's clock shows {day}, which is {days} days after the ledger's last batch, and log time can never \
+    "the only voter's clock shows {day}, which is {days_ahead} days after the ledger's last batch, and log time can never \
      move backwards. Correct the clock or, if it is right, start the node with --accept-clock {day}",
-    day = day(*.unix_millis)
+    day = format_utc_date(*.unix_millis)
 )]
-pub struct ClockLeap {
+pub struct ClockJump {
     unix_millis: u64,
-    days: u64,
+    days_ahead: u64,
 }
 
 /// Formats a Unix time as a UTC date (`YYYY-MM-DD`), which is the format of `--accept-clock`.
 #[must_use]
-pub fn day(unix_millis: u64) -> String {
+pub fn format_utc_date(unix_millis: u64) -> String {
     // Clamp to the last second of the year 9999, which is the limit of the format.
     let time = UNIX_EPOCH + Duration::from_secs((unix_millis / 1_000).min(253_402_300_799));
     humantime::format_rfc3339_seconds(time).to_string().chars().take_while(|letter| *letter != 'T').collect()
@@ -63,17 +63,17 @@ pub fn day(unix_millis: u64) -> String {
 
 /// This node's clock and the latest readings of the other nodes' clocks.
 #[derive(Debug)]
-pub struct Clocks {
+pub struct ClusterClocks {
     local_clock: Arc<dyn Clock>,
     peer_samples: Mutex<BTreeMap<NodeId, ClockSample>>,
     /// The Raft status, which lists the current members. Unset until the node participates in consensus.
     status: OnceLock<watch::Receiver<Status>>,
     /// Whether this node has already logged the warning that its clock deviates from the other nodes' clocks.
-    has_warned: AtomicBool,
+    has_warned_of_skew: AtomicBool,
     /// The last local clock reading that passed the check for clock jumps. Jumps are measured against this reading, so
     /// that a long idle period on a running node is not mistaken for a jump.
-    last_accepted: Mutex<Option<ClockSample>>,
-    accepted_day_ms: Option<u64>,
+    last_accepted_sample: Mutex<Option<ClockSample>>,
+    confirmed_date_unix_ms: Option<u64>,
 }
 
 /// A reading of a node's wall clock, with the local monotonic time at which it was received.
@@ -86,16 +86,16 @@ struct ClockSample {
 impl ClockSample {
     /// Estimates the sampled clock's current time. Uses monotonic elapsed time, because this node's wall clock may have
     /// been changed since the sample.
-    fn now(&self) -> i64 {
-        saturating::to_i64(self.unix_millis).saturating_add(millis(self.received_at.elapsed()))
+    fn estimate_now_ms(&self) -> i64 {
+        saturating::to_i64(self.unix_millis).saturating_add(to_signed_millis(self.received_at.elapsed()))
     }
 }
 
-fn millis(time: Duration) -> i64 {
+fn to_signed_millis(time: Duration) -> i64 {
     saturating::to_i64(time.as_millis())
 }
 
-impl Clocks {
+impl ClusterClocks {
     /// Creates the clock tracker from the local clock, with no readings from peers yet.
     #[must_use]
     pub fn new(local: Arc<dyn Clock>) -> Self {
@@ -103,17 +103,17 @@ impl Clocks {
             local_clock: local,
             peer_samples: Mutex::default(),
             status: OnceLock::new(),
-            has_warned: AtomicBool::new(false),
-            last_accepted: Mutex::default(),
-            accepted_day_ms: None,
+            has_warned_of_skew: AtomicBool::new(false),
+            last_accepted_sample: Mutex::default(),
+            confirmed_date_unix_ms: None,
         }
     }
 
     /// Sets the current date as confirmed by an operator, in Unix milliseconds. A single-voter cluster then accepts a
     /// clock jump to within one day of that date.
     #[must_use]
-    pub fn with_accepted_day(self, accepted_day_ms: Option<u64>) -> Self {
-        Self { accepted_day_ms, ..self }
+    pub fn with_confirmed_date(self, accepted_day_ms: Option<u64>) -> Self {
+        Self { confirmed_date_unix_ms: accepted_day_ms, ..self }
     }
 
     /// Returns the timestamp for the log entry after `head`. Returns `None` if this node is the only voter and has not
@@ -121,35 +121,38 @@ impl Clocks {
     ///
     /// # Errors
     /// Fails if this node is the only voter and its clock has jumped too far ahead.
-    pub fn next_log_time(&self, head: &Head) -> Result<Option<LogTime>, ClockLeap> {
+    pub fn next_log_time(&self, head: &Head) -> Result<Option<LogTime>, ClockJump> {
         let unix_millis = self.unix_millis();
         let stamp = Some(LogTime::from_unix_millis(unix_millis));
         let Some(status) = self.status.get().map(watch::Receiver::borrow) else { return Ok(stamp) };
         if !status.members.voters.keys().eq([&status.id]) {
             return Ok(stamp);
         }
-        if status.applied.is_none_or(|applied| applied.term != status.term) {
+        if status.last_applied.is_none_or(|applied| applied.term != status.term) {
             return Ok(None);
         }
-        let mut last_accepted = self.last_accepted.lock();
-        let known = last_accepted.map_or(0, |sample| sample.now().unsigned_abs()).max(head.log_time.unix_millis());
-        let is_accepted = self.accepted_day_ms.is_some_and(|day| (day / DAY_MS).abs_diff(unix_millis / DAY_MS) <= 1);
-        if head.batch > 0 && unix_millis.saturating_sub(known) > LEAP_MS_MAX && !is_accepted {
-            return Err(ClockLeap { unix_millis, days: (unix_millis - head.log_time.unix_millis()) / DAY_MS });
+        let mut last_accepted = self.last_accepted_sample.lock();
+        let baseline_ms =
+            last_accepted.map_or(0, |sample| sample.estimate_now_ms().unsigned_abs()).max(head.log_time.unix_millis());
+        let is_accepted =
+            self.confirmed_date_unix_ms.is_some_and(|day| (day / DAY_MS).abs_diff(unix_millis / DAY_MS) <= 1);
+        if head.batch > 0 && unix_millis.saturating_sub(baseline_ms) > CLOCK_JUMP_MS_MAX && !is_accepted {
+            return Err(ClockJump { unix_millis, days_ahead: (unix_millis - head.log_time.unix_millis()) / DAY_MS });
         }
         *last_accepted = Some(ClockSample { unix_millis, received_at: Instant::now() });
         Ok(stamp)
     }
 
     /// How far this node's clock is ahead of the median, in milliseconds; negative if it is behind.
-    pub fn ahead_ms(&self) -> i64 {
+    pub fn offset_from_median_ms(&self) -> i64 {
         let local = saturating::to_i64(self.local_clock.unix_millis());
         let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));
         let is_member = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
-        let others = self.peer_samples.lock();
-        let samples =
-            others.iter().filter(|(node, sample)| is_member(**node) && sample.received_at.elapsed() <= SAMPLE_LIFETIME);
-        let samples = samples.map(|(_, sample)| sample.now());
+        let peer_samples = self.peer_samples.lock();
+        let samples = peer_samples
+            .iter()
+            .filter(|(node, sample)| is_member(**node) && sample.received_at.elapsed() <= SAMPLE_LIFETIME);
+        let samples = samples.map(|(_, sample)| sample.estimate_now_ms());
         let mut clocks: Vec<i64> = samples.chain([local]).collect();
         clocks.sort_unstable();
         let median = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(local);
@@ -163,9 +166,14 @@ impl Clocks {
 
     /// Strips the peer's appended clock reading from `response`, and records the reading. `sent_at` is the time at
     /// which the call was made.
-    fn record_time(&self, from: NodeId, sent_at: Instant, mut response: Bytes) -> Result<Bytes, CallError> {
-        let time = response.len().checked_sub(TIME_BYTES).map(|end| response.split_off(end));
-        let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
+    fn strip_and_record_peer_time(
+        &self,
+        from: NodeId,
+        sent_at: Instant,
+        mut response: Bytes,
+    ) -> Result<Bytes, CallError> {
+        let time = response.len().checked_sub(TIMESTAMP_BYTES).map(|end| response.split_off(end));
+        let time = time.and_then(|time| <[u8; TIMESTAMP_BYTES]>::try_from(time.as_ref()).ok());
         let time = time.ok_or_else(|| CallError::Lost(format!("node {from} did not report its time")))?;
         if sent_at.elapsed() > ROUND_TRIP_MAX {
             return Ok(response);
@@ -173,50 +181,50 @@ impl Clocks {
         // Assume that the response took half of the round trip.
         let transit_ms = u64::try_from(sent_at.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);
-        let mut others = self.peer_samples.lock();
-        others.retain(|_, sample| sample.received_at.elapsed() <= SAMPLE_LIFETIME);
-        others.insert(from, ClockSample { unix_millis, received_at: Instant::now() });
-        drop(others);
+        let mut peer_samples = self.peer_samples.lock();
+        peer_samples.retain(|_, sample| sample.received_at.elapsed() <= SAMPLE_LIFETIME);
+        peer_samples.insert(from, ClockSample { unix_millis, received_at: Instant::now() });
+        drop(peer_samples);
         Ok(response)
     }
 
     /// Restricts the median to the clocks of current members, because responses from removed nodes may still arrive.
-    pub(crate) fn follow_members(&self, status: watch::Receiver<Status>) {
+    pub(crate) fn track_membership(&self, status: watch::Receiver<Status>) {
         self.status.get_or_init(|| status);
     }
 }
 
 /// Provides log time, which is this node's clock clamped to within [`DEVIATION_MAX_MS`] of the cluster's median.
-impl Clock for Clocks {
+impl Clock for ClusterClocks {
     fn unix_millis(&self) -> u64 {
-        let ahead = if is_injected(InjectedBug::SingleClockTrusted) { 0 } else { self.ahead_ms() };
-        let excess = ahead.saturating_sub(ahead.clamp(-DEVIATION_MAX_MS, DEVIATION_MAX_MS));
+        let offset_ms = if is_injected(InjectedBug::SingleClockTrusted) { 0 } else { self.offset_from_median_ms() };
+        let excess = offset_ms.saturating_sub(offset_ms.clamp(-DEVIATION_MAX_MS, DEVIATION_MAX_MS));
         let is_wrong = excess != 0;
-        if is_wrong && !self.has_warned.swap(is_wrong, Ordering::Relaxed) {
+        if is_wrong && !self.has_warned_of_skew.swap(is_wrong, Ordering::Relaxed) {
             tracing::warn!(
-                ahead_ms = ahead,
+                offset_from_median_ms = offset_ms,
                 "this node's clock is wrong: synchronize it with a time server; log time follows the other nodes' clocks"
             );
         } else if !is_wrong {
-            self.has_warned.store(false, Ordering::Relaxed);
+            self.has_warned_of_skew.store(false, Ordering::Relaxed);
         }
         self.local_clock.unix_millis().saturating_add_signed(excess.saturating_neg())
     }
 }
 
 /// Whether responses to this RPC method have the responder's clock reading appended.
-pub(crate) const fn carries_time(method: Method) -> bool {
+pub(crate) const fn response_includes_time(method: Method) -> bool {
     matches!(method, Method::RaftVote | Method::RaftAppend)
 }
 
 /// Wraps a transport and records the time that other nodes append to their responses.
 #[derive(Debug)]
-pub(crate) struct ClockedTransport {
+pub(crate) struct ClockSamplingTransport {
     pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) clocks: Arc<Clocks>,
+    pub(crate) clocks: Arc<ClusterClocks>,
 }
 
-impl Transport for ClockedTransport {
+impl Transport for ClockSamplingTransport {
     fn call(
         &self,
         to: &Address,
@@ -236,11 +244,11 @@ impl Transport for ClockedTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let response = self.transport.call_node(node, at, method, body, timeout);
-        if !carries_time(method) {
+        if !response_includes_time(method) {
             return response;
         }
         let (clocks, sent_at) = (Arc::clone(&self.clocks), Instant::now());
-        async move { clocks.record_time(node, sent_at, response.await?) }.boxed()
+        async move { clocks.strip_and_record_peer_time(node, sent_at, response.await?) }.boxed()
     }
 
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
@@ -262,7 +270,7 @@ mod tests {
 
     use super::*;
 
-    const NOON: u64 = 1_800_000_000_000;
+    const BASE_TIME_MS: u64 = 1_800_000_000_000;
     const DAY: u64 = 86_400_000;
 
     #[derive(Debug)]
@@ -276,11 +284,11 @@ mod tests {
 
     /// Returns log time on a node whose clock shows `local`, after it has received the other nodes' times.
     fn log_time(local: u64, others: &[u64]) -> u64 {
-        let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(local))));
+        let clocks = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(local))));
         for (node, time) in (1..).zip(others) {
-            let other = Clocks::new(Arc::new(TestClock(AtomicU64::new(*time))));
+            let other = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(*time))));
             let response = other.append_time(&Bytes::from_static(b"granted"));
-            let response = clocks.record_time(node, Instant::now(), response);
+            let response = clocks.strip_and_record_peer_time(node, Instant::now(), response);
             assert_eq!(response.unwrap().as_ref(), b"granted");
         }
         clocks.unix_millis()
@@ -288,83 +296,96 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_wrong_clock_among_three_moves_log_time_by_no_more_than_a_second() {
-        assert_eq!(log_time(NOON, &[]), NOON, "alone");
-        assert_eq!(log_time(NOON, &[NOON + 400, NOON + 900]), NOON, "clocks differ a little");
-        assert_eq!(log_time(NOON + DAY, &[NOON, NOON + 10]), NOON + 10 + 1_000);
-        assert_eq!(log_time(NOON - DAY, &[NOON, NOON + 10]), NOON - 1_000);
-        assert_eq!(log_time(NOON, &[NOON + DAY, NOON]), NOON);
-        assert_eq!(log_time(NOON, &[NOON - DAY, NOON, NOON + DAY, NOON + DAY]), NOON, "two of five");
-        assert_eq!(log_time(NOON + DAY, &[NOON]), NOON + 1_000, "the earlier of two");
+        assert_eq!(log_time(BASE_TIME_MS, &[]), BASE_TIME_MS, "alone");
+        assert_eq!(
+            log_time(BASE_TIME_MS, &[BASE_TIME_MS + 400, BASE_TIME_MS + 900]),
+            BASE_TIME_MS,
+            "clocks differ a little"
+        );
+        assert_eq!(log_time(BASE_TIME_MS + DAY, &[BASE_TIME_MS, BASE_TIME_MS + 10]), BASE_TIME_MS + 10 + 1_000);
+        assert_eq!(log_time(BASE_TIME_MS - DAY, &[BASE_TIME_MS, BASE_TIME_MS + 10]), BASE_TIME_MS - 1_000);
+        assert_eq!(log_time(BASE_TIME_MS, &[BASE_TIME_MS + DAY, BASE_TIME_MS]), BASE_TIME_MS);
+        assert_eq!(
+            log_time(BASE_TIME_MS, &[BASE_TIME_MS - DAY, BASE_TIME_MS, BASE_TIME_MS + DAY, BASE_TIME_MS + DAY]),
+            BASE_TIME_MS,
+            "two of five"
+        );
+        assert_eq!(log_time(BASE_TIME_MS + DAY, &[BASE_TIME_MS]), BASE_TIME_MS + 1_000, "the earlier of two");
     }
 
     #[tokio::test(start_paused = true)]
     async fn clocks_of_former_members_do_not_count() {
-        let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(NOON))));
-        for (node, time) in [(1, NOON), (2, NOON - DAY), (3, NOON - DAY)] {
-            let sample = Clocks::new(Arc::new(TestClock(AtomicU64::new(time)))).append_time(&Bytes::new());
-            clocks.record_time(node, Instant::now(), sample).unwrap();
+        let clocks = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(BASE_TIME_MS))));
+        for (node, time) in [(1, BASE_TIME_MS), (2, BASE_TIME_MS - DAY), (3, BASE_TIME_MS - DAY)] {
+            let sample = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(time)))).append_time(&Bytes::new());
+            clocks.strip_and_record_peer_time(node, Instant::now(), sample).unwrap();
         }
-        assert_eq!(clocks.unix_millis(), NOON - DAY + 1_000);
+        assert_eq!(clocks.unix_millis(), BASE_TIME_MS - DAY + 1_000);
         let members = Members { voters: [(1, Address::new("node-1:1"))].into(), ..Members::default() };
         let status = Status { members: Arc::new(members), ..Status::default() };
-        clocks.follow_members(watch::channel(status).1);
-        assert_eq!(clocks.unix_millis(), NOON);
+        clocks.track_membership(watch::channel(status).1);
+        assert_eq!(clocks.unix_millis(), BASE_TIME_MS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn setting_the_leaders_clock_does_not_move_log_time() {
-        let clock = Arc::new(TestClock(AtomicU64::new(NOON)));
+        let clock = Arc::new(TestClock(AtomicU64::new(BASE_TIME_MS)));
         let local: Arc<dyn Clock> = clock.clone();
-        let clocks = Clocks::new(local);
+        let clocks = ClusterClocks::new(local);
         for node in [2, 3] {
             let response = clocks.append_time(&Bytes::new());
-            clocks.record_time(node, Instant::now(), response).unwrap();
+            clocks.strip_and_record_peer_time(node, Instant::now(), response).unwrap();
         }
         tokio::time::advance(Duration::from_secs(5)).await;
-        clock.0.store(NOON + DAY, Ordering::Relaxed);
-        assert_eq!(clocks.unix_millis(), NOON + 5_000 + 1_000);
+        clock.0.store(BASE_TIME_MS + DAY, Ordering::Relaxed);
+        assert_eq!(clocks.unix_millis(), BASE_TIME_MS + 5_000 + 1_000);
         // Once the peers' readings expire, the node falls back on its own clock.
         tokio::time::advance(SAMPLE_LIFETIME).await;
-        assert_eq!(clocks.unix_millis(), NOON + DAY);
+        assert_eq!(clocks.unix_millis(), BASE_TIME_MS + DAY);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_single_voter_accepts_a_clock_jump_only_to_the_date_that_an_operator_confirms() {
         let genesis = ledger::commitments::Commitments::genesis(ledger::ClusterId::of_name("venue"), 0);
-        let head = Head { batch: 7, log_time: LogTime::from_unix_millis(NOON), ..*genesis.head() };
+        let head = Head { batch: 7, log_time: LogTime::from_unix_millis(BASE_TIME_MS), ..*genesis.head() };
         let clocks_with_voters = |voters: &[NodeId], applied_term, accepted_day_ms, now| {
             let clock = Arc::new(TestClock(AtomicU64::new(now)));
-            let clocks = Clocks::new(clock.clone()).with_accepted_day(accepted_day_ms);
+            let clocks = ClusterClocks::new(clock.clone()).with_confirmed_date(accepted_day_ms);
             let voters = voters.iter().map(|node| (*node, Address::new("a:1"))).collect();
             let members = Arc::new(Members { voters, ..Members::default() });
             let applied = Some(sequencer::EntryId { term: applied_term, node: 1, index: 9 });
-            clocks.follow_members(watch::channel(Status { id: 1, term: 2, members, applied, ..Status::default() }).1);
+            clocks.track_membership(
+                watch::channel(Status { id: 1, term: 2, members, last_applied: applied, ..Status::default() }).1,
+            );
             (clocks, clock)
         };
         let stamp = |voters, term, accepted, days| {
-            clocks_with_voters(voters, term, accepted, NOON + days * DAY).0.next_log_time(&head)
+            clocks_with_voters(voters, term, accepted, BASE_TIME_MS + days * DAY).0.next_log_time(&head)
         };
-        let after = |days| Ok(Some(LogTime::from_unix_millis(NOON + days * DAY)));
+        let after = |days| Ok(Some(LogTime::from_unix_millis(BASE_TIME_MS + days * DAY)));
         assert_eq!(stamp(&[1], 2, None, 28), after(28));
         let leap = stamp(&[1], 2, None, 400).unwrap_err().to_string();
         assert!(leap.contains("400 days") && leap.ends_with("--accept-clock 2028-02-19"), "{leap}");
-        assert_eq!(stamp(&[1], 2, Some(NOON + 399 * DAY), 400), after(400));
-        assert!(stamp(&[1], 2, Some(NOON + 40 * DAY), 400).is_err(), "an earlier confirmation covers no later leap");
+        assert_eq!(stamp(&[1], 2, Some(BASE_TIME_MS + 399 * DAY), 400), after(400));
+        assert!(
+            stamp(&[1], 2, Some(BASE_TIME_MS + 40 * DAY), 400).is_err(),
+            "an earlier confirmation covers no later leap"
+        );
         assert_eq!(stamp(&[1], 1, None, 400), Ok(None), "its log is not applied yet");
         assert_eq!(stamp(&[1, 2, 3], 2, None, 400), after(400), "the others' clocks decide");
 
-        let (clocks, clock) = clocks_with_voters(&[1], 2, None, NOON);
+        let (clocks, clock) = clocks_with_voters(&[1], 2, None, BASE_TIME_MS);
         assert_eq!(clocks.next_log_time(&head), after(0));
         tokio::time::advance(Duration::from_millis(60 * DAY)).await;
-        clock.0.store(NOON + 60 * DAY, Ordering::Relaxed);
+        clock.0.store(BASE_TIME_MS + 60 * DAY, Ordering::Relaxed);
         assert_eq!(clocks.next_log_time(&head), after(60), "the ledger was idle while the node ran");
-        clock.0.store(NOON + 460 * DAY, Ordering::Relaxed);
+        clock.0.store(BASE_TIME_MS + 460 * DAY, Ordering::Relaxed);
         assert!(clocks.next_log_time(&head).is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_response_without_a_time_is_refused() {
-        let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(NOON))));
-        assert!(clocks.record_time(2, Instant::now(), Bytes::from_static(b"short")).is_err());
+        let clocks = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(BASE_TIME_MS))));
+        assert!(clocks.strip_and_record_peer_time(2, Instant::now(), Bytes::from_static(b"short")).is_err());
     }
 }

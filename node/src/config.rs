@@ -13,10 +13,10 @@ use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 use service::resources;
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, MemberList, byte_count, byte_count_in_file, check_range, cluster_name,
-    loopback, tls_files, trim_setting,
+    AddressList, ConfigFault, LogFormat, MemberList, check_range, cluster_name, deserialize_byte_count,
+    loopback_address, parse_byte_count, tls_files, trim_setting,
 };
-use state::FlushSize;
+use state::FlushThresholds;
 use storage::KvOptions;
 use tls::Files;
 
@@ -67,15 +67,15 @@ service::settings! {
         validators: AddressList,
         /// The node usually validates bundles up to this size itself, which is faster than calling a validator. 0 sends
         /// all bundles to validators [default: 32768]
-        #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES", value_parser = parse_byte_count::<usize>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         local_validation_bytes: usize,
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
         /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on all connections. TLS is off by default
@@ -93,39 +93,39 @@ service::settings! {
         max_rtt_ms: u64,
         /// Preferred leaders, highest priority first. Use the same list on every node [default: any node may lead]
         #[arg(long, env = "SERIATIM_PREFERRED_LEADERS", value_name = "ID,…")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         preferred_leaders: String,
         /// Time without leader contact before a follower starts an election, randomised up to 1.23 times this value.
         /// Overrides --max-rtt-ms [default: 650]
         #[arg(long, env = "SERIATIM_ELECTION_TIMEOUT_MS", value_name = "MILLISECONDS")]
         election_timeout_ms: u64,
         /// Raft log size that triggers compaction [default: 1073741824, 1 GiB]
-        #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES", value_parser = byte_count::<u64>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES", value_parser = parse_byte_count::<u64>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         log_bytes_max: u64,
         /// Size of the tables' block cache, such as 512MiB. It must fit in memory [default: a sixteenth of the memory of the machine or its cgroup, from 128 MiB to 4 GiB]
-        #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES", value_parser = parse_byte_count::<usize>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         cache_bytes: usize,
         /// Memory limit of the history filter, from 1MiB to the size of memory. The filter detects new ids without a disk read, and needs 1 to 4 bytes per id [default: the larger of 256 MiB and an eighth of the memory of the machine or its cgroup]
-        #[arg(long, env = "SERIATIM_FILTER_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_FILTER_BYTES", value_name = "BYTES", value_parser = parse_byte_count::<usize>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         filter_bytes: usize,
         /// Threads that flush and compact the tables, from 2 to 64 [default: one per two cores, from 3 to 8]
         #[arg(long, env = "SERIATIM_BACKGROUND_THREADS", value_name = "COUNT")]
         background_threads: i32,
         /// Write rate limit for flushes and compaction. Leave some disk bandwidth for the Raft log [default: 128 MiB
         /// per four cores, from 128 to 512 MiB]
-        #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<i64>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = parse_byte_count::<i64>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         write_bytes_per_second: i64,
         /// Changed rows buffered in memory before a flush, from 1000 to 1000000. Lower values save memory but cause
         /// more compaction [default: 200000]
         #[arg(long, env = "SERIATIM_FLUSH_ROWS", value_name = "COUNT")]
         flush_rows: usize,
         /// Read rate limit for scrubbing the tables and the log [default: 16777216, 16 MiB]
-        #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<u64>)]
-        #[serde(deserialize_with = "byte_count_in_file")]
+        #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES", value_parser = parse_byte_count::<u64>)]
+        #[serde(deserialize_with = "deserialize_byte_count")]
         scrub_bytes_per_second: u64,
         /// Maximum interval between the starts of scrub passes, such as 6h; small ledgers are scrubbed more often. With
         /// `off`, only `seriatim admin scrub` starts a pass [default: 24h]
@@ -197,7 +197,7 @@ service::settings! {
         key_file: PathBuf,
         /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on all connections. TLS is off by default
@@ -267,7 +267,7 @@ pub struct NodeConfig {
     /// The size of the Raft log that triggers compaction, in bytes.
     pub log_bytes_max: Option<u64>,
     /// The database's block cache size, background thread count and write rate limit.
-    pub tables: KvOptions,
+    pub table_options: KvOptions,
     /// The memory limit, in bytes, of the filter that detects new ids without a disk read.
     pub filter_bytes: usize,
     /// The number of changed rows that triggers a flush.
@@ -282,11 +282,11 @@ pub struct NodeConfig {
     pub compute_threads: usize,
     /// The date from `--accept-clock`, as Unix milliseconds at midnight UTC. A single-voter cluster accepts a clock
     /// jump to this date.
-    pub accepted_day_ms: Option<u64>,
+    pub confirmed_date_unix_ms: Option<u64>,
     /// Whether the node assumes that the ledger has governors, as set by `--governed`.
     pub expects_governors: bool,
     /// The state hash from `--accept-state`. The node accepts a snapshot with this hash even without a co-signature.
-    pub accepted_state: Option<ledger::Hash>,
+    pub accepted_state_hash: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
     /// The newest protocol version that the node supports. Lower than the binary's version only in upgrade tests.
@@ -333,7 +333,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
     fn try_from(settings: NodeSettings) -> Result<Self, ConfigFault> {
         let id = settings.id.unwrap_or(1);
         if id == 0 {
-            return Err(ConfigFault::Settings("--id 0 is invalid: node ids start at 1".to_owned()));
+            return Err(ConfigFault::InvalidSettings("--id 0 is invalid: node ids start at 1".to_owned()));
         }
         let members = settings.members.unwrap_or_default();
         let member_address = members.get(id).map(|address| address.as_str().to_owned());
@@ -342,12 +342,12 @@ impl TryFrom<NodeSettings> for NodeConfig {
                 "--members does not list this node ({id}). Add it to the list, or correct --id. If the node is \
                  joining an existing cluster, set --advertise HOST:PORT, the address at which the members reach it"
             );
-            return Err(ConfigFault::Settings(message));
+            return Err(ConfigFault::InvalidSettings(message));
         }
         let data_dir = settings.data_dir.unwrap_or_else(|| PathBuf::from(format!("data/node-{id}")));
         let advertise = trim_setting("--advertise", settings.advertise)?.or(member_address);
-        let listen = settings.listen.unwrap_or_else(|| loopback(7400));
-        require_advertise(listen, advertise.as_deref())?;
+        let listen = settings.listen.unwrap_or_else(|| loopback_address(7400));
+        require_advertised_address(listen, advertise.as_deref())?;
         let initialize = settings.initialize.unwrap_or(false);
         let is_too_late = has_deadline_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
         Ok(Self {
@@ -358,7 +358,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             listen,
-            http_listen: settings.http_listen.unwrap_or_else(|| loopback(7480)),
+            http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7480)),
             advertise,
             http_advertise: trim_setting("--http-advertise", settings.http_advertise)?,
             members,
@@ -367,20 +367,24 @@ impl TryFrom<NodeSettings> for NodeConfig {
             validators: settings.validators.unwrap_or_default(),
             local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
-            rtt_max: settings.max_rtt_ms.map(rtt_max).transpose()?,
-            preferred_leaders: preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
+            rtt_max: settings.max_rtt_ms.map(validate_rtt_max).transpose()?,
+            preferred_leaders: parse_preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
-            filter_bytes: filter_bytes(settings.filter_bytes)?,
-            tables: table_options(settings.cache_bytes, settings.background_threads, settings.write_bytes_per_second)?,
+            filter_bytes: resolve_filter_bytes(settings.filter_bytes)?,
+            table_options: resolve_table_options(
+                settings.cache_bytes,
+                settings.background_threads,
+                settings.write_bytes_per_second,
+            )?,
             flush_rows: check_range("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
-                .unwrap_or(FlushSize::default().rows),
-            scrub: scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
+                .unwrap_or(FlushThresholds::default().row_count),
+            scrub: resolve_scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
-            client_rate: client_rate(settings.client_rate_max, settings.client_burst_max)?,
+            client_rate: resolve_client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
-            accepted_day_ms: settings.accept_clock.as_deref().map(parse_day_ms).transpose()?,
+            confirmed_date_unix_ms: settings.accept_clock.as_deref().map(parse_date_as_unix_ms).transpose()?,
             expects_governors: settings.governed.unwrap_or(false),
-            accepted_state: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
+            accepted_state_hash: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
             clock_offset_ms: settings.clock_offset_ms.unwrap_or(0),
             protocol_newest: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
             cost_model: settings.cost_model,
@@ -396,7 +400,7 @@ fn has_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
         return Ok(false);
     }
     let until = humantime::parse_rfc3339_weak(until.trim()).map_err(|fault| {
-        ConfigFault::Settings(format!(
+        ConfigFault::InvalidSettings(format!(
             "--initialize-until {until} is invalid ({fault}): use a UTC time such as 2027-03-31T12:00:00Z"
         ))
     })?;
@@ -404,27 +408,31 @@ fn has_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
 }
 
 /// Validates `--max-rtt-ms`. Above the limit, a TLS handshake and a probe would exceed the fixed connection timeouts.
-fn rtt_max(millis: u64) -> Result<Duration, ConfigFault> {
+fn validate_rtt_max(millis: u64) -> Result<Duration, ConfigFault> {
     let too_long = || {
-        ConfigFault::Settings(format!(
+        ConfigFault::InvalidSettings(format!(
             "--max-rtt-ms {millis} is above the limit of {RTT_MS_MAX}: place the nodes closer together"
         ))
     };
     (millis <= RTT_MS_MAX).then(|| Duration::from_millis(millis)).ok_or_else(too_long)
 }
 
-fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
+fn parse_preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
     let ids = text.trim().trim_matches(['"', '\'']).split([',', ' ']).filter(|id| !id.is_empty());
     ids.map(|id| id.parse().ok().map(NonZeroU64::get)).collect::<Option<_>>().ok_or_else(|| {
-        ConfigFault::Settings(format!(
+        ConfigFault::InvalidSettings(format!(
             "--preferred-leaders {text:?} is invalid: specify node ids separated by commas, such as 1,2"
         ))
     })
 }
 
-fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) -> Result<KvOptions, ConfigFault> {
-    let memory = resources::memory_bytes();
-    let default = KvOptions::for_machine(resources::cores().get(), memory);
+fn resolve_table_options(
+    cache: Option<usize>,
+    threads: Option<i32>,
+    rate: Option<i64>,
+) -> Result<KvOptions, ConfigFault> {
+    let memory = resources::memory_limit_bytes();
+    let default = KvOptions::for_machine(resources::available_cores().get(), memory);
     Ok(KvOptions {
         block_cache_bytes: check_range("--cache-bytes", cache, 1 << 20..=memory.unwrap_or(1 << 40))?
             .unwrap_or(default.block_cache_bytes),
@@ -435,55 +443,56 @@ fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) 
     })
 }
 
-fn filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
-    let memory = resources::memory_bytes();
+fn resolve_filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
+    let memory = resources::memory_limit_bytes();
     let default = (memory.unwrap_or_default() / 8).max(state::FILTER_BYTES_DEFAULT);
     Ok(check_range("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))
 }
 
-fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
+fn resolve_scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
     let default = ScrubOptions::default();
-    const SCRUB_SECONDS_MAX: u64 = 1_000_000 * 31_557_600;
+    const SCRUB_INTERVAL_SECONDS_MAX: u64 = 1_000_000 * 31_557_600;
     let interval = match interval.map(str::trim) {
         None => default.interval,
         Some(text) if text.eq_ignore_ascii_case("off") => None,
-        Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| (1..=SCRUB_SECONDS_MAX).contains(&it.as_secs())).ok_or_else(|| {
-            ConfigFault::Settings(format!(
+        Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| (1..=SCRUB_INTERVAL_SECONDS_MAX).contains(&it.as_secs())).ok_or_else(|| {
+            ConfigFault::InvalidSettings(format!(
                 "--scrub-interval {text:?} is invalid: specify a duration of at least 1s and at most a million years, such as 6h, or off"
             ))
         })?),
     };
     let zero = "--scrub-bytes-per-second must be above 0. To disable scrubbing, use --scrub-interval off";
     let rate = rate.map_or(Some(default.bytes_per_second), NonZeroU64::new);
-    Ok(ScrubOptions { bytes_per_second: rate.ok_or_else(|| ConfigFault::Settings(zero.to_owned()))?, interval })
+    Ok(ScrubOptions { bytes_per_second: rate.ok_or_else(|| ConfigFault::InvalidSettings(zero.to_owned()))?, interval })
 }
 
 fn parse_state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
     text.trim().to_ascii_lowercase().parse().map_err(|_reason| {
         let advice = "specify the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
-        ConfigFault::Settings(format!("--accept-state {text:?} is not a hash: {advice}"))
+        ConfigFault::InvalidSettings(format!("--accept-state {text:?} is not a hash: {advice}"))
     })
 }
 
 /// Parses a `YYYY-MM-DD` date into Unix milliseconds at midnight UTC.
-fn parse_day_ms(day: &str) -> Result<u64, ConfigFault> {
+fn parse_date_as_unix_ms(day: &str) -> Result<u64, ConfigFault> {
     let time = humantime::parse_rfc3339(&format!("{}T00:00:00Z", day.trim())).ok();
     let millis = time.and_then(|time| u64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok());
-    millis
-        .ok_or_else(|| ConfigFault::Settings(format!("--accept-clock {day} is not a date: use the format 2027-03-31")))
+    millis.ok_or_else(|| {
+        ConfigFault::InvalidSettings(format!("--accept-clock {day} is not a date: use the format 2027-03-31"))
+    })
 }
 
 impl TryFrom<ValidatorSettings> for ValidatorConfig {
     type Error = ConfigFault;
 
     fn try_from(settings: ValidatorSettings) -> Result<Self, ConfigFault> {
-        let listen = settings.listen.unwrap_or_else(|| loopback(7500));
+        let listen = settings.listen.unwrap_or_else(|| loopback_address(7500));
         let advertise = trim_setting("--advertise", settings.advertise)?;
-        require_advertise(listen, advertise.as_deref())?;
+        require_advertised_address(listen, advertise.as_deref())?;
         Ok(Self {
             cluster: cluster_name(settings.cluster)?,
             listen,
-            http_listen: settings.http_listen.unwrap_or_else(|| loopback(7580)),
+            http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7580)),
             advertise,
             nodes: settings.nodes.unwrap_or_default(),
             key_file: settings.key_file.unwrap_or_else(|| PathBuf::from("data/validator.key")),
@@ -497,28 +506,28 @@ impl TryFrom<ValidatorSettings> for ValidatorConfig {
     }
 }
 
-fn client_rate(per_second: Option<u32>, burst: Option<u32>) -> Result<Option<ClientRate>, ConfigFault> {
-    let refused = |message: &str| Err(ConfigFault::Settings(message.to_owned()));
+fn resolve_client_rate(per_second: Option<u32>, burst: Option<u32>) -> Result<Option<ClientRate>, ConfigFault> {
+    let settings_error = |message: &str| Err(ConfigFault::InvalidSettings(message.to_owned()));
     let Some(per_second) = per_second else {
         return match burst {
             None => Ok(None),
-            Some(_) => refused("--client-burst-max needs --client-rate-max: set both, or neither"),
+            Some(_) => settings_error("--client-burst-max needs --client-rate-max: set both, or neither"),
         };
     };
     match (NonZeroU32::new(per_second), NonZeroU32::new(burst.unwrap_or(per_second))) {
         (Some(per_second_max), Some(burst_max)) => Ok(Some(ClientRate { per_second_max, burst_max })),
-        _ => refused("--client-rate-max and --client-burst-max must be at least 1: omit them for no limit"),
+        _ => settings_error("--client-rate-max and --client-burst-max must be at least 1: omit them for no limit"),
     }
 }
 
 /// Requires an advertised address if the process listens on a wildcard address, which peers cannot connect to.
-fn require_advertise(listen: SocketAddr, advertise: Option<&str>) -> Result<(), ConfigFault> {
+fn require_advertised_address(listen: SocketAddr, advertise: Option<&str>) -> Result<(), ConfigFault> {
     if listen.ip().is_unspecified() && advertise.is_none() {
         let message = format!(
             "--listen {listen} is a wildcard address, which others cannot connect to: set --advertise HOST:PORT, the \
              address at which others reach this process"
         );
-        return Err(ConfigFault::Settings(message));
+        return Err(ConfigFault::InvalidSettings(message));
     }
     Ok(())
 }
@@ -536,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_override_the_file_setting_by_setting() {
+    fn flags_override_individual_settings_from_the_file() {
         let flags = NodeSettings { id: Some(3), ..NodeSettings::default() };
         let file = settings_from_toml(
             "id = 4\ncluster = \"venue\"\nmembers = \"3=a:1,4=b:2\"\ninitialize = true\nlog-format = \"json\"",
@@ -561,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_are_trimmed_from_settings() {
+    fn line_endings_are_trimmed_from_settings() {
         let config =
             NodeConfig::try_from(settings_from_toml("cluster = \"venue\\r\"\nadvertise = \" a:1\\r\\n\"")).unwrap();
         assert_eq!((config.cluster.as_str(), config.advertise.as_deref()), ("venue", Some("a:1")));
@@ -595,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_later_is_not_among_the_first_members() {
+    fn a_node_that_joins_later_is_not_an_initial_member() {
         let text = "id = 4\nmembers = \"1=a:1,2=b:2\"\nadvertise = \"d:4\"\ninitialize = true";
         let config = NodeConfig::try_from(settings_from_toml(text)).unwrap();
         assert_eq!((config.advertise.as_deref(), config.members.get(4)), (Some("d:4"), None));
@@ -618,7 +627,10 @@ mod tests {
                 node("queued_transactions_max"),
                 crate::gateway::GatewayOptions::default().queued_transactions_max.to_string(),
             ),
-            (validator("concurrent_bundles_max"), validator::ServiceOptions::default().concurrent_max.to_string()),
+            (
+                validator("concurrent_bundles_max"),
+                validator::ServiceOptions::default().concurrent_bundles_max.to_string(),
+            ),
         ];
         for (help, default) in table {
             assert!(help.contains(&format!("[default: {default}")), "{default}: {help}");

@@ -29,8 +29,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use validator::ValidatorPool;
 
-use self::detector::{ConnectivitySample, FaultDetector, REPORT_LIFETIME, SAMPLE_INTERVAL};
-use self::links::Links;
+use self::detector::{ConnectivitySample, FaultDetector, PEER_REPORT_LIFETIME, SAMPLE_INTERVAL};
+use self::links::PeerLinks;
 use self::relay::RelayRequest;
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
@@ -70,30 +70,30 @@ pub struct Connectivity(Arc<ConnectivityInner>);
 #[derive(Debug)]
 struct ConnectivityInner {
     peers: Peers,
-    links: watch::Sender<Links>,
+    links: watch::Sender<PeerLinks>,
     detector: Mutex<FaultDetector>,
-    relayed_calls: AtomicU64,
+    relayed_call_count: AtomicU64,
 }
 
 impl Connectivity {
     pub(crate) fn new(peers: Peers) -> Self {
         let (links, detector, relayed_calls) = Default::default();
-        Self(Arc::new(ConnectivityInner { peers, links, detector, relayed_calls }))
+        Self(Arc::new(ConnectivityInner { peers, links, detector, relayed_call_count: relayed_calls }))
     }
 
     /// The number of calls that this node has sent to the leader through another node.
-    pub fn relayed_calls(&self) -> u64 {
-        self.0.relayed_calls.load(Ordering::Relaxed)
+    pub fn relayed_call_count(&self) -> u64 {
+        self.0.relayed_call_count.load(Ordering::Relaxed)
     }
 
     /// Whether this node could connect to a majority of the voters, counting itself, when it last probed them.
-    pub(crate) fn reaches_majority(&self, members: &Members) -> bool {
+    pub(crate) fn can_reach_majority(&self, members: &Members) -> bool {
         let links = self.0.links.borrow();
         members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
     }
 
     /// Returns how long a member has been failing to respond to this node's probes.
-    pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
+    pub(crate) fn unreachable_duration(&self, node: NodeId) -> Duration {
         self.0.links.borrow().time_since_response(node).saturating_sub(PROBE_INTERVAL)
     }
 
@@ -107,7 +107,7 @@ impl Connectivity {
         match request {
             Some(ConnectivityRequest::Probe { can_settle }) => {
                 if can_settle {
-                    self.detector().record_settling_peer(Instant::now());
+                    self.detector().record_healthy_peer(Instant::now());
                 }
                 let reachable_members = self.0.links.borrow().responding_members();
                 CONNECTIVITY_PREFIX
@@ -138,21 +138,21 @@ pub(crate) struct ConnectivityMonitor {
 impl ConnectivityMonitor {
     /// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
     pub(crate) async fn run(self) {
-        let sampling = async {
+        let sampling_loop = async {
             loop {
                 let sample = self.sample();
                 self.connectivity.detector().record(sample, Instant::now());
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        futures::future::join(sampling, self.probe_members()).await;
+        futures::future::join(sampling_loop, self.probe_members()).await;
     }
 
     async fn probe_members(&self) {
         loop {
             let members = self.sequencer.status().members;
-            self.round_trips.retain(&members);
-            self.connectivity.0.links.send_modify(|links| links.retain(&members));
+            self.round_trips.retain_members(&members);
+            self.connectivity.0.links.send_modify(|links| links.retain_members(&members));
             for (node, address) in members.all().filter(|(node, _)| *node != self.sequencer.id()) {
                 // Run each probe in its own task, so that an unresponsive member does not delay the other probes.
                 drop(seams::tasks::spawn(self.clone().probe(node, address.clone())));
@@ -170,13 +170,13 @@ impl ConnectivityMonitor {
         let report =
             response.map(|response| CONNECTIVITY_PREFIX.decode::<ConnectivityReport>(&response).unwrap_or_default());
         if report.as_ref().is_ok_and(|report| report.can_settle) {
-            connectivity.detector().record_settling_peer(sent_at);
+            connectivity.detector().record_healthy_peer(sent_at);
         }
         let round_trip = report.is_ok().then(|| sent_at.elapsed());
         if connectivity
             .0
             .links
-            .send_if_modified(|links| links.record(node, sent_at, report.map(|report| report.reachable_members)))
+            .send_if_modified(|links| links.record_probe(node, sent_at, report.map(|report| report.reachable_members)))
         {
             self.round_trips.record(node, round_trip);
         }
@@ -187,17 +187,17 @@ impl ConnectivityMonitor {
     fn sample(&self) -> Option<ConnectivitySample> {
         let (sequencer, configuration) = (&self.sequencer, self.state.configuration());
         self.pool.set_standbys(self.standby_validators(configuration.nodes));
-        let supply = self.pool.check_supply(&configuration.validators);
+        let supply = self.pool.check_certificate_availability(&configuration.validators);
         let status = sequencer.status();
-        if !status.members.voters.contains_key(&status.id) || self.state.awaits_governors() {
+        if !status.members.voters.contains_key(&status.id) || self.state.awaits_restore_approval() {
             return None;
         }
         let leader = status.leader.filter(|_| sequencer.has_active_leader());
         let leader = leader.map(|it| (it.id, self.connectivity.0.links.borrow().route(it.id)));
         Some(ConnectivitySample {
             leader,
-            is_leader_running: sequencer.has_leader_contact_within(REPORT_LIFETIME),
-            supply,
+            is_leader_running: sequencer.has_leader_contact_within(PEER_REPORT_LIFETIME),
+            certificate_supply: supply,
         })
     }
 
@@ -207,7 +207,7 @@ impl ConnectivityMonitor {
             return Vec::new();
         }
         let is_usable = |node: NodeId| node != self.sequencer.id() && !self.connectivity.0.links.borrow().is_down(node);
-        let usable = keys.into_iter().filter(|(node, _)| is_usable(*node));
-        usable.filter_map(|(node, key)| Some((key, self.connectivity.0.peers.address_of(node)?))).collect()
+        let usable_members = keys.into_iter().filter(|(node, _)| is_usable(*node));
+        usable_members.filter_map(|(node, key)| Some((key, self.connectivity.0.peers.address_of(node)?))).collect()
     }
 }

@@ -39,17 +39,20 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use validator::{PolicyWork, ValidatorPool};
 
-use crate::clocks::Clocks;
+use crate::clocks::ClusterClocks;
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
-use bundler::InFlight;
-use linger::BundleLinger;
-use window::Window;
+use bundler::InFlightBundles;
+use linger::LingerEstimator;
+use window::InFlightWindow;
 
-pub use delivery::Deliveries;
+pub use delivery::DeliveryTracker;
 pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
-pub(crate) use forward::{attest, commit_update, configure, lock_settings, misstates_members, serve as serve_forward};
+pub(crate) use forward::{
+    commit_attestation, commit_configuration_change, commit_non_batch_entry, has_membership_mismatch, lock_settings,
+    serve as serve_forward,
+};
 pub use waiting::BundleWaiters;
 
 /// One of the gateway's two independent submission queues. Having two prevents low-volume clients from waiting behind
@@ -58,7 +61,7 @@ pub use waiting::BundleWaiters;
 pub enum Lane {
     /// The low-latency queue. While the bulk queue is busy, it serves clients that send little and wait for each
     /// response.
-    Light,
+    LowLatency,
     /// The default queue, which carries high-volume traffic.
     Bulk,
 }
@@ -74,10 +77,10 @@ pub struct ClientRate {
 
 /// The maximum number of tracing spans that may wait concurrently for their batch to be attested. Beyond this limit,
 /// traces omit the attestation span.
-const AWAITED_ATTESTATIONS_MAX: usize = 1_024;
+const PENDING_ATTESTATION_SPANS_MAX: usize = 1_024;
 
 /// How often the in-flight limits are recomputed from the round-trip times and the number of busy validators.
-const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
+const WINDOW_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adds artificial delays to submissions, so that a benchmark can simulate a slower ledger. Never used in production.
 pub trait SubmissionDelays: fmt::Debug + Send + Sync {
@@ -94,7 +97,7 @@ pub struct GatewayOptions {
     pub queued_bytes_max: usize,
     /// The base limit on in-flight bundles per submission queue, which lets one bundle be validated while another is
     /// sequenced. With more validators, the limit rises to one bundle per validator plus one.
-    pub bundles_in_flight: usize,
+    pub bundles_in_flight_base: usize,
     /// The hard limit on in-flight bundles per submission queue.
     pub bundles_in_flight_max: usize,
     /// The maximum number of transactions in a bundle.
@@ -105,13 +108,13 @@ pub struct GatewayOptions {
     /// How long an attempt to forward a bundle to the leader may stall. The leader responds within half of this time.
     pub forward_timeout: Duration,
     /// The delay between attempts to certify a bundle or forward it to the leader.
-    pub retry_pause: Duration,
+    pub retry_delay: Duration,
     /// The retry delay suggested to clients when the gateway is full.
-    pub retry_after: Duration,
+    pub client_retry_delay: Duration,
     /// The rate that one client may submit at; `None` for no limit.
     pub client_rate: Option<ClientRate>,
     /// Delays submissions, for benchmarks.
-    pub delays: Option<Arc<dyn SubmissionDelays>>,
+    pub artificial_delays: Option<Arc<dyn SubmissionDelays>>,
 }
 
 impl Default for GatewayOptions {
@@ -121,27 +124,27 @@ impl Default for GatewayOptions {
         Self {
             queued_transactions_max: 16_384,
             queued_bytes_max: 64 * 1024 * 1024,
-            bundles_in_flight: 2,
+            bundles_in_flight_base: 2,
             bundles_in_flight_max: 64,
             bundle_transactions_max: 256,
             bundle_bytes_max: 1024 * 1024,
             forward_timeout: Duration::from_secs(2),
-            retry_pause: Duration::from_millis(20),
-            retry_after: Duration::from_millis(50),
+            retry_delay: Duration::from_millis(20),
+            client_retry_delay: Duration::from_millis(50),
             client_rate: None,
-            delays: None,
+            artificial_delays: None,
         }
     }
 }
 
 /// The reason why a submission was not admitted. A refused submission has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AdmissionRefusal {
     /// The gateway is full.
-    #[error("{queued} transactions are waiting; the limit is {queued_max}")]
+    #[error("{queued_count} transactions are waiting; the limit is {queued_max}")]
     Overloaded {
         /// The number of transactions queued in the gateway, including the refused submission.
-        queued: usize,
+        queued_count: usize,
         /// The maximum number of transactions that the gateway queues.
         queued_max: usize,
         /// How long the client should wait before retrying.
@@ -162,37 +165,37 @@ pub enum Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GatewayMetrics {
     /// The number of transactions that the gateway admitted.
-    pub admitted: u64,
+    pub admitted_count: u64,
     /// Transactions refused because the gateway was full.
-    pub overloaded: u64,
+    pub overload_refusal_count: u64,
     /// The number of bundles that the gateway built and sent for validation.
-    pub bundles: u64,
+    pub bundle_count: u64,
     /// The number of times that forwarding a bundle to the leader was retried.
-    pub repeated_forwards: u64,
+    pub forward_retry_count: u64,
     /// Bundles certified again because the validator set changed.
-    pub recertified: u64,
+    pub recertified_count: u64,
     /// Transactions for which an outcome was returned.
-    pub completed: u64,
+    pub completed_count: u64,
     /// Transactions rejected by validation.
-    pub rejected: u64,
+    pub rejected_count: u64,
     /// Transactions whose outcome was reported as unknown.
-    pub unknown: u64,
+    pub unknown_outcome_count: u64,
     /// The number of transactions whose outcome was reported as unknown because a signing policy did not authorise
     /// them. They are not counted with the other unknown outcomes.
-    pub unauthorised: u64,
+    pub unauthorised_count: u64,
 }
 
 #[derive(Debug, Default)]
 struct GatewayCounters {
-    admitted: AtomicU64,
-    overloaded: AtomicU64,
-    bundles: AtomicU64,
-    repeated_forwards: AtomicU64,
-    recertified: AtomicU64,
-    completed: AtomicU64,
-    rejected: AtomicU64,
-    unknown: AtomicU64,
-    unauthorised: AtomicU64,
+    admitted_count: AtomicU64,
+    overload_refusal_count: AtomicU64,
+    bundle_count: AtomicU64,
+    forward_retry_count: AtomicU64,
+    recertified_count: AtomicU64,
+    completed_count: AtomicU64,
+    rejected_count: AtomicU64,
+    unknown_outcome_count: AtomicU64,
+    unauthorised_count: AtomicU64,
 }
 
 /// The gateway's dependencies.
@@ -203,17 +206,17 @@ pub struct GatewayDependencies {
     /// This replica's state.
     pub state: Arc<LedgerState>,
     /// The pool of validators.
-    pub pool: ValidatorPool,
+    pub validator_pool: ValidatorPool,
     /// The transport for RPCs to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
     /// The thread pool for blocking work, such as disk reads.
     pub compute: Arc<dyn Compute>,
     /// The source of log time, used on the leader.
-    pub clocks: Arc<Clocks>,
+    pub clocks: Arc<ClusterClocks>,
     /// Watches the newest head.
     pub heads: watch::Receiver<Head>,
     /// Watches the number of attestations.
-    pub attestations: watch::Receiver<u64>,
+    pub attestation_count: watch::Receiver<u64>,
     /// The metrics that the gateway shares with the state machine.
     pub metrics: Arc<TransactionMetrics>,
     /// The lock that serialises governor-signed changes and membership changes on the leader. Their order matters,
@@ -224,7 +227,7 @@ pub struct GatewayDependencies {
     /// The measured round-trip times to the other members, which determine how many bundles may be in flight.
     pub round_trips: RoundTrips,
     /// Tracks the bundles that are being delivered to the log.
-    pub deliveries: Deliveries,
+    pub delivery_tracker: DeliveryTracker,
 }
 
 /// One node's gateway. Clones share it.
@@ -235,17 +238,17 @@ pub struct Gateway(OpaqueArc<GatewayInner>);
 struct GatewayInner {
     options: GatewayOptions,
     dependencies: GatewayDependencies,
-    waiting: Arc<BundleWaiters>,
-    light_lane: mpsc::UnboundedSender<PendingSubmission>,
-    bulk_lane: mpsc::UnboundedSender<PendingSubmission>,
+    bundle_waiters: Arc<BundleWaiters>,
+    low_latency_queue: mpsc::UnboundedSender<PendingSubmission>,
+    bulk_queue: mpsc::UnboundedSender<PendingSubmission>,
     queued_transactions: AtomicUsize,
     queued_bytes: AtomicUsize,
     counters: GatewayCounters,
-    in_flight: [Arc<InFlight>; 2],
-    linger: BundleLinger,
-    window: watch::Sender<Window>,
+    in_flight_by_queue: [Arc<InFlightBundles>; 2],
+    linger_estimator: LingerEstimator,
+    in_flight_window: watch::Sender<InFlightWindow>,
     /// Limits the number of tasks that wait for a batch's attestation in order to record a tracing span.
-    awaited_attestations: Arc<Semaphore>,
+    attestation_trace_permits: Arc<Semaphore>,
 }
 
 /// The admission permits that a submission holds, which are released when dropped.
@@ -255,7 +258,7 @@ pub type GatewayPermits = Box<dyn fmt::Debug + Send + Sync>;
 #[derive(Debug)]
 struct PendingSubmission {
     stamp: Sequence,
-    members: Vec<Bytes>,
+    transactions: Vec<Bytes>,
     policy_work: PolicyWork,
     /// When the submission was admitted.
     admitted_at: Instant,
@@ -269,16 +272,16 @@ struct PendingSubmission {
 }
 
 impl PendingSubmission {
-    fn bytes(&self) -> usize {
-        self.members.iter().map(Bytes::len).sum()
+    fn total_bytes(&self) -> usize {
+        self.transactions.iter().map(Bytes::len).sum()
     }
 }
 
 /// Enqueues a submission at the given time. If the gateway has stopped by then, the submitter's reply channel is
 /// closed.
-fn send_at(due: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender<PendingSubmission>) {
+fn enqueue_at(enqueue_time: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender<PendingSubmission>) {
     drop(seams::tasks::spawn(async move {
-        sleep_until(due).await;
+        sleep_until(enqueue_time).await;
         let _sent = lane.send(pending);
     }));
 }
@@ -287,45 +290,49 @@ impl Gateway {
     /// Starts the gateway's tasks in the caller's task group. The state machine reports applied bundles through the
     /// given [`BundleWaiters`].
     #[must_use]
-    pub fn start(options: GatewayOptions, dependencies: GatewayDependencies, waiting: Arc<BundleWaiters>) -> Self {
+    pub fn start(
+        options: GatewayOptions,
+        dependencies: GatewayDependencies,
+        bundle_waiters: Arc<BundleWaiters>,
+    ) -> Self {
         // The channels can be unbounded, because admission limits the number and total size of queued transactions.
         let (light, light_arrivals) = mpsc::unbounded_channel();
         let (bulk, bulk_arrivals) = mpsc::unbounded_channel();
-        let in_flight = [Arc::<InFlight>::default(), Arc::<InFlight>::default()];
+        let in_flight = [Arc::<InFlightBundles>::default(), Arc::<InFlightBundles>::default()];
         let lanes_in_flight = in_flight.clone();
         let gateway = Self(OpaqueArc::new(GatewayInner {
             options,
             dependencies,
-            waiting,
-            light_lane: light,
-            bulk_lane: bulk,
+            bundle_waiters,
+            low_latency_queue: light,
+            bulk_queue: bulk,
             queued_transactions: AtomicUsize::new(0),
             queued_bytes: AtomicUsize::new(0),
             counters: GatewayCounters::default(),
-            in_flight,
-            linger: BundleLinger::default(),
-            window: watch::Sender::default(),
-            awaited_attestations: Arc::new(Semaphore::new(AWAITED_ATTESTATIONS_MAX)),
+            in_flight_by_queue: in_flight,
+            linger_estimator: LingerEstimator::default(),
+            in_flight_window: watch::Sender::default(),
+            attestation_trace_permits: Arc::new(Semaphore::new(PENDING_ATTESTATION_SPANS_MAX)),
         }));
         for (arrivals, in_flight) in [light_arrivals, bulk_arrivals].into_iter().zip(lanes_in_flight) {
             drop(seams::tasks::spawn(Stage::Bundling.poll(bundler::run(gateway.clone(), arrivals, in_flight))));
         }
-        drop(seams::tasks::spawn(gateway.clone().adjust_window()));
+        drop(seams::tasks::spawn(gateway.clone().adjust_in_flight_window()));
         gateway
     }
 
     /// Adjusts the in-flight limits as round-trip times, validator load and leadership change, until the sequencer
     /// stops.
-    async fn adjust_window(self) {
-        let GatewayInner { dependencies, options, window, linger, .. } = &*self.0;
+    async fn adjust_in_flight_window(self) {
+        let GatewayInner { dependencies, options, in_flight_window: window, linger_estimator: linger, .. } = &*self.0;
         let (mut leadership, mut delay_at_last_reset) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
         let mut busy = 0_usize;
-        while !matches!(timeout(WINDOW_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
+        while !matches!(timeout(WINDOW_UPDATE_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
             let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
-            let capacity = dependencies.pool.capacity(&dependencies.state.configuration().validators);
+            let capacity = dependencies.validator_pool.capacity(&dependencies.state.configuration().validators);
             // Lower the count of busy validators gradually, because a sample may fall in the pause between two bundles.
-            busy = (capacity.concurrent - capacity.idle).max(busy.saturating_sub(1));
-            window.send_replace(Window::for_delay(delay, options).with_busy_validators(busy, options));
+            busy = (capacity.total_slots - capacity.idle_slots).max(busy.saturating_sub(1));
+            window.send_replace(InFlightWindow::for_network_delay(delay, options).with_busy_validators(busy, options));
             if delay.abs_diff(delay_at_last_reset) > crate::round_trips::SAME_REGION_RTT_MAX {
                 delay_at_last_reset = delay;
                 linger.reset();
@@ -333,8 +340,8 @@ impl Gateway {
         }
     }
 
-    pub(crate) fn window(&self) -> Window {
-        *self.0.window.borrow()
+    pub(crate) fn in_flight_window(&self) -> InFlightWindow {
+        *self.0.in_flight_window.borrow()
     }
 
     /// Admits one transaction or an atomic group, given as canonical bytes. The returned channel yields each
@@ -349,27 +356,27 @@ impl Gateway {
         deadline: Instant,
         span: Span,
         permits: Option<GatewayPermits>,
-    ) -> Result<oneshot::Receiver<Vec<Decision>>, Refusal> {
+    ) -> Result<oneshot::Receiver<Vec<Decision>>, AdmissionRefusal> {
         let limits = self.0.dependencies.state.limits();
         if members.is_empty() {
-            return Err(Refusal::Malformed("a submission must contain at least one transaction".to_owned()));
+            return Err(AdmissionRefusal::Malformed("a submission must contain at least one transaction".to_owned()));
         }
         if members.len() > limits.group_members_max {
             let (found, max) = (members.len(), limits.group_members_max);
-            return Err(Refusal::Malformed(format!("the group has {found} transactions; the limit is {max}")));
+            return Err(AdmissionRefusal::Malformed(format!("the group has {found} transactions; the limit is {max}")));
         }
         if let Some(long) = members.iter().find(|member| member.len() > limits.transaction_bytes_max) {
             return Ok(self.reject_too_large(&members, long.len()));
         }
         let policy_work = PolicyWork::estimate(&members);
-        if policy_work.uses_policies() && self.is_missing_policy_support() {
-            return Err(Refusal::OutdatedValidators);
+        if policy_work.uses_policies() && self.has_outdated_validators() {
+            return Err(AdmissionRefusal::OutdatedValidators);
         }
         let (reply, decisions) = oneshot::channel();
         let stamp = self.0.dependencies.heads.borrow().size;
         let pending = PendingSubmission {
             stamp,
-            members,
+            transactions: members,
             policy_work,
             admitted_at: Instant::now(),
             deadline,
@@ -377,20 +384,20 @@ impl Gateway {
             span,
             _permits: permits,
         };
-        self.reserve(&pending)?;
+        self.reserve_queue_capacity(&pending)?;
         let lane = match lane {
-            Lane::Light => &self.0.light_lane,
-            Lane::Bulk => &self.0.bulk_lane,
+            Lane::LowLatency => &self.0.low_latency_queue,
+            Lane::Bulk => &self.0.bulk_queue,
         };
-        match &self.0.options.delays {
-            None => lane.send(pending).map_err(|_closed| Refusal::Stopping)?,
-            Some(delays) => send_at(delays.admission_time(&pending.members), pending, lane.clone()),
+        match &self.0.options.artificial_delays {
+            None => lane.send(pending).map_err(|_closed| AdmissionRefusal::Stopping)?,
+            Some(delays) => enqueue_at(delays.admission_time(&pending.transactions), pending, lane.clone()),
         }
         Ok(decisions)
     }
 
-    fn is_missing_policy_support(&self) -> bool {
-        let GatewayDependencies { pool, state, .. } = &self.0.dependencies;
+    fn has_outdated_validators(&self) -> bool {
+        let GatewayDependencies { validator_pool: pool, state, .. } = &self.0.dependencies;
         pool.is_missing_policy_support(&state.configuration().validators)
     }
 
@@ -401,27 +408,31 @@ impl Gateway {
         let reason = Rejection::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) };
         let (reply, decisions) = oneshot::channel();
         members.iter().for_each(|member| self.0.dependencies.metrics.record_rejection(&reason, member));
-        self.0.counters.rejected.fetch_add(count(members.len()), Ordering::Relaxed);
+        self.0.counters.rejected_count.fetch_add(count(members.len()), Ordering::Relaxed);
         drop(reply.send(members.iter().map(|_| Decision::Rejected(reason.clone())).collect()));
         decisions
     }
 
-    fn reserve(&self, pending: &PendingSubmission) -> Result<(), Refusal> {
+    fn reserve_queue_capacity(&self, pending: &PendingSubmission) -> Result<(), AdmissionRefusal> {
         let GatewayInner { options, queued_transactions, queued_bytes, counters, .. } = &*self.0;
-        let count = pending.members.len();
+        let count = pending.transactions.len();
         let queued = queued_transactions.fetch_add(count, Ordering::AcqRel) + count;
-        let bytes = queued_bytes.fetch_add(pending.bytes(), Ordering::AcqRel) + pending.bytes();
+        let bytes = queued_bytes.fetch_add(pending.total_bytes(), Ordering::AcqRel) + pending.total_bytes();
         if queued > options.queued_transactions_max || bytes > options.queued_bytes_max {
-            self.release(count, pending.bytes());
-            counters.overloaded.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
-            let retry_after = options.retry_after;
-            return Err(Refusal::Overloaded { queued, queued_max: options.queued_transactions_max, retry_after });
+            self.release_queue_capacity(count, pending.total_bytes());
+            counters.overload_refusal_count.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
+            let retry_after = options.client_retry_delay;
+            return Err(AdmissionRefusal::Overloaded {
+                queued_count: queued,
+                queued_max: options.queued_transactions_max,
+                retry_after,
+            });
         }
-        counters.admitted.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
+        counters.admitted_count.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
         Ok(())
     }
 
-    fn release(&self, transactions: usize, bytes: usize) {
+    fn release_queue_capacity(&self, transactions: usize, bytes: usize) {
         let queued_transactions = self.0.queued_transactions.fetch_sub(transactions, Ordering::AcqRel);
         let queued_bytes = self.0.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         assert!(queued_transactions >= transactions && queued_bytes >= bytes, "a submission leaves the queue once");
@@ -439,7 +450,7 @@ impl Gateway {
 
     /// Returns the number of in-flight bundles for each submission queue, labelled `light` and `bulk`.
     pub fn bundles_in_flight(&self) -> [(&'static str, usize); 2] {
-        let [light, bulk] = &self.0.in_flight;
+        let [light, bulk] = &self.0.in_flight_by_queue;
         [("light", light.count()), ("bulk", bulk.count())]
     }
 
@@ -453,15 +464,15 @@ impl Gateway {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.0.counters;
         GatewayMetrics {
-            admitted: read(&counters.admitted),
-            overloaded: read(&counters.overloaded),
-            bundles: read(&counters.bundles),
-            repeated_forwards: read(&counters.repeated_forwards),
-            recertified: read(&counters.recertified),
-            completed: read(&counters.completed),
-            rejected: read(&counters.rejected),
-            unknown: read(&counters.unknown),
-            unauthorised: read(&counters.unauthorised),
+            admitted_count: read(&counters.admitted_count),
+            overload_refusal_count: read(&counters.overload_refusal_count),
+            bundle_count: read(&counters.bundle_count),
+            forward_retry_count: read(&counters.forward_retry_count),
+            recertified_count: read(&counters.recertified_count),
+            completed_count: read(&counters.completed_count),
+            rejected_count: read(&counters.rejected_count),
+            unknown_outcome_count: read(&counters.unknown_outcome_count),
+            unauthorised_count: read(&counters.unauthorised_count),
         }
     }
 }

@@ -16,8 +16,8 @@ use proto::wire::ledger_server::{Ledger, LedgerServer};
 use proto::wire::proofs_server::{Proofs, ProofsServer};
 use seams::Service;
 use service::access::{request_peer, require_admin};
-use service::connections::{LimitedListener, SUBSCRIPTIONS_PER_CONNECTION_MAX, TrackCalls};
-use service::metrics::CountCalls;
+use service::connections::{CallTrackingService, LimitedListener, SUBSCRIPTIONS_PER_CONNECTION_MAX};
+use service::metrics::CallMetricsService;
 use tonic::codegen::http;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{LayerExt, Routes, RoutesBuilder};
@@ -35,7 +35,7 @@ use crate::network::{
 };
 use addressee::LedgerIdentityInterceptor;
 
-pub(crate) use addressee::misaddressed_calls;
+pub(crate) use addressee::misaddressed_call_count;
 
 /// The interval between keep-alive pings. A connection that is silent for this interval plus `KEEP_ALIVE_TIMEOUT` is
 /// closed.
@@ -77,15 +77,15 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let message_limits = api.message_limits().clone();
-    let metered = MapRequestLayer::new(move |request: http::Request<_>| {
+    let metering_layer = MapRequestLayer::new(move |request: http::Request<_>| {
         request.map(|body| message_limits.meter_grpc_stream(body))
     });
-    let admin = AdminServer::with_interceptor(admin::AdminService::new(api.clone()), operators_only);
+    let admin = AdminServer::with_interceptor(admin::AdminService::new(api.clone()), require_operator);
     let own_ledger = LedgerIdentityInterceptor(api.clone());
     let mut routes = RoutesBuilder::default();
     routes
-        .add_service(InterceptedService::new(metered.named_layer(ledger), own_ledger.clone()))
-        .add_service(InterceptedService::new(metered.named_layer(proofs), own_ledger.clone()))
+        .add_service(InterceptedService::new(metering_layer.named_layer(ledger), own_ledger.clone()))
+        .add_service(InterceptedService::new(metering_layer.named_layer(proofs), own_ledger.clone()))
         .add_service(InterceptedService::new(admin, own_ledger))
         .add_service(InternalServer::grpc_service(Arc::new(api.clone())))
         .add_service(health)
@@ -96,7 +96,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
 }
 
 /// Permits only callers that may administer the cluster.
-fn operators_only(request: Request<()>) -> Result<Request<()>, Status> {
+fn require_operator(request: Request<()>) -> Result<Request<()>, Status> {
     require_admin(request_peer(request.extensions()))?;
     Ok(request)
 }
@@ -140,8 +140,8 @@ pub async fn serve(
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
-        .layer(tower::layer::layer_fn(CountCalls))
-        .layer(tower::layer::layer_fn(TrackCalls))
+        .layer(tower::layer::layer_fn(CallMetricsService))
+        .layer(tower::layer::layer_fn(CallTrackingService))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stop)
         .await
@@ -149,13 +149,13 @@ pub async fn serve(
 
 /// Reports to grpc.health.v1 whether clients should use this node; never returns.
 async fn report_health(api: Api, reporter: HealthReporter) {
-    let mut reported = None;
+    let mut last_reported_status = None;
     loop {
         let status = if api.health() == Health::Ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-        if reported != Some(status) {
+        if last_reported_status != Some(status) {
             reporter.set_service_status("", status).await;
             reporter.set_service_status(LEDGER_SERVICE, status).await;
-            reported = Some(status);
+            last_reported_status = Some(status);
         }
         tokio::time::sleep(HEALTH_INTERVAL).await;
     }

@@ -19,19 +19,19 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum StartupStage {
     /// The node started with an empty disk and does not participate in consensus yet.
-    Fresh,
+    StartedEmpty,
     /// The node is opening its disk.
-    Opening,
+    OpeningDisk,
     /// The node runs and belongs to no cluster.
     Uninitialized,
     /// The node has written the initial membership and has not yet seen a leader.
-    Founded,
+    AwaitingFirstLeader,
     /// The node is or was a member.
     Member {
         /// The registered nodes and their keys, as far as this node knows.
-        registered: BTreeMap<u64, Party>,
-        /// Whether a majority has confirmed that `registered` is up to date.
-        confirmed: bool,
+        registered_nodes: BTreeMap<u64, Party>,
+        /// Whether a majority has confirmed that `registered_nodes` is up to date.
+        is_confirmed: bool,
     },
 }
 

@@ -28,17 +28,17 @@ use validator::ValidatorService;
 use crate::api::Api;
 use crate::metrics;
 
-use document::NodeDocument;
+use document::NodeOpenApi;
 
 type JsonResult = Result<axum::Json<serde_json::Value>, HttpFailure>;
 
-fn respond(view: impl serde::Serialize) -> JsonResult {
+fn json_response(view: impl serde::Serialize) -> JsonResult {
     Ok(axum::Json(json::to_value(view)))
 }
 
 /// The HTTP routes of a node.
 pub fn node_router(api: &Api) -> Router {
-    const LINKS: [(&str, &str); 4] = [
+    const INDEX_PAGE_LINKS: [(&str, &str); 4] = [
         ("docs/", "API documentation"),
         ("v1/status", "this node"),
         ("v1/cluster", "members and validators"),
@@ -67,14 +67,14 @@ pub fn node_router(api: &Api) -> Router {
         .route("/attestations", get(proofs::attestations))
         .route("/attestations/watch", get(proofs::watch_attestations))
         .route("/attestations/{batch}", get(proofs::attestations_of));
-    refuse_undeclared_inputs(Router::new().nest("/v1", v1), || DeclaredRoutes::from_openapi(&NodeDocument::openapi()))
-        .merge(rest::documentation_routes(NodeDocument::openapi))
+    refuse_undeclared_inputs(Router::new().nest("/v1", v1), || DeclaredRoutes::from_openapi(&NodeOpenApi::openapi()))
+        .merge(rest::documentation_routes(NodeOpenApi::openapi))
         .merge(health::node_router(api))
         .merge(log_level_router())
-        .merge(index_router("node", &LINKS))
+        .merge(index_router("node", &INDEX_PAGE_LINKS))
         .route("/metrics", get(node_metrics))
-        .fallback(rest::no_such_path)
-        .method_not_allowed_fallback(rest::no_such_method)
+        .fallback(rest::handle_unknown_path)
+        .method_not_allowed_fallback(rest::handle_unsupported_method)
         .with_state(api.clone())
 }
 

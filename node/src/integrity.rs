@@ -41,7 +41,7 @@ pub(crate) use self::repair::{RepairDependencies, open_state};
 pub(crate) use self::scheduler::{SchedulerDependencies, schedule_repairs};
 pub(crate) use self::scrubber::Scrubber;
 pub(crate) use self::startup_files::StartupFiles;
-pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, respond_to_survey};
+pub(crate) use self::survey::{REPAIR_REQUEST_PREFIX as SURVEY, RepairPeerRequest, respond_to_repair_request};
 pub use crate::replica_options::ScrubOptions;
 
 /// The minimum interval between log messages about a repair's progress.
@@ -50,10 +50,10 @@ const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
 /// A node's corruption findings, scrub progress and repair state. The state survives restarts of the replica within one
 /// process, and clones share it.
 #[derive(Debug, Clone)]
-pub struct Integrity(Arc<IntegrityInner>);
+pub struct IntegrityTracker(Arc<IntegrityTrackerInner>);
 
 #[derive(Debug)]
-struct IntegrityInner {
+struct IntegrityTrackerInner {
     node: NodeId,
     volume: Arc<dyn KvVolume>,
     clock: Arc<dyn Clock>,
@@ -72,19 +72,19 @@ struct IntegrityState {
     record: IntegrityRecord,
     /// Whether the file that records corruption and repairs was itself corrupt at startup. If so, evidence of an
     /// interrupted repair may be lost.
-    was_record_lost: bool,
+    was_record_corrupt: bool,
     /// How often each kind of data was reported as corrupt, including repetitions.
-    report_counts: BTreeMap<DataKind, u64>,
-    scrub: ScrubProgress,
+    corruption_report_counts: BTreeMap<DataKind, u64>,
+    scrub_progress: ScrubProgress,
     /// The files that are read only at startup. `None` in the simulator, which has no such files.
     startup_files: Option<StartupFiles>,
     startup_findings: Vec<String>,
     /// A status message for operators that describes the repair's current step.
     repair_activity: Option<String>,
-    logged_activity: Option<(String, Instant)>,
+    last_logged_activity: Option<(String, Instant)>,
     tables: Option<Weak<dyn KvStore>>,
     /// The number of planned repairs that were abandoned since the last successful repair.
-    abandoned_repairs: u32,
+    abandoned_repair_count: u32,
     /// The holder and expiry time of the repair lease, which allows one node at a time to stop for a planned repair.
     repair_lease: Option<(NodeId, Instant)>,
     /// The peer connections that respond to other nodes' probes during a repair, while the replica is not running.
@@ -100,24 +100,28 @@ enum RepairMode {
     Forced,
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Loads the node's stored record of corruption and scrub progress. If that record is corrupt, this is itself
     /// reported as an incident.
     ///
     /// # Errors
     /// Fails if the record cannot be read, or a newer release wrote it.
     pub fn load(node: NodeId, volume: Arc<dyn KvVolume>, clock: Arc<dyn Clock>) -> Result<Self, StorageFault> {
-        let stored = IntegrityRecord::read(&*volume)?;
-        let was_record_lost = stored.is_none();
-        let mut record = stored.unwrap_or_default();
+        let stored_record = IntegrityRecord::read(&*volume)?;
+        let was_record_lost = stored_record.is_none();
+        let mut record = stored_record.unwrap_or_default();
         if was_record_lost {
             record.add_incident("the node's record of earlier findings is corrupt".to_owned());
         }
-        Ok(Self(Arc::new(IntegrityInner {
+        Ok(Self(Arc::new(IntegrityTrackerInner {
             node,
             volume,
             clock,
-            state: Mutex::new(IntegrityState { record, was_record_lost, ..IntegrityState::default() }),
+            state: Mutex::new(IntegrityState {
+                record,
+                was_record_corrupt: was_record_lost,
+                ..IntegrityState::default()
+            }),
             write_lock: Mutex::default(),
             pending_repair: watch::Sender::new(None),
             corruption_found: Notify::new(),
@@ -128,7 +132,7 @@ impl Integrity {
     /// Decides whether a replica that stopped or failed to start should repair its tables, and schedules the repair. On
     /// `true`, the caller must stop the replica's tasks and start a new replica. On `false`, the node must exit.
     #[must_use]
-    pub fn restarts_for_repair(&self, reason: &StopReason) -> bool {
+    pub fn try_schedule_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
             self.0.pending_repair.send_replace(Some(RepairMode::Forced));
             return true;
@@ -151,12 +155,12 @@ impl Integrity {
 
     /// Whether corruption was found in the tables, and is not repaired yet.
     pub fn has_corrupt_tables(&self) -> bool {
-        self.state().record.tables_finding.is_some()
+        self.state().record.table_corruption.is_some()
     }
 
     /// Fails if the tables are known to be corrupt, and so must not be copied.
     pub(crate) fn require_intact_tables(&self) -> Result<(), StorageFault> {
-        let Some(finding) = self.state().record.tables_finding.clone() else { return Ok(()) };
+        let Some(finding) = self.state().record.table_corruption.clone() else { return Ok(()) };
         let subject = format!("the ledger of node {}", self.0.node);
         let detail = format!("{finding}. Use another node until this one is repaired");
         Err(StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), subject, detail))
@@ -169,11 +173,11 @@ impl Integrity {
         }
         let is_new = {
             let mut state = self.state();
-            *state.report_counts.entry(kind).or_default() += 1;
-            state.record.add_finding(kind, fault.cause())
+            *state.corruption_report_counts.entry(kind).or_default() += 1;
+            state.record.add_corruption_report(kind, fault.message_without_advice())
         };
         if is_new {
-            tracing::error!(?kind, "found corruption: {}", fault.cause());
+            tracing::error!(?kind, "found corruption: {}", fault.message_without_advice());
             self.save_or_warn();
             self.0.corruption_found.notify_one();
         }
@@ -203,12 +207,12 @@ impl Integrity {
         offload(compute, move || call(&integrity)).await
     }
 
-    fn set_activity(&self, activity: String) {
+    fn set_repair_activity(&self, activity: String) {
         let mut state = self.state();
         let should_log = |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= ACTIVITY_LOG_INTERVAL;
-        if state.logged_activity.as_ref().is_none_or(should_log) {
+        if state.last_logged_activity.as_ref().is_none_or(should_log) {
             tracing::warn!("this node has corrupt tables. {activity}");
-            state.logged_activity = Some((activity.clone(), Instant::now()));
+            state.last_logged_activity = Some((activity.clone(), Instant::now()));
         }
         state.repair_activity = Some(activity);
     }

@@ -26,10 +26,10 @@ use tokio::time::timeout;
 
 pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
-pub(crate) use self::successor::{OFFER_PREFIX, respond_to_offer};
+pub(crate) use self::successor::{LEADERSHIP_OFFER_PREFIX, respond_to_offer};
 pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request};
 use crate::connectivity::Connectivity;
-use crate::gateway::Deliveries;
+use crate::gateway::DeliveryTracker;
 use crate::heads::HeadExchange;
 use crate::network::LinkActivity;
 use crate::peers::Peers;
@@ -45,11 +45,11 @@ pub(crate) struct Leadership {
     pub(crate) sequencer: Sequencer,
     pub(crate) peers: Peers,
     pub(crate) connectivity: Connectivity,
-    pub(crate) heads: Arc<HeadExchange>,
-    pub(crate) deliveries: Deliveries,
+    pub(crate) head_exchange: Arc<HeadExchange>,
+    pub(crate) deliveries: DeliveryTracker,
     pub(crate) link_activity: LinkActivity,
     /// Whether this node has unresolved corruption.
-    pub(crate) has_findings: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) has_corruption: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) preferred_leaders: Vec<NodeId>,
     pub(crate) transfer_history: TransferHistory,
     pub(crate) demotion: Demotion,
@@ -81,8 +81,10 @@ impl HandoverReason {
 
 /// Runs the background tasks that manage leadership. Never returns.
 pub(crate) async fn run(leadership: OpaqueArc<Leadership>) {
-    let (history, demotion) =
-        (leadership.transfer_history.record(&leadership), leadership.demotion.recover(&leadership));
+    let (history, demotion) = (
+        leadership.transfer_history.record_transfers(&leadership),
+        leadership.demotion.run_recovery_checks(&leadership),
+    );
     futures::future::join4(history, demotion, Box::pin(monitor::run(&leadership)), preference::run(&leadership)).await;
 }
 
@@ -96,8 +98,8 @@ pub(crate) async fn hand_over(leadership: &Leadership, reason: HandoverReason) -
     if status.members.voters.len() == 1 {
         return Err(MemberFault::Refused("this node is the only voter".to_owned()));
     }
-    let chosen = successor::choose(leadership, reason).await;
-    let node = chosen.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
+    let chosen_successor = successor::choose(leadership, reason).await;
+    let node = chosen_successor.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
     // Apply an outer timeout too, because an uncommitted membership change can keep the transfer from starting.
     let time_limit = transfer_timeout(leadership);
@@ -119,22 +121,22 @@ fn transfer_timeout(leadership: &Leadership) -> Duration {
 /// Returns a warning if `--preferred-leaders` lists a node that is not a member.
 pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
     let members = leadership.sequencer.status().members;
-    let unknown = leadership.preferred_leaders.iter().find(|node| members.address(**node).is_none())?;
+    let non_member = leadership.preferred_leaders.iter().find(|node| members.address(**node).is_none())?;
     (!members.voters.is_empty()).then(|| {
-        format!("--preferred-leaders lists node {unknown}, which is not a member and is ignored. Correct the list on every node")
+        format!("--preferred-leaders lists node {non_member}, which is not a member and is ignored. Correct the list on every node")
     })
 }
 
 /// Returns a slow-disk warning if one sync of the Raft log takes more than half the time that a candidate has to
 /// collect votes.
-pub(crate) fn disk_warning(leadership: &Leadership) -> Option<String> {
+pub(crate) fn slow_disk_warning(leadership: &Leadership) -> Option<String> {
     let options = leadership.sequencer.options();
-    let tolerated = options.vote_time() / 2;
-    let sync = leadership.sequencer.sync_time().filter(|sync| *sync > tolerated)?;
+    let sync_time_max = options.vote_timeout() / 2;
+    let sync = leadership.sequencer.sync_time().filter(|sync| *sync > sync_time_max)?;
     Some(format!(
         "syncs of the Raft log take {} ms, but the timers allow for {} ms, so commits and elections that need \
          this node are slow. Give it a faster disk, or reduce other load on the disk",
         sync.as_millis(),
-        tolerated.as_millis()
+        sync_time_max.as_millis()
     ))
 }

@@ -19,7 +19,7 @@ pub struct Limit {
     /// The largest permitted value.
     pub value: LimitValue,
     /// A description of the limited quantity.
-    pub meaning: &'static str,
+    pub description: &'static str,
 }
 
 /// A number with its unit.
@@ -41,56 +41,60 @@ pub fn transaction_limits() -> Vec<Limit> {
         Limit {
             name: "transaction_bytes_max",
             value: Bytes(limits.transaction_bytes_max),
-            meaning: "Transaction size",
+            description: "Transaction size",
         },
-        Limit { name: "signers_max", value: Count(limits.signers_max), meaning: "Signers" },
-        Limit { name: "signatures_max", value: Count(SIGNATURES_MAX), meaning: "Signatures under signing policies" },
-        Limit { name: "inputs_max", value: Count(limits.inputs_max), meaning: "Inputs" },
-        Limit { name: "references_max", value: Count(limits.references_max), meaning: "References" },
-        Limit { name: "outputs_max", value: Count(limits.outputs_max), meaning: "Outputs" },
-        Limit { name: "supply_max", value: Count(limits.supply_max), meaning: "Supply changes" },
-        Limit { name: "terms_max", value: Count(limits.terms_max), meaning: "Terms proposed, settled or rejected" },
-        Limit { name: "legs_max", value: Count(limits.legs_max), meaning: "Legs per set of terms" },
+        Limit { name: "signers_max", value: Count(limits.signers_max), description: "Signers" },
+        Limit {
+            name: "signatures_max",
+            value: Count(SIGNATURES_MAX),
+            description: "Signatures under signing policies",
+        },
+        Limit { name: "inputs_max", value: Count(limits.inputs_max), description: "Inputs" },
+        Limit { name: "references_max", value: Count(limits.references_max), description: "References" },
+        Limit { name: "outputs_max", value: Count(limits.outputs_max), description: "Outputs" },
+        Limit { name: "supply_max", value: Count(limits.supply_max), description: "Supply changes" },
+        Limit { name: "terms_max", value: Count(limits.terms_max), description: "Terms proposed, settled or rejected" },
+        Limit { name: "legs_max", value: Count(limits.legs_max), description: "Legs per set of terms" },
         Limit {
             name: "notes_max",
             value: Count(NOTES_MAX),
-            meaning: "Notes (settlement references and asset descriptions)",
+            description: "Notes (settlement references and asset descriptions)",
         },
         Limit {
             name: "reference_bytes_max",
             value: Count(REFERENCE_BYTES_MAX),
-            meaning: "Settlement reference length, in bytes",
+            description: "Settlement reference length, in bytes",
         },
         Limit {
             name: "asset_name_bytes_max",
             value: Count(ASSET_NAME_BYTES_MAX),
-            meaning: "Asset name length, in bytes",
+            description: "Asset name length, in bytes",
         },
-        Limit { name: "decimals_max", value: Count(usize::from(DECIMALS_MAX)), meaning: "Asset decimals" },
+        Limit { name: "decimals_max", value: Count(usize::from(DECIMALS_MAX)), description: "Asset decimals" },
         Limit {
             name: "command_inputs_max",
             value: Count(limits.command_inputs_max),
-            meaning: "Positions that a command consumes",
+            description: "Positions that a command consumes",
         },
         Limit {
             name: "group_members_max",
             value: Count(limits.group_members_max),
-            meaning: "Transactions per atomic group",
+            description: "Transactions per atomic group",
         },
         Limit {
             name: "bundle_bytes_max",
             value: Bytes(limits.bundle_bytes_max),
-            meaning: "Bundle or atomic group size",
+            description: "Bundle or atomic group size",
         },
         Limit {
             name: "validity_ms_max",
             value: Time(Duration::from_millis(limits.validity_ms_max)),
-            meaning: "Validity period (also capped by the history retention period)",
+            description: "Validity period (also capped by the history retention period)",
         },
         Limit {
             name: "symbol_bytes_max",
             value: Count(ledger::asset::SYMBOL_BYTES_MAX),
-            meaning: "Asset symbol length, in characters",
+            description: "Asset symbol length, in characters",
         },
     ]
 }
@@ -99,39 +103,47 @@ pub fn transaction_limits() -> Vec<Limit> {
 #[must_use]
 pub fn request_limits() -> Vec<Limit> {
     vec![
-        Limit { name: "request_bytes_max", value: Bytes(message_limits::REQUEST_BYTES_MAX), meaning: "Request size" },
+        Limit {
+            name: "request_bytes_max",
+            value: Bytes(message_limits::REQUEST_BYTES_MAX),
+            description: "Request size",
+        },
         Limit {
             name: "request_ms_max",
             value: Time(message_limits::MESSAGE_TIMEOUT),
-            meaning: "Time to send a request",
+            description: "Time to send a request",
         },
         Limit {
             name: "incomplete_bytes_max",
             value: Bytes(message_limits::INCOMPLETE_BYTES_MAX),
-            meaning: "Total size of partially received requests",
+            description: "Total size of partially received requests",
         },
         Limit {
             name: "connections_max",
             value: Count(connections::CONNECTIONS_MAX),
-            meaning: "Connections per port, if the open file limit permits",
+            description: "Connections per port, if the open file limit permits",
         },
         Limit {
             name: "calls_max",
             value: Count(saturating::to_usize(grpc::STREAMS_MAX)),
-            meaning: "Concurrent gRPC calls per connection",
+            description: "Concurrent gRPC calls per connection",
         },
         Limit {
             name: "opening_ms_max",
             value: Time(connections::PREFACE_TIMEOUT),
-            meaning: "Idle time on a new connection",
+            description: "Idle time on a new connection",
         },
-        Limit { name: "idle_ms_max", value: Time(http::IDLE_TIMEOUT), meaning: "Idle time between HTTP requests" },
+        Limit { name: "idle_ms_max", value: Time(http::IDLE_TIMEOUT), description: "Idle time between HTTP requests" },
         Limit {
             name: "read_ms_max",
             value: Time(api::READ_TIMEOUT),
-            meaning: "Time that a read waits for its consistency level",
+            description: "Time that a read waits for its consistency level",
         },
-        Limit { name: "holdings_page_max", value: Count(api::reads::HOLDINGS_PAGE_MAX), meaning: "Holdings per page" },
-        Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), meaning: "Proposals per page" },
+        Limit {
+            name: "holdings_page_max",
+            value: Count(api::reads::HOLDINGS_PAGE_MAX),
+            description: "Holdings per page",
+        },
+        Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), description: "Proposals per page" },
     ]
 }

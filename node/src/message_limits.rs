@@ -25,7 +25,7 @@ pub const REQUEST_BYTES_MAX: usize = 9 * 1024 * 1024;
 /// The total memory limit for all partially received messages, in bytes.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes of each message that are exempt from the memory limit, enough for a few settlements.
-const EXEMPT_BYTES: usize = 16 * 1024;
+const UNMETERED_BYTES_PER_MESSAGE: usize = 16 * 1024;
 const _: () = assert!(
     REQUEST_BYTES_MAX > 2 * ledger::Limits::V1.bundle_bytes_max,
     "the largest group fits a request in hexadecimal"
@@ -41,7 +41,7 @@ const PREFIX_BYTES: usize = 5;
 /// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
 #[derive(Debug, Clone, Default)]
 pub struct MessageLimits {
-    held_bytes: Arc<AtomicUsize>,
+    buffered_bytes: Arc<AtomicUsize>,
 }
 
 impl MessageLimits {
@@ -57,12 +57,12 @@ impl MessageLimits {
     }
 
     /// Returns the number of bytes of partially received messages that count towards the memory limit.
-    pub fn held_bytes(&self) -> usize {
-        self.held_bytes.load(Ordering::Acquire)
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes.load(Ordering::Acquire)
     }
 
     fn release(&self, bytes: usize) {
-        let held_bytes = self.held_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        let held_bytes = self.buffered_bytes.fetch_sub(bytes, Ordering::AcqRel);
         assert!(held_bytes >= bytes, "a message releases only the bytes that it was charged");
     }
 
@@ -82,7 +82,7 @@ struct FramingState {
 impl FramingState {
     /// Advances the framing state over `bytes`. Returns how many bytes of the last message have arrived, or 0 if that
     /// message is complete.
-    fn read(&mut self, mut incomplete_bytes: usize, mut bytes: &[u8]) -> usize {
+    fn advance(&mut self, mut incomplete_bytes: usize, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
             let needed_bytes =
                 if self.missing_bytes > 0 { self.missing_bytes } else { PREFIX_BYTES - self.prefix.len() };
@@ -125,20 +125,20 @@ impl<B> MeteredBody<B> {
     /// Charges received bytes to the shared memory limit, and fails if the limit is exceeded.
     fn charge_bytes(&mut self, bytes: &[u8]) -> Result<(), Status> {
         self.incomplete_bytes = match &mut self.framing {
-            Some(framing) => framing.read(self.incomplete_bytes, bytes),
+            Some(framing) => framing.advance(self.incomplete_bytes, bytes),
             None => self.incomplete_bytes + bytes.len(),
         };
         if self.incomplete_bytes == 0 {
             self.deadline = None;
         }
-        let charge = self.incomplete_bytes.saturating_sub(EXEMPT_BYTES);
+        let charge = self.incomplete_bytes.saturating_sub(UNMETERED_BYTES_PER_MESSAGE);
         if charge <= self.charged_bytes {
             self.limits.release(self.charged_bytes - charge);
             self.charged_bytes = charge;
             return Ok(());
         }
         let extra_bytes = charge - self.charged_bytes;
-        if self.limits.held_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes > INCOMPLETE_BYTES_MAX {
+        if self.limits.buffered_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes > INCOMPLETE_BYTES_MAX {
             self.limits.release(extra_bytes);
             let message = "too many large requests are being received at once".to_owned();
             return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) }.into());
@@ -164,8 +164,8 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B>
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(Some(Ok(frame))) => {
-                let counted = frame.data_ref().map_or(Ok(()), |bytes| self.charge_bytes(bytes));
-                Poll::Ready(Some(counted.map(|()| frame)))
+                let charge_result = frame.data_ref().map_or(Ok(()), |bytes| self.charge_bytes(bytes));
+                Poll::Ready(Some(charge_result.map(|()| frame)))
             }
             Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(Status::cancelled(error.to_string())))),
             Poll::Ready(None) => Poll::Ready(None),
@@ -245,10 +245,10 @@ mod tests {
             let mut peak = 0;
             while let Some(frame) = metered.frame().await {
                 frame.unwrap();
-                peak = peak.max(limits.held_bytes.load(Ordering::Acquire));
+                peak = peak.max(limits.buffered_bytes.load(Ordering::Acquire));
             }
-            assert_eq!(limits.held_bytes.load(Ordering::Acquire), 0);
-            assert!(peak < 100_000 - EXEMPT_BYTES + PREFIX_BYTES, "{peak}");
+            assert_eq!(limits.buffered_bytes.load(Ordering::Acquire), 0);
+            assert!(peak < 100_000 - UNMETERED_BYTES_PER_MESSAGE + PREFIX_BYTES, "{peak}");
             assert_eq!(peak > 0, chunk_bytes < 1 << 20);
         }
     }
@@ -258,14 +258,14 @@ mod tests {
         let limits = MessageLimits::default();
         let mut metered = limits.meter_single_message(chunked_body(&[1; 50_000], 50_000, true));
         metered.frame().await.unwrap().unwrap();
-        assert_eq!(limits.held_bytes.load(Ordering::Acquire), 50_000 - EXEMPT_BYTES);
+        assert_eq!(limits.buffered_bytes.load(Ordering::Acquire), 50_000 - UNMETERED_BYTES_PER_MESSAGE);
         drop(metered);
-        assert_eq!(limits.held_bytes.load(Ordering::Acquire), 0);
+        assert_eq!(limits.buffered_bytes.load(Ordering::Acquire), 0);
     }
 
     #[tokio::test]
     async fn only_large_messages_are_refused_at_the_memory_limit() {
-        let limits = MessageLimits { held_bytes: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
+        let limits = MessageLimits { buffered_bytes: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
         let refused =
             limits.meter_grpc_stream(chunked_body(&framed_message(30_000), 8_000, false)).collect().await.unwrap_err();
         assert_eq!(Problem::from(refused).kind, ProblemKind::Overloaded);

@@ -25,5 +25,5 @@ pub async fn render_node_metrics(api: &Api) -> Result<String, fmt::Error> {
 
 /// The metrics of a validator.
 pub(crate) fn validator_metrics(service: &ValidatorService) -> impl Metrics + use<> {
-    ValidatorMetrics { counters: service.metrics(), check_times: service.check_times() }
+    ValidatorMetrics { counters: service.metrics(), validation_durations: service.validation_durations() }
 }

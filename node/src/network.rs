@@ -52,7 +52,7 @@ const _: () = assert!(
 
 /// Creates the tracing span for a call made on behalf of a transaction. All calls use the same gRPC method, so the span
 /// is named after `method` instead.
-fn span(method: Method, kind: SpanKind, trace: &Parent) -> Span {
+fn call_span(method: Method, kind: SpanKind, trace: &Parent) -> Span {
     let span = match method {
         Method::Validate => Span::child("validate", kind, trace),
         Method::Forward => Span::child("forward", kind, trace),

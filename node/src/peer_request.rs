@@ -9,8 +9,8 @@ use seams::Method;
 use sequencer::NodeId;
 
 use crate::connectivity::{self, ConnectivityRequest};
-use crate::integrity::{SURVEY, SurveyRequest};
-use crate::leadership::{OFFER_PREFIX, PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
+use crate::integrity::{RepairPeerRequest, SURVEY};
+use crate::leadership::{LEADERSHIP_OFFER_PREFIX, PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
 use crate::peers::{Peers, REMOVAL_INQUIRY, strip_envelope};
 use crate::restore_guard::LINEAGE_PREFIX;
@@ -22,29 +22,29 @@ use crate::state_transfer::{GOVERNED_QUERY, STATE_TRANSFER, StateRequest};
 pub(crate) enum PeerRequest {
     /// A Raft message, or a request for a read index.
     Sequencer(Method),
-    Forward,
+    ForwardBundle,
     ExchangeHead,
     Validate,
     AnnounceValidator,
     /// Asks which node listens at an address.
     Handshake,
     /// Asks whether the ledger has governors.
-    Governed,
+    GovernanceQuery,
     /// Asks for the nodes of this cluster, and of the clusters from whose backups it was restored.
-    Lineage,
+    LineageQuery,
     /// Checks that a member responds.
     Probe,
     /// Asks which members this node can reach, or asks it to relay a call.
     Connectivity(Option<ConnectivityRequest>),
     StateTransfer(Option<StateRequest>),
-    RepairSurvey(SurveyRequest),
+    Repair(RepairPeerRequest),
     /// Asks whether this node can take over as leader. The payload is the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
     /// Asks this node to report the bundles that it could not deliver to the leader, or to test its replication speed.
     Progress(Option<ProgressRequest>),
     /// Test data that another voter sends to measure replication speed. This node acknowledges the data after syncing
     /// its log.
-    TrialData,
+    ReplicationTrialData,
     /// Asks for evidence that the sender was removed from the cluster. The payload is the number of the first
     /// governor-signed change to return.
     RemovalInquiry(Option<u64>),
@@ -59,13 +59,13 @@ impl PeerRequest {
             | Method::RaftSnapshotChunk
             | Method::RaftTransferLeader
             | Method::ReadIndex => Self::Sequencer(method),
-            Method::Forward => Self::Forward,
+            Method::Forward => Self::ForwardBundle,
             Method::ExchangeHead => Self::ExchangeHead,
             Method::Validate => Self::Validate,
             Method::AnnounceValidator => Self::AnnounceValidator,
             Method::Status if Peers::has_envelope(message) => Self::decode_prefixed(&strip_envelope(message.clone())),
-            Method::Status if message == GOVERNED_QUERY => Self::Governed,
-            Method::Status if LINEAGE_PREFIX.matches(message) => Self::Lineage,
+            Method::Status if message == GOVERNED_QUERY => Self::GovernanceQuery,
+            Method::Status if LINEAGE_PREFIX.matches(message) => Self::LineageQuery,
             Method::Status => Self::Handshake,
         }
     }
@@ -76,13 +76,13 @@ impl PeerRequest {
         } else if STATE_TRANSFER.matches(body) {
             Self::StateTransfer(STATE_TRANSFER.decode(body))
         } else if SURVEY.matches(body) {
-            Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))
-        } else if OFFER_PREFIX.matches(body) {
-            Self::LeadershipOffer(OFFER_PREFIX.decode(body))
+            Self::Repair(SURVEY.decode(body).unwrap_or(RepairPeerRequest::GetReport))
+        } else if LEADERSHIP_OFFER_PREFIX.matches(body) {
+            Self::LeadershipOffer(LEADERSHIP_OFFER_PREFIX.decode(body))
         } else if PROGRESS_PREFIX.matches(body) {
             Self::Progress(PROGRESS_PREFIX.decode(body))
         } else if TRIAL_DATA_PREFIX.matches(body) {
-            Self::TrialData
+            Self::ReplicationTrialData
         } else if REMOVAL_INQUIRY.matches(body) {
             Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
         } else {
@@ -93,7 +93,10 @@ impl PeerRequest {
     /// Whether the request needs an envelope, the header that identifies its sender as a member. Validators have no
     /// node id and new nodes do not know their cluster yet, so their requests are exempt.
     pub(crate) const fn needs_envelope(&self) -> bool {
-        !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Handshake | Self::Governed | Self::Lineage)
+        !matches!(
+            self,
+            Self::Validate | Self::AnnounceValidator | Self::Handshake | Self::GovernanceQuery | Self::LineageQuery
+        )
     }
 
     /// Whether the request may hold log entries or a bundle.
@@ -101,7 +104,7 @@ impl PeerRequest {
         matches!(
             self,
             Self::Sequencer(Method::RaftAppend)
-                | Self::Forward
+                | Self::ForwardBundle
                 | Self::Connectivity(Some(ConnectivityRequest::Relay(_)))
         )
     }
@@ -113,7 +116,7 @@ impl PeerRequest {
             Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(StateRequest::Chunk { .. }))
         ) {
             TrafficClass::Bulk
-        } else if matches!(self, Self::TrialData) {
+        } else if matches!(self, Self::ReplicationTrialData) {
             TrafficClass::Replication
         } else {
             TrafficClass::Control
@@ -130,9 +133,9 @@ mod tests {
         for (body, expected) in [
             (b"".as_slice(), "Probe"),
             (b"\xffunknown\x01", "Probe"),
-            (b"\xffvouch\xff\x01\x02", "StateTransfer(Some(OwnCopy))"),
+            (b"\xffvouch\xff\x01\x02", "StateTransfer(Some(ExportOfferedSnapshot))"),
             (b"\xffvouch\xff\x01\x63", "StateTransfer(None)"),
-            (b"\xffrepair\xff\x01\x01\x07\0\0\0\0\0\0\0", "RepairSurvey(Acquire(7))"),
+            (b"\xffrepair\xff\x01\x01\x07\0\0\0\0\0\0\0", "Repair(AcquireLease(7))"),
             (b"\xfflead?\xff\x01\x01\0\0\0\x07\0\0\0\0\0\0\0", "LeadershipOffer(Some([7]))"),
             (b"\xffremoved?\x01\x07\0\0\0\0\0\0\0", "RemovalInquiry(Some(7))"),
         ] {
@@ -145,7 +148,9 @@ mod tests {
 
     #[test]
     fn governance_and_lineage_queries_need_no_envelope() {
-        for (body, expected) in [(b"\xffgoverned?\x01".as_slice(), "Governed"), (b"\xfflineage?\x01", "Lineage")] {
+        for (body, expected) in
+            [(b"\xffgoverned?\x01".as_slice(), "GovernanceQuery"), (b"\xfflineage?\x01", "RestoreLineage")]
+        {
             let request = PeerRequest::decode(Method::Status, &Bytes::from_static(body));
             assert_eq!((format!("{request:?}").as_str(), request.needs_envelope()), (expected, false));
         }

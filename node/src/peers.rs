@@ -40,13 +40,13 @@ use storage::LogEngine;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use self::first_election::FirstElection;
+use self::first_election::FirstElectionDelay;
 use self::record::NodeRecord;
 use self::refusal::RefusalLog;
 
 pub use self::applied::AppliedCluster;
 pub(crate) use self::applied::{StoredCluster, apply_signed_changes};
-pub(crate) use self::candidate::CandidateHistory;
+pub(crate) use self::candidate::JoiningNodeCompatibility;
 pub(crate) use self::envelope::is_from_other_node;
 pub use self::envelope::{claimed_senders, strip_envelope};
 pub use self::refusal::Exclusion;
@@ -55,7 +55,7 @@ pub use self::undo::undo_removal;
 
 /// How long a warning is shown after a peer reports, without confirmation, that this node is excluded from the cluster.
 /// The duration exceeds the probe interval.
-const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(40);
+const EXCLUSION_WARNING_DURATION: Duration = Duration::from_secs(40);
 
 /// The configured addresses of a node and its peers.
 #[derive(Debug, Clone)]
@@ -80,7 +80,7 @@ pub(crate) struct PeersDependencies {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: Arc<dyn LogEngine>,
-    pub(crate) applied: watch::Receiver<Arc<AppliedCluster>>,
+    pub(crate) applied_cluster: watch::Receiver<Arc<AppliedCluster>>,
 }
 
 /// A node's view of the other nodes, and its [`Transport`] to them. Clones share the state.
@@ -91,7 +91,7 @@ struct PeersInner {
     options: PeerOptions,
     dependencies: PeersDependencies,
     /// The history of process starts recorded on this node's disk, which lets peers detect a rollback or a clone.
-    disk: DiskLineage,
+    disk_lineage: DiskLineage,
     vote_at_start: (u64, NodeId),
     /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
@@ -102,7 +102,7 @@ struct PeersInner {
     member_started: Notify,
     /// Notified when a member is found at a new address.
     member_moved: Notify,
-    refusals: RefusalLog,
+    refusal_log: RefusalLog,
     tasks: TaskGroup,
 }
 
@@ -110,7 +110,7 @@ struct PeersInner {
 struct PeersState {
     record: NodeRecord,
     peers: BTreeMap<NodeId, PeerState>,
-    first_election: FirstElection,
+    first_election: FirstElectionDelay,
     /// Whether the other voters are being asked about this node's removal.
     is_checking_removal: bool,
     /// Whether this instance has stopped accepting messages, because a new [`Peers`] instance is about to take over the
@@ -120,7 +120,7 @@ struct PeersState {
 
 impl PeersState {
     const fn is_excluded_or_closed(&self) -> bool {
-        self.record.excluded.is_some() || self.is_closed
+        self.record.exclusion.is_some() || self.is_closed
     }
 }
 
@@ -131,7 +131,7 @@ struct PeerState {
     /// the process has acknowledged.
     accepted_disk: Option<(DiskLineage, u64)>,
     /// Identifies the peer's latest process that has exchanged votes or entries with this process.
-    last_participating_start: Option<NodeStart>,
+    last_raft_participant: Option<NodeStart>,
     /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
     exclusion_claim: Option<(Exclusion, Instant)>,
     /// The address at which this peer's current process has responded.
@@ -140,18 +140,18 @@ struct PeerState {
     advertised_address: Option<Address>,
     /// Identifies the peer process that has requested a move to its advertised address. The request applies even if the
     /// old address in the Raft membership still works.
-    move_requested_by: Option<NodeStart>,
+    address_change_requested_by: Option<NodeStart>,
     /// A pending address change: the peer's old address in the Raft membership, and the new address at which it
     /// responded.
     address_change: Option<(Address, Address)>,
     /// The start nonce of a peer process that can send to this node but cannot be called back. Its messages are
     /// accepted because no other process responds with its node id.
-    unreachable_nonce: Option<u64>,
+    unreachable_process_nonce: Option<u64>,
     /// The start nonce of an excluded process that uses this peer's node id, and the reason for its exclusion.
     excluded_process: Option<(u64, Exclusion)>,
     /// Possible addresses of the peer, keyed by the member that reported each.
     address_hints: BTreeMap<NodeId, Address>,
-    is_searching: bool,
+    is_searching_for_address: bool,
     /// Whether the peer runs an older binary that does not support envelopes (the headers that identify a message's
     /// sender).
     is_older_binary: bool,
@@ -176,8 +176,9 @@ impl Peers {
         let log = &*dependencies.log;
         let extent = LogExtent::read(log)?;
         let mut record = NodeRecord::read(log)?;
-        let disk = record.record_start(&*dependencies.entropy, extent.end.max(applied_end));
-        let found = record.exclusion().or(dependencies.applied.borrow().exclusion(dependencies.node, &disk));
+        let disk = record.record_start(&*dependencies.entropy, extent.end_index.max(applied_end));
+        let found =
+            record.exclusion().or(dependencies.applied_cluster.borrow().exclusion_reason(dependencies.node, &disk));
         if let Some(exclusion) = found {
             return Ok(Err(exclusion));
         }
@@ -185,11 +186,11 @@ impl Peers {
         // A node with an empty log does not delay its first election, because it is either forming a cluster or not yet
         // a voter.
         let first_election =
-            FirstElection::new(if disk.log_end == 0 { Duration::ZERO } else { options.first_election_grace });
+            FirstElectionDelay::new(if disk.log_end == 0 { Duration::ZERO } else { options.first_election_grace });
         Ok(Ok(Self(Arc::new(PeersInner {
             options,
             dependencies,
-            disk,
+            disk_lineage: disk,
             vote_at_start: extent.vote,
             status: OnceLock::new(),
             state: Mutex::new(PeersState {
@@ -202,7 +203,7 @@ impl Peers {
             exit_reason: watch::Sender::new(None),
             member_started: Notify::new(),
             member_moved: Notify::new(),
-            refusals: RefusalLog::default(),
+            refusal_log: RefusalLog::default(),
             tasks: TaskGroup::current().unwrap_or_default(),
         }))))
     }
@@ -210,27 +211,28 @@ impl Peers {
     /// Spawns the tasks that probe the members, track their addresses and, while this node leads, register their disks
     /// in the log.
     pub(crate) fn spawn_background_tasks(&self, sequencer: &Sequencer, heads: watch::Receiver<ledger::Head>) {
-        assert!(self.0.status.set(sequencer.watch()).is_ok(), "a node follows one sequencer");
-        drop(self.0.tasks.spawn(self.clone().follow_registry(sequencer.clone())));
-        drop(self.0.tasks.spawn(self.clone().register_members(sequencer.clone(), heads)));
+        assert!(self.0.status.set(sequencer.watch_status()).is_ok(), "a node follows one sequencer");
+        drop(self.0.tasks.spawn(self.clone().watch_disk_registry(sequencer.clone())));
+        drop(self.0.tasks.spawn(self.clone().register_member_disks(sequencer.clone(), heads)));
         drop(self.0.tasks.spawn(self.clone().probe_members(sequencer.clone())));
         drop(self.0.tasks.spawn(self.clone().follow_advertised_addresses()));
     }
 
     /// Returns the cluster's incarnation, or `None` if this node has not learned it yet.
     pub fn incarnation(&self) -> Option<Incarnation> {
-        self.incarnation_in(&self.state())
+        self.incarnation_from_state(&self.state())
     }
 
     /// Whether the cluster has registered this process start, so that an older copy of the disk can be detected. Always
     /// true before protocol 6.
     pub fn is_registered(&self) -> bool {
-        self.incarnation().is_none() || self.applied().registered_start(self.id()) == Some(self.0.disk.start)
+        self.incarnation().is_none()
+            || self.applied_cluster().registered_process_start(self.id()) == Some(self.0.disk_lineage.current_start)
     }
 
     /// Returns the reason why this process is excluded from the cluster, if it is.
     pub fn exclusion(&self) -> Option<Exclusion> {
-        self.state().record.excluded
+        self.state().record.exclusion
     }
 
     /// Watches for a reason why the node has to exit.
@@ -271,39 +273,40 @@ impl Peers {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
         let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded_process?.1)));
-        let refused = refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.advice(node)));
+        let refused =
+            refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.operator_advice(node)));
         let claims = state.peers.iter().filter_map(|(node, peer)| {
-            let (claim, _) = peer.exclusion_claim.filter(|(_, at)| at.elapsed() < CLAIM_WARNING_DURATION)?;
+            let (claim, _) = peer.exclusion_claim.filter(|(_, at)| at.elapsed() < EXCLUSION_WARNING_DURATION)?;
             Some(claim.unconfirmed_claim_warning(*node, self.id()))
         });
         refused.chain(claims).chain(self.address_warning()).collect()
     }
 
     /// The number of refused messages, by reason.
-    pub fn refusals(&self) -> Vec<(&'static str, u64)> {
-        self.0.refusals.counts()
+    pub fn refusal_counts(&self) -> Vec<(&'static str, u64)> {
+        self.0.refusal_log.counts()
     }
 
     /// Returns the ids and addresses of the other nodes, from both the applied membership and `--members`.
     pub(crate) fn known_addresses(&self) -> BTreeSet<(NodeId, Address)> {
-        let applied = self.applied();
+        let cluster = self.applied_cluster();
         let members =
-            applied.members.all().map(|(node, at)| (node, self.address_of(node).unwrap_or_else(|| at.clone())));
+            cluster.members.all().map(|(node, at)| (node, self.address_of(node).unwrap_or_else(|| at.clone())));
         members.chain(self.0.options.configured_members.clone()).filter(|(node, _)| *node != self.id()).collect()
     }
 
     /// Refuses all further peer messages, so that the persistent node record no longer changes.
-    pub(crate) fn stop_admitting(&self) {
+    pub(crate) fn stop_admitting_messages(&self) {
         self.state().is_closed = true;
     }
 
     /// Stops accepting peer messages, and waits until the node record is durable. Fails if the write fails or this node
     /// is excluded from the cluster.
     pub(crate) async fn close(&self) -> Result<(), String> {
-        self.stop_admitting();
-        let written = self.state().record.write(&*self.0.dependencies.log);
-        written.await.map_err(|fault| format!("log: {fault}"))?;
-        self.exclusion().map_or(Ok(()), |exclusion| Err(exclusion.advice(self.id())))
+        self.stop_admitting_messages();
+        let pending_write = self.state().record.write(&*self.0.dependencies.log);
+        pending_write.await.map_err(|fault| format!("log: {fault}"))?;
+        self.exclusion().map_or(Ok(()), |exclusion| Err(exclusion.operator_advice(self.id())))
     }
 
     pub(crate) fn key(&self) -> Party {
@@ -318,52 +321,52 @@ impl Peers {
         self.0.state.lock()
     }
 
-    pub(crate) fn applied(&self) -> Arc<AppliedCluster> {
-        Arc::clone(&self.0.dependencies.applied.borrow())
+    pub(crate) fn applied_cluster(&self) -> Arc<AppliedCluster> {
+        Arc::clone(&self.0.dependencies.applied_cluster.borrow())
     }
 
     fn status(&self) -> Status {
         self.0.status.get().map(|status| status.borrow().clone()).unwrap_or_default()
     }
 
-    fn incarnation_in(&self, state: &PeersState) -> Option<Incarnation> {
-        state.record.incarnation.or_else(|| self.applied().incarnation())
+    fn incarnation_from_state(&self, state: &PeersState) -> Option<Incarnation> {
+        state.record.incarnation.or_else(|| self.applied_cluster().incarnation())
     }
 
     fn membership_address(&self, node: NodeId) -> Option<Address> {
-        let logged = self.0.status.get().and_then(|status| status.borrow().members.address(node).cloned());
-        logged.or_else(|| self.applied().members.address(node).cloned())
+        let raft_address = self.0.status.get().and_then(|status| status.borrow().members.address(node).cloned());
+        raft_address.or_else(|| self.applied_cluster().members.address(node).cloned())
     }
 
     /// The index after the last entry of this node's log.
     pub(crate) fn log_end(&self) -> u64 {
-        self.status().last_log.map_or(self.0.disk.log_end, |last| last + 1)
+        self.status().last_log_index.map_or(self.0.disk_lineage.log_end, |last| last + 1)
     }
 
     /// Returns the ids of the other voters. Uses the applied membership just after startup, until the sequencer has
     /// reported its members.
     fn other_voters(&self) -> Vec<NodeId> {
-        let (logged, applied) = (self.status().members, self.applied());
+        let (logged, applied) = (self.status().members, self.applied_cluster());
         let voters = if logged.voters.is_empty() { &applied.members.voters } else { &logged.voters };
         voters.keys().copied().filter(|voter| *voter != self.id()).collect()
     }
 
     /// Whether this node may vote for `candidate` yet. Votes are delayed in the first election after startup.
-    fn admits_candidate(&self, state: &PeersState, candidate: NodeId) -> bool {
+    fn may_vote_for(&self, state: &PeersState, candidate: NodeId) -> bool {
         state.first_election.may_vote_for(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
     }
 
     /// Persists this node's `NodeRecord` in the background. The node then exits if the write fails, or if the record
     /// says that the node is excluded from the cluster.
-    fn save(&self, record: &NodeRecord) {
-        let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.excluded, self.clone());
+    fn save_record(&self, record: &NodeRecord) {
+        let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.exclusion, self.clone());
         drop(self.0.tasks.spawn(async move {
             let reason = match (written.await, excluded) {
                 (Err(fault), None) => format!("log: {fault}"),
                 (Err(fault), Some(exclusion)) => {
-                    format!("{}. This could not be recorded on disk: {fault}", exclusion.advice(peers.id()))
+                    format!("{}. This could not be recorded on disk: {fault}", exclusion.operator_advice(peers.id()))
                 }
-                (Ok(()), Some(exclusion)) => exclusion.advice(peers.id()),
+                (Ok(()), Some(exclusion)) => exclusion.operator_advice(peers.id()),
                 (Ok(()), None) => return,
             };
             peers.0.exit_reason.send_modify(|first| *first = first.take().or(Some(reason)));
@@ -373,8 +376,8 @@ impl Peers {
     /// Permanently excludes this node from the cluster, also after restarts.
     fn exclude_self(&self, state: &mut PeersState, exclusion: Exclusion) {
         if !state.is_excluded_or_closed() {
-            state.record.excluded = Some(exclusion);
-            self.save(&state.record);
+            state.record.exclusion = Some(exclusion);
+            self.save_record(&state.record);
         }
     }
 }

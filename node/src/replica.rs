@@ -16,20 +16,20 @@ use ledger::signature::SigningKey;
 use ledger::{Head, SignedHead};
 use seams::{Address, Compute, OpaqueArc, TaskGroup, compiled_once, offload};
 use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
-use state::{ArchiveConfirmation, HoldUpdate, LedgerState, StateFault};
+use state::{ArchiveConfirmation, LedgerState, RestoreHoldUpdate, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use validator::{CertificateSupply, ValidatorPool, ValidatorService};
+use validator::{CertificateAvailability, ValidatorPool, ValidatorService};
 
-use crate::clocks::{ClockLeap, Clocks};
+use crate::clocks::{ClockJump, ClusterClocks};
 use crate::connectivity::Connectivity;
 use crate::gateway::{self, Gateway, GatewayDependencies};
-use crate::heads::{HeadDifference, HeadExchange};
-use crate::integrity::Integrity;
+use crate::heads::{HeadDivergence, HeadExchange};
+use crate::integrity::IntegrityTracker;
 use crate::leadership::Leadership;
 use crate::peers::Peers;
-use crate::restore_guard::RestoreObstacle;
+use crate::restore_guard::RestoreBlockReason;
 use crate::round_trips::RoundTrips;
 use crate::state_transfer::StateTransfer;
 
@@ -42,11 +42,11 @@ pub use crate::stop_reason::{ReplicaFault, StopReason};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskUsage {
     /// The size of the Raft log.
-    pub log: u64,
+    pub log_bytes: u64,
     /// The size of the ledger, including its snapshots.
-    pub ledger: u64,
+    pub ledger_bytes: u64,
     /// The size of each ledger table, as estimated by the store.
-    pub tables: Vec<(Table, u64)>,
+    pub bytes_by_table: Vec<(Table, u64)>,
 }
 
 /// A shared handle to a running replica. The replica stops with the task group in which it started.
@@ -56,13 +56,13 @@ pub struct Replica(OpaqueArc<ReplicaInner>);
 struct ReplicaInner {
     dependencies: GatewayDependencies,
     log: Arc<dyn LogEngine>,
-    integrity: Integrity,
+    integrity: IntegrityTracker,
     peers: Peers,
     connectivity: Connectivity,
     gateway: Gateway,
-    heads: Arc<HeadExchange>,
+    head_exchange: Arc<HeadExchange>,
     state_transfer: Arc<StateTransfer>,
-    attestations: watch::Receiver<u64>,
+    attestation_count: watch::Receiver<u64>,
     validator_service: ValidatorService,
     compute: Arc<dyn Compute>,
     key: SigningKey,
@@ -83,7 +83,7 @@ impl Replica {
     }
 
     /// Returns the public key with which this node signs heads.
-    pub fn party(&self) -> ledger::Party {
+    pub fn public_key(&self) -> ledger::Party {
         self.0.key.party()
     }
 
@@ -98,7 +98,7 @@ impl Replica {
     }
 
     /// Returns the component that tracks corruption on this node's disk.
-    pub fn integrity(&self) -> &Integrity {
+    pub fn integrity(&self) -> &IntegrityTracker {
         &self.0.integrity
     }
 
@@ -115,7 +115,10 @@ impl Replica {
     /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. The
     /// check sends no network request.
     pub fn can_get_certificates(&self) -> bool {
-        !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
+        !matches!(
+            self.validator_pool().certificate_availability(&self.state().configuration().validators),
+            CertificateAvailability::Insufficient { .. }
+        )
     }
 
     pub(crate) fn leadership(&self) -> &Leadership {
@@ -124,13 +127,13 @@ impl Replica {
 
     /// Returns the reason why writes are blocked, if this node was restored from a backup and another restore of the
     /// ledger may be running.
-    pub fn restore_obstacle(&self) -> Option<RestoreObstacle> {
-        self.0.dependencies.restore_guard.obstacle()
+    pub fn restore_block_reason(&self) -> Option<RestoreBlockReason> {
+        self.0.dependencies.restore_guard.block_reason()
     }
 
     /// Returns how far this node's clock has jumped ahead of log time, if the node is the only voter and has stopped
     /// sequencing for that reason.
-    pub fn clock_leap(&self) -> Option<ClockLeap> {
+    pub fn clock_leap(&self) -> Option<ClockJump> {
         self.clocks().next_log_time(&self.0.dependencies.heads.borrow()).err()
     }
 
@@ -150,12 +153,12 @@ impl Replica {
     }
 
     /// The pool of validators.
-    pub fn pool(&self) -> &ValidatorPool {
-        &self.0.dependencies.pool
+    pub fn validator_pool(&self) -> &ValidatorPool {
+        &self.0.dependencies.validator_pool
     }
 
     /// Returns the component that compares this node's clock with the other nodes' clocks.
-    pub fn clocks(&self) -> &Clocks {
+    pub fn clocks(&self) -> &ClusterClocks {
         &self.0.dependencies.clocks
     }
 
@@ -173,7 +176,7 @@ impl Replica {
         let (log, state) = (Arc::clone(&self.0.log), Arc::clone(self.state()));
         let measure = move || {
             let (log, ledger) = (log.bytes_on_disk()?, state.bytes_on_disk()?);
-            Ok(DiskUsage { log, ledger, tables: state.table_bytes()? })
+            Ok(DiskUsage { log_bytes: log, ledger_bytes: ledger, bytes_by_table: state.table_bytes()? })
         };
         offload(self.compute(), measure).await
     }
@@ -215,38 +218,38 @@ impl Replica {
 
     /// Returns a receiver that tracks the number of attestations in the ledger.
     pub fn watch_attestations(&self) -> watch::Receiver<u64> {
-        self.0.attestations.clone()
+        self.0.attestation_count.clone()
     }
 
     /// Returns the newest head for which the members' signatures were collected, together with those signatures.
     pub fn newest_signed_head(&self) -> SignedHead {
-        self.0.heads.newest_signed()
+        self.0.head_exchange.last_exchanged_head()
     }
 
     /// Returns the mismatch between this replica's head and its peers' heads, if the last comparison found one.
-    pub fn head_difference(&self) -> Option<HeadDifference> {
-        self.0.heads.difference()
+    pub fn head_difference(&self) -> Option<HeadDivergence> {
+        self.0.head_exchange.last_divergence()
     }
 
     /// Returns warnings about conditions that only an operator or the governors can resolve.
     pub fn warnings(&self) -> Vec<String> {
-        let unapproved = self.state().governance([]).restored.map(|restored| {
+        let unapproved_restore_warning = self.state().governance_status([]).restored.map(|restored| {
             format!(
                 "the ledger was restored to batch {} with the state {}, and accepts no transactions until its \
                  governors approve the restore: run `seriatim admin approve-restore --prepare FILE`",
                 restored.head.batch, restored.state
             )
         });
-        unapproved.into_iter().chain(self.0.state_transfer.warning()).collect()
+        unapproved_restore_warning.into_iter().chain(self.0.state_transfer.warning()).collect()
     }
 
     /// Returns the newest head with the signatures collected so far, which may include only this node's.
     pub fn signed_current_head(&self) -> SignedHead {
-        self.0.heads.current_signed()
+        self.0.head_exchange.current_signed_head()
     }
 
     /// Whether this node has no state yet and is joining a ledger that has governors.
-    pub(crate) async fn joins_governed_ledger(&self) -> bool {
+    pub(crate) async fn is_joining_governed_ledger(&self) -> bool {
         self.0.state_transfer.awaits_first_state().await
     }
 
@@ -269,11 +272,11 @@ impl Replica {
         change: ConfigurationChange,
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
-        gateway::configure(&self.0.dependencies, change.clone(), deadline).await?;
+        gateway::commit_configuration_change(&self.0.dependencies, change.clone(), deadline).await?;
         let change = match DecodedChange::decode_with_newest_protocol(&change) {
-            DecodedChange::Plain(change) => format!("{change:?}"),
+            DecodedChange::Ordinary(change) => format!("{change:?}"),
             DecodedChange::Setting(setting) => format!("{setting:?}"),
-            DecodedChange::Signed(signed) => json::governance::describe_effects(&signed.change).join("; "),
+            DecodedChange::GovernorSigned(signed) => json::governance::describe_effects(&signed.change).join("; "),
         };
         tracing::info!(%change, "the configuration was changed through this node");
         Ok(())
@@ -292,10 +295,15 @@ impl Replica {
     #[compiled_once]
     pub async fn update_restore_hold(
         &self,
-        update: HoldUpdate,
+        update: RestoreHoldUpdate,
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
-        gateway::commit_update(&self.0.dependencies, gateway::ForwardRequest::Hold(update), deadline).await
+        gateway::commit_non_batch_entry(
+            &self.0.dependencies,
+            gateway::ForwardRequest::UpdateRestoreHold(update),
+            deadline,
+        )
+        .await
     }
 
     /// Commits an archive confirmation to the log.
@@ -304,7 +312,12 @@ impl Replica {
         confirmation: ArchiveConfirmation,
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
-        gateway::commit_update(&self.0.dependencies, gateway::ForwardRequest::Archive(confirmation), deadline).await
+        gateway::commit_non_batch_entry(
+            &self.0.dependencies,
+            gateway::ForwardRequest::ConfirmArchive(confirmation),
+            deadline,
+        )
+        .await
     }
 
     /// Commits an attestation to the log.
@@ -312,7 +325,11 @@ impl Replica {
     /// # Errors
     /// Fails if the ledger does not store the attestation, or if the commit is not confirmed by the deadline.
     #[compiled_once]
-    pub async fn attest(&self, attestation: Vec<u8>, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
-        gateway::attest(&self.0.dependencies, attestation, deadline).await
+    pub async fn commit_attestation(
+        &self,
+        attestation: Vec<u8>,
+        deadline: Instant,
+    ) -> Result<(), gateway::ConfigureFault> {
+        gateway::commit_attestation(&self.0.dependencies, attestation, deadline).await
     }
 }

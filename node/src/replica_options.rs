@@ -10,7 +10,7 @@ use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use seams::{Entropy, Transport};
 use sequencer::NodeId;
-use state::FlushSize;
+use state::FlushThresholds;
 use storage::LogEngine;
 use tokio::sync::watch;
 use validator::{PoolOptions, ServiceOptions};
@@ -37,18 +37,18 @@ pub struct ReplicaOptions {
     /// The limits on validating bundles for other nodes.
     pub validation: ServiceOptions,
     /// The amount of in-memory changes that triggers a flush to disk.
-    pub flush_size: FlushSize,
+    pub flush_thresholds: FlushThresholds,
     /// The memory limit, in bytes, of the filter that lets history lookups skip disk reads.
-    pub filter_bytes: usize,
+    pub history_filter_bytes: usize,
     /// The maximum size of a log entry that is decoded and checked inline. Larger entries are handed to worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
     pub protocol_newest: Protocol,
     /// The date to which the operator allows the clock of a single-voter cluster to jump, as the start of that day in
     /// Unix milliseconds.
-    pub accepted_day_ms: Option<u64>,
+    pub accepted_clock_date_ms: Option<u64>,
     /// The hash of a state that the operator accepts when no two members can co-sign it.
-    pub accepted_state: Option<Hash>,
+    pub accepted_state_hash: Option<Hash>,
     /// Whether the operator has configured this node to treat the ledger as governed, regardless of what the members
     /// report.
     pub expects_governors: bool,
@@ -71,9 +71,9 @@ impl ReplicaOptions {
     ) -> Result<Peers, ReplicaFault> {
         let (node, identity, key) = (self.sequencer.id, self.identity, self.key.party());
         let (transport, entropy, log) = (Arc::clone(transport), Arc::clone(entropy), Arc::clone(log));
-        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied };
+        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied_cluster: applied };
         let peers = Peers::start(self.peers.clone(), dependencies, applied_end).await?;
-        peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(node)))
+        peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.operator_advice(node)))
     }
 }
 

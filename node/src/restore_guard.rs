@@ -23,43 +23,43 @@ use crate::handshake::{HANDSHAKE_TIMEOUT, Handshake, StartupStage};
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 
-/// The request for a node's restore history ([`Lineage`]), and the prefix of the response. The request is sent without
-/// an envelope (identity header), which another cluster would refuse.
+/// The request for a node's restore history ([`RestoreLineage`]), and the prefix of the response. The request is sent
+/// without an envelope (identity header), which another cluster would refuse.
 pub(crate) const LINEAGE_PREFIX: MessagePrefix = MessagePrefix(b"\xfflineage?\x01");
-const ROUND_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the initial check for competing restores waits for members that are still opening their data directories.
-const OPENING_WAIT: Duration = Duration::from_secs(5);
+const MEMBER_STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes of a cluster, and of the clusters that it was restored from.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
-struct Lineage {
+struct RestoreLineage {
     node: (NodeId, Party),
     incarnation: Option<Incarnation>,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
     /// The registered nodes that have taken part since the last restore. Before protocol 6, only the current members are known.
-    current: BTreeSet<(NodeId, Party)>,
-    /// The registered nodes that are not in `current`, such as the members before the last restore.
-    predecessors: BTreeSet<(NodeId, Party)>,
+    current_nodes: BTreeSet<(NodeId, Party)>,
+    /// The registered nodes that are not in `current_nodes`, such as the members before the last restore.
+    former_nodes: BTreeSet<(NodeId, Party)>,
 }
 
-impl Lineage {
+impl RestoreLineage {
     fn from_peers(peers: &Peers) -> Self {
-        let applied = peers.applied();
-        let has_taken_part = |node| applied.members.address(node).is_some() || applied.registered_disk(node).is_some();
-        let (current, predecessors) = applied.keys.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
+        let cluster = peers.applied_cluster();
+        let has_taken_part = |node| cluster.members.address(node).is_some() || cluster.registered_disk(node).is_some();
+        let (current, predecessors) = cluster.keys.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
         Self {
             node: (peers.id(), peers.key()),
             incarnation: peers.incarnation(),
-            voters: applied.members.voters.keys().copied().collect(),
-            learners: applied.members.learners.keys().copied().collect(),
-            current,
-            predecessors,
+            voters: cluster.members.voters.keys().copied().collect(),
+            learners: cluster.members.learners.keys().copied().collect(),
+            current_nodes: current,
+            former_nodes: predecessors,
         }
     }
 
     fn is_sole_restored_voter(&self) -> bool {
-        !self.predecessors.is_empty() && self.voters.iter().eq([&self.node.0])
+        !self.former_nodes.is_empty() && self.voters.iter().eq([&self.node.0])
     }
 
     /// Whether the other node belongs to a separate restore of the same original cluster.
@@ -71,42 +71,42 @@ impl Lineage {
                     || (self.learners.contains(&other.node.0) && other.voters.contains(&self.node.0))
             }
         };
-        let is_old_cluster = !other.current.is_disjoint(&self.predecessors);
-        !is_same_cluster && !is_old_cluster && !other.predecessors.is_disjoint(&self.predecessors)
+        let is_old_cluster = !other.current_nodes.is_disjoint(&self.former_nodes);
+        !is_same_cluster && !is_old_cluster && !other.former_nodes.is_disjoint(&self.former_nodes)
     }
 }
 
 /// Builds the response that lists the nodes of this cluster, and of the clusters that it was restored from.
 pub(crate) fn lineage_response(peers: &Peers) -> Bytes {
-    LINEAGE_PREFIX.encode(&Lineage::from_peers(peers))
+    LINEAGE_PREFIX.encode(&RestoreLineage::from_peers(peers))
 }
 
 /// Why a restored node accepts no writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreObstacle {
+pub enum RestoreBlockReason {
     /// The initial check for competing restores has not finished.
     #[error("this restored node is checking that none of its --members was restored too")]
-    Checking,
+    CheckInProgress,
     /// A node in `--members` belongs to a separate restore of the same ledger.
     #[error(
-        "node {own} accepts no writes, because node {other} at {at} belongs to another restore of this ledger, and the same funds \
+        "node {local_node} accepts no writes, because node {other_node} at {other_address} belongs to another restore of this ledger, and the same funds \
          could be spent on both. Restore on one machine only, and keep the node that has accepted writes, if any has. Stop the \
          other nodes, start them with empty data directories, and add them with `seriatim admin join`. If they stay stopped, \
          restart the node that you keep"
     )]
     Conflict {
         /// The id of this node.
-        own: NodeId,
+        local_node: NodeId,
         /// The id of the node that belongs to the competing restore.
-        other: NodeId,
+        other_node: NodeId,
         /// The other node's address in `--members`.
-        at: Address,
+        other_address: Address,
     },
 }
 
 /// Blocks writes while another restore of the same ledger may be running. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub struct RestoreGuard(Arc<RwLock<Option<RestoreObstacle>>>);
+pub struct RestoreGuard(Arc<RwLock<Option<RestoreBlockReason>>>);
 
 impl RestoreGuard {
     /// Starts checking for competing restores, in the caller's task group. `transport` must not add envelopes (identity
@@ -117,43 +117,44 @@ impl RestoreGuard {
         transport: Arc<dyn Transport>,
     ) -> Self {
         let guard = Self::default();
-        let others: Vec<_> =
+        let other_addresses: Vec<_> =
             configured_members.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
-        if Lineage::from_peers(peers).is_sole_restored_voter()
-            && !others.is_empty()
+        if RestoreLineage::from_peers(peers).is_sole_restored_voter()
+            && !other_addresses.is_empty()
             && !is_injected(InjectedBug::ParallelRestoreUnchecked)
         {
-            guard.set(Some(RestoreObstacle::Checking));
-            drop(seams::tasks::spawn(guard.clone().check(peers.clone(), others, transport)));
+            guard.set_block_reason(Some(RestoreBlockReason::CheckInProgress));
+            drop(seams::tasks::spawn(guard.clone().poll_for_conflicts(peers.clone(), other_addresses, transport)));
         }
         guard
     }
 
     /// Returns the reason why the node must not accept writes now, if any.
-    pub fn obstacle(&self) -> Option<RestoreObstacle> {
+    pub fn block_reason(&self) -> Option<RestoreBlockReason> {
         self.0.read().clone()
     }
 
-    fn set(&self, obstacle: Option<RestoreObstacle>) {
-        *self.0.write() = obstacle;
+    fn set_block_reason(&self, reason: Option<RestoreBlockReason>) {
+        *self.0.write() = reason;
     }
 
     /// Polls the nodes in `--members` for competing restores until a second voter has joined.
-    async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
+    async fn poll_for_conflicts(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
-        while Lineage::from_peers(&peers).is_sole_restored_voter() {
+        while RestoreLineage::from_peers(&peers).is_sole_restored_voter() {
             let request_lineage =
                 |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_PREFIX.0), HANDSHAKE_TIMEOUT);
             let responses = join_all(others.iter().map(request_lineage)).await;
-            let (local, mut is_opening) = (Lineage::from_peers(&peers), false);
+            let (local, mut is_opening) = (RestoreLineage::from_peers(&peers), false);
             for (at, response) in others.iter().zip(responses).filter_map(|(at, response)| Some((at, response.ok()?))) {
                 // Detect a node that is still opening its disk, which responds with a handshake instead of its restore
                 // history.
-                if Handshake::try_from_slice(&response).is_ok_and(|handshake| handshake.stage == StartupStage::Opening)
+                if Handshake::try_from_slice(&response)
+                    .is_ok_and(|handshake| handshake.stage == StartupStage::OpeningDisk)
                 {
                     is_opening = true;
                 } else if let Some(other) =
-                    LINEAGE_PREFIX.decode::<Lineage>(&response).filter(|other| local.competes_with(other))
+                    LINEAGE_PREFIX.decode::<RestoreLineage>(&response).filter(|other| local.competes_with(other))
                 {
                     conflicts.insert(at.clone(), other.node.0);
                 } else {
@@ -161,12 +162,17 @@ impl RestoreGuard {
                 }
             }
             let conflict = conflicts.first_key_value();
-            let conflict =
-                conflict.map(|(at, &other)| RestoreObstacle::Conflict { own: peers.id(), other, at: at.clone() });
-            self.set(conflict.or((is_opening && began.elapsed() < OPENING_WAIT).then_some(RestoreObstacle::Checking)));
-            sleep(ROUND_PAUSE).await;
+            let conflict = conflict.map(|(at, &other)| RestoreBlockReason::Conflict {
+                local_node: peers.id(),
+                other_node: other,
+                other_address: at.clone(),
+            });
+            self.set_block_reason(conflict.or(
+                (is_opening && began.elapsed() < MEMBER_STARTUP_TIMEOUT).then_some(RestoreBlockReason::CheckInProgress),
+            ));
+            sleep(POLL_INTERVAL).await;
         }
-        self.set(None);
+        self.set_block_reason(None);
     }
 }
 
@@ -176,15 +182,15 @@ mod tests {
 
     use super::*;
 
-    fn lineage(node: u8, current: &[u8], predecessors: &[u8]) -> Lineage {
+    fn lineage(node: u8, current: &[u8], predecessors: &[u8]) -> RestoreLineage {
         let named = |node: &u8| (NodeId::from(*node), SigningKey::from_seed([*node; 32]).party());
-        Lineage {
+        RestoreLineage {
             node: named(&node),
             incarnation: None,
             voters: current.iter().copied().map(NodeId::from).collect(),
             learners: BTreeSet::new(),
-            current: current.iter().map(named).collect(),
-            predecessors: predecessors.iter().map(named).collect(),
+            current_nodes: current.iter().map(named).collect(),
+            former_nodes: predecessors.iter().map(named).collect(),
         }
     }
 
@@ -192,7 +198,7 @@ mod tests {
     fn only_another_restore_of_the_same_ledger_is_a_conflict() {
         // The cluster of nodes 4 and 5 was restored from a backup of nodes 1 to 3. Node 7 was then restored from a
         // backup of nodes 4 and 5.
-        let local = Lineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
+        let local = RestoreLineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
         let table = [
             ("itself, at the address of an old member", local.clone(), false),
             ("its learner", lineage(8, &[7], &[1, 2, 3, 4, 5]), false),

@@ -16,7 +16,7 @@ pub use validator::RunningValidator;
 
 /// The addresses and public key that a process prints once it is ready to serve requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ready {
+pub struct ReadyInfo {
     /// The role of the process: `node` or `validator`.
     pub role: String,
     /// The node id, or `None` for a validator.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_advertised_address_may_name_this_machine() {
+    fn the_hostname_placeholder_is_expanded_in_an_advertised_address() {
         let bound = "127.0.0.1:7400".parse().unwrap();
         let name = std::fs::read_to_string(HOSTNAME_FILE).unwrap();
         let expected = format!("{}:7400", name.trim());

@@ -25,7 +25,7 @@ pub struct RoundTrips(Arc<Mutex<ProbeResults>>);
 
 impl RoundTrips {
     /// Drops the measurements of nodes that are no longer members.
-    pub(crate) fn retain(&self, members: &Members) {
+    pub(crate) fn retain_members(&self, members: &Members) {
         self.results().retain(|node, _| members.address(*node).is_some());
     }
 
@@ -42,8 +42,9 @@ impl RoundTrips {
     /// Returns the RTT to each member that has responded to one of its last two probes.
     pub fn by_member(&self) -> BTreeMap<NodeId, Duration> {
         let results = self.results();
-        let responding = results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));
-        responding.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
+        let responsive_members =
+            results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));
+        responsive_members.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
     }
 
     /// Estimates the network latency of committing a write through this node. A follower uses its own round-trip time
@@ -60,9 +61,10 @@ impl RoundTrips {
     /// timers allow.
     pub(crate) fn warning(&self, tolerated: Duration) -> Option<String> {
         let results = self.results();
-        let measured = results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES_PER_MEMBER / 2);
+        let measured_members =
+            results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES_PER_MEMBER / 2);
         let (rtt, node) =
-            measured.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
+            measured_members.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
         // Allow a margin, because a measured round trip includes the peer's time to handle the probe.
         (rtt > tolerated + SAME_REGION_RTT_MAX).then(|| {
             let setting =
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_warning_advises_only_a_value_that_the_setting_accepts() {
+    fn the_rtt_warning_suggests_only_a_valid_max_rtt_setting() {
         for (millis, remedy) in [(480, "--max-rtt-ms 500"), (501, "closer together")] {
             let measured = RoundTrips::default();
             (0..SAMPLES_PER_MEMBER).for_each(|_| measured.record(2, Some(Duration::from_millis(millis))));

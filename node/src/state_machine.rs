@@ -19,7 +19,7 @@ use seams::priority::Priority;
 use seams::stages::Stage;
 use seams::sync::Mutex;
 use seams::{Compute, Entropy};
-use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
+use sequencer::{AppliedPosition, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
 use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
 use storage::{Manifest, SnapshotSink, SnapshotSource};
 use tokio::sync::watch;
@@ -31,19 +31,19 @@ use crate::peers::AppliedCluster;
 use crate::transaction_metrics::TransactionMetrics;
 
 /// Receives every applied entry in log order. An observer runs on the applying thread, and must not block.
-pub trait Observer: Send + Sync + 'static {
+pub trait ApplyObserver: Send + Sync + 'static {
     /// Called after the log entry at `index` was applied. `began` is the time at which applying started.
-    fn applied(&self, index: u64, entry: &AppliedEntry, began: Instant);
+    fn on_applied(&self, index: u64, entry: &AppliedEntry, began: Instant);
 }
 
 /// The Raft state machine, which applies committed log entries to the ledger state.
 pub struct LedgerMachine {
     state: Arc<LedgerState>,
     compute: Arc<dyn Compute>,
-    observer: Arc<dyn Observer>,
+    observer: Arc<dyn ApplyObserver>,
     membership: Mutex<Bytes>,
     heads: watch::Sender<Head>,
-    attestations: watch::Sender<u64>,
+    attestation_count: watch::Sender<u64>,
     cluster: watch::Sender<Arc<AppliedCluster>>,
     entropy: Arc<dyn Entropy>,
     flush: Arc<BackgroundFlush>,
@@ -57,27 +57,27 @@ pub struct LedgerMachine {
 struct BackgroundFlush {
     /// The amount of unflushed changes at which the next flush starts, as a percentage of the nominal flush threshold.
     threshold_percent: AtomicUsize,
-    running: AtomicBool,
+    is_running: AtomicBool,
     fault: Mutex<Option<MachineFault>>,
 }
 
 /// The range from which each flush threshold is drawn at random, as a percentage of the nominal threshold. All replicas
 /// accumulate the same rows, so with a fixed threshold they would flush simultaneously and none would run at full
 /// speed.
-const FLUSH_THRESHOLD_PERCENT: std::ops::Range<usize> = 70..130;
+const FLUSH_THRESHOLD_PERCENT_RANGE: std::ops::Range<usize> = 70..130;
 /// The limit on unflushed changes, as a percentage of the nominal flush threshold. At this limit, the node stops
 /// applying entries until the running flush frees memory.
-const FILL_PERCENT_MAX: usize = 220;
+const UNFLUSHED_PERCENT_MAX: usize = 220;
 const _: () = assert!(
-    FLUSH_THRESHOLD_PERCENT.end < FILL_PERCENT_MAX,
+    FLUSH_THRESHOLD_PERCENT_RANGE.end < UNFLUSHED_PERCENT_MAX,
     "a background flush starts before applying has to wait for one"
 );
 /// The maximum size of a log entry that is applied on a single thread, which fits a full bundle of unbatched
 /// transactions. Up to this size, each parallel phase would wake other threads for less than a millisecond of work.
-const SERIAL_BYTES_MAX: usize = 96 * 1024;
+const SERIAL_APPLY_BYTES_MAX: usize = 96 * 1024;
 /// The maximum size of a log entry that is decoded and checked inline, about forty transactions. Only larger entries
 /// are worth handing to a worker thread in advance.
-pub const INLINE_BYTES_MAX: usize = 16 * 1024;
+pub const INLINE_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// The longest time by which the gateway delays a bundle when flushes fall behind. The delay reaches this value just
 /// before the node stops applying entries.
 const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
@@ -86,19 +86,19 @@ const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
 const VERIFICATION_BATCH_ENTRIES_MAX: usize = 32;
 /// A replica that receives at least this number of committed entries at once is considered to be catching up. It
 /// applies them at reduced priority, because new commits depend only on its log writes.
-const BACKLOG_ENTRIES_MIN: usize = 128;
+const CATCH_UP_ENTRIES_MIN: usize = 128;
 
 /// Returns how long the gateway delays each bundle while flushes fall behind. The delay grows with the cube of the
 /// excess unflushed data, so that throughput settles at a rate that the disk can sustain.
 pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
-    let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT.end)?;
-    let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD_PERCENT.end)).ok()?;
+    let excess = memory_percent.min(UNFLUSHED_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT_RANGE.end)?;
+    let percent = u32::try_from(100 * excess / (UNFLUSHED_PERCENT_MAX - FLUSH_THRESHOLD_PERCENT_RANGE.end)).ok()?;
     Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
 }
 
 /// Runs `work` serially for a small entry, and in parallel for a large entry.
-fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
-    if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&ParallelCompute(compute)) }
+fn run_parallel_if_large<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
+    if entry_bytes <= SERIAL_APPLY_BYTES_MAX { work(&Serial) } else { work(&ParallelCompute(compute)) }
 }
 
 fn with_reduced_priority_if<T: Send>(is_reduced: bool, work: impl FnOnce() -> T + Send) -> T {
@@ -108,16 +108,16 @@ fn with_reduced_priority_if<T: Send>(is_reduced: bool, work: impl FnOnce() -> T 
 impl BackgroundFlush {
     fn new(entropy: &dyn Entropy) -> Self {
         Self {
-            threshold_percent: AtomicUsize::new(draw_threshold(entropy)),
-            running: AtomicBool::new(false),
+            threshold_percent: AtomicUsize::new(random_flush_threshold(entropy)),
+            is_running: AtomicBool::new(false),
             fault: Mutex::default(),
         }
     }
 }
 
-fn draw_threshold(entropy: &dyn Entropy) -> usize {
-    let drawn = usize::try_from(seams::next_u64(entropy) >> 32).expect("32 bits fit");
-    FLUSH_THRESHOLD_PERCENT.start + drawn % FLUSH_THRESHOLD_PERCENT.len()
+fn random_flush_threshold(entropy: &dyn Entropy) -> usize {
+    let random_value = usize::try_from(seams::next_u64(entropy) >> 32).expect("32 bits fit");
+    FLUSH_THRESHOLD_PERCENT_RANGE.start + random_value % FLUSH_THRESHOLD_PERCENT_RANGE.len()
 }
 
 impl fmt::Debug for LedgerMachine {
@@ -134,14 +134,14 @@ impl LedgerMachine {
     pub fn new(
         state: Arc<LedgerState>,
         compute: Arc<dyn Compute>,
-        observer: Arc<dyn Observer>,
+        observer: Arc<dyn ApplyObserver>,
         entropy: Arc<dyn Entropy>,
         metrics: Arc<TransactionMetrics>,
         inline_bytes_max: usize,
     ) -> Result<Self, MachineFault> {
         let membership = read_position(state.position())?.map(|applied| applied.membership).unwrap_or_default();
         let heads = watch::Sender::new(state.head());
-        let attestations = watch::Sender::new(state.proof_status().attestations);
+        let attestations = watch::Sender::new(state.proof_status().attestation_count);
         let flush = Arc::new(BackgroundFlush::new(&*entropy));
         let membership = Mutex::new(membership);
         let cluster = watch::Sender::new(Arc::new(applied_cluster(&state)?));
@@ -152,7 +152,7 @@ impl LedgerMachine {
             observer,
             membership,
             heads,
-            attestations,
+            attestation_count: attestations,
             cluster,
             entropy,
             flush,
@@ -163,17 +163,17 @@ impl LedgerMachine {
     }
 
     /// Watches the newest head.
-    pub fn heads(&self) -> watch::Receiver<Head> {
+    pub fn watch_heads(&self) -> watch::Receiver<Head> {
         self.heads.subscribe()
     }
 
     /// Watches the number of attestations.
-    pub fn attestations(&self) -> watch::Receiver<u64> {
-        self.attestations.subscribe()
+    pub fn watch_attestations(&self) -> watch::Receiver<u64> {
+        self.attestation_count.subscribe()
     }
 
     /// Watches the cluster configuration as of the last applied entry.
-    pub fn cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
+    pub fn watch_cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
         self.cluster.subscribe()
     }
 
@@ -185,7 +185,7 @@ impl LedgerMachine {
     /// Checks that a membership change on a governed ledger only moves towards the voter set that the governors signed.
     /// An invalid change stops the replica. It cannot be skipped, because Raft adopts a membership as soon as it is
     /// appended.
-    fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
+    fn check_membership_change(&self, next: AppliedPosition) -> Result<(), MachineFault> {
         let Some(settings) = self.state.governed_settings().filter(|_| !is_injected(InjectedBug::VotersUnchecked))
         else {
             return Ok(());
@@ -196,13 +196,13 @@ impl LedgerMachine {
         Err(MachineFault::new(format!(
             "log entry {} {change}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
              data directory as evidence, and restore the ledger from a backup",
-            next.last, next.last.node
+            next.last_entry, next.last_entry.node
         )))
     }
 
     fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
         let mut responses = Vec::with_capacity(entries.len());
-        let (is_catching_up, ahead) = (entries.len() >= BACKLOG_ENTRIES_MIN, lookahead::ENTRIES_MAX / 2);
+        let (is_catching_up, ahead) = (entries.len() >= CATCH_UP_ENTRIES_MIN, lookahead::LOOKAHEAD_ENTRIES_MAX / 2);
         for group in entries.chunks(VERIFICATION_BATCH_ENTRIES_MAX) {
             if group.len() > 1 {
                 self.state.verify_certificates(
@@ -212,9 +212,9 @@ impl LedgerMachine {
             for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
                 // Have worker threads decode and check the upcoming entries. A restarted or lagging node did not do so
                 // when the entries were appended.
-                for later in entries.iter().skip(responses.len() + 1).take(step.len() - 1 + ahead) {
-                    if let EntryKind::Entry(bytes) = &later.kind {
-                        self.lookahead.schedule(later.id.index, bytes);
+                for upcoming_entry in entries.iter().skip(responses.len() + 1).take(step.len() - 1 + ahead) {
+                    if let EntryKind::Entry(bytes) = &upcoming_entry.kind {
+                        self.lookahead.schedule(upcoming_entry.id.index, bytes);
                     }
                 }
                 let apply =
@@ -222,7 +222,7 @@ impl LedgerMachine {
                 with_reduced_priority_if(is_catching_up, || step.iter().try_for_each(apply))?;
             }
         }
-        if self.state.memory_percent() >= FILL_PERCENT_MAX {
+        if self.state.overlay_memory_percent() >= UNFLUSHED_PERCENT_MAX {
             self.wait_for_flush();
         }
         self.flush_if_due()?;
@@ -235,26 +235,29 @@ impl LedgerMachine {
         let entry = match kind {
             EntryKind::Blank => None,
             EntryKind::Membership(membership) => {
-                self.check_members(Applied { last: id, membership: membership.clone() })?;
+                self.check_membership_change(AppliedPosition { last_entry: id, membership: membership.clone() })?;
                 *self.membership.lock() = membership;
                 None
             }
             EntryKind::Entry(bytes) => Some(bytes),
         };
-        let position = self.position(id);
+        let position = self.encode_position(id);
         let began = Instant::now();
         let before = self.state.head();
-        let applied = with_threads(&*self.compute, entry.as_ref().map_or(0, Bytes::len), |threads| {
+        let applied = run_parallel_if_large(&*self.compute, entry.as_ref().map_or(0, Bytes::len), |threads| {
             self.apply_to_state(threads, id.index, entry.as_ref(), &position)
         });
-        let applied = applied.map_err(machine_fault)?;
+        let applied = applied.map_err(to_machine_fault)?;
         debug_assert_eq!(self.state.position(), Some(position), "an entry's position is stored with its effects");
         if is_membership
-            || matches!(applied.result, EntryResult::Configured { changed: true } | EntryResult::RegistryUpdated)
+            || matches!(
+                applied.result,
+                EntryResult::ConfigurationProcessed { has_changed: true } | EntryResult::RegistryUpdated
+            )
         {
             self.publish_cluster()?;
         }
-        Ok(self.publish(id.index, &before, &applied, began))
+        Ok(self.publish_applied_entry(id.index, &before, &applied, began))
     }
 
     fn apply_to_state(
@@ -264,7 +267,7 @@ impl LedgerMachine {
         entry: Option<&Bytes>,
         position: &Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        if let Some(prepared) = entry.and_then(|bytes| self.lookahead.take(index, bytes))
+        if let Some(prepared) = entry.and_then(|bytes| self.lookahead.take_prepared(index, bytes))
             && let Some((applied, decoded)) = self.state.apply_prepared(threads, prepared, position)?
         {
             self.lookahead.free_later(decoded);
@@ -273,24 +276,24 @@ impl LedgerMachine {
         self.state.apply(threads, index, entry.map(AsRef::as_ref), position.clone())
     }
 
-    fn position(&self, last: EntryId) -> Bytes {
-        Applied { last, membership: self.membership.lock().clone() }.encode()
+    fn encode_position(&self, last: EntryId) -> Bytes {
+        AppliedPosition { last_entry: last, membership: self.membership.lock().clone() }.encode()
     }
 
     /// Notifies the watchers and the observer of an applied entry. Returns the response for the entry's proposer.
-    fn publish(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
-        assert_advances(before, applied);
+    fn publish_applied_entry(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
+        assert_head_is_monotonic(before, applied);
         self.next_index.store(index + 1, Ordering::Relaxed);
         self.record_metrics(applied, began);
-        if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
+        if let EntryResult::AttestationProcessed(Ok(Some(alarm))) = &applied.result {
             tracing::error!(
                 batch = alarm.batch,
                 words = alarm.description,
                 "ALARM: a prover's attestation reports an error"
             );
         }
-        self.attestations.send_if_modified(|count| {
-            let changed = matches!(&applied.result, EntryResult::Attested(Ok(_)));
+        self.attestation_count.send_if_modified(|count| {
+            let changed = matches!(&applied.result, EntryResult::AttestationProcessed(Ok(_)));
             *count += u64::from(changed);
             changed
         });
@@ -301,21 +304,21 @@ impl LedgerMachine {
         });
         // Notify the observer only after the head is published. The observer responds to clients, which may submit
         // again immediately and rely on that head.
-        self.observer.applied(index, applied, began);
+        self.observer.on_applied(index, applied, began);
         proposer_response(applied)
     }
 
     fn record_metrics(&self, applied: &AppliedEntry, began: Instant) {
         match &applied.result {
-            EntryResult::Applied { batch, .. } => {
+            EntryResult::BundleApplied { batch, .. } => {
                 self.metrics.stages.apply.record(began.elapsed());
                 self.metrics.record_applied_bundle(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
             }
-            EntryResult::NotAdmitted(_) => self.metrics.record_applied_bundle(&[]),
-            EntryResult::Configured { .. }
-            | EntryResult::Attested(_)
+            EntryResult::BundleNotAdmitted(_) => self.metrics.record_applied_bundle(&[]),
+            EntryResult::ConfigurationProcessed { .. }
+            | EntryResult::AttestationProcessed(_)
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing => {}
+            | EntryResult::NothingToReport => {}
         }
     }
 
@@ -327,8 +330,8 @@ impl LedgerMachine {
         let (space_sender, space_receiver) = mpsc::channel();
         self.compute.execute(Box::new(move || {
             // Ignore send errors, because the applying thread drops the receiver once it has resumed.
-            if let Err(fault) = state.flush_for_room(&|| space_sender.send(()).unwrap_or_default()) {
-                *flush.fault.lock() = Some(machine_fault(fault));
+            if let Err(fault) = state.flush_to_free_memory(&|| space_sender.send(()).unwrap_or_default()) {
+                *flush.fault.lock() = Some(to_machine_fault(fault));
             }
         }));
         // Wait until the flush has freed space. The channel closes without a message if the flush fails or the node is
@@ -341,21 +344,22 @@ impl LedgerMachine {
         if let Some(fault) = self.flush.fault.lock().clone() {
             return Err(fault);
         }
-        let fill = self.state.fill_percent();
+        let fill = self.state.overlay_fill_percent();
         let is_due = fill >= self.flush.threshold_percent.load(Ordering::Relaxed) || self.state.has_pending_export();
-        if is_due && !self.flush.running.swap(true, Ordering::AcqRel) {
-            self.flush.threshold_percent.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
+        if is_due && !self.flush.is_running.swap(true, Ordering::AcqRel) {
+            self.flush.threshold_percent.store(random_flush_threshold(&*self.entropy), Ordering::Relaxed);
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
                 // Check again that a flush is due, because the applying thread or a snapshot may have flushed in the
                 // meantime.
-                let is_due = state.fill_percent() >= FLUSH_THRESHOLD_PERCENT.start || state.has_pending_export();
+                let is_due =
+                    state.overlay_fill_percent() >= FLUSH_THRESHOLD_PERCENT_RANGE.start || state.has_pending_export();
                 // Run an overdue flush at normal priority, because it is already delaying the admission of new bundles.
-                let is_late = state.memory_percent() >= FLUSH_THRESHOLD_PERCENT.end;
+                let is_late = state.overlay_memory_percent() >= FLUSH_THRESHOLD_PERCENT_RANGE.end;
                 if is_due && let Err(fault) = with_reduced_priority_if(!is_late, || state.flush_paced()) {
-                    *flush.fault.lock() = Some(machine_fault(fault));
+                    *flush.fault.lock() = Some(to_machine_fault(fault));
                 }
-                let was_running = flush.running.swap(false, Ordering::AcqRel);
+                let was_running = flush.is_running.swap(false, Ordering::AcqRel);
                 assert!(was_running, "one background flush runs at a time");
             }));
         }
@@ -376,17 +380,17 @@ fn unsigned_membership_change(before: &Members, after: &Members, signed: &BTreeM
     let is_added_or_promoted = |node: &NodeId| {
         before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
     };
-    let admitted =
+    let added_node =
         after.all().map(|(node, _)| node).find(|node| is_added_or_promoted(node) && !signed.contains_key(node));
-    let removed = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
-    admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed?)))
+    let removed_voter = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
+    added_node.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed_voter?)))
 }
 
 /// Asserts that an entry's head is consistent and has not moved backwards, before the head is published.
-fn assert_advances(before: &Head, applied: &AppliedEntry) {
+fn assert_head_is_monotonic(before: &Head, applied: &AppliedEntry) {
     let after = &applied.head;
     assert!(after.batch >= before.batch && after.size >= before.size, "an entry never moves the head backwards");
-    if let EntryResult::Applied { batch: Some(batch), .. } = &applied.result {
+    if let EntryResult::BundleApplied { batch: Some(batch), .. } = &applied.result {
         assert_eq!(batch.head, *after, "a batch ends with the head that is published");
         let end = batch.records.last().map(|record| record.sequence.plus(1));
         assert_eq!(end, Some(after.size), "a head covers the outcomes that are returned with it");
@@ -395,16 +399,16 @@ fn assert_advances(before: &Head, applied: &AppliedEntry) {
 
 /// Encodes the response to the proposer as one byte, which is 1 if the entry changed anything.
 fn proposer_response(applied: &AppliedEntry) -> Bytes {
-    let changed = match &applied.result {
-        EntryResult::Applied { batch, .. } => batch.is_some(),
-        EntryResult::Configured { changed } => *changed,
-        EntryResult::Attested(stored) => stored.is_ok(),
-        EntryResult::NotAdmitted(_) | EntryResult::RegistryUpdated | EntryResult::Nothing => false,
+    let has_changed = match &applied.result {
+        EntryResult::BundleApplied { batch, .. } => batch.is_some(),
+        EntryResult::ConfigurationProcessed { has_changed } => *has_changed,
+        EntryResult::AttestationProcessed(stored) => stored.is_ok(),
+        EntryResult::BundleNotAdmitted(_) | EntryResult::RegistryUpdated | EntryResult::NothingToReport => false,
     };
-    Bytes::from(vec![u8::from(changed)])
+    Bytes::from(vec![u8::from(has_changed)])
 }
 
-fn machine_fault(fault: StateFault) -> MachineFault {
+fn to_machine_fault(fault: StateFault) -> MachineFault {
     MachineFault::caused_by(fault.is_corruption(), fault)
 }
 
@@ -413,14 +417,14 @@ fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> 
         .ok_or_else(|| MachineFault::new("the membership stored with the ledger's log position cannot be read"))
 }
 
-fn read_position(position: Option<Bytes>) -> Result<Option<Applied>, MachineFault> {
+fn read_position(position: Option<Bytes>) -> Result<Option<AppliedPosition>, MachineFault> {
     let Some(position) = position else { return Ok(None) };
-    let applied = Applied::decode(&position);
+    let applied = AppliedPosition::decode(&position);
     applied.map(Some).ok_or_else(|| MachineFault::new("the ledger's position in the log cannot be read"))
 }
 
 impl Machine for LedgerMachine {
-    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
+    fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
         read_position(self.state.position())
     }
 
@@ -428,7 +432,7 @@ impl Machine for LedgerMachine {
         Stage::Apply.measure(|| self.apply_all(&entries))
     }
 
-    fn appended(&self, index: u64, entry: &Bytes) {
+    fn on_append(&self, index: u64, entry: &Bytes) {
         self.lookahead.schedule(index, entry);
         if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_index.load(Ordering::Relaxed) {
             let (state, entry) = (Arc::clone(&self.state), entry.clone());
@@ -441,44 +445,44 @@ impl Machine for LedgerMachine {
     }
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
-        let has_room = || self.state.memory_percent() < FILL_PERCENT_MAX;
+        let has_room = || self.state.overlay_memory_percent() < UNFLUSHED_PERCENT_MAX;
         let Some(bytes) = small_entry_payload(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
             return Ok(None);
         };
         let (began, before) = (Instant::now(), self.state.head());
-        let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.position(entry.id))) else {
+        let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.encode_position(entry.id))) else {
             return Ok(None);
         };
-        let response = self.publish(entry.id.index, &before, &applied, began);
+        let response = self.publish_applied_entry(entry.id.index, &before, &applied, began);
         self.flush_if_due()?;
         Ok(Some(response))
     }
 
     fn durable_index(&self) -> Option<u64> {
         let applied = read_position(self.state.durable_position()).ok().flatten();
-        applied.map(|applied| applied.last.index)
+        applied.map(|applied| applied.last_entry.index)
     }
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
-        self.state.snapshot().map_err(machine_fault)
+        self.state.snapshot().map_err(to_machine_fault)
     }
 
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
-        self.state.newest_snapshot().map_err(machine_fault)
+        self.state.newest_snapshot().map_err(to_machine_fault)
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
-        self.state.begin_restore(manifest).map_err(machine_fault)
+        self.state.begin_restore(manifest).map_err(to_machine_fault)
     }
 
-    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
-        let position = self.state.finish_restore(sink).map_err(machine_fault)?;
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault> {
+        let position = self.state.finish_restore(sink).map_err(to_machine_fault)?;
         let applied = read_position(position)?;
         let applied = applied.ok_or_else(|| MachineFault::new("the snapshot has no log position"))?;
         *self.membership.lock() = applied.membership.clone();
         self.publish_cluster()?;
         self.heads.send_replace(self.state.head());
-        self.attestations.send_replace(self.state.proof_status().attestations);
+        self.attestation_count.send_replace(self.state.proof_status().attestation_count);
         Ok(applied)
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(crate) use self::download::FetchFault;
-pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
+pub(crate) use self::fetch::{DownloadableState, FetchParameters, FetchProgress, StateFetcher};
 pub use self::messages::GOVERNED_QUERY;
 pub(crate) use self::messages::{STATE_TRANSFER_PREFIX as STATE_TRANSFER, StateRequest};
 use crate::peers::Peers;
@@ -40,7 +40,7 @@ pub(crate) const COSIGNERS_MIN: usize = 2;
 
 /// The dependencies of [`StateTransfer`].
 pub(crate) struct StateTransferDependencies {
-    pub(crate) fetcher: Fetcher,
+    pub(crate) fetcher: StateFetcher,
     /// Whether this node's tables are known to be corrupt, and so must not be served.
     pub(crate) has_corrupt_tables: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) key: SigningKey,
@@ -90,8 +90,8 @@ impl StateTransfer {
 
     /// Returns a warning, with the cause and remedy, if this node is waiting for a trusted copy of the ledger state.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.needed_offer()?;
-        let obstacle = self.dependencies.fetcher.activity.lock().clone()?;
+        self.pending_state_offer()?;
+        let obstacle = self.dependencies.fetcher.status_message.lock().clone()?;
         Some(format!(
             "node {} is waiting for a trusted copy of the state: {obstacle}",
             self.dependencies.sequencer.id()
@@ -103,12 +103,12 @@ impl StateTransfer {
         self.fatal_fault.subscribe()
     }
 
-    pub(crate) const fn fetcher(&self) -> &Fetcher {
+    pub(crate) const fn fetcher(&self) -> &StateFetcher {
         &self.dependencies.fetcher
     }
 
-    fn needed_offer(&self) -> Option<StateOffer> {
-        self.deferred_offer.borrow().clone().filter(|offer| self.dependencies.sequencer.needs_offer(offer))
+    fn pending_state_offer(&self) -> Option<StateOffer> {
+        self.deferred_offer.borrow().clone().filter(|offer| self.dependencies.sequencer.needs_offered_state(offer))
     }
 
     /// Runs a blocking call on the ledger state, outside the async runtime.

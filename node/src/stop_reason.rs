@@ -21,7 +21,7 @@ pub enum ReplicaFault {
     Excluded(String),
     /// The tables are corrupt and cannot be repaired. The message gives the cause and the remedy.
     #[error("{0}")]
-    Unrepaired(String),
+    Unrepairable(String),
 }
 
 /// Why a replica has stopped or failed to start. The text is only for operators.
@@ -69,7 +69,7 @@ impl From<&ReplicaFault> for StopReason {
             ReplicaFault::Machine(fault) => Self::from_fault(fault.is_corruption(), fault),
             ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
             ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
-            ReplicaFault::Start(_) | ReplicaFault::Unrepaired(_) => Self::Failed(fault.to_string()),
+            ReplicaFault::Start(_) | ReplicaFault::Unrepairable(_) => Self::Failed(fault.to_string()),
         }
     }
 }

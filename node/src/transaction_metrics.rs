@@ -29,7 +29,7 @@ pub struct StageDurations {
 
 impl StageDurations {
     /// Returns each stage's metric label and durations, in processing order.
-    pub const fn named(&self) -> [(&'static str, &Durations); 6] {
+    pub const fn by_label(&self) -> [(&'static str, &Durations); 6] {
         [
             ("admission", &self.admission),
             ("queueing", &self.queueing),
@@ -43,16 +43,16 @@ impl StageDurations {
 
 /// Counts the rejections for an already spent input, grouped by the kind of input.
 #[derive(Debug, Default)]
-pub struct LostRaces {
+pub struct ConflictCounts {
     position: Counter,
     allocation: Counter,
     grant: Counter,
     reference: Counter,
 }
 
-impl LostRaces {
+impl ConflictCounts {
     /// Returns each counter with its metric label.
-    pub const fn named(&self) -> [(&'static str, &Counter); 4] {
+    pub const fn by_label(&self) -> [(&'static str, &Counter); 4] {
         [
             ("position", &self.position),
             ("allocation", &self.allocation),
@@ -62,7 +62,7 @@ impl LostRaces {
     }
 
     /// Counts the rejection if it reports an input or a reference input that was already spent.
-    fn count(&self, rejection: &Rejection, transaction: &[u8]) {
+    fn record(&self, rejection: &Rejection, transaction: &[u8]) {
         if matches!(rejection, Rejection::ReferenceSpent { .. }) {
             return self.reference.add(1);
         }
@@ -81,32 +81,34 @@ impl LostRaces {
 /// Counts the transactions that signing policies refused, by reason.
 #[derive(Debug, Default)]
 pub struct PolicyRefusalCounts {
-    retired: Counter,
+    retired_signer: Counter,
     unknown_policy: Counter,
     foreign_key: Counter,
-    short_quorum: Counter,
-    change: Counter,
+    too_few_signatures: Counter,
+    invalid_policy_change: Counter,
 }
 
 impl PolicyRefusalCounts {
     /// Returns each counter with its metric label.
-    pub const fn named(&self) -> [(&'static str, &Counter); 5] {
+    pub const fn by_label(&self) -> [(&'static str, &Counter); 5] {
         [
-            ("retired", &self.retired),
+            ("retired", &self.retired_signer),
             ("unknown_policy", &self.unknown_policy),
             ("foreign_key", &self.foreign_key),
-            ("short_quorum", &self.short_quorum),
-            ("change", &self.change),
+            ("short_quorum", &self.too_few_signatures),
+            ("change", &self.invalid_policy_change),
         ]
     }
 
-    pub(crate) fn count(&self, refusal: &PolicyRefusal) {
+    pub(crate) fn record(&self, refusal: &PolicyRefusal) {
         match refusal {
-            PolicyRefusal::Signer { fault: AuthorizationFault::Retired, .. } => self.retired.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::RetiredKeys, .. } => self.retired_signer.add(1),
             PolicyRefusal::Signer { fault: AuthorizationFault::UnknownPolicy, .. } => self.unknown_policy.add(1),
-            PolicyRefusal::Signer { fault: AuthorizationFault::ForeignKey(_), .. } => self.foreign_key.add(1),
-            PolicyRefusal::Signer { fault: AuthorizationFault::ShortQuorum(_), .. } => self.short_quorum.add(1),
-            PolicyRefusal::Change(_) => self.change.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::NotASpendKey(_), .. } => self.foreign_key.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::TooFewSignatures(_), .. } => {
+                self.too_few_signatures.add(1)
+            }
+            PolicyRefusal::Change(_) => self.invalid_policy_change.add(1),
             // Skip the other members of an atomic group, so that only the transaction at fault is counted.
             PolicyRefusal::GroupMember(_) => {}
         }
@@ -145,7 +147,7 @@ impl RejectionCounts {
     }
 
     /// Returns the code, name and count of each rejection reason.
-    pub fn named(&self) -> impl Iterator<Item = (u16, &'static str, u64)> {
+    pub fn by_reason(&self) -> impl Iterator<Item = (u16, &'static str, u64)> {
         let count = |code| self.counter(code).map_or(0, Counter::get);
         CATALOGUE.iter().map(move |entry| (entry.code, entry.name, count(entry.code)))
     }
@@ -153,13 +155,13 @@ impl RejectionCounts {
 
 /// Counts the outcomes of the transactions and bundles that this replica has applied.
 #[derive(Debug, Default)]
-pub struct OrderedCounts {
+pub struct AppliedOutcomeCounts {
     /// The number of committed transactions.
     pub committed: Counter,
     /// The number of transactions that were sequenced and then rejected.
     pub rejected: Counter,
     /// The number of bundles without effect, because they had no new transaction or had invalid certificates.
-    pub void_bundles: Counter,
+    pub no_op_bundles: Counter,
 }
 
 /// The transaction metrics that a node's gateway, state machine and servers share. Recording takes no lock.
@@ -170,11 +172,11 @@ pub struct TransactionMetrics {
     /// Rejections returned by this gateway.
     pub rejections: RejectionCounts,
     /// The rejections caused by a conflict with an earlier transaction.
-    pub lost_races: LostRaces,
+    pub conflicts: ConflictCounts,
     /// The transactions submitted to this gateway that signing policies refused.
     pub policy_refusals: PolicyRefusalCounts,
     /// Results of the entries that this replica applied.
-    pub ordered: OrderedCounts,
+    pub applied_outcomes: AppliedOutcomeCounts,
 }
 
 impl TransactionMetrics {
@@ -183,16 +185,16 @@ impl TransactionMetrics {
         if let Some(counter) = self.rejections.counter(rejection.code()) {
             counter.add(1);
         }
-        self.lost_races.count(rejection, transaction);
+        self.conflicts.record(rejection, transaction);
     }
 
     /// Counts the outcomes of an applied bundle. `records` lists the transactions that the bundle added to the log.
     pub(crate) fn record_applied_bundle(&self, records: &[OutcomeRecord]) {
         let count = |length: usize| saturating::to_u64(length);
-        let committed = records.iter().filter(|record| record.outcome.is_committed()).count();
-        self.ordered.committed.add(count(committed));
-        self.ordered.rejected.add(count(records.len() - committed));
-        self.ordered.void_bundles.add(u64::from(records.is_empty()));
+        let committed_count = records.iter().filter(|record| record.outcome.is_committed()).count();
+        self.applied_outcomes.committed.add(count(committed_count));
+        self.applied_outcomes.rejected.add(count(records.len() - committed_count));
+        self.applied_outcomes.no_op_bundles.add(u64::from(records.is_empty()));
     }
 }
 
@@ -206,9 +208,9 @@ mod tests {
         metrics.record_rejection(&Rejection::Malformed {}, b"");
         metrics.record_rejection(&Rejection::Empty {}, b"");
         metrics.record_rejection(&Rejection::Empty {}, b"");
-        let counted: Vec<_> = metrics.rejections.named().filter(|(_, _, count)| *count > 0).collect();
+        let counted: Vec<_> = metrics.rejections.by_reason().filter(|(_, _, count)| *count > 0).collect();
         assert_eq!(counted, [(100, "Malformed", 1), (105, "Empty", 2)]);
-        assert_eq!(metrics.rejections.named().count(), CATALOGUE.len());
-        assert!(metrics.lost_races.named().iter().all(|(_, counter)| counter.get() == 0));
+        assert_eq!(metrics.rejections.by_reason().count(), CATALOGUE.len());
+        assert!(metrics.conflicts.by_label().iter().all(|(_, counter)| counter.get() == 0));
     }
 }

@@ -48,7 +48,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use files::ProverDirectory;
-pub use files::{Archiving, is_used_directory};
+pub use files::{ReplayArchiveOptions, is_used_directory};
 pub use metrics::AttesterMetrics;
 use metrics::ProverState;
 
@@ -69,16 +69,16 @@ pub struct AttesterOptions {
     pub initial_checkpoint: Option<PathBuf>,
     /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the first
     /// batch that the previous key did not prove.
-    pub predecessor: Option<Party>,
+    pub previous_key: Option<Party>,
     /// The settings for proving.
     pub prover_settings: ProverSettings,
     /// The minimum time between two attestations, unless an attestation is full. Each attestation is a log entry.
-    pub interval: Duration,
+    pub attestation_interval: Duration,
     /// Settings for moving old replay history to disk. If `None`, all history stays in memory.
-    pub archiving: Option<Archiving>,
+    pub replay_archive_options: Option<ReplayArchiveOptions>,
     /// The number of threads that verify signatures and extract patterns. If there is only one, the replay also runs on
     /// that thread.
-    pub workers: NonZeroUsize,
+    pub worker_count: NonZeroUsize,
 }
 
 impl AttesterOptions {
@@ -91,11 +91,11 @@ impl AttesterOptions {
             key,
             data_dir,
             initial_checkpoint: None,
-            predecessor: None,
+            previous_key: None,
             prover_settings,
-            interval,
-            archiving: None,
-            workers: NonZeroUsize::MIN,
+            attestation_interval: interval,
+            replay_archive_options: None,
+            worker_count: NonZeroUsize::MIN,
         }
     }
 }
@@ -113,7 +113,7 @@ pub struct AttesterDependencies {
     /// time.
     pub checks_synchronously: bool,
     /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
-    pub peers: Vec<Arc<dyn CheckpointSource>>,
+    pub checkpoint_sources: Vec<Arc<dyn CheckpointSource>>,
     /// The archive from which pruned batches are read.
     pub archive: Option<Arc<dyn LogArchive>>,
 }
@@ -141,7 +141,7 @@ impl AttesterDependencies {
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
             checks_synchronously: false,
-            peers: Vec::new(),
+            checkpoint_sources: Vec::new(),
             archive: None,
         })
     }
@@ -159,7 +159,7 @@ impl AttesterDependencies {
 pub enum AttesterFault {
     /// An address is invalid.
     #[error(transparent)]
-    Endpoint(#[from] ConfigurationFault),
+    InvalidEndpoint(#[from] ConfigurationFault),
     /// The prover's directory, its files or its thread cannot be set up.
     #[error("{operation}: {source}")]
     Io {
@@ -173,9 +173,9 @@ pub enum AttesterFault {
 /// A running prover. Dropping it has the same effect as a crash.
 #[derive(Debug)]
 pub struct Attester {
-    shared: Arc<ProverState>,
+    shared_state: Arc<ProverState>,
     files: ProverDirectory,
-    stop: watch::Sender<bool>,
+    stop_sender: watch::Sender<bool>,
     follow_task: JoinHandle<()>,
     head_comparison_task: JoinHandle<()>,
 }
@@ -195,24 +195,39 @@ impl Attester {
     pub fn start(options: AttesterOptions, dependencies: AttesterDependencies) -> Result<Self, AttesterFault> {
         let io = |operation| move |source| AttesterFault::Io { operation, source };
         std::fs::create_dir_all(&options.data_dir).map_err(io("creating the prover's directory"))?;
-        let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
+        let files = ProverDirectory::new(options.data_dir.clone(), options.cluster)
+            .with_archiving(options.replay_archive_options);
         if let Some(checkpoint) = &options.initial_checkpoint {
-            let imported = files.import_checkpoint(checkpoint).map_err(io("importing the prover checkpoint"))?;
-            tracing::info!(taken = imported, copy = %checkpoint.display(), "read a prover checkpoint");
+            let was_imported = files.import_checkpoint(checkpoint).map_err(io("importing the prover checkpoint"))?;
+            tracing::info!(taken = was_imported, copy = %checkpoint.display(), "read a prover checkpoint");
         }
         let cluster_client =
             dependencies.client_builder(options.cluster).connect()?.with_archive(dependencies.archive.clone());
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
         let nodes: Vec<NodeClient> =
             dependencies.nodes.iter().zip(cluster_client.each(NODE_TIMEOUT)).map(node).collect();
-        let shared = Arc::new(ProverState::default());
-        let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
+        let shared_state = Arc::new(ProverState::default());
+        let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared_state))
             .map_err(io("starting the prover's thread"))?;
         let (stop, stopped) = watch::channel(false);
-        let follow_task =
-            session::follow(options, cluster_client, nodes.clone(), dependencies, jobs, Arc::clone(&shared), stopped);
-        let head_comparison_task = seams::tasks::spawn(heads::compare(nodes, Arc::clone(&shared)));
-        Ok(Self { follow_task: seams::tasks::spawn(follow_task), head_comparison_task, shared, files, stop })
+        let follow_task = session::follow_ledger(
+            options,
+            cluster_client,
+            nodes.clone(),
+            dependencies,
+            jobs,
+            Arc::clone(&shared_state),
+            stopped,
+        );
+        let head_comparison_task =
+            seams::tasks::spawn(heads::compare_heads_periodically(nodes, Arc::clone(&shared_state)));
+        Ok(Self {
+            follow_task: seams::tasks::spawn(follow_task),
+            head_comparison_task,
+            shared_state,
+            files,
+            stop_sender: stop,
+        })
     }
 
     /// Opens the newest checkpoint, for another prover that cannot start at the first batch. Returns `None` if there is
@@ -234,14 +249,14 @@ impl Attester {
 
     /// Returns the prover's counters, and its lag behind the ledger.
     pub fn metrics(&self) -> AttesterMetrics {
-        self.shared.metrics()
+        self.shared_state.metrics()
     }
 
     /// Stops the prover gracefully. For a limited time it tries to attest all proved batches, and it saves a checkpoint
     /// to speed up the next start.
     #[compiled_once]
     pub async fn stop(mut self) {
-        self.stop.send_replace(true);
+        self.stop_sender.send_replace(true);
         // The checker thread saves its checkpoint before it exits.
         if let Err(fault) = (&mut self.follow_task).await {
             tracing::warn!(%fault, "the prover did not stop cleanly; the next start resumes from its last checkpoint");

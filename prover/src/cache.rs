@@ -20,8 +20,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 3 * size_of::<(Pattern, Hash)>();
 /// A set of proved patterns with a memory limit.
 #[derive(Debug)]
 pub struct PatternCache {
-    young: CacheGeneration,
-    old: CacheGeneration,
+    young_generation: CacheGeneration,
+    old_generation: CacheGeneration,
     generation_bytes_max: usize,
 }
 
@@ -37,12 +37,16 @@ impl PatternCache {
     /// Creates an empty cache. With a limit of 0, it stays empty.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self { young: CacheGeneration::default(), old: CacheGeneration::default(), generation_bytes_max: bytes_max / 2 }
+        Self {
+            young_generation: CacheGeneration::default(),
+            old_generation: CacheGeneration::default(),
+            generation_bytes_max: bytes_max / 2,
+        }
     }
 
     /// The number of patterns.
     pub fn len(&self) -> usize {
-        self.young.digests.len() + self.old.digests.len()
+        self.young_generation.digests.len() + self.old_generation.digests.len()
     }
 
     /// Whether the cache is empty.
@@ -52,36 +56,36 @@ impl PatternCache {
 
     /// The memory that counts against the limit, in bytes.
     pub const fn bytes(&self) -> usize {
-        self.young.bytes + self.old.bytes
+        self.young_generation.bytes + self.old_generation.bytes
     }
 
     /// The digest of a pattern, if it is cached.
     pub(crate) fn find(&mut self, pattern: &Pattern) -> Option<Hash> {
-        if let Some(digest) = self.young.digests.get(pattern) {
+        if let Some(digest) = self.young_generation.digests.get(pattern) {
             return Some(*digest);
         }
-        let digest = self.old.digests.remove(pattern)?;
+        let digest = self.old_generation.digests.remove(pattern)?;
         self.insert(pattern, digest);
         Some(digest)
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.young, self.old) = Default::default();
+        (self.young_generation, self.old_generation) = Default::default();
     }
 
     /// Returns whether `pattern` is small enough to be cached within the memory limit.
-    pub(crate) fn admits(&self, pattern: &Pattern) -> bool {
+    pub(crate) fn can_fit(&self, pattern: &Pattern) -> bool {
         entry_bytes(pattern) <= self.generation_bytes_max
     }
 
-    /// Adds a proved pattern. The caller must first check [`Self::admits`].
+    /// Adds a proved pattern. The caller must first check [`Self::can_fit`].
     pub(crate) fn insert(&mut self, pattern: &Pattern, digest: Hash) {
-        assert!(self.admits(pattern), "the caller checks that the pattern fits");
-        if self.young.bytes + entry_bytes(pattern) > self.generation_bytes_max {
-            self.old = std::mem::take(&mut self.young);
+        assert!(self.can_fit(pattern), "the caller checks that the pattern fits");
+        if self.young_generation.bytes + entry_bytes(pattern) > self.generation_bytes_max {
+            self.old_generation = std::mem::take(&mut self.young_generation);
         }
-        self.young.bytes += entry_bytes(pattern);
-        self.young.digests.insert(pattern.clone(), digest);
+        self.young_generation.bytes += entry_bytes(pattern);
+        self.young_generation.digests.insert(pattern.clone(), digest);
     }
 }
 
@@ -92,13 +96,13 @@ fn entry_bytes(pattern: &Pattern) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pattern::{BalancePattern, Flow, Term};
+    use crate::pattern::{AmountKind, BalancePattern, BalanceTerm};
 
     #[test]
     fn the_cache_stays_within_its_byte_limit_and_keeps_patterns_in_use() {
         let pattern = |terms: usize| {
-            let term = Term { flow: Flow::Input, negative: false };
-            Pattern::Balance(BalancePattern { conserved: true, terms: vec![term; terms] })
+            let term = BalanceTerm { kind: AmountKind::Input, is_negative: false };
+            Pattern::Balance(BalancePattern { is_conserved: true, terms: vec![term; terms] })
         };
         let mut cache = PatternCache::new(10_000);
         for terms in 0..1_500 {
@@ -107,6 +111,6 @@ mod tests {
             assert!(cache.bytes() <= 10_000);
         }
         assert_eq!(cache.len(), 3, "only one large pattern fits in each generation");
-        assert!(!cache.admits(&pattern(3_000)));
+        assert!(!cache.can_fit(&pattern(3_000)));
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use checker::{Chunk, Finding};
 use foldhash::fast::RandomState;
 
-use crate::abstraction::{Instance, for_each_instance};
+use crate::abstraction::{ProofObligation, for_each_obligation};
 use crate::index::BatchIndex;
 use crate::pattern::Pattern;
 
@@ -19,10 +19,10 @@ pub struct Decomposition {
     pub patterns: Vec<UsedPattern>,
     /// The distinct proof obligations selected for a spot check of the pattern cache. They are proved again in full,
     /// with their concrete values.
-    pub audits: Vec<Instance>,
+    pub audited_obligations: Vec<ProofObligation>,
     /// The error, if the evidence is too malformed for all of its obligations to be extracted.
-    pub defect: Option<Finding>,
-    pub(crate) components: usize,
+    pub evidence_error: Option<Finding>,
+    pub(crate) component_count: usize,
     pub(crate) duration: Duration,
 }
 
@@ -32,7 +32,7 @@ pub struct UsedPattern {
     /// The canonical pattern.
     pub pattern: Pattern,
     /// The first obligation that has this pattern.
-    pub first_instance: Arc<Instance>,
+    pub first_instance: Arc<ProofObligation>,
     /// For each proof obligation that uses this pattern, the index of the obligation's first transaction in the batch.
     pub uses: Vec<usize>,
 }
@@ -44,28 +44,33 @@ impl Decomposition {
     pub fn from_chunks(chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Self {
         let started = Instant::now();
         let mut decomposition = Self::default();
-        decomposition.defect = decomposition.collect(chunks, replay_accepts, audit_every).err();
+        decomposition.evidence_error = decomposition.collect_obligations(chunks, replay_accepts, audit_every).err();
         decomposition.duration = started.elapsed();
         decomposition
     }
 
-    fn collect(&mut self, chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Result<(), Finding> {
+    fn collect_obligations(
+        &mut self,
+        chunks: &[&Chunk],
+        replay_accepts: bool,
+        audit_every: u64,
+    ) -> Result<(), Finding> {
         let index = BatchIndex::from_chunks(chunks)?;
-        self.components = index.components().into_iter().max().map_or(0, |last| last + 1);
+        self.component_count = index.components().into_iter().max().map_or(0, |last| last + 1);
         let sequences = index.transactions.iter().map(|transaction| transaction.entry.sequence.get());
         let is_audited: Vec<bool> = sequences.map(|it| it.saturating_add(1).is_multiple_of(audit_every)).collect();
-        let mut audited = HashSet::new();
+        let mut audited_instances = HashSet::new();
         let mut positions: HashMap<Pattern, usize, RandomState> = HashMap::default();
-        for_each_instance(&index, chunks, replay_accepts, &mut |instance| {
-            if is_audited.get(instance.transaction) == Some(&true)
-                && audited.insert((instance.pattern.clone(), instance.numbers.clone()))
+        for_each_obligation(&index, chunks, replay_accepts, &mut |instance| {
+            if is_audited.get(instance.first_transaction) == Some(&true)
+                && audited_instances.insert((instance.pattern.clone(), instance.concrete_values.clone()))
             {
-                self.audits.push(instance.clone());
+                self.audited_obligations.push(instance.clone());
             }
-            let mut shared = None;
+            let mut shared_instance = None;
             instance.pattern.for_each_canonical(|pattern| {
                 let position = positions.get(pattern).copied().unwrap_or_else(|| {
-                    let first = Arc::clone(shared.get_or_insert_with(|| Arc::new(instance.clone())));
+                    let first = Arc::clone(shared_instance.get_or_insert_with(|| Arc::new(instance.clone())));
                     positions.insert(pattern.clone(), self.patterns.len());
                     self.patterns.push(UsedPattern {
                         pattern: pattern.clone(),
@@ -74,7 +79,7 @@ impl Decomposition {
                     });
                     self.patterns.len() - 1
                 });
-                self.patterns[position].uses.push(instance.transaction);
+                self.patterns[position].uses.push(instance.first_transaction);
             });
         })
     }

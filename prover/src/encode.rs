@@ -12,28 +12,29 @@ use checker::Invariant::{
 };
 use z3::ast::{Bool, Int};
 
-use crate::abstraction::Instance;
+use crate::abstraction::ProofObligation;
 use crate::formula::{Formula, ViolationLabel, all, any, bool_literal, implies, number, sum};
 use crate::pattern::{
-    BalancePattern, ClaimedExecution, Comparison, Completeness, Expiry, Flow, GroupPattern, MemberOutcome,
-    OrderPattern, Pattern, Role, TransactionPattern,
+    AccessRole, AmountKind, BalancePattern, ClaimedExecution, ExpiryViolation, GroupCompleteness, GroupPattern,
+    MemberOutcome, OrderPattern, Pattern, RelativeIndex, TransactionPattern,
 };
-use crate::rules::{self, ExecutionResult, GroupRun, ObjectUse, RuleCheck};
+use crate::rules::{self, ExecutionResult, GroupExecution, ObjectUse, RuleCheck};
 
 /// Encodes a pattern as a formula whose ids, amounts and log positions are symbolic.
 #[must_use]
 pub fn encode(pattern: &Pattern) -> Formula {
-    Encoder { formula: Formula::default(), numbers: None, names: &SymbolNames::default() }.encode(pattern)
+    Encoder { formula: Formula::default(), concrete_values: None, names: &SymbolNames::default() }.encode(pattern)
 }
 
 /// Encodes a proof obligation as a formula with its concrete amounts and log positions.
 #[must_use]
-pub fn encode_instance(instance: &Instance) -> Formula {
-    encode_named(instance, &SymbolNames::default())
+pub fn encode_instance(instance: &ProofObligation) -> Formula {
+    encode_with_names(instance, &SymbolNames::default())
 }
 
-pub(crate) fn encode_named(instance: &Instance, names: &SymbolNames) -> Formula {
-    Encoder { formula: Formula::default(), numbers: Some(instance.numbers.iter()), names }.encode(&instance.pattern)
+pub(crate) fn encode_with_names(instance: &ProofObligation, names: &SymbolNames) -> Formula {
+    Encoder { formula: Formula::default(), concrete_values: Some(instance.concrete_values.iter()), names }
+        .encode(&instance.pattern)
 }
 
 /// Names that let several obligations share one SMT-LIB file.
@@ -41,14 +42,14 @@ pub(crate) fn encode_named(instance: &Instance, names: &SymbolNames) -> Formula 
 pub(crate) struct SymbolNames {
     /// The prefix of every symbol that is private to this obligation.
     pub(crate) prefix: String,
-    /// The symbol name of each transaction in the proof obligation, indexed by [`ViolationLabel::part`].
+    /// The symbol name of each transaction in the proof obligation, indexed by [`ViolationLabel::element_index`].
     pub(crate) transactions: Vec<String>,
 }
 
 struct Encoder<'a> {
     formula: Formula,
     /// The obligation's concrete numbers that have not been consumed yet, or `None` if numbers are symbolic.
-    numbers: Option<std::slice::Iter<'a, i128>>,
+    concrete_values: Option<std::slice::Iter<'a, i128>>,
     names: &'a SymbolNames,
 }
 
@@ -62,7 +63,7 @@ impl Encoder<'_> {
             Pattern::Group(pattern) => self.encode_group(pattern),
             Pattern::PolicyOrder(pattern) => self.encode_policy_order(pattern),
             Pattern::Quorum(pattern) => self.encode_quorum(pattern),
-            Pattern::Transition(pattern) => self.encode_transition(pattern),
+            Pattern::PolicyChange(pattern) => self.encode_policy_change(pattern),
         }
         self.formula
     }
@@ -71,8 +72,8 @@ impl Encoder<'_> {
         format!("{}{name}", self.names.prefix)
     }
 
-    fn transaction_name(&self, part: usize) -> String {
-        self.names.transactions.get(part).cloned().unwrap_or_else(|| format!("tx{part}"))
+    fn transaction_name(&self, element_index: usize) -> String {
+        self.names.transactions.get(element_index).cloned().unwrap_or_else(|| format!("tx{element_index}"))
     }
 
     /// Declares a named fact, and assumes its value.
@@ -86,7 +87,7 @@ impl Encoder<'_> {
 
     /// Returns the obligation's next concrete number or, when encoding a pattern, a new symbolic integer.
     fn next_number(&mut self, name: &str) -> Int {
-        match self.numbers.as_mut().and_then(Iterator::next) {
+        match self.concrete_values.as_mut().and_then(Iterator::next) {
             Some(value) => Int::from_i128(*value),
             None => self.formula.declare_int(&self.local_name(name)),
         }
@@ -96,7 +97,7 @@ impl Encoder<'_> {
     /// comparison instead, so that the proof cannot be vacuous.
     fn assume_relation(&mut self, relation: Bool, value: bool) -> Bool {
         let fact = if value { relation.clone() } else { relation.not() };
-        match self.numbers {
+        match self.concrete_values {
             Some(_) => self.require(Complete, &fact, "the numbers do not fit their pattern"),
             None => self.formula.assertions.push(fact),
         }
@@ -105,76 +106,86 @@ impl Encoder<'_> {
 
     /// Adds `condition` as a property that the solver must prove. `cause` is the message to report if it is violated.
     fn require(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
-        self.formula.require(ViolationLabel { invariant, part: None, cause }, condition);
+        self.formula.require(ViolationLabel { invariant, element_index: None, cause }, condition);
     }
 
-    fn require_for_part(&mut self, part: usize, invariant: Invariant, condition: &Bool, cause: &'static str) {
-        self.formula.require(ViolationLabel { invariant, part: Some(part), cause }, condition);
+    fn require_for_element(
+        &mut self,
+        element_index: usize,
+        invariant: Invariant,
+        condition: &Bool,
+        cause: &'static str,
+    ) {
+        self.formula.require(ViolationLabel { invariant, element_index: Some(element_index), cause }, condition);
     }
 
     /// Encodes the result that the ledger claims for a transaction. Check indexes are [relative](relative_index) to the
     /// failing check, whose own index is therefore 0.
-    fn claimed_result(&mut self, part: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
-        let name = self.transaction_name(part);
+    fn encode_claimed_result(&mut self, element_index: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
+        let name = self.transaction_name(element_index);
         let code = self.formula.define_int(&format!("{name}_result"), &result_code(claim));
         // For an exported SMT-LIB file, compute the failing validation stage from the result's symbol instead of a
         // literal, so that the formula stays correct if a user edits the result.
         let stage =
             rules::stage_of(&if self.names.transactions.is_empty() { result_code(claim) } else { code.clone() });
         let stage = self.formula.define_int(&format!("{name}_stage"), &stage);
-        ExecutionResult { code, stage, index: number(0), state }
+        ExecutionResult { code, stage, index_in_stage: number(0), state }
     }
 
     fn encode_transaction(&mut self, pattern: &TransactionPattern) {
-        let admissible = self.assume("admissible", pattern.admissible);
-        self.require(Admission, &admissible, "it fails stateless validation");
-        let details_match = self.assume("details_match", pattern.details_match);
+        let is_admissible = self.assume("admissible", pattern.is_admissible);
+        self.require(Admission, &is_admissible, "it fails stateless validation");
+        let details_match = self.assume("details_match", pattern.outcome_details_match);
         self.require(Outcome, &details_match, "the details of its outcome do not match it");
-        let claimed = self.claimed_result(0, pattern.claim, number(0));
+        let claimed_result = self.encode_claimed_result(0, pattern.claimed_result, number(0));
         let facts = [
-            (rules::EXPIRED, self.assume("expired", pattern.expired)),
-            (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.head_unknown)),
+            (rules::EXPIRED, self.assume("expired", pattern.is_expired)),
+            (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.is_head_unknown)),
         ];
         // Assume that a claimed rejection for insufficient or fragmented funds is true, and check only its precedence
         // over other rejections. The evidence does not list the outputs needed to verify it.
         let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
-        let funds =
-            funds.filter(|code| pattern.claim == ClaimedExecution::Fails(*code)).map(|code| (code, bool_literal(true)));
+        let funds = funds
+            .filter(|code| pattern.claimed_result == ClaimedExecution::Fails(*code))
+            .map(|code| (code, bool_literal(true)));
         let mut checks: Vec<_> =
             facts.into_iter().chain(funds).map(|(code, fails)| RuleCheck::stateless(code, number(0), &fails)).collect();
-        checks.extend(pattern.untimely_inputs.iter().map(|(rank, expiry)| {
-            let code = if *expiry == Expiry::TooEarly { rules::NOT_YET_EXPIRED } else { rules::ALLOCATION_EXPIRED };
+        checks.extend(pattern.expiry_violations.iter().map(|(rank, expiry)| {
+            let code =
+                if *expiry == ExpiryViolation::TooEarly { rules::NOT_YET_EXPIRED } else { rules::ALLOCATION_EXPIRED };
             RuleCheck::stateless(code, relative_index(*rank), &bool_literal(true))
         }));
-        let agrees = all(checks.iter().map(|check| claimed.agrees_with(check)));
+        let agrees = all(checks.iter().map(|check| claimed_result.agrees_with(check)));
         self.require(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
         // Add the check of the output, terms or note that caused the rejection. A separate history obligation proves
         // that this check fails.
-        checks.extend(pattern.cited_role.map(|role| ObjectUse::in_role(role).check(number(0), &number(0))));
-        let is_justified = claimed.is_justified(any(checks.iter().map(|check| claimed.cites(check))));
+        checks.extend(pattern.cited_role.map(|role| ObjectUse::from_role(role).check(number(0), &number(0))));
+        let is_justified =
+            claimed_result.is_justified(any(checks.iter().map(|check| claimed_result.fails_at_check(check))));
         self.require(Outcome, &is_justified, "it is rejected by a check that it does not fail");
     }
 
     fn encode_order(&mut self, pattern: &OrderPattern) {
         let [position, next, stamp, responded, head_size] =
             ["position", "next", "stamp", "responded", "head_size"].map(|name| self.next_number(name));
-        let other = self.formula.declare_int(&self.local_name("other_position"));
+        let other_position = self.formula.declare_int(&self.local_name("other_position"));
         let mut compare = |value: &Int, is_above| self.assume_relation(value.gt(&position), is_above);
-        compare(&next, pattern.next_exceeds_position);
+        compare(&next, pattern.is_position_taken);
         compare(&stamp, pattern.stamp_exceeds_position);
         let has_response = pattern.response_exceeds_position.map(|is_above| compare(&responded, is_above)).is_some();
         if let Some((is_above, claim)) = pattern.head_exceeds_position {
             compare(&head_size, is_above);
-            let is_accepted = self.claimed_result(0, claim, number(0)).accepts_head();
-            let follows = implies(&is_accepted, rules::follows_seen(&position, &head_size, &other));
+            let is_accepted = self.encode_claimed_result(0, claim, number(0)).accepts_head();
+            let follows =
+                implies(&is_accepted, rules::follows_completed_transactions(&position, &head_size, &other_position));
             self.require(RealTime, &follows, "it does not follow every transaction that its signed head contains");
         }
-        let follows = rules::follows_seen(&position, &stamp, &other);
+        let follows = rules::follows_completed_transactions(&position, &stamp, &other_position);
         self.require(RealTime, &follows, "it does not follow every transaction that was applied when it arrived");
         if has_response {
             self.require(
                 RealTime,
-                &rules::responds_after(&position, &responded),
+                &rules::responds_after_applying(&position, &responded),
                 "its response precedes its execution",
             );
         }
@@ -185,20 +196,20 @@ impl Encoder<'_> {
         let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
         // Assume that inputs are unspent and outputs do not exist yet. The history obligations prove this for every
         // successful transaction.
-        let [spending, creating] = [(Role::Input, 1), (Role::Created, 0)].map(|(role, state)| {
-            (number(state), ObjectUse::in_role(role).apply(&number(state), &bool_literal(true), &number(2)))
+        let [spending, creating] = [(AccessRole::Input, 1), (AccessRole::Created, 0)].map(|(role, state)| {
+            (number(state), ObjectUse::from_role(role).apply(&number(state), &bool_literal(true), &number(2)))
         });
         for (index, term) in pattern.terms.iter().enumerate() {
             let amount = self.next_number(&format!("amount_{index}"));
-            self.assume_relation(amount.lt(0), term.negative);
-            let (side, states) = match term.flow {
-                Flow::Input => (&mut inputs, Some(&spending)),
-                Flow::Supply { issuer_signs } => {
+            self.assume_relation(amount.lt(0), term.is_negative);
+            let (side, states) = match term.kind {
+                AmountKind::Input => (&mut inputs, Some(&spending)),
+                AmountKind::Supply { issuer_signs } => {
                     let is_allowed = rules::may_change_supply(&amount, bool_literal(issuer_signs));
                     self.require(Admission, &is_allowed, "it changes a supply without the issuer");
                     (&mut changes, None)
                 }
-                Flow::Output { granted } => {
+                AmountKind::Output { has_grant: granted } => {
                     let is_allowed = rules::may_create(&amount, bool_literal(granted));
                     self.require(Constraint, &is_allowed, "it creates a negative position without a grant");
                     (&mut outputs, Some(&creating))
@@ -210,7 +221,7 @@ impl Encoder<'_> {
         }
         let change = sum(&changes);
         let is_conserved =
-            self.assume_relation(rules::is_conserved(&sum(&inputs), &change, &sum(&outputs)), pattern.conserved);
+            self.assume_relation(rules::is_conserved(&sum(&inputs), &change, &sum(&outputs)), pattern.is_conserved);
         let keeps_total = sum(&after).eq(sum(&before) + change);
         self.require(
             Conservation,
@@ -220,33 +231,41 @@ impl Encoder<'_> {
     }
 
     fn encode_group(&mut self, pattern: &GroupPattern) {
-        let complete = self.assume("complete", pattern.completeness == Completeness::Complete);
-        let (mut run, mut failures) = (GroupRun { is_running: complete.clone() }, Vec::new());
+        let complete = self.assume("complete", pattern.completeness == GroupCompleteness::Complete);
+        let (mut run, mut failures) = (GroupExecution { is_running: complete.clone() }, Vec::new());
         for (index, member) in pattern.members.iter().enumerate() {
             let code = self.define(&format!("{}_result", self.transaction_name(index)), &result_code(member.result));
-            self.require_for_part(
+            self.require_for_element(
                 index,
                 Group,
-                &run.permits(&code),
+                &run.permits_result(&code),
                 "it is executed although its group has failed, or the reverse",
             );
             failures.push(run.fails_at(&code));
-            run = run.after(&code);
+            run = run.after_member(&code);
         }
         for (index, member) in pattern.members.iter().enumerate() {
             let is_right = match member.outcome {
                 MemberOutcome::Committed => run.is_running.clone(),
                 MemberOutcome::Rejected => failures[index].clone(),
-                MemberOutcome::OtherRejected(code) => {
-                    let blamed =
-                        pattern.members.iter().position(|it| it.blamed && it.result == ClaimedExecution::Fails(code));
-                    any(blamed.map(|blamed| failures[blamed].clone()))
+                MemberOutcome::OtherMemberRejected(code) => {
+                    let blamed_member = pattern
+                        .members
+                        .iter()
+                        .position(|it| it.is_failure_cause && it.result == ClaimedExecution::Fails(code));
+                    any(blamed_member.map(|blamed_member| failures[blamed_member].clone()))
                 }
-                MemberOutcome::OtherSequenced(other) => {
-                    all([complete.not(), bool_literal(pattern.completeness == Completeness::PartlySequenced(other))])
-                }
+                MemberOutcome::OtherMemberSequenced(other) => all([
+                    complete.not(),
+                    bool_literal(pattern.completeness == GroupCompleteness::PartlySequenced(other)),
+                ]),
             };
-            self.require_for_part(index, Group, &is_right, "its outcome does not follow from the results of its group");
+            self.require_for_element(
+                index,
+                Group,
+                &is_right,
+                "its outcome does not follow from the results of its group",
+            );
         }
     }
 }
@@ -261,10 +280,10 @@ fn result_code(claim: ClaimedExecution) -> Int {
 
 /// Encodes whether an access comes before (-1), at (0) or after (1) the access that caused the rejection. The rules
 /// need only this comparison, not the actual index.
-fn relative_index(rank: Comparison) -> Int {
+fn relative_index(rank: RelativeIndex) -> Int {
     number(match rank {
-        Comparison::Less => -1,
-        Comparison::Equal => 0,
-        Comparison::Greater => 1,
+        RelativeIndex::Less => -1,
+        RelativeIndex::Equal => 0,
+        RelativeIndex::Greater => 1,
     })
 }

@@ -6,15 +6,17 @@ use std::collections::HashSet;
 use checker::{Chunk, Finding};
 use z3::ast::Bool;
 
-use crate::abstraction::{Instance, Subject, for_each_instance, outcome_name, winner};
+use crate::abstraction::{
+    ObligationSubject, ProofObligation, conflicting_transaction, for_each_obligation, outcome_name,
+};
 use crate::decomposition::Decomposition;
-use crate::encode::{SymbolNames, encode, encode_named};
+use crate::encode::{SymbolNames, encode, encode_with_names};
 use crate::formula::Formula;
 use crate::index::{BatchIndex, ObjectName};
 use crate::lemmas::lemmas;
-use crate::pattern::{ENCODER_VERSION, Pattern, Role};
+use crate::pattern::{AccessRole, ENCODER_VERSION, Pattern};
 
-const LEGEND: &str = "\
+const SMT_FILE_LEGEND: &str = "\
 An object is an output, the terms of a trade, or a note such as a payment reference. Its state is 0 if it was never created,
 W if writer W created it, and -W if writer W spent it. A result is 0 (passes), 1 (skipped with its group) or a rejection code.
 Checks run in the order of their stage and then their index, and the first one that fails gives the result.";
@@ -32,9 +34,9 @@ pub struct SmtFile {
 #[must_use]
 pub fn lemma_files() -> Vec<SmtFile> {
     let files = lemmas().into_iter().map(|lemma| {
-        let mut script = Script::new("UFLIA", &format!("Lemma {}: {}", lemma.name, lemma.statement));
-        script.comment(&format!("Roles are numbered from 1: {:?}.", Role::ALL));
-        script.add("", &lemma.formula, &lemma.hypotheses);
+        let mut script = SmtScript::new("UFLIA", &format!("Lemma {}: {}", lemma.name, lemma.statement));
+        script.add_comment(&format!("Roles are numbered from 1: {:?}.", AccessRole::ALL));
+        script.add_formula("", &lemma.formula, &lemma.hypotheses);
         script.finish(format!("lemma-{}", lemma.name))
     });
     files.collect()
@@ -47,21 +49,21 @@ pub fn lemma_files() -> Vec<SmtFile> {
 /// The evidence is too malformed for all of its obligations to be extracted.
 pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<SmtFile, Finding> {
     let (index, mut instances) = (BatchIndex::from_chunks(chunks)?, Vec::new());
-    for_each_instance(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
+    for_each_obligation(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
     let batch = chunks.first().map_or(0, |chunk| chunk.batch);
-    let mut script = Script::new("QF_LIA", &format!("Batch {batch}: is any claim about it wrong?"));
+    let mut script = SmtScript::new("QF_LIA", &format!("Batch {batch}: is any claim about it wrong?"));
     for transaction in 0..index.transactions.len() {
-        script.comment(&describe_transaction(&index, transaction));
+        script.add_comment(&describe_transaction(&index, transaction));
     }
     for (number, instance) in instances.iter().enumerate() {
         let transactions = instance
-            .part_transactions(&index)
+            .element_transactions(&index)
             .into_iter()
             .map(|it| it.map(|it| transaction_symbol(&index, it)).unwrap_or_default());
         let names = SymbolNames { prefix: format!("o{number}_"), transactions: transactions.collect() };
         script.lines.push(String::new());
-        script.comment(&describe(&index, instance));
-        script.add(&names.prefix, &encode_named(instance, &names), &[]);
+        script.add_comment(&describe_obligation(&index, instance));
+        script.add_formula(&names.prefix, &encode_with_names(instance, &names), &[]);
         progress(number + 1, instances.len());
     }
     Ok(script.finish(format!("batch-{batch}")))
@@ -73,18 +75,18 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
 /// # Errors
 /// The evidence is too malformed for all of its obligations to be extracted.
 pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
-    let (index, Decomposition { patterns, defect, .. }) =
+    let (index, Decomposition { patterns, evidence_error: defect, .. }) =
         (BatchIndex::from_chunks(chunks)?, Decomposition::from_chunks(chunks, false, 0));
     let files = patterns.iter().map(|used| {
-        let mut script = Script::new("QF_LIA", &format!("A pattern. Uses in this batch: {}.", used.uses.len()));
-        script.comment(&format!(
+        let mut script = SmtScript::new("QF_LIA", &format!("A pattern. Uses in this batch: {}.", used.uses.len()));
+        script.add_comment(&format!(
             "The first use is all or part of this obligation:\n{}",
-            describe(&index, &used.first_instance)
+            describe_obligation(&index, &used.first_instance)
         ));
-        for transaction in used.first_instance.part_transactions(&index).into_iter().flatten() {
-            script.comment(&describe_transaction(&index, transaction));
+        for transaction in used.first_instance.element_transactions(&index).into_iter().flatten() {
+            script.add_comment(&describe_transaction(&index, transaction));
         }
-        script.add("", &encode(&used.pattern), &[]);
+        script.add_formula("", &encode(&used.pattern), &[]);
         script.finish(used.pattern.digest().to_string())
     });
     defect.map_or_else(|| Ok(files.collect()), Err)
@@ -99,7 +101,7 @@ fn transaction_symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
 
 fn describe_transaction(index: &BatchIndex<'_>, transaction: usize) -> String {
     let entry = index.transactions[transaction].entry;
-    let lost_to = winner(entry).map_or_else(String::new, |winner| format!(", lost to {winner}"));
+    let lost_to = conflicting_transaction(entry).map_or_else(String::new, |winner| format!(", lost to {winner}"));
     format!(
         "{} is transaction {}: {}{lost_to}",
         transaction_symbol(index, transaction),
@@ -108,33 +110,33 @@ fn describe_transaction(index: &BatchIndex<'_>, transaction: usize) -> String {
     )
 }
 
-fn describe(index: &BatchIndex<'_>, instance: &Instance) -> String {
+fn describe_obligation(index: &BatchIndex<'_>, instance: &ProofObligation) -> String {
     let names: Vec<String> =
-        instance.part_transactions(index).into_iter().flatten().map(|it| transaction_symbol(index, it)).collect();
+        instance.element_transactions(index).into_iter().flatten().map(|it| transaction_symbol(index, it)).collect();
     let names = names.join(", ");
     match (&instance.subject, &instance.pattern) {
-        (Subject::Object(object), _) => describe_history(index, *object),
-        (Subject::Policy { party, .. }, _) => format!("The signing policy of {party}, for {names}"),
-        (Subject::Group, _) => format!("The atomic group of {names}"),
-        (Subject::Transaction, Pattern::Order(_)) => format!("The real-time order of {names}"),
-        (Subject::Transaction, Pattern::Balance(_)) => format!("The amounts of one asset in {names}"),
-        (Subject::Transaction, _) => format!("The stateless checks of {names}"),
+        (ObligationSubject::Object(object), _) => describe_history(index, *object),
+        (ObligationSubject::Policy { party, .. }, _) => format!("The signing policy of {party}, for {names}"),
+        (ObligationSubject::Group, _) => format!("The atomic group of {names}"),
+        (ObligationSubject::Transaction, Pattern::Order(_)) => format!("The real-time order of {names}"),
+        (ObligationSubject::Transaction, Pattern::Balance(_)) => format!("The amounts of one asset in {names}"),
+        (ObligationSubject::Transaction, _) => format!("The stateless checks of {names}"),
     }
 }
 
 fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
     let title = match index.objects[object].name {
         ObjectName::Output(output) => format!("The history of output {}", output.id),
-        ObjectName::Key(key) => format!("The history of the terms or note {key}"),
+        ObjectName::TermsOrNote(key) => format!("The history of the terms or note {key}"),
     };
-    let lines = index.accessors(object).map(|(transaction, role)| {
+    let lines = index.accessing_transactions(object).map(|(transaction, role)| {
         let action = match role {
-            Role::Input => "spends it",
-            Role::Reference => "reads it",
-            Role::Created => "creates it",
-            Role::Proposed => "proposes the terms",
-            Role::Settled => "settles the terms",
-            Role::Note => "uses the note",
+            AccessRole::Input => "spends it",
+            AccessRole::Reference => "reads it",
+            AccessRole::Created => "creates it",
+            AccessRole::Proposed => "proposes the terms",
+            AccessRole::Settled => "settles the terms",
+            AccessRole::Note => "uses the note",
         };
         format!(
             "\n  {} {action} ({})",
@@ -146,7 +148,7 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
 }
 
 #[derive(Default)]
-struct Script {
+struct SmtScript {
     lines: Vec<String>,
     /// The commands already emitted. Used to skip duplicates, because obligations repeat the facts about a shared
     /// transaction.
@@ -154,29 +156,31 @@ struct Script {
     violations: Vec<String>,
 }
 
-impl Script {
+impl SmtScript {
     fn new(logic: &str, title: &str) -> Self {
         let mut script = Self::default();
-        script.comment(&format!("{title}\nEncoder version {ENCODER_VERSION}. The answer unsat is a proof.\n{LEGEND}"));
+        script.add_comment(&format!(
+            "{title}\nEncoder version {ENCODER_VERSION}. The answer unsat is a proof.\n{SMT_FILE_LEGEND}"
+        ));
         script.lines.push(format!("(set-logic {logic})"));
         script
     }
 
-    fn comment(&mut self, text: &str) {
+    fn add_comment(&mut self, text: &str) {
         self.lines.extend(text.lines().map(|line| format!("; {line}")));
     }
 
-    fn command(&mut self, command: String) {
+    fn add_command(&mut self, command: String) {
         if self.emitted_commands.insert(command.clone()) {
             self.lines.push(command);
         }
     }
 
-    fn add(&mut self, prefix: &str, formula: &Formula, descriptions: &[&str]) {
-        formula.declarations.iter().for_each(|declaration| self.command(declaration.clone()));
+    fn add_formula(&mut self, prefix: &str, formula: &Formula, descriptions: &[&str]) {
+        formula.declarations.iter().for_each(|declaration| self.add_command(declaration.clone()));
         for (number, assertion) in formula.assertions.iter().enumerate() {
-            self.comment(descriptions.get(number).unwrap_or(&""));
-            self.command(format!("(assert {})", to_smtlib(assertion)));
+            self.add_comment(descriptions.get(number).unwrap_or(&""));
+            self.add_command(format!("(assert {})", to_smtlib(assertion)));
         }
         for (number, (label, violation)) in formula.violations.iter().enumerate() {
             let name = format!("{prefix}violation_{number}");

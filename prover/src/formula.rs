@@ -11,7 +11,7 @@ pub struct ViolationLabel {
     pub invariant: Invariant,
     /// The index of the history event, group member or policy access at which the violation occurs, or `None` if it
     /// concerns the whole proof obligation.
-    pub part: Option<usize>,
+    pub element_index: Option<usize>,
     /// A description of the violation.
     pub cause: &'static str,
 }

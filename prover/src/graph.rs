@@ -8,7 +8,7 @@ use ledger::identifier::tagged_hash;
 
 use ledger::{Intent, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
-use crate::abstraction::winner;
+use crate::abstraction::conflicting_transaction;
 use crate::index::BatchIndex;
 
 /// A transaction in the graph.
@@ -19,10 +19,10 @@ pub struct GraphNode {
     /// The transaction's log position.
     pub sequence: Sequence,
     /// The name of the claimed rejection reason, if the transaction was rejected.
-    pub rejected: Option<&'static str>,
+    pub rejection_name: Option<&'static str>,
     /// If this transaction was rejected because of a conflict, the transaction that used the output, terms or note
     /// first.
-    pub lost_to: Option<TransactionId>,
+    pub conflict_winner: Option<TransactionId>,
     /// The length of the longest chain of transactions that must precede this transaction.
     pub level: usize,
     /// The index of the transaction's connected component.
@@ -41,9 +41,9 @@ pub struct Graph {
     /// The largest number of transactions at the same dependency depth, which could run in parallel.
     pub width: usize,
     /// The number of dependency levels, which is the depth of the graph.
-    pub levels: usize,
+    pub level_count: usize,
     /// Number of connected components.
-    pub components: usize,
+    pub component_count: usize,
 }
 
 impl Graph {
@@ -55,10 +55,11 @@ impl Graph {
         let index = BatchIndex::from_chunks(&[chunk])?;
         let components = index.components();
         let effects: Vec<Effects> =
-            chunk.entries.iter().map(|entry| with_policies(effects(chunk, entry), entry)).collect();
-        let named: Vec<(TransactionId, &Effects)> = chunk.entries.iter().map(Entry::id).zip(&effects).collect();
-        let dependencies = Dependencies::of(&named);
-        let mut nodes: Vec<GraphNode> = chunk.entries.iter().map(node).collect();
+            chunk.entries.iter().map(|entry| with_policy_accesses(transaction_effects(chunk, entry), entry)).collect();
+        let effects_by_transaction: Vec<(TransactionId, &Effects)> =
+            chunk.entries.iter().map(Entry::id).zip(&effects).collect();
+        let dependencies = Dependencies::of(&effects_by_transaction);
+        let mut nodes: Vec<GraphNode> = chunk.entries.iter().map(graph_node).collect();
         let levels = dependencies.levels();
         for (level, indexes) in levels.iter().enumerate() {
             for node_index in indexes {
@@ -68,35 +69,43 @@ impl Graph {
             }
         }
         for (node, transaction) in nodes.iter_mut().zip(&index.transactions) {
-            node.component = components[transaction.unit];
+            node.component = components[transaction.submission_index];
         }
         Ok(Self {
             nodes,
             conflicts: dependencies.conflicts().to_vec(),
             critical_path: dependencies.critical_path(),
             width: dependencies.width(),
-            levels: levels.len(),
-            components: components.iter().max().map_or(0, |last| last + 1),
+            level_count: levels.len(),
+            component_count: components.iter().max().map_or(0, |last| last + 1),
         })
     }
 
     /// Number of conflicts of this kind.
     #[must_use]
-    pub fn count(&self, kind: ConflictKind) -> usize {
+    pub fn conflict_count(&self, kind: ConflictKind) -> usize {
         self.conflicts.iter().filter(|conflict| conflict.kind == kind).count()
     }
 }
 
-fn node(entry: &Entry) -> GraphNode {
-    let rejected = if let RecordedOutcome::Rejected(reason) = &entry.outcome { Some(reason.name()) } else { None };
-    let lost_to = winner(entry);
-    GraphNode { transaction: entry.id(), sequence: entry.sequence, rejected, lost_to, level: 0, component: 0 }
+fn graph_node(entry: &Entry) -> GraphNode {
+    let rejection_name =
+        if let RecordedOutcome::Rejected(reason) = &entry.outcome { Some(reason.name()) } else { None };
+    let lost_to = conflicting_transaction(entry);
+    GraphNode {
+        transaction: entry.id(),
+        sequence: entry.sequence,
+        rejection_name,
+        conflict_winner: lost_to,
+        level: 0,
+        component: 0,
+    }
 }
 
 /// Adds signing policy accesses to `effects`: a read for each signer, even if it has no policy, and a write for a
 /// policy change. Each policy is represented by a synthetic terms id, because the dependency analysis treats proposed
 /// terms as reads and settled terms as writes.
-fn with_policies(mut effects: Effects, entry: &Entry) -> Effects {
+fn with_policy_accesses(mut effects: Effects, entry: &Entry) -> Effects {
     let name = |party: &Party| TermsId::from_bytes(tagged_hash(b"seriatim pgraph.", &[party.as_bytes()]));
     effects.proposed.extend(entry.received.transaction().body.signers.iter().map(name));
     effects.settled.extend(entry.received.policy_change().map(|signed| name(&signed.change.party)));
@@ -105,15 +114,15 @@ fn with_policies(mut effects: Effects, entry: &Entry) -> Effects {
 
 /// Returns the outputs that a transaction consumes, reads and creates. For a committed command, these are taken from
 /// the evidence, because the ledger selected the inputs.
-fn effects(chunk: &Chunk, entry: &Entry) -> Effects {
+fn transaction_effects(chunk: &Chunk, entry: &Entry) -> Effects {
     let body = &entry.received.transaction().body;
     let (Intent::Command(_), RecordedOutcome::Committed { chosen }) = (&body.intent, &entry.outcome) else {
         return Effects::of(&entry.id(), body);
     };
-    let listed = |id: &OutputId| chunk.touched.iter().find(|output| output.id == *id);
+    let find_output = |id: &OutputId| chunk.touched.iter().find(|output| output.id == *id);
     let created_outputs = chunk.touched.iter().filter(|output| output.origin.transaction == entry.id());
     Effects {
-        consumed: chosen.iter().filter_map(listed).map(|output| (output.id, output.origin)).collect(),
+        consumed: chosen.iter().filter_map(find_output).map(|output| (output.id, output.origin)).collect(),
         created: created_outputs.map(|output| (output.id, output.contract)).collect(),
         ..Effects::default()
     }

@@ -4,41 +4,41 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use checker::evidence::TouchedIndex;
+use checker::evidence::TouchedOutputIndex;
 use checker::{Chunk, Counterexample, Entry, Fate, Finding, Invariant, Touched, commands, notes, rules};
 use foldhash::fast::RandomState;
 use ledger::{Contract, Intent, Movements, Origin, OutputId, Position, RecordedOutcome, Rejection, TermsId};
 
-use crate::pattern::Role;
+use crate::pattern::AccessRole;
 
 #[derive(Debug, Default)]
 pub(crate) struct BatchIndex<'a> {
     pub(crate) transactions: Vec<IndexedTransaction<'a>>,
     /// The range of transaction indexes for each submission, which is a single transaction or an atomic group.
-    pub(crate) units: Vec<Range<usize>>,
+    pub(crate) submissions: Vec<Range<usize>>,
     /// The outputs, terms and notes that the batch refers to, sorted by first mention.
     pub(crate) objects: Vec<IndexedObject<'a>>,
     /// Every occurrence of an output, terms or note in the evidence, in log order.
-    mentions: Vec<Mention<'a>>,
+    mentions: Vec<ObjectMention<'a>>,
     /// Maps output ids to object indexes. Empty if no lookup by id is needed, because the batch has one chunk and no
     /// command.
-    outputs: HashMap<&'a OutputId, usize, RandomState>,
-    keys: HashMap<TermsId, usize, RandomState>,
+    objects_by_output_id: HashMap<&'a OutputId, usize, RandomState>,
+    objects_by_key: HashMap<TermsId, usize, RandomState>,
 }
 
 #[derive(Debug)]
 pub(crate) struct IndexedTransaction<'a> {
     pub(crate) chunk: &'a Chunk,
     pub(crate) entry: &'a Entry,
-    pub(crate) unit: usize,
-    mentions: Range<usize>,
+    pub(crate) submission_index: usize,
+    mention_range: Range<usize>,
 }
 
 #[derive(Debug)]
 pub(crate) struct IndexedObject<'a> {
     pub(crate) name: ObjectName<'a>,
     /// The indexes in `BatchIndex::mentions` of the object's first and last occurrence in the evidence.
-    mentions: Option<(usize, usize)>,
+    first_and_last_mention: Option<(usize, usize)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -46,24 +46,24 @@ pub(crate) enum ObjectName<'a> {
     /// An output, with its entry in the first chunk that touches it.
     Output(&'a Touched),
     /// A set of trade terms or a note, identified by the key under which the ledger records its use.
-    Key(TermsId),
+    TermsOrNote(TermsId),
 }
 
 #[derive(Debug)]
-struct Mention<'a> {
+struct ObjectMention<'a> {
     object: usize,
     kind: MentionKind<'a>,
     /// The index of the same object's next occurrence in the evidence, or 0 if there is none.
-    next: usize,
+    next_mention_index: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum MentionKind<'a> {
     /// A transaction accesses the object. `index` is the position among that transaction's
     /// [accesses](BatchIndex::accesses).
-    Access { transaction: usize, index: usize, role: Role },
+    Access { transaction: usize, index: usize, role: AccessRole },
     /// The output's state as recorded in the evidence at the start or end of a chunk.
-    Listed(&'a Fate),
+    BoundaryState(&'a Fate),
 }
 
 impl<'a> BatchIndex<'a> {
@@ -74,40 +74,46 @@ impl<'a> BatchIndex<'a> {
         let needs_ids = chunks.len() > 1 || entries().any(is_command);
         // Infer whether the ledger enforces that terms settle only once, because the evidence has no protocol version.
         // Notes, signing policies and `TermsSettled` rejections occur only in protocol versions that have this rule.
-        let implies_rule = |entry: &Entry| {
+        let implies_single_settlement = |entry: &Entry| {
             !entry.received.transaction().body.notes.is_empty()
                 || matches!(entry.outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. }))
         };
-        let terms_settle_once = chunks.iter().any(|chunk| chunk.policies.is_some()) || entries().any(implies_rule);
+        let terms_settle_once =
+            chunks.iter().any(|chunk| chunk.policies.is_some()) || entries().any(implies_single_settlement);
         let mut index = Self::default();
         index.transactions.reserve(count);
         index.objects.reserve(listed + count);
         index.mentions.reserve(3 * listed);
-        index.outputs.reserve(if needs_ids { listed } else { 0 });
+        index.objects_by_output_id.reserve(if needs_ids { listed } else { 0 });
         for chunk in chunks {
-            let touched =
-                TouchedIndex::new(&chunk.touched).map_err(|duplicate| listed_twice(&chunk.touched[duplicate]))?;
+            let touched_outputs = TouchedOutputIndex::new(&chunk.touched)
+                .map_err(|duplicate| duplicate_output_finding(&chunk.touched[duplicate]))?;
             let objects = chunk
                 .touched
                 .iter()
                 .map(|output| index.add_listed_output(output, needs_ids))
                 .collect::<Result<Vec<_>, _>>()?;
-            let find = |origin: &Origin, contract: &Contract| Some(objects[touched.find(origin, contract)?]);
+            let find = |origin: &Origin, contract: &Contract| Some(objects[touched_outputs.find(origin, contract)?]);
             for unit in chunk.units() {
                 let first = index.transactions.len();
                 for entry in &chunk.entries[unit] {
-                    let (unit, mentions) = (index.units.len(), index.mentions.len()..index.mentions.len());
-                    index.transactions.push(IndexedTransaction { chunk, entry, unit, mentions });
+                    let (unit, mentions) = (index.submissions.len(), index.mentions.len()..index.mentions.len());
+                    index.transactions.push(IndexedTransaction {
+                        chunk,
+                        entry,
+                        submission_index: unit,
+                        mention_range: mentions,
+                    });
                     index.add_outputs(entry, &find).ok_or_else(|| {
                         Counterexample::new(Invariant::Completeness, "an output is named and not listed")
                             .naming(entry.id(), Some(entry.sequence))
                     })?;
-                    index.add_keys(entry, terms_settle_once);
+                    index.add_terms_and_notes(entry, terms_settle_once);
                 }
-                index.units.push(first..index.transactions.len());
+                index.submissions.push(first..index.transactions.len());
             }
             for (object, output) in objects.iter().zip(&chunk.touched) {
-                index.add_mention(*object, MentionKind::Listed(&output.after));
+                index.add_mention(*object, MentionKind::BoundaryState(&output.after));
             }
         }
         Ok(index)
@@ -117,34 +123,34 @@ impl<'a> BatchIndex<'a> {
     /// chunk's initial state is added to the output's history, so that it is verified rather than assumed.
     fn add_listed_output(&mut self, output: &'a Touched, needs_ids: bool) -> Result<usize, Finding> {
         let new = self.objects.len();
-        let object = if needs_ids { *self.outputs.entry(&output.id).or_insert(new) } else { new };
+        let object = if needs_ids { *self.objects_by_output_id.entry(&output.id).or_insert(new) } else { new };
         if object == new {
-            self.objects.push(IndexedObject { name: ObjectName::Output(output), mentions: None });
+            self.objects.push(IndexedObject { name: ObjectName::Output(output), first_and_last_mention: None });
         } else if self.output(object).is_some_and(|it| (it.origin, it.contract) == (output.origin, output.contract)) {
-            self.add_mention(object, MentionKind::Listed(&output.before));
+            self.add_mention(object, MentionKind::BoundaryState(&output.before));
         } else {
-            return Err(listed_twice(output));
+            return Err(duplicate_output_finding(output));
         }
         Ok(object)
     }
 
     fn add_outputs(&mut self, entry: &Entry, find: &impl Fn(&Origin, &Contract) -> Option<usize>) -> Option<()> {
         let command_outputs;
-        let created = match (&entry.received.transaction().body.intent, &entry.outcome) {
+        let created_outputs = match (&entry.received.transaction().body.intent, &entry.outcome) {
             (Intent::Movements(Movements { inputs, references, outputs, .. }), _) => {
                 for input in inputs {
-                    self.add_access(find(&input.origin, &input.contract)?, Role::Input);
+                    self.add_access(find(&input.origin, &input.contract)?, AccessRole::Input);
                 }
                 for reference in references {
-                    self.add_access(find(&reference.origin, &reference.contract)?, Role::Reference);
+                    self.add_access(find(&reference.origin, &reference.contract)?, AccessRole::Reference);
                 }
                 outputs
             }
             (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
                 let mut positions: Vec<Position> = Vec::with_capacity(chosen.len());
                 for id in chosen {
-                    let output = self.output(*self.outputs.get(id)?)?;
-                    self.add_access(find(&output.origin, &output.contract)?, Role::Input);
+                    let output = self.output(*self.objects_by_output_id.get(id)?)?;
+                    self.add_access(find(&output.origin, &output.contract)?, AccessRole::Input);
                     if let Contract::Position(position) = output.contract {
                         positions.push(position);
                     }
@@ -154,19 +160,21 @@ impl<'a> BatchIndex<'a> {
             }
             (Intent::Command(_), RecordedOutcome::Rejected(_)) => return Some(()),
         };
-        for (origin, contract) in commands::with_origins(entry.id(), created) {
-            self.add_access(find(&origin, contract)?, Role::Created);
+        for (origin, contract) in commands::outputs_with_origins(entry.id(), created_outputs) {
+            self.add_access(find(&origin, contract)?, AccessRole::Created);
         }
         Some(())
     }
 
-    fn add_keys(&mut self, entry: &Entry, terms_settle_once: bool) {
+    fn add_terms_and_notes(&mut self, entry: &Entry, terms_settle_once: bool) {
         let body = &entry.received.transaction().body;
-        let terms = rules::open_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
-        let terms = terms.map(|(key, settles)| (key, if settles { Role::Settled } else { Role::Proposed }));
-        for (key, role) in terms.chain(notes::indexes_by_id(body).into_keys().map(|id| (id.index_key(), Role::Note))) {
-            let object = *self.keys.entry(key).or_insert_with(|| {
-                self.objects.push(IndexedObject { name: ObjectName::Key(key), mentions: None });
+        let terms = rules::proposed_or_settled_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
+        let terms = terms.map(|(key, settles)| (key, if settles { AccessRole::Settled } else { AccessRole::Proposed }));
+        for (key, role) in
+            terms.chain(notes::indexes_by_id(body).into_keys().map(|id| (id.index_key(), AccessRole::Note)))
+        {
+            let object = *self.objects_by_key.entry(key).or_insert_with(|| {
+                self.objects.push(IndexedObject { name: ObjectName::TermsOrNote(key), first_and_last_mention: None });
                 self.objects.len() - 1
             });
             self.add_access(object, role);
@@ -174,18 +182,18 @@ impl<'a> BatchIndex<'a> {
     }
 
     /// Records that the most recently added transaction accesses `object` in the given role.
-    fn add_access(&mut self, object: usize, role: Role) {
+    fn add_access(&mut self, object: usize, role: AccessRole) {
         let transaction = self.transactions.len() - 1;
-        let index = self.transactions[transaction].mentions.len();
-        self.transactions[transaction].mentions.end += 1;
+        let index = self.transactions[transaction].mention_range.len();
+        self.transactions[transaction].mention_range.end += 1;
         self.add_mention(object, MentionKind::Access { transaction, index, role });
     }
 
     fn add_mention(&mut self, object: usize, kind: MentionKind<'a>) {
         let new = self.mentions.len();
-        self.mentions.push(Mention { object, kind, next: 0 });
-        match &mut self.objects[object].mentions {
-            Some((_, last)) => self.mentions[std::mem::replace(last, new)].next = new,
+        self.mentions.push(ObjectMention { object, kind, next_mention_index: 0 });
+        match &mut self.objects[object].first_and_last_mention {
+            Some((_, last)) => self.mentions[std::mem::replace(last, new)].next_mention_index = new,
             none => *none = Some((new, new)),
         }
     }
@@ -193,21 +201,23 @@ impl<'a> BatchIndex<'a> {
     pub(crate) fn output(&self, object: usize) -> Option<&'a Touched> {
         match self.objects[object].name {
             ObjectName::Output(output) => Some(output),
-            ObjectName::Key(_) => None,
+            ObjectName::TermsOrNote(_) => None,
         }
     }
 
     /// Returns the objects that a transaction accesses: its inputs, references and outputs, then its terms and notes
     /// sorted by id.
-    pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, Role)> {
-        self.mentions[self.transactions[transaction].mentions.clone()].iter().filter_map(|mention| match mention.kind {
-            MentionKind::Access { role, .. } => Some((mention.object, role)),
-            MentionKind::Listed(_) => None,
+    pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, AccessRole)> {
+        self.mentions[self.transactions[transaction].mention_range.clone()].iter().filter_map(|mention| {
+            match mention.kind {
+                MentionKind::Access { role, .. } => Some((mention.object, role)),
+                MentionKind::BoundaryState(_) => None,
+            }
         })
     }
 
     /// Returns the outputs that a transaction accesses in the given role.
-    pub(crate) fn outputs(&self, transaction: usize, role: Role) -> impl Iterator<Item = &'a Touched> {
+    pub(crate) fn outputs(&self, transaction: usize, role: AccessRole) -> impl Iterator<Item = &'a Touched> {
         self.accesses(transaction)
             .filter(move |(_, other)| *other == role)
             .filter_map(|(object, _)| self.output(object))
@@ -215,16 +225,18 @@ impl<'a> BatchIndex<'a> {
 
     /// Returns the accesses and recorded states of an output, terms or note, in log order.
     pub(crate) fn history(&self, object: usize) -> impl Iterator<Item = MentionKind<'a>> {
-        let first = self.objects[object].mentions.map(|(first, _)| &self.mentions[first]);
-        std::iter::successors(first, |mention| (mention.next > 0).then(|| &self.mentions[mention.next]))
-            .map(|it| it.kind)
+        let first = self.objects[object].first_and_last_mention.map(|(first, _)| &self.mentions[first]);
+        std::iter::successors(first, |mention| {
+            (mention.next_mention_index > 0).then(|| &self.mentions[mention.next_mention_index])
+        })
+        .map(|it| it.kind)
     }
 
     /// Returns the transactions that access an output, terms or note, in log order.
-    pub(crate) fn accessors(&self, object: usize) -> impl Iterator<Item = (usize, Role)> {
+    pub(crate) fn accessing_transactions(&self, object: usize) -> impl Iterator<Item = (usize, AccessRole)> {
         self.history(object).filter_map(|mention| match mention {
             MentionKind::Access { transaction, role, .. } => Some((transaction, role)),
-            MentionKind::Listed(_) => None,
+            MentionKind::BoundaryState(_) => None,
         })
     }
 
@@ -232,31 +244,33 @@ impl<'a> BatchIndex<'a> {
     /// appearance. Two submissions are connected if they share an output, terms, note or policy that the batch attempts
     /// to write.
     pub(crate) fn components(&self) -> Vec<usize> {
-        let mut sets = DisjointSets::new(self.units.len());
-        let unit = |(transaction, _): (usize, Role)| self.transactions[transaction].unit;
+        let mut sets = DisjointSets::new(self.submissions.len());
+        let unit = |(transaction, _): (usize, AccessRole)| self.transactions[transaction].submission_index;
         for object in 0..self.objects.len() {
-            if let Some(writer) = self.accessors(object).find(|(_, role)| role.writes()).map(unit) {
-                self.accessors(object)
+            if let Some(writer) = self.accessing_transactions(object).find(|(_, role)| role.writes()).map(unit) {
+                self.accessing_transactions(object)
                     .map(unit)
                     .filter(|user| *user != writer)
                     .for_each(|user| sets.join(writer, user));
             }
         }
         let mut policy_writers = BTreeMap::new();
-        for IndexedTransaction { entry, unit, .. } in &self.transactions {
+        for IndexedTransaction { entry, submission_index: unit, .. } in &self.transactions {
             if let Some(signed) = entry.received.policy_change() {
                 sets.join(*policy_writers.entry(signed.change.party).or_insert(*unit), *unit);
             }
         }
-        for IndexedTransaction { entry, unit, .. } in self.transactions.iter().filter(|_| !policy_writers.is_empty()) {
+        for IndexedTransaction { entry, submission_index: unit, .. } in
+            self.transactions.iter().filter(|_| !policy_writers.is_empty())
+        {
             let signers = &entry.received.transaction().body.signers;
             signers.iter().filter_map(|party| policy_writers.get(party)).for_each(|changer| sets.join(*changer, *unit));
         }
-        sets.into_numbers()
+        sets.into_set_indexes()
     }
 }
 
-fn listed_twice(output: &Touched) -> Finding {
+fn duplicate_output_finding(output: &Touched) -> Finding {
     Counterexample::new(Invariant::Completeness, "an output is listed twice").about(output.id).into()
 }
 
@@ -288,7 +302,7 @@ impl DisjointSets {
     }
 
     /// Numbers the disjoint sets from 0, and returns the set index of each member.
-    fn into_numbers(self) -> Vec<usize> {
+    fn into_set_indexes(self) -> Vec<usize> {
         let (mut numbers, mut sets) = (Vec::with_capacity(self.parents.len()), 0);
         for (member, parent) in self.parents.into_iter().enumerate() {
             numbers.push(if parent == member { sets } else { numbers[parent] });

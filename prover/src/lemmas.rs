@@ -31,18 +31,18 @@ pub struct Lemma {
 #[must_use]
 pub fn lemmas() -> Vec<Lemma> {
     vec![
-        invariant::genesis(),
-        invariant::single_spend(),
-        invariant::grants(),
-        invariant::totals(),
-        invariant::supply(),
-        serial::commutation(),
-        serial::rollback(),
-        serial::start(),
-        serial::step(),
-        serial::end(),
-        serial::windows(),
-        serial::real_time(),
+        invariant::genesis_lemma(),
+        invariant::single_spend_lemma(),
+        invariant::grants_lemma(),
+        invariant::totals_lemma(),
+        invariant::supply_lemma(),
+        serial::commutation_lemma(),
+        serial::rollback_lemma(),
+        serial::serial_start_lemma(),
+        serial::serial_step_lemma(),
+        serial::serial_end_lemma(),
+        serial::windows_lemma(),
+        serial::real_time_lemma(),
     ]
 }
 
@@ -54,8 +54,8 @@ pub fn prove_once() -> Result<usize, String> {
     // Prove the lemmas on a separate thread. Z3's context is thread-local, so this leaves the first prover of a process
     // in the same state as later provers.
     static RESULT: LazyLock<Result<usize, String>> = LazyLock::new(|| {
-        let proving = std::thread::spawn(|| prove(&lemmas(), SolverSettings::default()));
-        proving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        let proof_thread = std::thread::spawn(|| prove(&lemmas(), SolverSettings::default()));
+        proof_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     RESULT.clone()
 }

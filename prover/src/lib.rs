@@ -39,5 +39,5 @@ pub mod graph;
 pub mod attester;
 
 pub use pattern::{ENCODER_VERSION, Pattern};
-pub use prove::{ProofReport, Prover, ProverSettings, TimedQuery, batches};
+pub use prove::{ProofReport, Prover, ProverSettings, TimedQuery, group_by_batch};
 pub use version::solver_version;

@@ -12,7 +12,7 @@ use ledger::Hash;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
 use self::history::HistoryPattern;
-use self::policies::{PolicyOrderPattern, QuorumPattern, TransitionPattern};
+use self::policies::{PolicyChangePattern, PolicyOrderPattern, QuorumPattern};
 use crate::version::solver_version;
 
 /// The version of the rules, lemmas, patterns and their encoding. A test pins each version to a digest of its lemmas.
@@ -37,7 +37,7 @@ pub enum Pattern {
     /// Proves that the keys that signed for a party satisfy its signing policy.
     Quorum(QuorumPattern),
     /// Proves that a signing policy change is valid in the party's state, and has the claimed effect.
-    Transition(TransitionPattern),
+    PolicyChange(PolicyChangePattern),
 }
 
 impl Pattern {
@@ -63,7 +63,7 @@ impl Pattern {
                 members.dedup();
                 visit(&Self::Group(GroupPattern { members, ..*full }));
             }
-            Self::Transaction(_) | Self::Order(_) | Self::PolicyOrder(_) | Self::Quorum(_) | Self::Transition(_) => {
+            Self::Transaction(_) | Self::Order(_) | Self::PolicyOrder(_) | Self::Quorum(_) | Self::PolicyChange(_) => {
                 visit(self)
             }
         }
@@ -75,7 +75,7 @@ impl Pattern {
             Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
             Self::Group(pattern) => pattern.members.len(),
             Self::PolicyOrder(pattern) => pattern.accesses.len(),
-            Self::Transaction(_) | Self::Order(_) | Self::Balance(_) | Self::Quorum(_) | Self::Transition(_) => 1,
+            Self::Transaction(_) | Self::Order(_) | Self::Balance(_) | Self::Quorum(_) | Self::PolicyChange(_) => 1,
         }
     }
 
@@ -89,12 +89,12 @@ impl Pattern {
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::History(pattern) => size_of_val(pattern.events.as_slice()),
-            Self::Transaction(pattern) => size_of_val(pattern.untimely_inputs.as_slice()),
+            Self::Transaction(pattern) => size_of_val(pattern.expiry_violations.as_slice()),
             Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
             Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
-            Self::Quorum(pattern) => size_of_val(pattern.keys.as_slice()),
-            Self::Order(_) | Self::Transition(_) => 0,
+            Self::Quorum(pattern) => size_of_val(pattern.key_counts.as_slice()),
+            Self::Order(_) | Self::PolicyChange(_) => 0,
         }
     }
 }
@@ -115,21 +115,21 @@ pub(crate) fn sorted_set<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct TransactionPattern {
     /// Whether the transaction passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
-    pub admissible: bool,
+    pub is_admissible: bool,
     /// Whether the ids and times in the outcome match the transaction and, for a command, the consumed outputs are a
     /// valid selection.
-    pub details_match: bool,
+    pub outcome_details_match: bool,
     /// Whether log time has reached the transaction's `valid_until`.
-    pub expired: bool,
+    pub is_expired: bool,
     /// Whether the transaction was signed with a head that the ledger does not have.
-    pub head_unknown: bool,
+    pub is_head_unknown: bool,
     /// The ways in which the transaction unlocks allocations too early or too late, without duplicates. Each entry also
     /// records whether its input comes before, at or after the input that caused the rejection.
-    pub untimely_inputs: Vec<(Comparison, Expiry)>,
+    pub expiry_violations: Vec<(RelativeIndex, ExpiryViolation)>,
     /// The transaction's claimed result.
-    pub claim: ClaimedExecution,
+    pub claimed_result: ClaimedExecution,
     /// The role of the output, terms or note that caused the transaction's rejection, if any.
-    pub cited_role: Option<Role>,
+    pub cited_role: Option<AccessRole>,
 }
 
 /// The result that the ledger claims for executing one transaction, before any rollback of its atomic group.
@@ -145,7 +145,7 @@ pub enum ClaimedExecution {
 
 /// The position of an access within a transaction, relative to the access that caused the transaction's rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Comparison {
+pub enum RelativeIndex {
     /// The access precedes the access that caused the rejection, or no access caused a rejection.
     Less,
     /// This access caused the transaction's rejection.
@@ -156,7 +156,7 @@ pub enum Comparison {
 
 /// The way in which a transaction uses an output, terms or a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Role {
+pub enum AccessRole {
     /// The transaction consumes the output.
     Input,
     /// The transaction requires the output to be unspent, without consuming it.
@@ -171,7 +171,7 @@ pub enum Role {
     Note,
 }
 
-impl Role {
+impl AccessRole {
     pub(crate) const ALL: [Self; 6] =
         [Self::Input, Self::Reference, Self::Created, Self::Proposed, Self::Settled, Self::Note];
 
@@ -183,7 +183,7 @@ impl Role {
 
 /// Why an allocation cannot be unlocked at the log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Expiry {
+pub enum ExpiryViolation {
     /// The transaction refunds the allocation as expired, but the allocation has not expired yet.
     TooEarly,
     /// The transaction settles the allocation, but the allocation has expired.
@@ -195,7 +195,7 @@ pub enum Expiry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct OrderPattern {
     /// Whether an earlier transaction already occupies this transaction's log position.
-    pub next_exceeds_position: bool,
+    pub is_position_taken: bool,
     /// Whether the invocation stamp (the number of transactions applied when this one arrived) is greater than the
     /// transaction's log position.
     pub stamp_exceeds_position: bool,
@@ -212,23 +212,23 @@ pub struct OrderPattern {
 pub struct BalancePattern {
     /// Whether the inputs and the supply change add up to the outputs. This stateless check is computed outside the
     /// solver.
-    pub conserved: bool,
+    pub is_conserved: bool,
     /// One term for each input, output and supply change of the asset.
-    pub terms: Vec<Term>,
+    pub terms: Vec<BalanceTerm>,
 }
 
 /// One amount in a transaction's balance equation: an input, an output or a supply change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub struct Term {
+pub struct BalanceTerm {
     /// Whether the amount is an input, an output or a supply change.
-    pub flow: Flow,
+    pub kind: AmountKind,
     /// Whether the amount is negative.
-    pub negative: bool,
+    pub is_negative: bool,
 }
 
 /// Whether an amount in a balance equation is an input, an output or a supply change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Flow {
+pub enum AmountKind {
     /// A consumed output.
     Input,
     /// A supply change.
@@ -239,7 +239,7 @@ pub enum Flow {
     /// A created output.
     Output {
         /// Whether the output is a negative position for which the transaction references a grant.
-        granted: bool,
+        has_grant: bool,
     },
 }
 
@@ -247,7 +247,7 @@ pub enum Flow {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct GroupPattern {
     /// Whether the batch contains all transactions of the atomic group.
-    pub completeness: Completeness,
+    pub completeness: GroupCompleteness,
     /// The atomic group's members, in order. In a complete group, at most one member [fails](ClaimedExecution::Fails),
     /// and only the members after it are skipped.
     pub members: Vec<MemberPattern>,
@@ -255,14 +255,14 @@ pub struct GroupPattern {
 
 /// Whether a batch contains all members of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
-pub enum Completeness {
+pub enum GroupCompleteness {
     /// The batch contains all members of the group.
     Complete,
     /// Some members were already sequenced, so the rest of the group cannot be executed. Contains the index of the
     /// first such member.
     PartlySequenced(u16),
     /// Members are missing or out of order.
-    Broken,
+    Malformed,
 }
 
 /// The claimed result and recorded outcome of one transaction in an atomic group.
@@ -271,7 +271,7 @@ pub struct MemberPattern {
     /// The claimed result of executing the member.
     pub result: ClaimedExecution,
     /// Whether the other members' rejections all name this member as the cause of the group's failure.
-    pub blamed: bool,
+    pub is_failure_cause: bool,
     /// The member's recorded outcome.
     pub outcome: MemberOutcome,
 }
@@ -284,7 +284,7 @@ pub enum MemberOutcome {
     /// The member was rejected because it failed a check itself.
     Rejected,
     /// The member was rejected because another member failed with this code.
-    OtherRejected(u16),
+    OtherMemberRejected(u16),
     /// The member was rejected because the member with this index was sequenced earlier.
-    OtherSequenced(u16),
+    OtherMemberSequenced(u16),
 }

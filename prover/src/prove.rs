@@ -17,8 +17,8 @@ use ledger::Hash;
 use ledger::signature::SigningKey;
 use seams::saturating;
 
-use self::explain::explain;
-use crate::abstraction::Instance;
+use self::explain::build_counterexample;
+use crate::abstraction::ProofObligation;
 use crate::cache::PatternCache;
 use crate::decomposition::{Decomposition, UsedPattern};
 use crate::encode::{encode, encode_instance};
@@ -52,28 +52,28 @@ pub struct SolverReport {
     /// The verdict, assuming that the claimed state before the batch is right.
     pub verdict: Verdict,
     /// Digests of the patterns that were used.
-    pub patterns: BTreeSet<Hash>,
+    pub pattern_digests: BTreeSet<Hash>,
     /// Counters and timings for the solver's work.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
     pub queries: Vec<TimedQuery>,
     /// The indexes of the batch's transactions for which the solver was called, because of a cache miss or a spot
     /// check.
-    pub solved_entries: BTreeSet<usize>,
+    pub solved_transaction_indexes: BTreeSet<usize>,
 }
 
 /// The result of one solver query, with its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimedQuery {
     /// The digest of the pattern.
-    pub pattern: Hash,
+    pub pattern_digest: Hash,
     /// Number of transactions in the pattern.
-    pub transactions: usize,
+    pub transaction_count: usize,
     /// Whether this query was a spot check of the cache, in which a known pattern is proved again with concrete
     /// amounts.
-    pub audit: bool,
+    pub is_audit: bool,
     /// Whether the pattern was proved.
-    pub proved: bool,
+    pub is_proved: bool,
     /// The time taken to build and solve the formula, including retries.
     pub duration: Duration,
 }
@@ -88,7 +88,7 @@ pub struct ProofReport {
     /// The solver's verdict.
     pub solver_verdict: Verdict,
     /// Digests of the patterns that were used.
-    pub patterns: BTreeSet<Hash>,
+    pub pattern_digests: BTreeSet<Hash>,
     /// Counters and timings for the proof.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
@@ -102,7 +102,7 @@ pub struct Prover {
     solver: ObligationSolver,
     cache: PatternCache,
     /// The result of proving the lemmas: their count, or an error. Without the lemmas, the obligations prove nothing.
-    lemmas: Result<usize, String>,
+    lemma_result: Result<usize, String>,
 }
 
 /// Combines the replay's and the solver's verdicts into the final verdict.
@@ -124,7 +124,7 @@ impl Prover {
             audit_every: settings.audit_every,
             solver: ObligationSolver::new(settings.solver),
             cache: PatternCache::new(settings.cache_bytes_max),
-            lemmas: lemmas::prove_once(),
+            lemma_result: lemmas::prove_once(),
         }
     }
 
@@ -152,8 +152,8 @@ impl Prover {
         let solver = self.solve_batch(chunks, replay_verdict.is_proved());
         let verdict = combine_verdicts(&replay_verdict, &solver.verdict);
         let statistics = ProofStatistics { total_us: saturating::micros(started.elapsed()), ..solver.statistics };
-        let SolverReport { verdict: solver_verdict, patterns, queries, .. } = solver;
-        ProofReport { verdict, replay_verdict, solver_verdict, patterns, statistics, queries }
+        let SolverReport { verdict: solver_verdict, pattern_digests: patterns, queries, .. } = solver;
+        ProofReport { verdict, replay_verdict, solver_verdict, pattern_digests: patterns, statistics, queries }
     }
 
     /// Checks a single-chunk batch with the solver only; see [`Self::solve_batch`].
@@ -172,10 +172,10 @@ impl Prover {
         let (started, before) = (Instant::now(), self.solver.statistics());
         let mut report = SolverReport {
             verdict: Verdict::Proved,
-            patterns: BTreeSet::new(),
+            pattern_digests: BTreeSet::new(),
             statistics: ProofStatistics::default(),
             queries: Vec::new(),
-            solved_entries: BTreeSet::new(),
+            solved_transaction_indexes: BTreeSet::new(),
         };
         if let Err(finding) = self.prove(chunks, decomposition, &mut report) {
             report.verdict = finding.into();
@@ -184,12 +184,12 @@ impl Prover {
         report.statistics = ProofStatistics {
             transactions: chunks.iter().map(|chunk| saturating::to_u64(chunk.entries.len())).sum(),
             chunks: saturating::to_u64(chunks.len()),
-            components: saturating::to_u64(decomposition.components),
+            components: saturating::to_u64(decomposition.component_count),
             windows: decomposition.patterns.iter().map(|used| saturating::to_u64(used.uses.len())).sum(),
-            solver_checks: after.checks - before.checks,
-            solver_unknown: after.unknown - before.unknown,
+            solver_checks: after.attempt_count - before.attempt_count,
+            solver_unknown: after.undecided_count - before.undecided_count,
             undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
-            solver_us: saturating::micros(after.time.saturating_sub(before.time)),
+            solver_us: saturating::micros(after.solving_time.saturating_sub(before.solving_time)),
             total_us: saturating::micros(started.elapsed() + decomposition.duration),
             ..report.statistics
         };
@@ -202,16 +202,16 @@ impl Prover {
         decomposition: &Decomposition,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
-        self.lemmas.clone().map_err(Finding::Inconclusive)?;
+        self.lemma_result.clone().map_err(Finding::Inconclusive)?;
         for used in &decomposition.patterns {
             self.prove_pattern(chunks, used, report)?;
         }
-        for instance in &decomposition.audits {
+        for instance in &decomposition.audited_obligations {
             // Clear the cache if a spot check fails. The failure contradicts a cached proof, so no cached proof can be
             // trusted.
             self.audit(chunks, instance, report).inspect_err(|_| self.cache.clear())?;
         }
-        decomposition.defect.clone().map_or(Ok(()), Err)
+        decomposition.evidence_error.clone().map_or(Ok(()), Err)
     }
 
     /// Proves and caches a canonical pattern, unless it is already cached. A pattern that is too large to cache is
@@ -226,29 +226,33 @@ impl Prover {
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
                 report.statistics.pattern_hits += saturating::to_u64(uses.len() - done);
-                report.patterns.insert(digest);
+                report.pattern_digests.insert(digest);
                 break;
             }
             report.statistics.pattern_misses += 1;
-            report.solved_entries.insert(*entry);
+            report.solved_transaction_indexes.insert(*entry);
             let (started, digest) = (Instant::now(), pattern.digest());
             let result = self.solver.decide(&encode(pattern));
             report.queries.push(TimedQuery::new(digest, pattern, result == SolverResult::Proved, started));
             match result {
-                SolverResult::Proved => report.patterns.insert(digest),
-                SolverResult::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
+                SolverResult::Proved => report.pattern_digests.insert(digest),
+                SolverResult::Unknown(reason) => return Err(inconclusive_finding(chunks, first, &reason)),
                 SolverResult::Refuted(_) => {
                     // Solve the concrete obligation to identify the offending transaction, which the pattern does not
                     // show.
                     self.prove_instance(chunks, first)?;
-                    return Err(undecided(chunks, first, "a counterexample to its pattern was not confirmed"));
+                    return Err(inconclusive_finding(
+                        chunks,
+                        first,
+                        "a counterexample to its pattern was not confirmed",
+                    ));
                 }
             };
-            if self.cache.admits(pattern) {
+            if self.cache.can_fit(pattern) {
                 // Before caching the pattern, also prove it with concrete numbers. This shows that its numeric
                 // assumptions are satisfiable, so that the proof is not vacuous. Its other assumptions are always
                 // satisfiable.
-                if !first.numbers.is_empty() {
+                if !first.concrete_values.is_empty() {
                     self.prove_instance(chunks, first)?;
                 }
                 self.cache.insert(pattern, digest);
@@ -257,25 +261,30 @@ impl Prover {
         Ok(())
     }
 
-    fn audit(&mut self, chunks: &[&Chunk], instance: &Instance, report: &mut SolverReport) -> Result<(), Finding> {
+    fn audit(
+        &mut self,
+        chunks: &[&Chunk],
+        instance: &ProofObligation,
+        report: &mut SolverReport,
+    ) -> Result<(), Finding> {
         report.statistics.audits += 1;
-        report.solved_entries.insert(instance.transaction);
+        report.solved_transaction_indexes.insert(instance.first_transaction);
         let (started, mut digest) = (Instant::now(), None);
         instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
-        let proved = self.prove_instance(chunks, instance);
-        let result = digest.map(|digest| TimedQuery::new(digest, &instance.pattern, proved.is_ok(), started));
-        report.queries.extend(result.map(|result| TimedQuery { audit: true, ..result }));
-        proved
+        let proof_result = self.prove_instance(chunks, instance);
+        let result = digest.map(|digest| TimedQuery::new(digest, &instance.pattern, proof_result.is_ok(), started));
+        report.queries.extend(result.map(|result| TimedQuery { is_audit: true, ..result }));
+        proof_result
     }
 
     /// Proves one obligation with its concrete amounts and log positions, bypassing the pattern cache.
-    fn prove_instance(&mut self, chunks: &[&Chunk], instance: &Instance) -> Result<(), Finding> {
+    fn prove_instance(&mut self, chunks: &[&Chunk], instance: &ProofObligation) -> Result<(), Finding> {
         match self.solver.decide(&encode_instance(instance)) {
             SolverResult::Proved => Ok(()),
-            SolverResult::Unknown(reason) => Err(undecided(chunks, instance, &reason)),
+            SolverResult::Unknown(reason) => Err(inconclusive_finding(chunks, instance, &reason)),
             SolverResult::Refuted(labels) => match labels.first() {
-                Some(label) => Err(explain(&BatchIndex::from_chunks(chunks)?, instance, *label).into()),
-                None => Err(undecided(chunks, instance, "its counterexample violates no rule")),
+                Some(label) => Err(build_counterexample(&BatchIndex::from_chunks(chunks)?, instance, *label).into()),
+                None => Err(inconclusive_finding(chunks, instance, "its counterexample violates no rule")),
             },
         }
     }
@@ -294,10 +303,10 @@ impl Prover {
         let statement = Statement::of(chunks)?;
         let mut statistics = ProofStatistics::default();
         let (mut verdict, mut patterns, mut reports) = (Verdict::Proved, BTreeSet::new(), Vec::new());
-        for batch in batches(chunks) {
+        for batch in group_by_batch(chunks) {
             let report = self.check_batch(&batch, replay);
             statistics.add(&report.statistics);
-            patterns.extend(&report.patterns);
+            patterns.extend(&report.pattern_digests);
             verdict = report.verdict.clone();
             reports.push(report);
             if !verdict.is_proved() {
@@ -313,24 +322,24 @@ impl Prover {
 }
 
 /// Groups consecutive chunks by their batch.
-pub fn batches(chunks: &[Chunk]) -> impl Iterator<Item = Vec<&Chunk>> {
+pub fn group_by_batch(chunks: &[Chunk]) -> impl Iterator<Item = Vec<&Chunk>> {
     chunks.chunk_by(|one, next| one.batch == next.batch).map(|batch| batch.iter().collect())
 }
 
 impl TimedQuery {
     fn new(digest: Hash, pattern: &Pattern, proved: bool, started: Instant) -> Self {
         Self {
-            pattern: digest,
-            transactions: pattern.transaction_count(),
-            audit: false,
-            proved,
+            pattern_digest: digest,
+            transaction_count: pattern.transaction_count(),
+            is_audit: false,
+            is_proved: proved,
             duration: started.elapsed(),
         }
     }
 }
 
-fn undecided(chunks: &[&Chunk], instance: &Instance, reason: &str) -> Finding {
-    let entry = chunks.iter().flat_map(|chunk| &chunk.entries).nth(instance.transaction);
+fn inconclusive_finding(chunks: &[&Chunk], instance: &ProofObligation, reason: &str) -> Finding {
+    let entry = chunks.iter().flat_map(|chunk| &chunk.entries).nth(instance.first_transaction);
     let subject =
         entry.map_or_else(|| "the batch".to_owned(), |it| format!("transaction {} = {}", it.sequence, it.id()));
     Finding::Inconclusive(format!("the solver could not decide {subject}: {reason}"))
@@ -357,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_replay_can_refute_and_its_refutation_always_stands() {
+    fn only_the_replay_can_refute_and_the_solver_cannot_override_it() {
         let refuted = |description| {
             Verdict::Refuted(Box::new(checker::Counterexample::new(checker::Invariant::Outcome, description)))
         };
@@ -376,13 +385,13 @@ mod tests {
 
     #[test]
     fn nothing_is_proved_without_the_lemmas() {
-        let mut prover = Prover { lemmas: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
-        let report = prover.check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis());
+        let mut prover = Prover { lemma_result: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
+        let report = prover.check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis_replay());
         assert_eq!(report.verdict, Verdict::Inconclusive("unproved".to_owned()));
     }
 
     #[test]
-    fn an_audit_finds_a_false_lemma_and_clears_the_cache() {
+    fn an_audit_detects_a_wrongly_cached_pattern_and_clears_the_cache() {
         let (chunks, mut prover) = prover_with_tampered_cache(1);
         let found = chunks.iter().map(|chunk| prover.solve_chunk(chunk, false).verdict);
         let found = found.into_iter().find(|verdict| !verdict.is_proved());
@@ -395,7 +404,7 @@ mod tests {
         let (chunks, mut prover) = prover_with_tampered_cache(0);
         let all_proved = chunks.iter().all(|chunk| prover.solve_chunk(chunk, false).verdict.is_proved());
         assert!(all_proved, "without audits the cache is believed");
-        let mut replay = fixture::genesis();
+        let mut replay = fixture::genesis_replay();
         let verdicts: Vec<Verdict> =
             chunks.iter().map(|chunk| prover.check_chunk(chunk, &mut replay).verdict).collect();
         assert!(verdicts.iter().any(|verdict| matches!(verdict, Verdict::Refuted(_))), "{verdicts:?}");

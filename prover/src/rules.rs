@@ -13,7 +13,7 @@
 use z3::ast::{Bool, Int};
 
 use crate::formula::{all, any, bool_literal, if_then_else, implies, number};
-use crate::pattern::Role;
+use crate::pattern::AccessRole;
 
 /// The result code of a transaction that passes every check, and of a check that passes.
 pub(crate) const SUCCESS: u16 = 0;
@@ -79,9 +79,9 @@ pub(crate) fn is_spent(state: &Int) -> Bool {
 /// The symbolic form of one validation check on a transaction.
 pub(crate) struct RuleCheck {
     /// The condition that this check applies to the transaction.
-    pub(crate) exists: Bool,
+    pub(crate) is_applicable: Bool,
     pub(crate) stage: Int,
-    pub(crate) index: Int,
+    pub(crate) index_in_stage: Int,
     /// [`SUCCESS`], or the code of the rejection.
     pub(crate) code: Int,
     /// The state of the output, terms or note that this check reads, or 0 if it reads none. In a rejection, this state
@@ -93,7 +93,7 @@ impl RuleCheck {
     /// Creates a check that reads no output, terms or note, and that rejects with `code` if `fails` holds.
     pub(crate) fn stateless(code: u16, index: Int, fails: &Bool) -> Self {
         let (stage, code) = (stage_of(&number(code)), if_then_else(fails, &number(code), &number(SUCCESS)));
-        Self { exists: bool_literal(true), stage, index, code, state: number(0) }
+        Self { is_applicable: bool_literal(true), stage, index_in_stage: index, code, state: number(0) }
     }
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct ExecutionResult {
     pub(crate) code: Int,
     /// The [validation stage](stage_of) that produces `code`.
     pub(crate) stage: Int,
-    pub(crate) index: Int,
+    pub(crate) index_in_stage: Int,
     pub(crate) state: Int,
 }
 
@@ -123,18 +123,20 @@ impl ExecutionResult {
     }
 
     /// Returns the condition that this result reports `check` as the first failing check.
-    pub(crate) fn cites(&self, check: &RuleCheck) -> Bool {
-        all([check.exists.clone(), check.stage.eq(&self.stage), check.index.eq(&self.index)])
+    pub(crate) fn fails_at_check(&self, check: &RuleCheck) -> Bool {
+        all([check.is_applicable.clone(), check.stage.eq(&self.stage), check.index_in_stage.eq(&self.index_in_stage)])
     }
 
     /// Returns the condition that this result is consistent with `check`: checks before the reported failure must
     /// succeed, and the failing check must give the reported code and state.
     pub(crate) fn agrees_with(&self, check: &RuleCheck) -> Bool {
-        let is_earlier =
-            any([check.stage.lt(&self.stage), all([check.stage.eq(&self.stage), check.index.lt(&self.index)])]);
+        let is_earlier = any([
+            check.stage.lt(&self.stage),
+            all([check.stage.eq(&self.stage), check.index_in_stage.lt(&self.index_in_stage)]),
+        ]);
         all([
-            implies(&all([check.exists.clone(), is_earlier]), passes(&check.code)),
-            implies(&self.cites(check), all([check.code.eq(&self.code), check.state.eq(&self.state)])),
+            implies(&all([check.is_applicable.clone(), is_earlier]), passes(&check.code)),
+            implies(&self.fails_at_check(check), all([check.code.eq(&self.code), check.state.eq(&self.state)])),
         ])
     }
 
@@ -159,40 +161,46 @@ pub(crate) struct ObjectUse {
 impl ObjectUse {
     /// Creates an `ObjectUse` from `has_role`, which gives the condition for each role. If no condition holds, the
     /// transaction does not access the object.
-    pub(crate) fn from_roles(has_role: &dyn Fn(Role) -> Bool) -> Self {
+    pub(crate) fn from_roles(has_role: &dyn Fn(AccessRole) -> Bool) -> Self {
         let readers = [
-            (has_role(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
-            (has_role(Role::Reference), REFERENCE_UNKNOWN, REFERENCE_SPENT),
-            (any([Role::Proposed, Role::Settled].map(has_role)), TERMS_SETTLED, TERMS_SETTLED),
-            (has_role(Role::Note), NOTE_REPEATED, NOTE_REPEATED),
+            (has_role(AccessRole::Input), INPUT_UNKNOWN, INPUT_SPENT),
+            (has_role(AccessRole::Reference), REFERENCE_UNKNOWN, REFERENCE_SPENT),
+            (any([AccessRole::Proposed, AccessRole::Settled].map(has_role)), TERMS_SETTLED, TERMS_SETTLED),
+            (has_role(AccessRole::Note), NOTE_REPEATED, NOTE_REPEATED),
         ];
         let by_role = |value: &dyn Fn(u16, u16) -> Int| {
-            let possible = readers.iter().filter(|(applies, ..)| applies.as_bool() != Some(false));
-            possible
+            let possible_readers = readers.iter().filter(|(applies, ..)| applies.as_bool() != Some(false));
+            possible_readers
                 .fold(number(0), |rest, (applies, absent, spent)| if_then_else(applies, &value(*absent, *spent), &rest))
         };
         Self {
             reads: any(readers.iter().map(|(applies, ..)| applies.clone())),
-            spends: any([Role::Input, Role::Settled, Role::Note].map(has_role)),
-            creates: has_role(Role::Created),
+            spends: any([AccessRole::Input, AccessRole::Settled, AccessRole::Note].map(has_role)),
+            creates: has_role(AccessRole::Created),
             stage: by_role(&|_, spent| stage_of(&number(spent))),
             code_if_absent: by_role(&|absent, _| number(absent)),
             code_if_spent: by_role(&|_, spent| number(spent)),
         }
     }
 
-    pub(crate) fn in_role(role: Role) -> Self {
+    pub(crate) fn from_role(role: AccessRole) -> Self {
         Self::from_roles(&|other| bool_literal(other == role))
     }
 
     pub(crate) fn check(&self, index: Int, state: &Int) -> RuleCheck {
         let rejection = if_then_else(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
         let code = if_then_else(&is_unspent(state), &number(SUCCESS), &rejection);
-        RuleCheck { exists: self.reads.clone(), stage: self.stage.clone(), index, code, state: state.clone() }
+        RuleCheck {
+            is_applicable: self.reads.clone(),
+            stage: self.stage.clone(),
+            index_in_stage: index,
+            code,
+            state: state.clone(),
+        }
     }
 
     /// Returns the condition that, if the transaction creates the output, the output does not exist in `state`.
-    pub(crate) fn is_new(&self, state: &Int) -> Bool {
+    pub(crate) fn creates_only_if_absent(&self, state: &Int) -> Bool {
         implies(&self.creates, is_absent(state))
     }
 
@@ -206,16 +214,16 @@ impl ObjectUse {
 /// The symbolic state of an atomic group while its members execute. A standalone transaction is treated as a group with
 /// one member.
 #[derive(Clone)]
-pub(crate) struct GroupRun {
+pub(crate) struct GroupExecution {
     /// The condition that all members of the atomic group are present and none has failed so far. The group commits if
     /// this holds after its last member.
     pub(crate) is_running: Bool,
 }
 
-impl GroupRun {
+impl GroupExecution {
     /// Returns the condition that a member's result `code` is [`SKIPPED`] if and only if its atomic group has failed or
     /// is incomplete.
-    pub(crate) fn permits(&self, code: &Int) -> Bool {
+    pub(crate) fn permits_result(&self, code: &Int) -> Bool {
         code.eq(number(SKIPPED)).eq(self.is_running.not())
     }
 
@@ -223,7 +231,7 @@ impl GroupRun {
         all([self.is_running.clone(), passes(code).not()])
     }
 
-    pub(crate) fn after(&self, code: &Int) -> Self {
+    pub(crate) fn after_member(&self, code: &Int) -> Self {
         Self { is_running: all([self.is_running.clone(), passes(code)]) }
     }
 
@@ -248,11 +256,11 @@ pub(crate) struct DerivedState {
 impl DerivedState {
     /// Returns the state that an access reads: the tentative state if the previous access belongs to the same running
     /// atomic group, and the committed state otherwise.
-    pub(crate) fn visible(&self, continues: &Bool) -> Int {
+    pub(crate) fn visible_state(&self, continues: &Bool) -> Int {
         if_then_else(continues, &self.tentative, &self.committed)
     }
 
-    pub(crate) fn after(&self, applied: Int, commits: &Bool) -> Self {
+    pub(crate) fn after_access(&self, applied: Int, commits: &Bool) -> Self {
         Self { committed: if_then_else(commits, &applied, &self.committed), tentative: applied }
     }
 }
@@ -276,11 +284,11 @@ pub(crate) fn may_create(amount: &Int, references_grant: Bool) -> Bool {
 
 /// Returns the condition that `other < seen` implies `other < position`. In other words, a transaction follows every
 /// transaction covered by its stamp or signed head.
-pub(crate) fn follows_seen(position: &Int, seen: &Int, other: &Int) -> Bool {
+pub(crate) fn follows_completed_transactions(position: &Int, seen: &Int, other: &Int) -> Bool {
     implies(&other.lt(seen), other.lt(position))
 }
 
 /// Returns the condition that the node responded only after it had applied the transaction at `position`.
-pub(crate) fn responds_after(position: &Int, responded: &Int) -> Bool {
+pub(crate) fn responds_after_applying(position: &Int, responded: &Int) -> Bool {
     position.lt(responded)
 }

@@ -8,18 +8,18 @@ use crate::index::{BatchIndex, is_command};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProofScope {
     /// The number of outputs that the batch's transactions touch.
-    pub outputs: usize,
+    pub output_count: usize,
     /// The number of outputs that more than one transaction touches.
-    pub shared_outputs: usize,
+    pub shared_output_count: usize,
     /// The number of single-use terms and notes that the batch refers to.
-    pub terms_and_notes: usize,
+    pub terms_and_note_count: usize,
     /// The number of atomic groups.
-    pub groups: usize,
+    pub group_count: usize,
     /// The number of transactions that include a signed head.
-    pub signed_heads: usize,
+    pub signed_head_count: usize,
     /// The number of command transactions. Only the replay, not the solver, checks which outputs were available for
     /// their input selection.
-    pub commands: usize,
+    pub command_count: usize,
 }
 
 impl ProofScope {
@@ -32,12 +32,12 @@ impl ProofScope {
         let outputs = || (0..index.objects.len()).filter(|object| index.output(*object).is_some());
         let body = |transaction: usize| &index.transactions[transaction].entry.received.transaction().body;
         Ok(Self {
-            outputs: outputs().count(),
-            commands: index.transactions.iter().filter(|it| is_command(it.entry)).count(),
-            shared_outputs: outputs().filter(|output| index.accessors(*output).count() > 1).count(),
-            terms_and_notes: index.objects.len() - outputs().count(),
-            groups: index.units.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
-            signed_heads: (0..index.transactions.len()).filter(|it| body(*it).seen_head.is_some()).count(),
+            output_count: outputs().count(),
+            command_count: index.transactions.iter().filter(|it| is_command(it.entry)).count(),
+            shared_output_count: outputs().filter(|output| index.accessing_transactions(*output).count() > 1).count(),
+            terms_and_note_count: index.objects.len() - outputs().count(),
+            group_count: index.submissions.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
+            signed_head_count: (0..index.transactions.len()).filter(|it| body(*it).seen_head.is_some()).count(),
         })
     }
 }

@@ -14,7 +14,7 @@ use z3::{Params, SatResult, Solver};
 use crate::formula::{Formula, ViolationLabel};
 
 /// The factor by which the resource limit grows with each retry.
-const LIMIT_GROWTH: u32 = 8;
+const RESOURCE_LIMIT_GROWTH_FACTOR: u32 = 8;
 
 /// Limits of a solver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,26 +24,34 @@ pub struct SolverSettings {
     pub resource_limit: u32,
     /// The maximum number of retries after the resource limit is reached. Each retry uses a larger limit and another
     /// random seed.
-    pub retries: u32,
+    pub retries_max: u32,
     /// The initial wall-clock timeout of a query attempt. An attempt that times out is repeated with twice the timeout.
-    pub watchdog: Duration,
+    pub watchdog_timeout: Duration,
     /// The number of queries after which the solver is recreated, so that its learned facts do not accumulate.
     pub queries_per_solver: u64,
 }
 
 impl Default for SolverSettings {
     fn default() -> Self {
-        Self { resource_limit: 5_000_000, retries: 3, watchdog: Duration::from_secs(5), queries_per_solver: 2_000 }
+        Self {
+            resource_limit: 5_000_000,
+            retries_max: 3,
+            watchdog_timeout: Duration::from_secs(5),
+            queries_per_solver: 2_000,
+        }
     }
 }
 
 impl SolverSettings {
     /// Creates a solver for the given 0-based attempt. Each attempt needs a new solver, because Z3 reads the random
     /// seed only before the first `push`.
-    fn solver(&self, attempt: u32) -> Solver {
+    fn create_solver(&self, attempt: u32) -> Solver {
         let mut parameters = Params::new();
-        parameters.set_u32("timeout", saturating::to_u32(self.watchdog.as_millis()));
-        parameters.set_u32("rlimit", self.resource_limit.saturating_mul(LIMIT_GROWTH.saturating_pow(attempt)));
+        parameters.set_u32("timeout", saturating::to_u32(self.watchdog_timeout.as_millis()));
+        parameters.set_u32(
+            "rlimit",
+            self.resource_limit.saturating_mul(RESOURCE_LIMIT_GROWTH_FACTOR.saturating_pow(attempt)),
+        );
         parameters.set_u32("random_seed", attempt);
         // Disable Z3's SIGINT handler, which would otherwise keep the process from stopping during a query.
         parameters.set_bool("ctrl_c", false);
@@ -68,15 +76,15 @@ pub enum SolverResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SolverStatistics {
     /// The number of query attempts, excluding those that the watchdog interrupted.
-    pub checks: u64,
+    pub attempt_count: u64,
     /// The number of query attempts that reached their resource limit.
-    pub unknown: u64,
+    pub undecided_count: u64,
     /// The number of query attempts that the watchdog interrupted.
-    pub interrupted: u64,
+    pub interruption_count: u64,
     /// Number of times that the solver was replaced by a new one.
-    pub replaced: u64,
+    pub replacement_count: u64,
     /// Time spent in the solver, including passing formulas to it.
-    pub time: Duration,
+    pub solving_time: Duration,
 }
 
 /// A long-lived incremental solver.
@@ -84,7 +92,7 @@ pub struct SolverStatistics {
 pub struct ObligationSolver {
     solver: Solver,
     settings: SolverSettings,
-    queries: u64,
+    query_count: u64,
     statistics: SolverStatistics,
 }
 
@@ -92,7 +100,7 @@ impl ObligationSolver {
     /// Creates a solver for the calling thread.
     #[must_use]
     pub fn new(settings: SolverSettings) -> Self {
-        Self { solver: settings.solver(0), settings, queries: 0, statistics: SolverStatistics::default() }
+        Self { solver: settings.create_solver(0), settings, query_count: 0, statistics: SolverStatistics::default() }
     }
 
     /// Counters of this solver.
@@ -124,31 +132,31 @@ impl ObligationSolver {
             let is_unknown = matches!(result, SolverResult::Unknown(_));
             // Use the elapsed time to distinguish a timeout from the resource limit, because Z3 may report the same
             // reason for both.
-            if is_unknown && attempt_started.elapsed() >= settings.watchdog / 2 {
-                tracing::warn!(after = ?settings.watchdog, "a solver query is slow and will be retried; check the prover's CPU limit");
-                self.statistics.interrupted += 1;
-                settings.watchdog = settings.watchdog.saturating_mul(2).max(Duration::from_millis(1));
+            if is_unknown && attempt_started.elapsed() >= settings.watchdog_timeout / 2 {
+                tracing::warn!(after = ?settings.watchdog_timeout, "a solver query is slow and will be retried; check the prover's CPU limit");
+                self.statistics.interruption_count += 1;
+                settings.watchdog_timeout = settings.watchdog_timeout.saturating_mul(2).max(Duration::from_millis(1));
             } else {
-                self.statistics.checks += 1;
-                self.statistics.unknown += u64::from(is_unknown);
-                if !is_unknown || attempt == settings.retries {
+                self.statistics.attempt_count += 1;
+                self.statistics.undecided_count += u64::from(is_unknown);
+                if !is_unknown || attempt == settings.retries_max {
                     break result;
                 }
                 attempt += 1;
             }
-            self.replace(settings.solver(attempt));
+            self.replace_solver(settings.create_solver(attempt));
         };
-        self.queries += 1;
-        if attempt > 0 || settings != self.settings || self.queries.is_multiple_of(settings.queries_per_solver) {
-            self.replace(self.settings.solver(0));
+        self.query_count += 1;
+        if attempt > 0 || settings != self.settings || self.query_count.is_multiple_of(settings.queries_per_solver) {
+            self.replace_solver(self.settings.create_solver(0));
         }
-        self.statistics.time += started.elapsed();
+        self.statistics.solving_time += started.elapsed();
         result
     }
 
-    fn replace(&mut self, solver: Solver) {
+    fn replace_solver(&mut self, solver: Solver) {
         self.solver = solver;
-        self.statistics.replaced += 1;
+        self.statistics.replacement_count += 1;
     }
 
     fn check(&self, formula: &Formula, goal: &Bool) -> SolverResult {
@@ -157,7 +165,7 @@ impl ObligationSolver {
         self.solver.assert(goal);
         let result = match self.solver.check() {
             SatResult::Unsat => SolverResult::Proved,
-            SatResult::Sat => self.refutation(formula),
+            SatResult::Sat => self.extract_refutation(formula),
             SatResult::Unknown => {
                 SolverResult::Unknown(self.solver.get_reason_unknown().unwrap_or_else(|| "no reason given".to_owned()))
             }
@@ -166,7 +174,7 @@ impl ObligationSolver {
         result
     }
 
-    fn refutation(&self, formula: &Formula) -> SolverResult {
+    fn extract_refutation(&self, formula: &Formula) -> SolverResult {
         let Some(model) = self.solver.get_model() else {
             return SolverResult::Unknown("satisfiable without a model".to_owned());
         };

@@ -20,14 +20,14 @@ use crate::{EntryId, LogExtent, StartFault, encoding, log_store};
 /// If `last` contradicts a committed entry. The log is not changed then.
 pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFault> {
     let (extent, id) = (LogExtent::read(log)?, LogId::from(last));
-    let agrees = last.index < extent.begin
-        || (last.index < extent.end && log_store::read_record(log, last.index)?.0.entry.log_id == id);
+    let agrees = last.index < extent.begin_index
+        || (last.index < extent.end_index && log_store::read_record(log, last.index)?.0.entry.log_id == id);
     if (agrees && !is_injected(InjectedBug::RepairDropsLogTail)) || is_injected(InjectedBug::RepairKeepsConflictingLog)
     {
         return Ok(());
     }
     assert!(
-        extent.committed_end <= last.index || is_injected(InjectedBug::RepairDropsLogTail),
+        extent.committed_end_index <= last.index || is_injected(InjectedBug::RepairDropsLogTail),
         "a repair never drops a committed log entry"
     );
     let mut batch = LogBatch::new()
@@ -39,11 +39,15 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
         batch = batch.put_meta(MetaKey::Vote, encoding::encode(&Vote { leader_id: id.leader_id, committed: true }));
     }
     log.append(batch).await?;
-    let aligned = LogExtent::read(log)?;
+    let aligned_extent = LogExtent::read(log)?;
     assert!(
-        aligned.vote >= extent.vote || is_injected(InjectedBug::RepairLowersVote),
+        aligned_extent.vote >= extent.vote || is_injected(InjectedBug::RepairLowersVote),
         "a repair never lowers the vote"
     );
-    assert_eq!([aligned.begin, aligned.end], [last.index.saturating_add(1); 2], "the log continues the new state");
+    assert_eq!(
+        [aligned_extent.begin_index, aligned_extent.end_index],
+        [last.index.saturating_add(1); 2],
+        "the log continues the new state"
+    );
     Ok(())
 }

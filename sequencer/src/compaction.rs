@@ -17,7 +17,7 @@ use crate::machine::Machine;
 use crate::options::SequencerOptions;
 use crate::state_machine::Raft;
 use crate::status::Status;
-use crate::transfers::Transfers;
+use crate::transfers::SnapshotTransfers;
 
 /// The pause between compaction attempts. It is long relative to the cost of a snapshot, and short relative to the
 /// growth of the log.
@@ -32,7 +32,7 @@ pub(crate) struct Compaction {
     pub(crate) machine: Arc<dyn Machine>,
     pub(crate) compute: Arc<dyn Compute>,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) transfers: Transfers,
+    pub(crate) snapshot_transfers: SnapshotTransfers,
     pub(crate) options: Arc<SequencerOptions>,
 }
 
@@ -59,19 +59,20 @@ impl Compaction {
         let position = {
             let status = self.status.borrow();
             // Purge only applied entries, because a snapshot cannot include later entries, which may never be applied.
-            let Some(applied) = status.applied else { return Some(()) };
-            let purge_limit = self.transfers.purge_limit(position, &status.replicated, excess).min(applied.index);
-            if Some(purge_limit) <= status.purged {
+            let Some(applied) = status.last_applied else { return Some(()) };
+            let purge_limit =
+                self.snapshot_transfers.purge_limit(position, &status.match_index_by_node, excess).min(applied.index);
+            if Some(purge_limit) <= status.purged_index {
                 return Some(());
             }
             purge_limit
         };
-        let durable =
+        let durable_index =
             || self.machine.durable_index().max(is_injected(InjectedBug::PurgeBeforeFlush).then_some(position));
-        if self.status.borrow().snapshot < Some(position) || durable() < Some(position) {
+        if self.status.borrow().snapshot_index < Some(position) || durable_index() < Some(position) {
             self.snapshot_through(position).await?;
         }
-        let Some(through) = durable().map(|durable| durable.min(position)) else {
+        let Some(through) = durable_index().map(|durable_index| durable_index.min(position)) else {
             return Some(());
         };
         tracing::info!(through, "purging the log up to this entry");
@@ -86,7 +87,7 @@ impl Compaction {
             // Trigger the snapshot on every iteration, because openraft ignores the request while an older snapshot is
             // still being built.
             self.raft.trigger().snapshot().await.ok()?;
-            let completed = status.wait_for(|status| status.snapshot >= Some(index));
+            let completed = status.wait_for(|status| status.snapshot_index >= Some(index));
             if let Ok(completed) = timeout(RETRY_INTERVAL, completed).await {
                 return completed.ok().map(drop);
             }

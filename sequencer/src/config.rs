@@ -142,7 +142,7 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         // Set openraft's heartbeat interval to the heartbeat timeout, because openraft uses one setting for both.
         // `HeartbeatTask` triggers the actual heartbeats at the shorter, configured interval.
         heartbeat_interval: saturating::millis(if is_injected(InjectedBug::HeartbeatTimeoutIsInterval) {
-            options.heartbeat
+            options.heartbeat_interval
         } else {
             options.heartbeat_timeout()
         }),
@@ -150,9 +150,9 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         election_timeout_max: saturating::millis(lease),
         // Disable openraft's handling of quorum loss, which would stop a leader from sending after any pause longer
         // than its lease. The `contact` module handles quorum loss instead.
-        quorum_loss_probe_interval: is_injected(InjectedBug::PauseSilencesLeader)
+        quorum_loss_probe_interval: is_injected(InjectedBug::ShortPauseStopsHeartbeats)
             .then(|| saturating::millis(options.quiet_period())),
-        enable_pre_vote: Some(options.pre_vote),
+        enable_pre_vote: Some(options.is_pre_vote_enabled),
         // Do not restore leadership after a restart, because the old leader would campaign without a pre-vote and could
         // depose its successor.
         enable_leader_restore: Some(false),
@@ -162,10 +162,10 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         max_in_snapshot_log_to_keep: u64::MAX,
         // Allow many entries per message, because the log reader already limits messages by size.
         max_payload_entries: 4096,
-        backoff: Some(format!("{}ms", saturating::millis(options.heartbeat))),
+        backoff: Some(format!("{}ms", saturating::millis(options.heartbeat_interval))),
         ..openraft::Config::default()
     };
-    config.validate().map(Arc::new).map_err(|error| StartFault::Options(error.to_string()))
+    config.validate().map(Arc::new).map_err(|error| StartFault::InvalidOptions(error.to_string()))
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn votes_get_at_least_a_quarter_of_the_longest_election_timeout() {
         let options = SequencerOptions { election_timeout_min: Duration::from_millis(599), ..SequencerOptions::new(1) };
-        assert!(options.check().is_err(), "three quarters of 800 are 600");
-        assert!(SequencerOptions { election_timeout_min: Duration::from_millis(600), ..options }.check().is_ok());
+        assert!(options.validate().is_err(), "three quarters of 800 are 600");
+        assert!(SequencerOptions { election_timeout_min: Duration::from_millis(600), ..options }.validate().is_ok());
     }
 }

@@ -19,7 +19,7 @@ use crate::config::{LogId, RaftEntry, RaftNode, TypeConfig, Vote};
 use crate::fault::FatalFaultLatch;
 use crate::log_store::{self, LogStore};
 use crate::state_machine::StateMachine;
-use crate::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, SequencerOptions};
+use crate::{AppliedPosition, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, SequencerOptions};
 
 impl Default for RaftNode {
     fn default() -> Self {
@@ -28,15 +28,16 @@ impl Default for RaftNode {
 }
 
 /// The position of an empty state machine, which openraft's test suite also snapshots.
-const NOTHING_APPLIED: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
+const NOTHING_APPLIED: AppliedPosition =
+    AppliedPosition { last_entry: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
 
 /// A test state machine that stores only its applied position.
 #[derive(Debug)]
 struct PositionMachine(RocksKv);
 
 impl Machine for PositionMachine {
-    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
-        Ok(self.0.get(Table::Meta, b"applied")?.and_then(|row| Applied::decode(&row)))
+    fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
+        Ok(self.0.get(Table::Meta, b"applied")?.and_then(|row| AppliedPosition::decode(&row)))
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
@@ -44,11 +45,11 @@ impl Machine for PositionMachine {
             let membership = match &entry.kind {
                 EntryKind::Membership(membership) => membership.clone(),
                 EntryKind::Blank | EntryKind::Entry(_) => {
-                    self.applied()?.map(|applied| applied.membership).unwrap_or_default()
+                    self.applied_position()?.map(|applied| applied.membership).unwrap_or_default()
                 }
             };
-            let row = Applied { last: entry.id, membership }.encode();
-            self.0.write(WriteOptions { estimated_bytes: 0, pause: &drop }, &|changes| {
+            let row = AppliedPosition { last_entry: entry.id, membership }.encode();
+            self.0.write(WriteOptions { estimated_bytes: 0, pause_between_chunks: &drop }, &|changes| {
                 changes.put(Table::Meta, b"applied", &row)
             })?;
         }
@@ -62,7 +63,7 @@ impl Machine for PositionMachine {
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
         self.0.sync()?;
-        Ok(self.0.checkpoint(self.applied()?.unwrap_or(NOTHING_APPLIED).encode(), Box::new(|| ()))?)
+        Ok(self.0.checkpoint(self.applied_position()?.unwrap_or(NOTHING_APPLIED).encode(), Box::new(|| ()))?)
     }
 
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
@@ -73,9 +74,9 @@ impl Machine for PositionMachine {
         Ok(self.0.begin_restore(manifest)?)
     }
 
-    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault> {
         sink.finish()?;
-        Ok(self.applied()?.unwrap_or(NOTHING_APPLIED))
+        Ok(self.applied_position()?.unwrap_or(NOTHING_APPLIED))
     }
 }
 
@@ -126,9 +127,9 @@ impl RaftLogStorage<TypeConfig> for GaplessLog {
     }
 }
 
-struct FreshStores;
+struct TestStoreBuilder;
 
-impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores {
+impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for TestStoreBuilder {
     async fn build(&self) -> Result<(TempDir, GaplessLog, StateMachine), StorageError<TypeConfig>> {
         let (directory, fatal, compute) = (TempDir::new().unwrap(), FatalFaultLatch::new(), Arc::new(seams::Inline));
         // Disable the cache, so that the tests read entries back from disk.
@@ -145,5 +146,5 @@ impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores
 
 #[tokio::test]
 async fn the_stores_satisfy_the_openraft_storage_test_suite() {
-    Suite::test_all(FreshStores).await.unwrap();
+    Suite::test_all(TestStoreBuilder).await.unwrap();
 }

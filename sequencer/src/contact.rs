@@ -24,8 +24,8 @@ pub(crate) struct FollowerContact(Mutex<ContactState>);
 
 #[derive(Debug, Default)]
 struct ContactState {
-    responses: BTreeMap<NodeId, FollowerResponse>,
-    quiet_term: Option<u64>,
+    last_response_by_node: BTreeMap<NodeId, FollowerResponse>,
+    sending_paused_term: Option<u64>,
     resigned_term: Option<u64>,
 }
 
@@ -39,17 +39,17 @@ pub(crate) struct FollowerResponse {
 impl FollowerContact {
     pub(crate) fn record_response(&self, node: NodeId, sent_at: Instant) {
         self.state()
-            .responses
+            .last_response_by_node
             .insert(node, FollowerResponse { received_at: Instant::now(), latency: sent_at.elapsed() });
     }
 
     /// Updates a follower's last response time when its replication stream makes progress.
     pub(crate) fn record_progress(&self, node: NodeId) {
-        self.state().responses.entry(node).and_modify(|response| response.received_at = Instant::now());
+        self.state().last_response_by_node.entry(node).and_modify(|response| response.received_at = Instant::now());
     }
 
-    pub(crate) fn response(&self, node: NodeId) -> Option<FollowerResponse> {
-        self.state().responses.get(&node).copied()
+    pub(crate) fn last_response(&self, node: NodeId) -> Option<FollowerResponse> {
+        self.state().last_response_by_node.get(&node).copied()
     }
 
     pub(crate) fn resign(&self, term: u64) {
@@ -63,7 +63,7 @@ impl FollowerContact {
     /// Fails if the leader with this vote must not send, because it has resigned or is pausing to allow an election.
     pub(crate) fn check_may_send(&self, vote: Vote) -> Result<(), CallError> {
         let state = self.state();
-        if [state.quiet_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
+        if [state.sending_paused_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
             return Err(CallError::Unreachable("this leader has stopped sending, to allow an election".to_owned()));
         }
         Ok(())
@@ -75,22 +75,23 @@ impl FollowerContact {
 }
 
 /// Triggers heartbeats while this node leads.
-pub(crate) struct Heartbeats {
+pub(crate) struct HeartbeatTask {
     pub(crate) raft: Raft,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) contact: Arc<FollowerContact>,
+    pub(crate) follower_contact: Arc<FollowerContact>,
     pub(crate) election_backoff: Arc<ElectionBackoff>,
     pub(crate) options: Arc<SequencerOptions>,
 }
 
-impl Heartbeats {
+impl HeartbeatTask {
     /// Triggers heartbeats whenever this node leads. Returns when openraft stops.
     pub(crate) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
         let (mut known, mut without_majority) = ((0, None), Duration::ZERO);
         while leadership.wait_for(|now| now.leader == Some(self.options.id)).await.is_ok() {
-            let latest @ (term, _) = self.majority_response();
+            let latest @ (term, _) = self.last_majority_response();
             let is_unchanged = std::mem::replace(&mut known, latest) == latest;
-            without_majority = if is_unchanged { without_majority + self.options.heartbeat } else { Duration::ZERO };
+            without_majority =
+                if is_unchanged { without_majority + self.options.heartbeat_interval } else { Duration::ZERO };
             // Extend the time limit by the election backoff, because followers do not respond while they sync their
             // vote for a new leader.
             let silence_max = self.options.election_timeout_min + self.election_backoff.backoff();
@@ -98,23 +99,27 @@ impl Heartbeats {
             let is_quiet = without_majority
                 .checked_sub(silence_max)
                 .is_some_and(|over| (over.as_millis() / period).is_multiple_of(2));
-            self.contact.state().quiet_term =
-                (is_quiet && !is_injected(InjectedBug::DeafLeaderKeepsLeading)).then_some(term);
+            self.follower_contact.state().sending_paused_term =
+                (is_quiet && !is_injected(InjectedBug::IsolatedLeaderBlocksElections)).then_some(term);
             if self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            sleep(self.options.heartbeat).await;
+            sleep(self.options.heartbeat_interval).await;
         }
     }
 
     /// Returns the current term, and the time at which the leader last had contact with a majority. That time is the
     /// oldest response among the majority of voters that responded most recently.
-    fn majority_response(&self) -> (u64, Option<Instant>) {
+    fn last_majority_response(&self) -> (u64, Option<Instant>) {
         let status = self.status.borrow();
-        let received = |id: &NodeId| {
-            if *id == status.id { Some(Instant::now()) } else { self.contact.response(*id).map(|it| it.received_at) }
+        let last_response_time = |id: &NodeId| {
+            if *id == status.id {
+                Some(Instant::now())
+            } else {
+                self.follower_contact.last_response(*id).map(|it| it.received_at)
+            }
         };
-        let mut times: Vec<_> = status.members.voters.keys().map(received).collect();
+        let mut times: Vec<_> = status.members.voters.keys().map(last_response_time).collect();
         times.sort_unstable();
         (status.term, times.iter().rev().nth(times.len() / 2).copied().flatten())
     }

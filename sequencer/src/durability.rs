@@ -24,7 +24,7 @@ use crate::config::{LogId, RaftEntry, Vote};
 use crate::encoding::{self, TransferRequest};
 use crate::fault::{FatalFaultLatch, StartFault};
 use crate::log_store::{self, LogStore};
-use crate::machine::{Applied, CommittedEntry, EntryId, Machine, MachineFault};
+use crate::machine::{AppliedPosition, CommittedEntry, EntryId, Machine, MachineFault};
 use crate::options::SequencerOptions;
 use crate::sequencer::{Sequencer, SequencerDependencies};
 use crate::state_machine::{SnapshotData, StateMachine, snapshot_meta};
@@ -32,17 +32,17 @@ use crate::state_machine::{SnapshotData, StateMachine, snapshot_meta};
 /// A disk whose syncs complete only when the test allows it.
 #[derive(Debug)]
 struct StalledLog {
-    released: watch::Sender<bool>,
+    is_unblocked: watch::Sender<bool>,
     batches: Mutex<Vec<LogBatch>>,
     /// The stored committed position.
-    committed: Option<LogId>,
+    committed_log_id: Option<LogId>,
 }
 
 impl LogEngine for StalledLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
         self.batches.lock().push(batch);
-        let mut released = self.released.subscribe();
-        async move { released.wait_for(|released| *released).await.map(|_| ()).map_err(|_closed| StorageFault::Stopped) }
+        let mut unblocked = self.is_unblocked.subscribe();
+        async move { unblocked.wait_for(|unblocked| *unblocked).await.map(|_| ()).map_err(|_closed| StorageFault::Stopped) }
             .boxed()
     }
 
@@ -50,12 +50,12 @@ impl LogEngine for StalledLog {
         Ok(Vec::new())
     }
 
-    fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
+    fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
         Ok(None)
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.committed.as_ref().filter(|_| key == MetaKey::Committed).map(encoding::encode))
+        Ok(self.committed_log_id.as_ref().filter(|_| key == MetaKey::Committed).map(encoding::encode))
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -77,13 +77,13 @@ struct MachineAtIndexTen {
     restore_count: AtomicUsize,
 }
 
-fn applied(index: u64) -> Applied {
-    Applied { last: EntryId { term: 1, node: 1, index }, membership: Bytes::new() }
+fn applied_at(index: u64) -> AppliedPosition {
+    AppliedPosition { last_entry: EntryId { term: 1, node: 1, index }, membership: Bytes::new() }
 }
 
 impl Machine for MachineAtIndexTen {
-    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
-        Ok(Some(applied(10)))
+    fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
+        Ok(Some(applied_at(10)))
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
@@ -106,14 +106,14 @@ impl Machine for MachineAtIndexTen {
         Ok(Box::new(DiscardingSink))
     }
 
-    fn finish_restore(&self, _sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
+    fn finish_restore(&self, _sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault> {
         self.restore_count.fetch_add(1, Ordering::Relaxed);
-        Ok(applied(20))
+        Ok(applied_at(20))
     }
 }
 
 fn empty_snapshot(index: u64) -> Manifest {
-    Manifest::new(applied(index).encode(), Vec::new()).unwrap()
+    Manifest::new(applied_at(index).encode(), Vec::new()).unwrap()
 }
 
 #[derive(Debug)]
@@ -143,10 +143,14 @@ impl SnapshotSink for DiscardingSink {
 }
 
 fn stalled_log(committed: Option<LogId>) -> Arc<StalledLog> {
-    Arc::new(StalledLog { released: watch::Sender::new(false), batches: Mutex::default(), committed })
+    Arc::new(StalledLog {
+        is_unblocked: watch::Sender::new(false),
+        batches: Mutex::default(),
+        committed_log_id: committed,
+    })
 }
 
-fn open(machine: &Arc<MachineAtIndexTen>) -> (Arc<StalledLog>, LogStore, StateMachine) {
+fn open_stores(machine: &Arc<MachineAtIndexTen>) -> (Arc<StalledLog>, LogStore, StateMachine) {
     let engine = stalled_log(None);
     let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
     let machine: Arc<dyn Machine> = machine.clone();
@@ -156,8 +160,8 @@ fn open(machine: &Arc<MachineAtIndexTen>) -> (Arc<StalledLog>, LogStore, StateMa
     (engine, store, StateMachine::new(&options, machine, Arc::new(Inline), shared, fatal))
 }
 
-fn id(index: u64) -> LogId {
-    applied(index).last.into()
+fn log_id_at(index: u64) -> LogId {
+    applied_at(index).last_entry.into()
 }
 
 /// Returns whether `call` blocks until the stalled disk completes its sync.
@@ -168,30 +172,30 @@ async fn waits_for_the_disk<T>(engine: &StalledLog, call: impl Future<Output = s
         () = sleep(Duration::from_secs(60)) => {}
     }
     assert_eq!(engine.batches.lock().len(), 1, "it was given to the disk");
-    engine.released.send_replace(true);
+    engine.is_unblocked.send_replace(true);
     assert!(call.await.is_ok());
     true
 }
 
 async fn vote_waits_for_sync() -> bool {
-    let (engine, mut store, _machine) = open(&Arc::default());
+    let (engine, mut store, _machine) = open_stores(&Arc::default());
     waits_for_the_disk(&engine, store.save_vote(&Vote::new(3, 1))).await
 }
 
 async fn truncation_waits_for_sync() -> bool {
-    let (engine, mut store, _machine) = open(&Arc::default());
+    let (engine, mut store, _machine) = open_stores(&Arc::default());
     waits_for_the_disk(&engine, store.truncate_after(None)).await
 }
 
 /// Returns whether installing a snapshot taken at `index` replaces a state machine that is at index 10.
 async fn snapshot_replaces_state(index: u64) -> bool {
     let machine: Arc<MachineAtIndexTen> = Arc::default();
-    let (_engine, _store, mut state) = open(&machine);
+    let (_engine, _store, mut state) = open_stores(&machine);
     let snapshot = SnapshotData::Received(Box::new(DiscardingSink));
     // The test state machine always restores to index 20. Installing a snapshot with another index may therefore fail,
     // but only after the state has been replaced.
-    let installed = state.install_snapshot(&snapshot_meta(&applied(index)).unwrap(), snapshot).await;
-    assert!(installed.is_ok() || index < 20, "{installed:?}");
+    let install_result = state.install_snapshot(&snapshot_meta(&applied_at(index)).unwrap(), snapshot).await;
+    assert!(install_result.is_ok() || index < 20, "{install_result:?}");
     machine.restore_count.load(Ordering::Relaxed) > 0
 }
 
@@ -207,17 +211,17 @@ async fn a_truncation_returns_only_once_it_is_durable() {
 
 #[tokio::test(start_paused = true)]
 async fn the_log_is_not_purged_beyond_what_the_machine_could_restart_from() {
-    let (engine, mut store, _machine) = open(&Arc::default());
-    assert!(store.purge(id(11)).await.is_err());
+    let (engine, mut store, _machine) = open_stores(&Arc::default());
+    assert!(store.purge(log_id_at(11)).await.is_err());
     assert!(engine.batches.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn purged_entries_are_an_error_for_replication_and_for_the_machine() {
-    let (_engine, mut store, _machine) = open(&Arc::default());
-    let entries = (0..5).map(|index| RaftEntry { log_id: id(index), payload: EntryPayload::Blank });
+    let (_engine, mut store, _machine) = open_stores(&Arc::default());
+    let entries = (0..5).map(|index| RaftEntry { log_id: log_id_at(index), payload: EntryPayload::Blank });
     store.append(entries, IOFlushed::noop()).await.unwrap();
-    store.purge(id(2)).await.unwrap();
+    store.purge(log_id_at(2)).await.unwrap();
     let mut reader = store.get_log_reader().await;
     assert!(reader.limited_get_log_entries(2, 5).await.is_err());
     assert!(std::pin::pin!(reader.entries_stream(2..5).await).next().await.unwrap().is_err());
@@ -227,7 +231,7 @@ async fn purged_entries_are_an_error_for_replication_and_for_the_machine() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced() {
     let engine = stalled_log(None);
-    engine.released.send_replace(true);
+    engine.is_unblocked.send_replace(true);
     let dependencies = SequencerDependencies {
         transport: Arc::new(NoNetwork),
         compute: Arc::new(Inline),
@@ -235,7 +239,7 @@ async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced()
     };
     let machine = Arc::new(MachineAtIndexTen::default());
     let sequencer = Sequencer::start(SequencerOptions::new(1), dependencies, engine.clone(), machine).await.unwrap();
-    engine.released.send_replace(false);
+    engine.is_unblocked.send_replace(false);
     engine.batches.lock().clear();
     let manifest = empty_snapshot(8).encode().into();
     let offer = encoding::encode_transfer(&TransferRequest::Begin { vote: Vote::new_committed(2, 2), manifest });
@@ -268,9 +272,9 @@ async fn an_old_snapshot_does_not_replace_a_newer_state() {
 async fn a_log_with_missing_committed_entries_is_refused() {
     let machine: Arc<dyn Machine> = Arc::<MachineAtIndexTen>::default();
     let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
-    let opened = log_store::open(&options, stalled_log(Some(id(3))), Arc::new(Inline), machine, fatal);
-    let refused = opened.err().unwrap();
-    assert!(matches!(refused, StartFault::CommittedMissing { committed: 3, end: 0 }), "{refused}");
+    let open_result = log_store::open(&options, stalled_log(Some(log_id_at(3))), Arc::new(Inline), machine, fatal);
+    let fault = open_result.err().unwrap();
+    assert!(matches!(fault, StartFault::CommittedEntriesMissing { committed_index: 3, end_index: 0 }), "{fault}");
 }
 
 /// Checks that the durability tests detect the injected bugs.
@@ -302,7 +306,7 @@ async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
     let (mut store, log) =
         log_store::open(&options, stalled_log(None), Arc::new(Inline), machine, FatalFaultLatch::new()).unwrap();
     let entry = |index, bytes| crate::config::RaftEntry {
-        log_id: id(index),
+        log_id: log_id_at(index),
         payload: openraft::EntryPayload::Normal(crate::config::Payload(vec![7; bytes].into())),
     };
     let entries = [entry(0, 100), entry(1, 1 << 20), entry(2, 0)];

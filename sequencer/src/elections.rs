@@ -21,13 +21,13 @@ use crate::SequencerOptions;
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// The number of election timeouts by which a last-resort candidate delays its campaign, so that other voters can win
 /// first. It includes the extra timeout that those voters wait after seeing a longer log.
-const HEAD_START_TIMEOUTS: u32 = 4;
+const LAST_RESORT_DELAY_TIMEOUTS: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct ElectionBackoff {
-    vote_time: Duration,
-    head_start: Duration,
-    receiving_time: Duration,
+    vote_timeout: Duration,
+    last_resort_delay: Duration,
+    receive_idle_timeout: Duration,
     state: Mutex<BackoffState>,
 }
 
@@ -35,23 +35,23 @@ pub(crate) struct ElectionBackoff {
 struct BackoffState {
     term: u64,
     /// The number of terms in which this node has stored a vote since the last commit.
-    attempts: u32,
+    attempt_count: u32,
     /// The time at which the last vote was stored, and the duration of the backoff that started then.
     backoff: Option<(Instant, Duration)>,
     /// When a part of a large entry last arrived.
     last_received_at: Option<Instant>,
-    is_last_resort: bool,
+    is_last_resort_candidate: bool,
     /// The times at which this node was first and most recently granted a pre-vote during the current leader outage.
-    pre_vote_grants: Option<(Instant, Instant)>,
+    pre_vote_grant_times: Option<(Instant, Instant)>,
 }
 
 impl ElectionBackoff {
     pub(crate) fn new(options: &SequencerOptions) -> Self {
-        let head_start = options.election_timeout_max * HEAD_START_TIMEOUTS;
+        let head_start = options.election_timeout_max * LAST_RESORT_DELAY_TIMEOUTS;
         Self {
-            vote_time: options.vote_time(),
-            head_start,
-            receiving_time: options.quiet_period(),
+            vote_timeout: options.vote_timeout(),
+            last_resort_delay: head_start,
+            receive_idle_timeout: options.quiet_period(),
             state: Mutex::default(),
         }
     }
@@ -61,20 +61,21 @@ impl ElectionBackoff {
     pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
         let mut state = self.state.lock();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;
-        state.attempts = state.attempts.saturating_add(u32::from(is_new_term));
-        let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
+        state.attempt_count = state.attempt_count.saturating_add(u32::from(is_new_term));
+        let scaled_timeout =
+            self.vote_timeout * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempt_count.saturating_sub(1)));
         // Scale the backoff with this node's sync time, because the other disks are probably as slow. Cap it, so that a
         // single long stall has little effect.
-        let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
+        let wait = (sync * 3).clamp(scaled_timeout.saturating_sub(self.vote_timeout), scaled_timeout * 8);
         state.backoff = (!is_injected(InjectedBug::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
-        state.pre_vote_grants = None;
+        state.pre_vote_grant_times = None;
     }
 
     /// Resets the backoff after an entry of `term` commits, unless this node has voted in a later term.
     pub(crate) fn record_commit(&self, term: u64) {
         let mut state = self.state.lock();
         if term >= state.term {
-            (state.attempts, state.backoff) = (0, None);
+            (state.attempt_count, state.backoff) = (0, None);
         }
     }
 
@@ -85,31 +86,33 @@ impl ElectionBackoff {
     }
 
     /// Records that a part of a large entry has arrived.
-    pub(crate) fn record_arrival(&self) {
+    pub(crate) fn record_partial_entry(&self) {
         self.state.lock().last_received_at = Some(Instant::now());
     }
 
     /// Whether a large entry is arriving, which shows that the leader is running.
-    pub(crate) fn is_receiving(&self) -> bool {
-        self.state.lock().last_received_at.is_some_and(|at| at.elapsed() < self.receiving_time)
+    pub(crate) fn is_receiving_large_entry(&self) -> bool {
+        self.state.lock().last_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
     }
 
     pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
-        self.state.lock().is_last_resort = is_last_resort;
+        self.state.lock().is_last_resort_candidate = is_last_resort;
     }
 
     /// Returns whether a granted pre-vote may count towards starting an election. `requested` is the time at which the
     /// request was sent.
-    pub(crate) fn accepts_grant(&self, requested: Instant) -> bool {
-        let is_receiving = self.is_receiving();
+    pub(crate) fn accepts_pre_vote_grant(&self, requested: Instant) -> bool {
+        let is_receiving = self.is_receiving_large_entry();
         let (mut state, now) = (self.state.lock(), Instant::now());
         if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
             return false;
         }
-        let first =
-            state.pre_vote_grants.filter(|(_, latest)| now < *latest + self.head_start).map_or(now, |(first, _)| first);
-        state.pre_vote_grants = Some((first, now));
-        !state.is_last_resort || now >= first + self.head_start
+        let first_granted_at = state
+            .pre_vote_grant_times
+            .filter(|(_, latest)| now < *latest + self.last_resort_delay)
+            .map_or(now, |(first_granted_at, _)| first_granted_at);
+        state.pre_vote_grant_times = Some((first_granted_at, now));
+        !state.is_last_resort_candidate || now >= first_granted_at + self.last_resort_delay
     }
 }
 
@@ -138,19 +141,23 @@ mod tests {
     async fn an_incoming_entry_delays_elections_only_while_data_arrives() {
         let options = SequencerOptions::new(1);
         let election_backoff = ElectionBackoff::new(&options);
-        election_backoff.record_arrival();
-        assert!(election_backoff.is_receiving() && !election_backoff.accepts_grant(Instant::now()));
+        election_backoff.record_partial_entry();
+        assert!(
+            election_backoff.is_receiving_large_entry() && !election_backoff.accepts_pre_vote_grant(Instant::now())
+        );
         tokio::time::advance(options.quiet_period()).await;
-        assert!(!election_backoff.is_receiving() && election_backoff.accepts_grant(Instant::now()));
+        assert!(
+            !election_backoff.is_receiving_large_entry() && election_backoff.accepts_pre_vote_grant(Instant::now())
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_last_resort_candidate_waits_anew_in_each_outage() {
+    async fn a_last_resort_candidate_delays_its_campaign_in_every_outage() {
         let (election_backoff, mut accepted) = (ElectionBackoff::new(&SequencerOptions::new(1)), Vec::new());
         election_backoff.set_last_resort(true);
         for seconds in [0, 2, 2, 60, 2, 2] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            accepted.push(election_backoff.accepts_grant(Instant::now()));
+            accepted.push(election_backoff.accepts_pre_vote_grant(Instant::now()));
         }
         assert_eq!(accepted, [false, false, true, false, false, true]);
     }

@@ -21,17 +21,17 @@ use seams::{Address, Method};
 
 use crate::NodeId;
 use crate::config::{LeaderId, LogId, Membership, Payload, RaftEntry, RaftNode, StoredMembership, TypeConfig, Vote};
-use crate::machine::{Applied, EntryId};
+use crate::machine::{AppliedPosition, EntryId};
 use crate::status::{self, Leader, Members};
 
 /// The format version, which is the first byte of every encoding. Code that introduces a new version must still decode
 /// the old version.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The error for bytes that cannot be decoded. Contains the name of the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} cannot be read")]
-pub(crate) struct Malformed(pub(crate) &'static str);
+pub(crate) struct DecodeError(pub(crate) &'static str);
 
 /// Converts a type to and from a borsh-serialisable representation, `Form`. `from_form` returns `None` if the
 /// representation is not a valid value of the type.
@@ -43,21 +43,21 @@ pub(crate) trait EncodedForm: Sized {
 }
 
 pub(crate) fn encode<T: EncodedForm>(value: &T) -> Bytes {
-    let mut bytes = vec![VERSION];
-    write(&mut bytes, &value.to_form());
+    let mut bytes = vec![FORMAT_VERSION];
+    write_borsh(&mut bytes, &value.to_form());
     bytes.into()
 }
 
-pub(crate) fn decode<T: EncodedForm>(bytes: &[u8]) -> Result<T, Malformed> {
-    let malformed = Malformed(T::NAME);
+pub(crate) fn decode<T: EncodedForm>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let malformed = DecodeError(T::NAME);
     let (version, rest) = bytes.split_first().ok_or(malformed)?;
-    if *version != VERSION {
+    if *version != FORMAT_VERSION {
         return Err(malformed);
     }
     borsh::from_slice(rest).ok().and_then(T::from_form).ok_or(malformed)
 }
 
-fn write(bytes: &mut Vec<u8>, form: &impl BorshSerialize) {
+fn write_borsh(bytes: &mut Vec<u8>, form: &impl BorshSerialize) {
     form.serialize(bytes).expect("writing to memory does not fail");
 }
 
@@ -65,8 +65,8 @@ fn write(bytes: &mut Vec<u8>, form: &impl BorshSerialize) {
 fn read_front<F: BorshDeserialize>(bytes: &mut Bytes) -> Option<F> {
     let mut rest: &[u8] = bytes;
     let form = F::deserialize(&mut rest).ok()?;
-    let used = bytes.len() - rest.len();
-    bytes.advance(used);
+    let consumed_bytes = bytes.len() - rest.len();
+    bytes.advance(consumed_bytes);
     Some(form)
 }
 
@@ -100,18 +100,18 @@ pub(crate) struct VoteForm {
     term: u64,
     node: NodeId,
     /// Whether a majority granted the vote, so that it belongs to a leader.
-    granted: bool,
+    is_committed: bool,
 }
 
 impl From<Vote> for VoteForm {
     fn from(vote: Vote) -> Self {
-        VoteForm { term: vote.leader_id.term, node: vote.leader_id.node_id, granted: vote.committed }
+        VoteForm { term: vote.leader_id.term, node: vote.leader_id.node_id, is_committed: vote.committed }
     }
 }
 
 impl From<VoteForm> for Vote {
     fn from(form: VoteForm) -> Self {
-        Vote { leader_id: LeaderId::new(form.term, form.node), committed: form.granted }
+        Vote { leader_id: LeaderId::new(form.term, form.node), committed: form.is_committed }
     }
 }
 
@@ -128,28 +128,29 @@ impl EncodedForm for Vote {
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct MembershipForm {
-    configs: Vec<BTreeSet<NodeId>>,
-    nodes: BTreeMap<NodeId, String>,
+    voter_sets: Vec<BTreeSet<NodeId>>,
+    address_by_node: BTreeMap<NodeId, String>,
 }
 
 impl From<&Membership> for MembershipForm {
     fn from(membership: &Membership) -> Self {
         let nodes = membership.nodes().map(|(id, member)| (*id, member.address.as_str().to_owned()));
         let mut configs = membership.get_joint_config().clone();
-        if is_injected(InjectedBug::MembersInOneStep) {
+        if is_injected(InjectedBug::JointConsensusSkipped) {
             configs.drain(..configs.len().saturating_sub(1));
         }
-        MembershipForm { configs, nodes: nodes.collect() }
+        MembershipForm { voter_sets: configs, address_by_node: nodes.collect() }
     }
 }
 
 impl MembershipForm {
-    fn membership(self) -> Option<Membership> {
-        if self.configs.is_empty() && self.nodes.is_empty() {
+    fn into_membership(self) -> Option<Membership> {
+        if self.voter_sets.is_empty() && self.address_by_node.is_empty() {
             return Some(Membership::default());
         }
-        let nodes = self.nodes.into_iter().map(|(id, address)| (id, RaftNode { address: Address::new(address) }));
-        Membership::new(self.configs, nodes.collect::<BTreeMap<_, _>>()).ok()
+        let nodes =
+            self.address_by_node.into_iter().map(|(id, address)| (id, RaftNode { address: Address::new(address) }));
+        Membership::new(self.voter_sets, nodes.collect::<BTreeMap<_, _>>()).ok()
     }
 }
 
@@ -160,32 +161,32 @@ impl EncodedForm for StoredMembership {
         (self.log_id().map(EntryId::from), self.membership().into())
     }
     fn from_form((at, form): Self::Form) -> Option<Self> {
-        Some(StoredMembership::new(at.map(LogId::from), form.membership()?))
+        Some(StoredMembership::new(at.map(LogId::from), form.into_membership()?))
     }
 }
 
-impl Applied {
+impl AppliedPosition {
     /// Encodes the applied position, for storage on disk and as the label of a snapshot.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = vec![VERSION];
-        write(&mut bytes, &self.last);
+        let mut bytes = vec![FORMAT_VERSION];
+        write_borsh(&mut bytes, &self.last_entry);
         bytes.extend_from_slice(&self.membership);
         bytes.into()
     }
 
-    /// Decodes the output of [`Applied::encode`]. Returns `None` if the bytes are malformed.
+    /// Decodes the output of [`AppliedPosition::encode`]. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(encoded: &Bytes) -> Option<Self> {
         let mut rest = encoded.clone();
-        if read_front::<u8>(&mut rest)? != VERSION {
+        if read_front::<u8>(&mut rest)? != FORMAT_VERSION {
             return None;
         }
-        Some(Self { last: read_front(&mut rest)?, membership: rest })
+        Some(Self { last_entry: read_front(&mut rest)?, membership: rest })
     }
 
     /// The members at this position; `None` if they cannot be decoded.
     pub fn members(&self) -> Option<Members> {
-        Some(Members { committed: true, ..status::members(&self.stored_membership()?) })
+        Some(Members { is_committed: true, ..status::members_from_stored(&self.stored_membership()?) })
     }
 
     /// Returns the index of the log entry that set the membership.
@@ -214,10 +215,10 @@ enum EntryKindForm {
 fn write_entry(bytes: &mut Vec<u8>, entry: &RaftEntry) {
     let id = EntryId::from(entry.log_id);
     match &entry.payload {
-        EntryPayload::Blank => write(bytes, &(id, EntryKindForm::Blank)),
-        EntryPayload::Membership(membership) => write(bytes, &(id, EntryKindForm::Membership(membership.into()))),
+        EntryPayload::Blank => write_borsh(bytes, &(id, EntryKindForm::Blank)),
+        EntryPayload::Membership(membership) => write_borsh(bytes, &(id, EntryKindForm::Membership(membership.into()))),
         EntryPayload::Normal(Payload(payload)) => {
-            write(bytes, &(id, EntryKindForm::Entry));
+            write_borsh(bytes, &(id, EntryKindForm::Entry));
             bytes.extend_from_slice(payload);
         }
     }
@@ -227,7 +228,7 @@ fn read_entry(mut bytes: Bytes) -> Option<RaftEntry> {
     let (id, kind): (EntryId, EntryKindForm) = read_front(&mut bytes)?;
     let payload = match kind {
         EntryKindForm::Blank if bytes.is_empty() => EntryPayload::Blank,
-        EntryKindForm::Membership(form) if bytes.is_empty() => EntryPayload::Membership(form.membership()?),
+        EntryKindForm::Membership(form) if bytes.is_empty() => EntryPayload::Membership(form.into_membership()?),
         EntryKindForm::Entry => EntryPayload::Normal(Payload(bytes)),
         EntryKindForm::Blank | EntryKindForm::Membership(_) => return None,
     };
@@ -246,7 +247,7 @@ pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
 /// An entry as stored in the log. `written_bytes` is the total number of bytes ever written to the log, up to and
 /// including this entry. The size of any range is therefore known without reading its entries.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
+pub(crate) struct LogRecord {
     pub(crate) written_bytes: u64,
     pub(crate) entry: RaftEntry,
 }
@@ -254,25 +255,25 @@ pub(crate) struct Record {
 /// Encodes `entry` as a log record. Also returns the total bytes written to the log, including this record.
 pub(crate) fn encode_record(entry: &RaftEntry, written_before: u64) -> (Bytes, u64) {
     let mut bytes = Vec::with_capacity(entry_bytes(entry) + 9);
-    bytes.put_u8(VERSION);
+    bytes.put_u8(FORMAT_VERSION);
     bytes.put_u64_le(0);
     write_entry(&mut bytes, entry);
     let length = u64::try_from(bytes.len()).expect("a record is shorter than 2^64 bytes");
-    let written = written_before.saturating_add(length);
+    let written_bytes = written_before.saturating_add(length);
     let (_, rest) = bytes.split_at_mut(1);
     let (counter, _) = rest.split_at_mut(8);
-    counter.copy_from_slice(&written.to_le_bytes());
-    (bytes.into(), written)
+    counter.copy_from_slice(&written_bytes.to_le_bytes());
+    (bytes.into(), written_bytes)
 }
 
-pub(crate) fn decode_record(mut bytes: Bytes) -> Result<Record, Malformed> {
-    let malformed = Malformed("log record");
-    if read_front::<u8>(&mut bytes).ok_or(malformed)? != VERSION {
+pub(crate) fn decode_record(mut bytes: Bytes) -> Result<LogRecord, DecodeError> {
+    let malformed = DecodeError("log record");
+    if read_front::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
         return Err(malformed);
     }
-    let written = read_front(&mut bytes).ok_or(malformed)?;
+    let written_bytes = read_front(&mut bytes).ok_or(malformed)?;
     let entry = read_entry(bytes).ok_or(malformed)?;
-    Ok(Record { written_bytes: written, entry })
+    Ok(LogRecord { written_bytes, entry })
 }
 
 // ---- append ----
@@ -280,22 +281,22 @@ pub(crate) fn decode_record(mut bytes: Bytes) -> Result<Record, Malformed> {
 #[derive(BorshSerialize, BorshDeserialize)]
 struct AppendHeader {
     vote: VoteForm,
-    previous: Option<EntryId>,
-    committed: Option<EntryId>,
-    entries: u32,
+    previous_log_id: Option<EntryId>,
+    leader_commit: Option<EntryId>,
+    entry_count: u32,
 }
 
 pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Bytes {
     let header = AppendHeader {
         vote: request.vote.into(),
-        previous: request.prev_log_id.map(EntryId::from),
-        committed: request.leader_commit.map(EntryId::from),
-        entries: u32::try_from(request.entries.len()).expect("a message carries at most 4096 entries"),
+        previous_log_id: request.prev_log_id.map(EntryId::from),
+        leader_commit: request.leader_commit.map(EntryId::from),
+        entry_count: u32::try_from(request.entries.len()).expect("a message carries at most 4096 entries"),
     };
     let capacity = request.entries.iter().map(entry_bytes).fold(128, usize::saturating_add);
     let mut bytes = Vec::with_capacity(capacity);
-    bytes.put_u8(VERSION);
-    write(&mut bytes, &header);
+    bytes.put_u8(FORMAT_VERSION);
+    write_borsh(&mut bytes, &header);
     for entry in &request.entries {
         let start = bytes.len();
         bytes.put_u32_le(0);
@@ -308,18 +309,18 @@ pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Bytes
     bytes.into()
 }
 
-pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
-    read_append(bytes).ok_or(Malformed("append request"))
+pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
+    read_append(bytes).ok_or(DecodeError("append request"))
 }
 
 fn read_append(mut bytes: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
-    if read_front::<u8>(&mut bytes)? != VERSION {
+    if read_front::<u8>(&mut bytes)? != FORMAT_VERSION {
         return None;
     }
     let header: AppendHeader = read_front(&mut bytes)?;
     let mut entries = Vec::new();
-    let mut index = header.previous.map_or(0, |previous| previous.index.saturating_add(1));
-    for _ in 0..header.entries {
+    let mut index = header.previous_log_id.map_or(0, |previous| previous.index.saturating_add(1));
+    for _ in 0..header.entry_count {
         let length = usize::try_from(read_front::<u32>(&mut bytes)?).ok()?;
         if length > bytes.len() {
             return None;
@@ -333,8 +334,8 @@ fn read_append(mut bytes: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
     }
     bytes.is_empty().then_some(AppendEntriesRequest {
         vote: header.vote.into(),
-        prev_log_id: header.previous.map(LogId::from),
-        leader_commit: header.committed.map(LogId::from),
+        prev_log_id: header.previous_log_id.map(LogId::from),
+        leader_commit: header.leader_commit.map(LogId::from),
         entries,
     })
 }
@@ -368,7 +369,7 @@ impl AppendResponse {
     pub(crate) fn into_result(
         self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendResult<TypeConfig>, Malformed> {
+    ) -> Result<AppendResult<TypeConfig>, DecodeError> {
         let (previous, last) = (request.prev_log_id, last_log_id(request));
         let result = match self {
             Self::Success => Some(Ok(last)),
@@ -379,7 +380,7 @@ impl AppendResponse {
             Self::Conflict => previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None })),
             Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
         };
-        result.ok_or(Malformed(Self::NAME))
+        result.ok_or(DecodeError(Self::NAME))
     }
 }
 
@@ -424,35 +425,39 @@ impl EncodedForm for AppendResult<TypeConfig> {
 
 /// A Raft vote request or pre-vote request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Ballot {
+pub(crate) struct VoteMessage {
     pub(crate) is_pre_vote: bool,
     /// Whether the candidate is campaigning because of a leadership transfer. The previous leader is not encoded.
-    pub(crate) is_transfer: bool,
+    pub(crate) is_leadership_transfer: bool,
     pub(crate) request: VoteRequest<TypeConfig>,
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) struct BallotForm {
+pub(crate) struct VoteMessageForm {
     is_pre_vote: bool,
     vote: VoteForm,
-    last: Option<EntryId>,
-    leadership_transfer: bool,
+    last_log_id: Option<EntryId>,
+    is_leadership_transfer: bool,
 }
 
-impl EncodedForm for Ballot {
-    type Form = BallotForm;
+impl EncodedForm for VoteMessage {
+    type Form = VoteMessageForm;
     const NAME: &'static str = "vote request";
-    fn to_form(&self) -> BallotForm {
-        BallotForm {
+    fn to_form(&self) -> VoteMessageForm {
+        VoteMessageForm {
             is_pre_vote: self.is_pre_vote,
             vote: self.request.vote.into(),
-            last: self.request.last_log_id.map(EntryId::from),
-            leadership_transfer: self.is_transfer,
+            last_log_id: self.request.last_log_id.map(EntryId::from),
+            is_leadership_transfer: self.is_leadership_transfer,
         }
     }
-    fn from_form(form: BallotForm) -> Option<Self> {
-        let request = VoteRequest::new(form.vote.into(), form.last.map(LogId::from));
-        Some(Ballot { is_pre_vote: form.is_pre_vote, is_transfer: form.leadership_transfer, request })
+    fn from_form(form: VoteMessageForm) -> Option<Self> {
+        let request = VoteRequest::new(form.vote.into(), form.last_log_id.map(LogId::from));
+        Some(VoteMessage {
+            is_pre_vote: form.is_pre_vote,
+            is_leadership_transfer: form.is_leadership_transfer,
+            request,
+        })
     }
 }
 
@@ -479,34 +484,34 @@ impl EncodedForm for TransferLeaderRequest<TypeConfig> {
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) enum LeaderTransferForm {
+pub(crate) enum LeaderTransferResponseForm {
     Accepted,
     VoteChanged { expected: VoteForm, actual: VoteForm },
     LogNotFlushed { expected: Option<EntryId>, actual: Option<EntryId> },
 }
 
 impl EncodedForm for TransferLeaderResponse<TypeConfig> {
-    type Form = LeaderTransferForm;
+    type Form = LeaderTransferResponseForm;
     const NAME: &'static str = "leader transfer response";
-    fn to_form(&self) -> LeaderTransferForm {
+    fn to_form(&self) -> LeaderTransferResponseForm {
         match self {
-            Ok(()) => LeaderTransferForm::Accepted,
+            Ok(()) => LeaderTransferResponseForm::Accepted,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                LeaderTransferForm::VoteChanged { expected: (*expected).into(), actual: (*actual).into() }
+                LeaderTransferResponseForm::VoteChanged { expected: (*expected).into(), actual: (*actual).into() }
             }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => LeaderTransferForm::LogNotFlushed {
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => LeaderTransferResponseForm::LogNotFlushed {
                 expected: expected.map(EntryId::from),
                 actual: actual.map(EntryId::from),
             },
         }
     }
-    fn from_form(form: LeaderTransferForm) -> Option<Self> {
+    fn from_form(form: LeaderTransferResponseForm) -> Option<Self> {
         Some(match form {
-            LeaderTransferForm::Accepted => Ok(()),
-            LeaderTransferForm::VoteChanged { expected, actual } => {
+            LeaderTransferResponseForm::Accepted => Ok(()),
+            LeaderTransferResponseForm::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            LeaderTransferForm::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            LeaderTransferResponseForm::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: expected.map(LogId::from),
                 actual: actual.map(LogId::from),
             }),
@@ -574,47 +579,47 @@ pub(crate) enum TransferRequest {
     /// Offers a snapshot. The response contains the position from which to continue.
     Begin { vote: Vote, manifest: Bytes },
     /// A byte range of one snapshot file. `file` is the file's index in the manifest.
-    Piece { transfer: [u8; 32], file: u32, offset: u64, bytes: Bytes },
+    Piece { transfer_id: [u8; 32], file: u32, offset: u64, bytes: Bytes },
     /// All pieces were sent: verify and install the snapshot.
-    Finish { transfer: [u8; 32], vote: Vote },
+    Finish { transfer_id: [u8; 32], vote: Vote },
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
 enum TransferHeader {
     Begin { vote: VoteForm },
-    Piece { transfer: [u8; 32], file: u32, offset: u64 },
-    Finish { transfer: [u8; 32], vote: VoteForm },
+    Piece { transfer_id: [u8; 32], file: u32, offset: u64 },
+    Finish { transfer_id: [u8; 32], vote: VoteForm },
 }
 
 pub(crate) fn encode_transfer(request: &TransferRequest) -> Bytes {
     let (header, tail) = match request {
         TransferRequest::Begin { vote, manifest } => (TransferHeader::Begin { vote: (*vote).into() }, manifest.clone()),
-        TransferRequest::Piece { transfer, file, offset, bytes } => {
-            (TransferHeader::Piece { transfer: *transfer, file: *file, offset: *offset }, bytes.clone())
+        TransferRequest::Piece { transfer_id: transfer, file, offset, bytes } => {
+            (TransferHeader::Piece { transfer_id: *transfer, file: *file, offset: *offset }, bytes.clone())
         }
-        TransferRequest::Finish { transfer, vote } => {
-            (TransferHeader::Finish { transfer: *transfer, vote: (*vote).into() }, Bytes::new())
+        TransferRequest::Finish { transfer_id: transfer, vote } => {
+            (TransferHeader::Finish { transfer_id: *transfer, vote: (*vote).into() }, Bytes::new())
         }
     };
-    let mut encoded = vec![VERSION];
-    write(&mut encoded, &header);
+    let mut encoded = vec![FORMAT_VERSION];
+    write_borsh(&mut encoded, &header);
     let mut bytes = BytesMut::from(encoded.as_slice());
     bytes.extend_from_slice(&tail);
     bytes.freeze()
 }
 
-pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferRequest, Malformed> {
-    let malformed = Malformed("snapshot piece");
-    if read_front::<u8>(&mut bytes).ok_or(malformed)? != VERSION {
+pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferRequest, DecodeError> {
+    let malformed = DecodeError("snapshot piece");
+    if read_front::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
         return Err(malformed);
     }
     match read_front::<TransferHeader>(&mut bytes).ok_or(malformed)? {
         TransferHeader::Begin { vote } => Ok(TransferRequest::Begin { vote: vote.into(), manifest: bytes }),
-        TransferHeader::Piece { transfer, file, offset } => {
-            Ok(TransferRequest::Piece { transfer, file, offset, bytes })
+        TransferHeader::Piece { transfer_id: transfer, file, offset } => {
+            Ok(TransferRequest::Piece { transfer_id: transfer, file, offset, bytes })
         }
-        TransferHeader::Finish { transfer, vote } if bytes.is_empty() => {
-            Ok(TransferRequest::Finish { transfer, vote: vote.into() })
+        TransferHeader::Finish { transfer_id: transfer, vote } if bytes.is_empty() => {
+            Ok(TransferRequest::Finish { transfer_id: transfer, vote: vote.into() })
         }
         TransferHeader::Finish { .. } => Err(malformed),
     }
@@ -622,9 +627,9 @@ pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferRequest, Malfo
 
 /// The id of the node that sent a message. `None` if the message does not contain it or cannot be decoded.
 #[must_use]
-pub fn sender(method: Method, body: &[u8]) -> Option<NodeId> {
+pub fn message_sender(method: Method, body: &[u8]) -> Option<NodeId> {
     let (version, rest) = body.split_first()?;
-    if *version != VERSION {
+    if *version != FORMAT_VERSION {
         return None;
     }
     let mut rest = rest;

@@ -36,7 +36,7 @@ impl FatalFault {
 pub enum StartFault {
     /// The options contradict one another.
     #[error("options: {0}")]
-    Options(String),
+    InvalidOptions(String),
     /// The log cannot be used.
     #[error("log: {0}")]
     Log(#[from] StorageFault),
@@ -44,22 +44,24 @@ pub enum StartFault {
     #[error("log: {0} is not in a format that this binary can read: start the version that wrote it")]
     Encoding(&'static str),
     /// Entries are missing at the beginning of the log.
-    #[error("log: begins at {first} although it was purged through {purged:?}: replace this node, using a new node id")]
-    Hole {
+    #[error(
+        "log: begins at {first_index} although it was purged through {purged_index:?}: replace this node, using a new node id"
+    )]
+    FirstEntriesMissing {
         /// The index of the first entry in the log.
-        first: u64,
+        first_index: u64,
         /// Last index that was purged.
-        purged: Option<u64>,
+        purged_index: Option<u64>,
     },
     /// Entries are missing at the end of the log.
     #[error(
-        "log: ends before {end} although {committed} is known to be committed: replace this node, using a new node id"
+        "log: ends before {end_index} although {committed_index} is known to be committed: replace this node, using a new node id"
     )]
-    CommittedMissing {
+    CommittedEntriesMissing {
         /// The newest entry that is known to be committed.
-        committed: u64,
+        committed_index: u64,
         /// The index after the last entry present.
-        end: u64,
+        end_index: u64,
     },
     /// Recovery failed, because the log and the state machine are inconsistent or one of them reported a fault.
     #[error("recovery: {0}")]
@@ -191,11 +193,11 @@ impl FatalFaultLatch {
         self.0.subscribe()
     }
 
-    pub(crate) fn first(&self) -> Option<FatalFault> {
+    pub(crate) fn first_fault(&self) -> Option<FatalFault> {
         self.0.borrow().clone()
     }
 
-    pub(crate) fn reason(&self) -> String {
-        self.first().map_or_else(|| "shut down".to_owned(), |fault| fault.to_string())
+    pub(crate) fn stop_reason(&self) -> String {
+        self.first_fault().map_or_else(|| "shut down".to_owned(), |fault| fault.to_string())
     }
 }

@@ -47,16 +47,16 @@ mod transfers;
 mod durability;
 
 pub use alignment::align_log;
-pub use encoding::{fuzz_decoders, sender};
+pub use encoding::{fuzz_decoders, message_sender};
 pub use fault::{FatalFault, InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;
-pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
+pub use machine::{AppliedPosition, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 pub use offer::StateOffer;
 pub use options::SequencerOptions;
 pub use progress::Backlog;
 pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMetrics};
 pub use status::{Leader, Leadership, Members, RaftRole, Status};
-pub use succession::{SuccessionFault, bootstrap_after};
+pub use succession::{BootstrapFault, bootstrap_after_restore};
 pub use transfer_window::TransferWindow;
 pub use transfers::SnapshotProgress;
 

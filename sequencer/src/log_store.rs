@@ -22,13 +22,13 @@ use seams::sync::Mutex;
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 use tokio::sync::{mpsc, watch};
 
-use self::cache::Cache;
+use self::cache::EntryCache;
 pub(crate) use self::reader::LogStoreReader;
 use self::sync_times::SyncTimes;
 use self::writer::PendingWrite;
 use crate::config::{LogId, Vote};
 use crate::elections::ElectionBackoff;
-use crate::encoding::{self, EncodedForm, Malformed};
+use crate::encoding::{self, DecodeError, EncodedForm};
 use crate::fault::FatalFaultLatch;
 use crate::machine::Machine;
 use crate::{NodeId, SequencerOptions, StartFault};
@@ -39,8 +39,8 @@ const PENDING_WRITES_MAX: usize = 1024;
 
 /// The write handle of the Raft log. openraft owns the only instance.
 pub(crate) struct LogStore {
-    shared: Arc<LogStoreInner>,
-    pending: mpsc::Sender<PendingWrite>,
+    inner: Arc<LogStoreInner>,
+    pending_writes: mpsc::Sender<PendingWrite>,
 }
 
 /// The state shared by the log's writer, its readers, and the task that acknowledges durable writes.
@@ -61,40 +61,43 @@ pub(crate) struct LogStoreInner {
 #[derive(Debug, Clone)]
 struct LogStoreState {
     vote: Option<Vote>,
-    committed: Option<LogId>,
+    last_committed: Option<LogId>,
     /// Whether `last_committed` has changed since it was last queued for writing to disk.
-    committed_dirty: bool,
-    purged: Option<LogId>,
+    is_committed_dirty: bool,
+    last_purged: Option<LogId>,
     /// The id of the last entry in the log, or of the last purged entry if the log is empty.
-    last: Option<LogId>,
-    /// Total bytes ever written to the log, up to and including `last`.
+    last_log_id: Option<LogId>,
+    /// Total bytes ever written to the log, up to and including `last_log_id`.
     written_bytes: u64,
     /// The total number of bytes ever written to the log, up to and including `last_purged`.
     purged_bytes: u64,
     /// Total bytes ever written to the log, up to and including an entry that is known to be committed.
     committed_bytes: u64,
     /// The index after the last entry that is known to be synced to disk.
-    durable_end: u64,
+    durable_end_index: u64,
     /// A counter that increases with every truncation or purge, so that readers can detect concurrent removals.
     removal_count: u64,
-    cache: Cache,
+    cache: EntryCache,
     sync_times: SyncTimes,
 }
 
 impl LogStoreState {
-    fn end(&self) -> u64 {
-        index_after(self.last)
+    fn end_index(&self) -> u64 {
+        index_after(self.last_log_id)
     }
 
-    fn begin(&self) -> u64 {
-        index_after(self.purged)
+    fn begin_index(&self) -> u64 {
+        index_after(self.last_purged)
     }
 
     /// Asserts that the cache ends where the log ends, and contains every unsynced entry. Call this after every change
     /// to the cache.
     fn assert_invariants(&self) {
-        assert_eq!(self.cache.end(), self.end(), "the cache holds the end of the log");
-        assert!(self.cache.first() <= self.durable_end, "an entry stays in the cache until it is durable");
+        assert_eq!(self.cache.end_index(), self.end_index(), "the cache holds the end of the log");
+        assert!(
+            self.cache.first_index() <= self.durable_end_index,
+            "an entry stays in the cache until it is durable"
+        );
     }
 }
 
@@ -107,12 +110,12 @@ impl LogStoreInner {
         self.state.lock()
     }
 
-    pub(crate) fn committed(&self) -> Option<LogId> {
-        self.state().committed
+    pub(crate) fn last_committed(&self) -> Option<LogId> {
+        self.state().last_committed
     }
 
-    pub(crate) fn purged(&self) -> Option<LogId> {
-        self.state().purged
+    pub(crate) fn last_purged(&self) -> Option<LogId> {
+        self.state().last_purged
     }
 
     pub(crate) fn sync_time(&self) -> Option<Duration> {
@@ -133,16 +136,17 @@ impl LogStoreInner {
     /// Writes the commit index to disk now, instead of with the next append. The write is queued after the entries that
     /// it covers.
     pub(crate) async fn write_committed(&self) -> Result<(), StorageFault> {
-        let durable = {
+        let sync_completion = {
             let state = self.state();
             // Skip a commit index that is outside the log. After a snapshot is installed, the index can be ahead of the
             // log.
-            let committed = state.committed.filter(|id| (state.begin()..state.end()).contains(&id.index));
+            let committed =
+                state.last_committed.filter(|id| (state.begin_index()..state.end_index()).contains(&id.index));
             let Some(committed) = committed else { return Ok(()) };
             // Queue the write while holding the lock, so that it cannot overwrite a newer commit index.
             self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed)))
         };
-        durable.await
+        sync_completion.await
     }
 
     /// Subscribes to the log's size in bytes. Subscribers are notified only while the size exceeds `log_bytes_max`.
@@ -151,12 +155,13 @@ impl LogStoreInner {
     }
 
     fn publish_retained_bytes(&self) {
-        let retained = {
+        let retained_bytes = {
             let state = self.state();
             state.written_bytes.saturating_sub(state.purged_bytes)
         };
-        self.retained_bytes
-            .send_if_modified(|bytes| std::mem::replace(bytes, retained) != retained && retained > self.log_bytes_max);
+        self.retained_bytes.send_if_modified(|bytes| {
+            std::mem::replace(bytes, retained_bytes) != retained_bytes && retained_bytes > self.log_bytes_max
+        });
     }
 }
 
@@ -169,7 +174,7 @@ pub(crate) fn open(
     machine: Arc<dyn Machine>,
     fatal: FatalFaultLatch,
 ) -> Result<(LogStore, Arc<LogStoreInner>), StartFault> {
-    let state = load(&*engine)?;
+    let state = load_state(&*engine)?;
     let shared = Arc::new(LogStoreInner {
         engine,
         compute,
@@ -184,18 +189,18 @@ pub(crate) fn open(
     shared.publish_retained_bytes();
     let (pending, queue) = mpsc::channel(PENDING_WRITES_MAX);
     drop(seams::tasks::spawn(writer::report_durable_writes(Arc::clone(&shared), queue, fatal)));
-    Ok((LogStore { shared: Arc::clone(&shared), pending }, shared))
+    Ok((LogStore { inner: Arc::clone(&shared), pending_writes: pending }, shared))
 }
 
 /// The index range, commit position and last vote of a stored log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogExtent {
     /// The index of the first entry that is not purged.
-    pub begin: u64,
+    pub begin_index: u64,
     /// The index that the next appended entry would get.
-    pub end: u64,
+    pub end_index: u64,
     /// The index after the last entry that is stored as committed.
-    pub committed_end: u64,
+    pub committed_end_index: u64,
     /// The term and node id of the last stored vote. Later votes compare as greater.
     pub vote: (u64, NodeId),
 }
@@ -206,64 +211,71 @@ impl LogExtent {
     /// # Errors
     /// [`StartFault`] if the log cannot be read or decoded, or is missing entries.
     pub fn read(engine: &dyn LogEngine) -> Result<Self, StartFault> {
-        let state = load(engine)?;
+        let state = load_state(engine)?;
         let vote = state.vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id));
         Ok(Self {
-            begin: state.begin(),
-            end: state.end(),
-            committed_end: index_after(state.committed),
+            begin_index: state.begin_index(),
+            end_index: state.end_index(),
+            committed_end_index: index_after(state.last_committed),
             vote: vote.unwrap_or_default(),
         })
     }
 }
 
-fn load(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
-    let purged: Option<LogId> = read_meta(engine, MetaKey::Purged)?;
-    let begin = index_after(purged);
+fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
+    let last_purged: Option<LogId> = read_meta(engine, MetaKey::Purged)?;
+    let begin = index_after(last_purged);
     let mut state = LogStoreState {
         vote: read_meta(engine, MetaKey::Vote)?,
-        committed: read_meta(engine, MetaKey::Committed)?,
-        committed_dirty: false,
-        purged,
-        last: purged,
+        last_committed: read_meta(engine, MetaKey::Committed)?,
+        is_committed_dirty: false,
+        last_purged,
+        last_log_id: last_purged,
         written_bytes: 0,
         purged_bytes: 0,
         committed_bytes: 0,
-        durable_end: begin,
+        durable_end_index: begin,
         removal_count: 0,
-        cache: Cache::default(),
+        cache: EntryCache::default(),
         sync_times: SyncTimes::default(),
     };
-    if let Some((first, last)) = engine.bounds()? {
+    if let Some((first, last)) = engine.index_bounds()? {
         if first != begin {
-            return Err(StartFault::Hole { first, purged: purged.map(|id| id.index) });
+            return Err(StartFault::FirstEntriesMissing {
+                first_index: first,
+                purged_index: last_purged.map(|id| id.index),
+            });
         }
         let (first, first_bytes) = read_record(engine, first)?;
         let (last, _) = read_record(engine, last)?;
-        state.last = Some(last.entry.log_id);
+        state.last_log_id = Some(last.entry.log_id);
         state.written_bytes = last.written_bytes;
         state.committed_bytes = last.written_bytes;
         state.purged_bytes = first.written_bytes.saturating_sub(first_bytes);
-        state.durable_end = index_after(state.last);
+        state.durable_end_index = index_after(state.last_log_id);
     }
-    if let Some(committed) = state.committed.filter(|committed| index_after(Some(*committed)) > state.end()) {
-        return Err(StartFault::CommittedMissing { committed: committed.index, end: state.end() });
+    if let Some(committed) = state.last_committed.filter(|committed| index_after(Some(*committed)) > state.end_index())
+    {
+        return Err(StartFault::CommittedEntriesMissing {
+            committed_index: committed.index,
+            end_index: state.end_index(),
+        });
     }
-    state.cache.reset(state.end());
+    state.cache.reset(state.end_index());
     Ok(state)
 }
 
 fn read_meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T>, StartFault> {
     let Some(bytes) = engine.meta(key)? else { return Ok(None) };
-    encoding::decode(&bytes).map(Some).map_err(|Malformed(subject)| StartFault::Encoding(subject))
+    encoding::decode(&bytes).map(Some).map_err(|DecodeError(subject)| StartFault::Encoding(subject))
 }
 
 /// Reads the log record at `index`, and returns it with its length in bytes.
-pub(crate) fn read_record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
+pub(crate) fn read_record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::LogRecord, u64), StartFault> {
     let found = engine.read(index..index.saturating_add(1), 1)?.pop();
-    let (_, bytes) = found.ok_or(StartFault::Hole { first: index, purged: None })?;
+    let (_, bytes) = found.ok_or(StartFault::FirstEntriesMissing { first_index: index, purged_index: None })?;
     let length = u64::try_from(bytes.len()).expect("a record is shorter than 2^64 bytes");
-    let record = encoding::decode_record(bytes).map_err(|Malformed(subject)| StartFault::Encoding(subject))?;
+    let record = encoding::decode_record(bytes).map_err(|DecodeError(subject)| StartFault::Encoding(subject))?;
     Ok((record, length))
 }
 

@@ -30,9 +30,9 @@ impl fmt::Display for EntryId {
 /// The last entry and membership that a state machine has applied. The state machine stores this position atomically
 /// with the entry's effects, and uses its encoding to label snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedPosition {
     /// The last entry applied.
-    pub last: EntryId,
+    pub last_entry: EntryId,
     /// The bytes of the last applied [`EntryKind::Membership`] entry, or empty if none has been applied.
     pub membership: Bytes,
 }
@@ -51,7 +51,7 @@ pub struct CommittedEntry {
 pub enum EntryKind {
     /// The empty entry with which a new leader begins its term.
     Blank,
-    /// An encoded membership change. The state machine stores the opaque bytes in [`Applied::membership`].
+    /// An encoded membership change. The state machine stores the opaque bytes in [`AppliedPosition::membership`].
     Membership(Bytes),
     /// An application entry with the proposed bytes, which are opaque to the sequencer.
     Entry(Bytes),
@@ -65,7 +65,7 @@ pub enum EntryKind {
 pub trait Machine: Send + Sync + Debug + 'static {
     /// Returns the state machine's applied position, or `None` if no entry has been applied. After a restart, this is
     /// the position stored on disk.
-    fn applied(&self) -> Result<Option<Applied>, MachineFault>;
+    fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault>;
 
     /// Applies the next committed entries in order, and returns one response per entry, which may be empty. Each
     /// response is delivered to the entry's proposer if it is waiting on this node.
@@ -76,7 +76,7 @@ pub trait Machine: Send + Sync + Debug + 'static {
 
     /// Notifies the state machine that an entry was appended to the log. The entry may never be committed. This method
     /// runs on the async runtime, so it must not block.
-    fn appended(&self, _index: u64, _entry: &Bytes) {}
+    fn on_append(&self, _index: u64, _entry: &Bytes) {}
 
     /// Applies one entry inline, if that does not block and costs no more than waking another thread. Otherwise changes
     /// nothing and returns `None`, and the caller uses [`Machine::apply`].
@@ -91,8 +91,8 @@ pub trait Machine: Send + Sync + Debug + 'static {
     /// retains all later entries.
     fn durable_index(&self) -> Option<u64>;
 
-    /// Takes a durable and consistent snapshot of the applied state, labelled with [`Applied::encode`]. Afterwards,
-    /// [`Machine::durable_index`] is at least at that position.
+    /// Takes a durable and consistent snapshot of the applied state, labelled with [`AppliedPosition::encode`].
+    /// Afterwards, [`Machine::durable_index`] is at least at that position.
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault>;
 
     /// Returns the newest stored snapshot, even if it was taken before a restart.
@@ -106,7 +106,7 @@ pub trait Machine: Send + Sync + Debug + 'static {
     ///
     /// # Errors
     /// If the snapshot differs from its manifest, or the disk fails.
-    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault>;
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault>;
 }
 
 /// A state machine failure, which stops the node.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::config::{LeaderId, RaftMetrics, RaftNode, TypeConfig};
 use crate::encoding::ReadIndexResponse;
 use crate::fault::MemberFault;
-use crate::sequencer::{Sequencer, leader};
+use crate::sequencer::{Sequencer, leader_from_redirect};
 use crate::status::{RaftRole, Status};
 use crate::{EntryId, NodeId};
 
@@ -24,20 +24,20 @@ impl Sequencer {
     /// Adds a node that receives entries but does not vote. Returns when the change is committed. For an existing
     /// member, this succeeds only if it already has this address.
     pub async fn add_learner(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
-        self.add_learner_since(id, address, None).await
+        self.add_learner_if_leader_since(id, address, None).await
     }
 
     /// Adds a learner, provided that leadership has not changed since this node proposed the entry `since`. See
     /// [`Self::add_learner`].
     #[compiled_once]
-    pub async fn add_learner_since(
+    pub async fn add_learner_if_leader_since(
         &self,
         id: NodeId,
         address: Address,
         since: Option<EntryId>,
     ) -> Result<(), MemberFault> {
-        let _one_at_a_time = self.member_changes().lock().await;
-        let status = self.committed_members().await?;
+        let _one_at_a_time = self.membership_change_lock().lock().await;
+        let status = self.wait_for_committed_membership().await?;
         match status.members.address(id) {
             Some(known) if *known == address => return self.confirm_leadership().await,
             Some(known) => return Err(MemberFault::Refused(format!("node {id} is a member at {known}"))),
@@ -48,9 +48,9 @@ impl Sequencer {
 
     /// Changes a member's address. The caller must have verified that the member is reachable at the new address.
     #[compiled_once]
-    pub async fn move_member(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
-        let _one_at_a_time = self.member_changes().lock().await;
-        let status = self.committed_members().await?;
+    pub async fn set_member_address(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
+        let _one_at_a_time = self.membership_change_lock().lock().await;
+        let status = self.wait_for_committed_membership().await?;
         match status.members.address(id) {
             None => Err(MemberFault::Refused(format!("node {id} is not a member"))),
             Some(known) if *known == address => Ok(()),
@@ -66,25 +66,25 @@ impl Sequencer {
     /// # Errors
     /// [`MemberFault`]. Refused while the learner lags behind, because the cluster would have to wait for it.
     pub async fn promote(&self, id: NodeId) -> Result<(), MemberFault> {
-        self.promote_since(id, None).await
+        self.promote_if_leader_since(id, None).await
     }
 
     /// Promotes a learner, provided that leadership has not changed since this node proposed the entry `since`. See
     /// [`Self::promote`].
     #[compiled_once]
-    pub async fn promote_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
-        let _one_at_a_time = self.member_changes().lock().await;
-        let status = self.committed_members().await?;
-        if status.members.voters.contains_key(&id) && !status.members.changing {
+    pub async fn promote_if_leader_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
+        let _one_at_a_time = self.membership_change_lock().lock().await;
+        let status = self.wait_for_committed_membership().await?;
+        if status.members.voters.contains_key(&id) && !status.members.is_joint {
             return self.confirm_leadership().await;
         }
         if !status.members.voters.contains_key(&id) && !status.members.learners.contains_key(&id) {
             return Err(MemberFault::Refused(format!("node {id} is not a member: add it as a learner first")));
         }
         self.require_caught_up(&status, id)?;
-        if is_injected(InjectedBug::MembersInOneStep) && !status.members.voters.contains_key(&id) {
-            let replaced = status.members.voters.keys().find(|voter| **voter != self.id());
-            let remaining = status.members.voters.keys().filter(|voter| Some(*voter) != replaced);
+        if is_injected(InjectedBug::JointConsensusSkipped) && !status.members.voters.contains_key(&id) {
+            let replaced_voter = status.members.voters.keys().find(|voter| **voter != self.id());
+            let remaining = status.members.voters.keys().filter(|voter| Some(*voter) != replaced_voter);
             return self
                 .change_membership(ChangeMembers::ReplaceAllVoters(remaining.copied().chain([id]).collect()), since)
                 .await;
@@ -97,15 +97,15 @@ impl Sequencer {
     /// # Errors
     /// Refused unless a majority of the remaining voters responds.
     pub async fn remove(&self, id: NodeId) -> Result<(), MemberFault> {
-        self.remove_since(id, None).await
+        self.remove_if_leader_since(id, None).await
     }
 
     /// Removes a member, provided that leadership has not changed since this node proposed the entry `since`. See
     /// [`Self::remove`].
     #[compiled_once]
-    pub async fn remove_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
-        let _one_at_a_time = self.member_changes().lock().await;
-        let status = self.committed_members().await?;
+    pub async fn remove_if_leader_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
+        let _one_at_a_time = self.membership_change_lock().lock().await;
+        let status = self.wait_for_committed_membership().await?;
         if id == self.id() {
             return Err(MemberFault::Refused("the leader must transfer leadership before it is removed".to_owned()));
         }
@@ -117,9 +117,9 @@ impl Sequencer {
             return self.confirm_leadership().await;
         }
         let remaining: BTreeSet<NodeId> = members.voters.keys().copied().filter(|voter| *voter != id).collect();
-        let responding = self.await_majority(&remaining).await;
-        if responding * 2 <= remaining.len() {
-            let reason = format!("only {responding} of the {} remaining voters are reachable", remaining.len());
+        let responsive_count = self.await_majority(&remaining).await;
+        if responsive_count * 2 <= remaining.len() {
+            let reason = format!("only {responsive_count} of the {} remaining voters are reachable", remaining.len());
             return Err(MemberFault::Refused(reason));
         }
         self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), since).await
@@ -132,7 +132,7 @@ impl Sequencer {
     /// [`MemberFault`]. After [`MemberFault::Unknown`], this node may lead again.
     #[compiled_once]
     pub async fn transfer_leader(&self, to: NodeId, timeout: Duration) -> Result<NodeId, MemberFault> {
-        let _one_at_a_time = self.member_changes().lock().await;
+        let _one_at_a_time = self.membership_change_lock().lock().await;
         let status = self.require_leader()?;
         if to == self.id() {
             return Ok(to);
@@ -142,11 +142,11 @@ impl Sequencer {
         }
         self.require_caught_up(&status, to)?;
         let deadline = Instant::now() + timeout;
-        self.publish_transfer(to);
+        self.publish_leadership_transfer(to);
         self.raft().trigger().transfer_leader(to).await.map_err(unknown_outcome)?;
-        let mut watch = self.watch();
-        let changed = watch.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.id != status.id));
-        let successor = match timeout_at(deadline, changed).await {
+        let mut watch = self.watch_status();
+        let leader_change = watch.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.id != status.id));
+        let successor = match timeout_at(deadline, leader_change).await {
             Ok(Ok(now)) => now.leader.as_ref().map(|leader| leader.id),
             Ok(Err(_)) | Err(_) => None,
         };
@@ -168,16 +168,17 @@ impl Sequencer {
 
     /// Waits until the current membership is committed, and returns the status. An uncommitted change may be undone, so
     /// it must not be reported as complete.
-    async fn committed_members(&self) -> Result<Status, MemberFault> {
-        let mut watch = self.watch();
+    async fn wait_for_committed_membership(&self) -> Result<Status, MemberFault> {
+        let mut watch = self.watch_status();
         // Also wait for the leader to commit an entry of its own term, because openraft refuses membership changes
         // until then.
-        let is_ready = |now: &Status| now.members.committed && now.committed.is_some_and(|id| id.term == now.term);
+        let is_ready =
+            |now: &Status| now.members.is_committed && now.last_committed.is_some_and(|id| id.term == now.term);
         let committed_members = watch.wait_for(|now| now.role != RaftRole::Leader || is_ready(now));
         // Ignore a timeout, because the status is checked again below.
         drop(timeout(self.options().election_timeout_max, committed_members).await);
         let status = self.require_leader()?;
-        if status.members.committed { Ok(status) } else { Err(MemberFault::InProgress) }
+        if status.members.is_committed { Ok(status) } else { Err(MemberFault::InProgress) }
     }
 
     /// Confirms with a majority that this node still leads. Needed before reporting success when there is nothing to
@@ -197,17 +198,17 @@ impl Sequencer {
         if id == self.id() {
             return Ok(());
         }
-        let matched = status.replicated.get(&id).copied().flatten();
+        let match_index = status.match_index_by_node.get(&id).copied().flatten();
         // Refuse a node that needs a snapshot, because the transfer may be slow even if the node lags by only a few
         // entries.
-        if matched < status.purged {
+        if match_index < status.purged_index {
             return Err(MemberFault::Refused(format!("node {id} has yet to receive a snapshot")));
         }
         // Refuse a node with an empty log, because it would not grant votes.
-        let Some(matched) = matched else {
+        let Some(match_index) = match_index else {
             return Err(MemberFault::Refused(format!("node {id} has not stored an entry yet")));
         };
-        let lag = status.last_log.unwrap_or(0).saturating_sub(matched);
+        let lag = status.last_log_index.unwrap_or(0).saturating_sub(match_index);
         let lag_max = self.options().promote_lag_entries_max;
         if lag > lag_max {
             let reason = format!("node {id} lags by {lag} entries; the limit is {lag_max}");
@@ -222,17 +223,20 @@ impl Sequencer {
         let deadline = Instant::now() + self.options().election_timeout_max;
         loop {
             let silence_max = self.options().election_timeout_max;
-            let responding = voters.iter().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
-            if responding * 2 > voters.len() || Instant::now() >= deadline {
-                return responding;
+            let responsive_count =
+                voters.iter().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
+            if responsive_count * 2 > voters.len() || Instant::now() >= deadline {
+                return responsive_count;
             }
-            sleep(self.options().heartbeat).await;
+            sleep(self.options().heartbeat_interval).await;
         }
     }
 
     /// Whether a voter has responded to this leader within `time`.
     pub(crate) fn has_responded_within(&self, id: NodeId, time: Duration) -> bool {
-        if id == self.id() || self.contact().response(id).is_some_and(|it| it.received_at.elapsed() <= time) {
+        if id == self.id()
+            || self.follower_contact().last_response(id).is_some_and(|it| it.received_at.elapsed() <= time)
+        {
             return true;
         }
         let metrics = self.raft().metrics();
@@ -243,7 +247,7 @@ impl Sequencer {
     async fn change_membership(&self, change: MembershipChange, since: Option<EntryId>) -> Result<(), MemberFault> {
         let same_leader =
             since.map(|id| Precondition::CommittedLeaderId { committed_leader_id: LeaderId::new(id.term, id.node) });
-        self.raft().change_membership_if(change, false, same_leader).await.map(drop).map_err(member_fault)
+        self.raft().change_membership_if(change, false, same_leader).await.map(drop).map_err(to_member_fault)
     }
 }
 
@@ -257,13 +261,13 @@ fn unknown_outcome(error: impl ToString) -> MemberFault {
     MemberFault::Unknown(error.to_string())
 }
 
-fn member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberFault {
+fn to_member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberFault {
     let error = match error {
         RaftError::Fatal(fatal) => return unknown_outcome(fatal),
         RaftError::APIError(error) => error,
     };
     match error {
-        ClientWriteError::ForwardToLeader(forward) => MemberFault::NotLeader { leader: leader(&forward) },
+        ClientWriteError::ForwardToLeader(forward) => MemberFault::NotLeader { leader: leader_from_redirect(&forward) },
         ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         ) => MemberFault::InProgress,

@@ -18,7 +18,7 @@ use seams::{Address, CallError, Transport};
 
 pub(crate) use self::peer::PeerConnection;
 use self::peer::{AppendTimeout, Reachability};
-pub(crate) use self::serve::{NOT_SERVED, STOPPED, UNREADABLE, refused};
+pub(crate) use self::serve::{MALFORMED_REQUEST, METHOD_NOT_SERVED, NODE_STOPPED, refusal_error};
 pub(crate) use self::waiters::CommitWaiters;
 use crate::NodeId;
 use crate::config::{RaftNode, TypeConfig};
@@ -26,33 +26,33 @@ use crate::contact::FollowerContact;
 use crate::elections::ElectionBackoff;
 use crate::options::SequencerOptions;
 use crate::state_machine::StateMachine;
-use crate::transfers::Transfers;
+use crate::transfers::SnapshotTransfers;
 
 /// Creates the connections to other nodes.
 pub(crate) struct PeerFactory {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
-    pub(crate) transfers: Transfers,
-    pub(crate) waiters: Arc<CommitWaiters>,
-    pub(crate) contact: Arc<FollowerContact>,
+    pub(crate) snapshot_transfers: SnapshotTransfers,
+    pub(crate) commit_waiters: Arc<CommitWaiters>,
+    pub(crate) follower_contact: Arc<FollowerContact>,
     pub(crate) election_backoff: Arc<ElectionBackoff>,
 }
 
 impl PeerFactory {
-    fn peer(&self, id: NodeId, address: &Address, pipelined: bool) -> PeerConnection {
+    fn create_connection(&self, id: NodeId, address: &Address, pipelined: bool) -> PeerConnection {
         PeerConnection {
             id,
             transport: Arc::clone(&self.transport),
             options: Arc::clone(&self.options),
             state_machine: self.state_machine.clone(),
-            transfers: self.transfers.clone(),
+            snapshot_transfers: self.snapshot_transfers.clone(),
             address: address.clone(),
-            waiters: Arc::clone(&self.waiters),
-            pipelined,
+            commit_waiters: Arc::clone(&self.commit_waiters),
+            is_pipelined: pipelined,
             reachability: Reachability::default(),
-            probes: 0,
-            contact: Arc::clone(&self.contact),
+            probe_count: 0,
+            follower_contact: Arc::clone(&self.follower_contact),
             election_backoff: Arc::clone(&self.election_backoff),
             append_timeout: AppendTimeout::new(self.options.append_timeout),
         }
@@ -63,11 +63,11 @@ impl RaftNetworkFactory<TypeConfig> for PeerFactory {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, target: NodeId, member: &RaftNode) -> PeerConnection {
-        self.peer(target, &member.address, true)
+        self.create_connection(target, &member.address, true)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, member: &RaftNode) -> PeerConnection {
-        self.peer(target, &member.address, false)
+        self.create_connection(target, &member.address, false)
     }
 }
 
@@ -80,6 +80,6 @@ fn rpc_error(error: &CallError) -> RPCError<TypeConfig> {
     }
 }
 
-fn decode_error(error: &crate::encoding::Malformed) -> RPCError<TypeConfig> {
+fn decode_error(error: &crate::encoding::DecodeError) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }

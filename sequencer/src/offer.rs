@@ -14,10 +14,10 @@ use storage::{Manifest, SnapshotSink, SnapshotSource};
 
 use crate::config::Vote;
 use crate::encoding::{self, TransferRequest};
-use crate::network::refused;
-use crate::snapshot_transfer::DEFERRED;
+use crate::network::refusal_error;
+use crate::snapshot_transfer::SNAPSHOT_DEFERRED;
 use crate::state_machine::{self, RaftSnapshot, SnapshotData};
-use crate::{Applied, Members, NodeId, Sequencer};
+use crate::{AppliedPosition, Members, NodeId, Sequencer};
 
 /// A leader's offer to replicate its state to this node: the first message of a snapshot transfer, or an append to an
 /// empty log.
@@ -39,8 +39,8 @@ impl StateOffer {
 
     /// Returns the error that tells the leader to offer its state again later.
     #[must_use]
-    pub fn deferral() -> CallError {
-        refused(DEFERRED, "this node is fetching a state co-signed by other members")
+    pub fn deferral_error() -> CallError {
+        refusal_error(SNAPSHOT_DEFERRED, "this node is fetching a state co-signed by other members")
     }
 
     /// Returns whether a [`seams::Method::RaftSnapshotChunk`] message continues a snapshot transfer, rather than
@@ -67,15 +67,15 @@ impl StateOffer {
         let Ok(TransferRequest::Begin { vote, manifest }) = encoding::decode_transfer(body.clone()) else {
             return None;
         };
-        let position = Applied::decode(Manifest::decode(&manifest)?.label())?;
-        Some(Self { vote, index: position.last.index, members: position.members().unwrap_or_default() })
+        let position = AppliedPosition::decode(Manifest::decode(&manifest)?.label())?;
+        Some(Self { vote, index: position.last_entry.index, members: position.members().unwrap_or_default() })
     }
 }
 
 impl Sequencer {
     /// Whether this node still needs the offered state. Once false, the result stays false.
     #[must_use]
-    pub fn needs_offer(&self, offer: &StateOffer) -> bool {
+    pub fn needs_offered_state(&self, offer: &StateOffer) -> bool {
         let current_vote = self.raft().metrics().borrow_watched().vote;
         offer.vote.partial_cmp(&current_vote).is_some_and(Ordering::is_ge)
             && *self.watch_applied().borrow() < Some(offer.index)
@@ -84,15 +84,15 @@ impl Sequencer {
     /// Installs the independently fetched state in `sink` instead of the state that the leader offered. `position` must
     /// be committed.
     #[compiled_once]
-    pub async fn install(
+    pub async fn install_fetched_state(
         &self,
         offer: &StateOffer,
-        position: &Applied,
+        position: &AppliedPosition,
         sink: Box<dyn SnapshotSink>,
     ) -> Result<(), String> {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let vote = if metrics.vote.committed && metrics.vote > offer.vote { metrics.vote } else { offer.vote };
-        let (last, committed) = (position.last, self.status().committed);
+        let (last, committed) = (position.last_entry, self.status().last_committed);
         // Check openraft's preconditions here, because openraft panics if they are violated.
         let is_covered_by_vote =
             vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
@@ -113,7 +113,7 @@ impl Sequencer {
     #[compiled_once]
     pub async fn offered_snapshot(&self) -> Result<Arc<dyn SnapshotSource>, String> {
         let machine = self.state_machine().clone();
-        let offered = seams::tasks::spawn(async move { machine.snapshot_to_offer().await }).await;
-        offered.ok().and_then(Result::ok).ok_or_else(|| self.stop_reason())
+        let snapshot_result = seams::tasks::spawn(async move { machine.snapshot_to_offer().await }).await;
+        snapshot_result.ok().and_then(Result::ok).ok_or_else(|| self.stop_reason())
     }
 }

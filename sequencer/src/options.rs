@@ -16,7 +16,7 @@ pub struct SequencerOptions {
     /// The id of this node.
     pub id: NodeId,
     /// Interval at which the leader sends heartbeats.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// The shortest time without heartbeats after which a follower starts an election. The actual timeout is random, up
     /// to [`Self::election_timeout_max`].
     ///
@@ -33,7 +33,7 @@ pub struct SequencerOptions {
     pub election_timeout_max: Duration,
     /// Whether Raft's pre-vote phase is enabled. It prevents a node that reconnects after a network failure from
     /// deposing the leader.
-    pub pre_vote: bool,
+    pub is_pre_vote_enabled: bool,
     /// The time without progress after which a follower's replication stream is reopened. The timeout grows for a
     /// follower with a slow disk.
     pub append_timeout: Duration,
@@ -70,10 +70,10 @@ impl SequencerOptions {
     pub fn new(id: NodeId) -> Self {
         SequencerOptions {
             id,
-            heartbeat: Duration::from_millis(50),
+            heartbeat_interval: Duration::from_millis(50),
             election_timeout_min: Duration::from_millis(650),
             election_timeout_max: Duration::from_millis(800),
-            pre_vote: true,
+            is_pre_vote_enabled: true,
             append_timeout: Duration::from_secs(5),
             snapshot_piece_timeout: Duration::from_secs(10),
             snapshot_install_timeout: Duration::from_secs(600),
@@ -94,8 +94,8 @@ impl SequencerOptions {
     /// also allow for slow disks.
     pub fn set_rtt_max(&mut self, rtt: Duration) {
         let rtt_ms = saturating::to_u32(rtt.as_millis()).max(DEFAULT_RTT_MS);
-        let Self { heartbeat, election_timeout_min, election_timeout_max, .. } = Self::new(self.id);
-        [self.heartbeat, self.election_timeout_min, self.election_timeout_max] =
+        let Self { heartbeat_interval: heartbeat, election_timeout_min, election_timeout_max, .. } = Self::new(self.id);
+        [self.heartbeat_interval, self.election_timeout_min, self.election_timeout_max] =
             [heartbeat, election_timeout_min, election_timeout_max].map(|time| time * rtt_ms / DEFAULT_RTT_MS);
     }
 
@@ -107,12 +107,12 @@ impl SequencerOptions {
     /// Returns how long the leader waits for a heartbeat response before sending the next heartbeat: about two round
     /// trips. openraft requires this to be shorter than the vote timeout.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
-        (self.vote_time() * 4 / 5).max(self.heartbeat)
+        (self.vote_timeout() * 4 / 5).max(self.heartbeat_interval)
     }
 
     /// Returns the time that a candidate has to collect votes on its first attempt, which takes two syncs and a round
     /// trip.
-    pub fn vote_time(&self) -> Duration {
+    pub fn vote_timeout(&self) -> Duration {
         self.election_timeout_min.saturating_sub(self.election_timeout_max / 2)
     }
 
@@ -123,10 +123,10 @@ impl SequencerOptions {
     }
 
     /// # Errors
-    /// [`StartFault::Options`] if two options contradict each other.
-    pub(crate) fn check(&self) -> Result<(), StartFault> {
+    /// [`StartFault::InvalidOptions`] if two options contradict each other.
+    pub(crate) fn validate(&self) -> Result<(), StartFault> {
         let rules = [
-            (self.heartbeat >= Duration::from_millis(1), "heartbeat is at least 1 ms"),
+            (self.heartbeat_interval >= Duration::from_millis(1), "heartbeat is at least 1 ms"),
             (
                 self.election_timeout_min < self.election_timeout_max,
                 "election_timeout_min is shorter than election_timeout_max",
@@ -136,7 +136,7 @@ impl SequencerOptions {
                 "election_timeout_min is at least three quarters of election_timeout_max",
             ),
             (
-                self.heartbeat * 2 <= self.election_timeout_max / 2,
+                self.heartbeat_interval * 2 <= self.election_timeout_max / 2,
                 "two heartbeats fit into half of election_timeout_max",
             ),
             (self.log_bytes_keep < self.log_bytes_max, "log_bytes_keep is smaller than log_bytes_max"),
@@ -146,7 +146,7 @@ impl SequencerOptions {
             (self.apply_entries_max > 0, "apply_entries_max is not 0"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
-            Some((_, rule)) => Err(StartFault::Options(format!("required: {rule}"))),
+            Some((_, rule)) => Err(StartFault::InvalidOptions(format!("required: {rule}"))),
             None => Ok(()),
         }
     }

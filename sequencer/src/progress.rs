@@ -14,18 +14,18 @@ use crate::{NodeId, Sequencer, encoding};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backlog {
     /// The approximate size of the entries that are not committed.
-    pub bytes: u64,
+    pub uncommitted_bytes: u64,
     /// Whether a majority has confirmed the leader within an election timeout. If not, it serves neither writes nor reads.
-    pub is_confirmed: bool,
+    pub is_leadership_confirmed: bool,
 }
 
 impl Sequencer {
     /// Returns this node's backlog of uncommitted entries. The result is meaningful only on the leader.
     pub fn backlog(&self) -> Backlog {
-        let confirmed = self.raft().metrics().borrow_watched().last_quorum_acked;
+        let last_quorum_ack = self.raft().metrics().borrow_watched().last_quorum_acked;
         let is_confirmed =
-            confirmed.is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.options().election_timeout_max);
-        Backlog { bytes: self.log().uncommitted_bytes(), is_confirmed }
+            last_quorum_ack.is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.options().election_timeout_max);
+        Backlog { uncommitted_bytes: self.log().uncommitted_bytes(), is_leadership_confirmed: is_confirmed }
     }
 
     /// Returns the shortest sync duration among the latest log writes, or `None` if there are no recent writes.
@@ -35,7 +35,7 @@ impl Sequencer {
 
     /// Sets whether this node campaigns only as a last resort, after no other node has won for several election
     /// timeouts.
-    pub fn set_last_resort(&self, is_last_resort: bool) {
+    pub fn set_last_resort_candidate(&self, is_last_resort: bool) {
         self.log().election_backoff.set_last_resort(is_last_resort);
     }
 
@@ -47,15 +47,15 @@ impl Sequencer {
         if (vote.leader_id.term, vote.leader_id.node_id) != (term, self.id()) {
             return;
         }
-        self.publish_transfer(successor);
+        self.publish_leadership_transfer(successor);
         // Start the leadership transfer in a separate task, because openraft may be blocked on the disk.
         let raft = self.raft().clone();
         drop(seams::tasks::spawn(async move { raft.trigger().transfer_leader(successor).await }));
-        let mut statuses = self.watch();
-        if timeout(self.options().vote_time(), statuses.wait_for(|now| now.term != term)).await.is_ok() {
+        let mut statuses = self.watch_status();
+        if timeout(self.options().vote_timeout(), statuses.wait_for(|now| now.term != term)).await.is_ok() {
             return;
         }
-        self.contact().resign(term);
+        self.follower_contact().resign(term);
         let Some(at) = self.status().members.address(successor).cloned() else { return };
         // Omit the last log id, so that the successor campaigns even if it lags. This is safe, because voters still
         // compare their logs with the successor's.

@@ -23,7 +23,7 @@ impl Sequencer {
     #[compiled_once]
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, ReadFault> {
         if is_injected(InjectedBug::ReadWithoutMajority) {
-            return Ok(self.status().applied.map_or(0, |applied| applied.index));
+            return Ok(self.status().last_applied.map_or(0, |applied| applied.index));
         }
         let deadline = Instant::now() + timeout;
         let lookup = async {
@@ -50,9 +50,9 @@ impl Sequencer {
     /// # Errors
     /// [`ReadFault::Timeout`] and [`ReadFault::Stopped`].
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), ReadFault> {
-        let mut applied = self.watch_applied();
-        let waiting = applied.wait_for(|applied| *applied >= Some(index));
-        match tokio::time::timeout(timeout, waiting).await {
+        let mut applied_index = self.watch_applied();
+        let wait_for_index = applied_index.wait_for(|applied_index| *applied_index >= Some(index));
+        match tokio::time::timeout(timeout, wait_for_index).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_closed)) => Err(ReadFault::Stopped(self.stop_reason())),
             Err(_elapsed) => Err(ReadFault::Timeout),
@@ -61,7 +61,7 @@ impl Sequencer {
 
     /// Waits until a status update reports a leader other than `leader`.
     async fn wait_for_new_leader(&self, leader: &Leader) {
-        let mut status = self.watch();
+        let mut status = self.watch_status();
         status.mark_unchanged();
         while status.changed().await.is_ok() {
             if status.borrow_and_update().leader.as_ref().is_some_and(|now| now.id != leader.id) {
@@ -91,7 +91,7 @@ impl Sequencer {
         match self.raft().get_read_linearizer(option).await {
             Ok(linearizer) => Ok(ReadIndexResponse::Index(linearizer.read_log_id().index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Ok(ReadIndexResponse::NotLeader(crate::sequencer::leader(&forward)))
+                Ok(ReadIndexResponse::NotLeader(crate::sequencer::leader_from_redirect(&forward)))
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(error))) => {
                 Ok(ReadIndexResponse::NoMajority(error.to_string()))

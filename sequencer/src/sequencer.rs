@@ -24,17 +24,19 @@ use tokio::time::{Instant, timeout_at};
 use crate::NodeId;
 use crate::compaction::Compaction;
 use crate::config::{Payload, RaftMetrics, RaftNode, Response, SeamsRuntime, TypeConfig, raft_config};
-use crate::contact::{FollowerContact, Heartbeats};
+use crate::contact::{FollowerContact, HeartbeatTask};
 use crate::encoding;
 use crate::fault::{FatalFault, FatalFaultLatch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
 use crate::machine::{EntryId, Machine};
-use crate::network::{CommitWaiters, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, refused, serve};
+use crate::network::{
+    CommitWaiters, MALFORMED_REQUEST, METHOD_NOT_SERVED, NODE_STOPPED, PeerFactory, refusal_error, serve,
+};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer::{self, SnapshotReceiver};
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::{Leader, Leadership, RaftRole, Status, StatusReader};
-use crate::transfers::{SnapshotProgress, Transfers};
+use crate::transfers::{SnapshotProgress, SnapshotTransfers};
 
 /// The number of election timeouts without contact after which the leader is considered lost. This allows for an
 /// election, and for an occasionally overloaded host.
@@ -68,11 +70,11 @@ pub struct SequencerMetrics {
     /// The total size of the proposals that are waiting to be committed. It is non-zero only on the leader.
     pub proposed_bytes: u64,
     /// Time taken to make each snapshot.
-    pub snapshots: Distribution,
+    pub snapshot_durations: Distribution,
 }
 
 /// A shared handle to one Raft member. The member runs until [`Sequencer::shutdown`] is called, its task group ends, or
-/// a fault stops it ([`Sequencer::fatal`]).
+/// a fault stops it ([`Sequencer::watch_fatal_fault`]).
 #[derive(Clone)]
 pub struct Sequencer(OpaqueArc<SequencerInner>);
 
@@ -85,15 +87,15 @@ struct SequencerInner {
     snapshot_receiver: SnapshotReceiver,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<Leadership>,
-    transfer_target: watch::Sender<Option<NodeId>>,
-    waiters: Arc<CommitWaiters>,
-    contact: Arc<FollowerContact>,
-    transfers: Transfers,
-    fatal: FatalFaultLatch,
+    leadership_transfer_target: watch::Sender<Option<NodeId>>,
+    commit_waiters: Arc<CommitWaiters>,
+    follower_contact: Arc<FollowerContact>,
+    snapshot_transfers: SnapshotTransfers,
+    fatal_fault: FatalFaultLatch,
     /// Limits the total size of pending proposals, with one permit per byte.
     proposal_permits: Semaphore,
-    member_changes: Mutex<()>,
-    seed: AtomicU64,
+    membership_change_lock: Mutex<()>,
+    next_rng_seed: AtomicU64,
 }
 
 impl fmt::Debug for Sequencer {
@@ -116,7 +118,7 @@ impl Sequencer {
         log: Arc<dyn LogEngine>,
         machine: Arc<dyn Machine>,
     ) -> Result<Self, StartFault> {
-        options.check()?;
+        options.validate()?;
         let config = raft_config(&options)?;
         let options = Arc::new(options);
         let fatal = FatalFaultLatch::new();
@@ -125,27 +127,27 @@ impl Sequencer {
         let state_machine =
             StateMachine::new(&options, Arc::clone(&machine), Arc::clone(&compute), Arc::clone(&log), fatal.clone());
         state_machine.open().await.map_err(|fault| StartFault::Recovery(FatalFault::Machine(fault)))?;
-        let transfers = Transfers::default();
+        let transfers = SnapshotTransfers::default();
         let (waiters, contact) = (Arc::default(), Arc::default());
         let network = PeerFactory {
-            contact: Arc::clone(&contact),
+            follower_contact: Arc::clone(&contact),
             election_backoff: Arc::clone(&log.election_backoff),
-            waiters: Arc::clone(&waiters),
+            commit_waiters: Arc::clone(&waiters),
             transport: Arc::clone(&transport),
             options: Arc::clone(&options),
             state_machine: state_machine.clone(),
-            transfers: transfers.clone(),
+            snapshot_transfers: transfers.clone(),
         };
         let raft = Raft::new(options.id, config, network, store, state_machine.clone());
         let raft = with_rng_seed(next_u64(&*entropy), raft).await.map_err(|error| {
-            StartFault::Recovery(fatal.first().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
+            StartFault::Recovery(fatal.first_fault().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
         })?;
 
-        let (status, leadership) = watch_status(&raft, fatal.clone());
-        let heartbeats = Heartbeats {
+        let (status, leadership) = spawn_status_publisher(&raft, fatal.clone());
+        let heartbeats = HeartbeatTask {
             raft: raft.clone(),
             status: status.clone(),
-            contact: Arc::clone(&contact),
+            follower_contact: Arc::clone(&contact),
             election_backoff: Arc::clone(&log.election_backoff),
             options: Arc::clone(&options),
         };
@@ -156,7 +158,7 @@ impl Sequencer {
             machine,
             compute,
             status: status.clone(),
-            transfers: transfers.clone(),
+            snapshot_transfers: transfers.clone(),
             options: Arc::clone(&options),
         };
         drop(seams::tasks::spawn(compaction.run()));
@@ -168,14 +170,14 @@ impl Sequencer {
             log,
             status,
             leadership,
-            transfer_target: watch::Sender::new(None),
-            waiters,
-            contact,
-            transfers,
-            fatal,
+            leadership_transfer_target: watch::Sender::new(None),
+            commit_waiters: waiters,
+            follower_contact: contact,
+            snapshot_transfers: transfers,
+            fatal_fault: fatal,
             proposal_permits: Semaphore::new(options.proposal_bytes_max),
-            member_changes: Mutex::new(()),
-            seed: AtomicU64::new(next_u64(&*entropy)),
+            membership_change_lock: Mutex::new(()),
+            next_rng_seed: AtomicU64::new(next_u64(&*entropy)),
             options,
         })))
     }
@@ -189,7 +191,7 @@ impl Sequencer {
         // Ignore errors from both waits. They fail only if the node has stopped, which is reported separately as a
         // fatal fault.
         if has_voters.await.unwrap_or_default() {
-            drop(self.watch().wait_for(|status| !status.members.voters.is_empty()).await);
+            drop(self.watch_status().wait_for(|status| !status.members.voters.is_empty()).await);
         }
     }
 
@@ -218,24 +220,24 @@ impl Sequencer {
     #[compiled_once]
     pub async fn propose(&self, entry: Bytes, deadline: Instant) -> Result<ProposeResult, ProposeFault> {
         let _permits = self.acquire_permits(entry.len())?;
-        let written = timeout_at(deadline, self.0.raft.client_write(Payload(entry))).await;
-        let Ok(written) = written else {
+        let write_result = timeout_at(deadline, self.0.raft.client_write(Payload(entry))).await;
+        let Ok(write_result) = write_result else {
             return Err(ProposeFault::Unknown("no response before the deadline".to_owned()));
         };
-        match written {
-            Ok(written) => {
-                let Response(response) = written.data;
-                Ok(ProposeResult { id: written.log_id.into(), response })
+        match write_result {
+            Ok(write_result) => {
+                let Response(response) = write_result.data;
+                Ok(ProposeResult { id: write_result.log_id.into(), response })
             }
             Err(RaftError::Fatal(_)) => Err(ProposeFault::Unknown(self.stop_reason())),
-            Err(RaftError::APIError(error)) => Err(propose_fault(error)),
+            Err(RaftError::APIError(error)) => Err(to_propose_fault(error)),
         }
     }
 
     /// Records on the leader that a follower is waiting to apply an entry. For a short time, the leader then sends each
     /// new commit index immediately instead of with the next entries.
     pub fn record_waiting_follower(&self) {
-        self.0.waiters.record_waiting_follower();
+        self.0.commit_waiters.record_waiting_follower();
     }
 
     fn acquire_permits(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
@@ -244,8 +246,8 @@ impl Sequencer {
             return Err(ProposeFault::TooLarge { bytes, bytes_max });
         }
         let permits = u32::try_from(bytes).expect("options are checked: an entry is below 4 GiB");
-        let overloaded = |_full| ProposeFault::Overloaded { retry_after: self.0.options.heartbeat };
-        self.0.proposal_permits.try_acquire_many(permits).map_err(overloaded)
+        let overloaded_fault = |_full| ProposeFault::Overloaded { retry_after: self.0.options.heartbeat_interval };
+        self.0.proposal_permits.try_acquire_many(permits).map_err(overloaded_fault)
     }
 
     /// The id of this node.
@@ -256,11 +258,12 @@ impl Sequencer {
     /// Returns this node's current sequencer metrics.
     pub fn metrics(&self) -> SequencerMetrics {
         let count = |length: usize| saturating::to_u64(length);
-        let taken = self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
+        let used_permits =
+            self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
         SequencerMetrics {
             log_bytes: *self.0.log.watch_retained_bytes().borrow(),
-            proposed_bytes: count(taken),
-            snapshots: self.0.state_machine.snapshot_times().distribution(),
+            proposed_bytes: count(used_permits),
+            snapshot_durations: self.0.state_machine.snapshot_durations().distribution(),
         }
     }
 
@@ -277,16 +280,16 @@ impl Sequencer {
 
     /// Subscribes to the target node of each leadership transfer. Every voter observes transfers, because the leader
     /// notifies them all.
-    pub fn watch_transfers(&self) -> watch::Receiver<Option<NodeId>> {
-        self.0.transfer_target.subscribe()
+    pub fn watch_leadership_transfers(&self) -> watch::Receiver<Option<NodeId>> {
+        self.0.leadership_transfer_target.subscribe()
     }
 
-    pub(crate) fn publish_transfer(&self, target: NodeId) {
-        self.0.transfer_target.send_replace(Some(target));
+    pub(crate) fn publish_leadership_transfer(&self, target: NodeId) {
+        self.0.leadership_transfer_target.send_replace(Some(target));
     }
 
     /// Watches the status of the node.
-    pub fn watch(&self) -> watch::Receiver<Status> {
+    pub fn watch_status(&self) -> watch::Receiver<Status> {
         self.0.status.clone()
     }
 
@@ -297,11 +300,11 @@ impl Sequencer {
 
     /// Watches for the first disk or state machine fault, which stops the node. The caller must then shut the node
     /// down.
-    pub fn fatal(&self) -> watch::Receiver<Option<FatalFault>> {
-        self.0.fatal.watch()
+    pub fn watch_fatal_fault(&self) -> watch::Receiver<Option<FatalFault>> {
+        self.0.fatal_fault.watch()
     }
 
-    /// Requests a snapshot of the state machine. [`Status::snapshot`] shows when it is complete.
+    /// Requests a snapshot of the state machine. [`Status::snapshot_index`] shows when it is complete.
     ///
     /// # Errors
     /// The reason why the node has stopped.
@@ -313,21 +316,21 @@ impl Sequencer {
     /// Makes the leader retain the log after `index` for 30 seconds, for a member that is fetching a snapshot itself.
     /// `bytes` is the size of that snapshot.
     pub fn retain_log_for(&self, member: NodeId, index: u64, bytes: u64) {
-        drop(self.0.transfers.begin(member, index, bytes));
+        drop(self.0.snapshot_transfers.begin(member, index, bytes));
     }
 
     /// Returns the state of the snapshot transfer to a member. The transfer counts as stalled after `stall_timeout`
     /// without progress.
     #[must_use]
     pub fn snapshot_progress(&self, member: NodeId, stall_timeout: Duration) -> SnapshotProgress {
-        self.0.transfers.progress(member, stall_timeout)
+        self.0.snapshot_transfers.progress(member, stall_timeout)
     }
 
     /// Syncs the committed position to disk, so that after a restart this node reapplies its applied entries without
     /// waiting for a leader. A disk fault stops the node.
     pub async fn sync_committed_position(&self) {
         if let Err(fault) = self.0.log.write_committed().await {
-            self.0.fatal.raise(FatalFault::Log(fault));
+            self.0.fatal_fault.raise(FatalFault::Log(fault));
         }
     }
 
@@ -368,8 +371,9 @@ impl Sequencer {
             Some(leader) if leader.id != status.id => self.has_leader_contact_within(silence_max),
             Some(_) => {
                 let voters = &status.members.voters;
-                let responding = voters.keys().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
-                responding * 2 > voters.len()
+                let responsive_count =
+                    voters.keys().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
+                responsive_count * 2 > voters.len()
             }
         }
     }
@@ -388,8 +392,8 @@ impl Sequencer {
         leads && !self.has_responded_within(member, self.0.options.election_timeout_max)
     }
 
-    pub(crate) fn contact(&self) -> &FollowerContact {
-        &self.0.contact
+    pub(crate) fn follower_contact(&self) -> &FollowerContact {
+        &self.0.follower_contact
     }
 
     pub(crate) fn log(&self) -> &log_store::LogStoreInner {
@@ -413,29 +417,31 @@ impl Sequencer {
         &*self.0.transport
     }
 
-    pub(crate) fn member_changes(&self) -> &Mutex<()> {
-        &self.0.member_changes
+    pub(crate) fn membership_change_lock(&self) -> &Mutex<()> {
+        &self.0.membership_change_lock
     }
 
     pub(crate) fn stop_reason(&self) -> String {
-        self.0.fatal.reason()
+        self.0.fatal_fault.stop_reason()
     }
 
     async fn serve(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let raft = &self.0.raft;
         match method {
-            Method::RaftAppend => serve::append(raft, body).await,
-            Method::RaftVote => serve::vote(raft, &self.0.log.election_backoff, body).await,
-            Method::RaftTransferLeader => serve::transfer_leader(self, body).await,
+            Method::RaftAppend => serve::handle_append(raft, body).await,
+            Method::RaftVote => serve::handle_vote(raft, &self.0.log.election_backoff, body).await,
+            Method::RaftTransferLeader => serve::handle_transfer_leader(self, body).await,
             Method::RaftSnapshotChunk => self.0.snapshot_receiver.handle_request(body).await,
             Method::ReadIndex => {
                 self.record_waiting_follower();
-                let timeout = encoding::decode::<Duration>(&body).map_err(|error| refused(UNREADABLE, error))?;
-                let response = self.local_read_index(timeout).await.map_err(|fault| refused(STOPPED, fault))?;
+                let timeout =
+                    encoding::decode::<Duration>(&body).map_err(|error| refusal_error(MALFORMED_REQUEST, error))?;
+                let response =
+                    self.local_read_index(timeout).await.map_err(|fault| refusal_error(NODE_STOPPED, fault))?;
                 Ok(encoding::encode(&response))
             }
             Method::Forward | Method::ExchangeHead | Method::Status | Method::Validate | Method::AnnounceValidator => {
-                Err(refused(NOT_SERVED, format!("the sequencer does not support {method:?}")))
+                Err(refusal_error(METHOD_NOT_SERVED, format!("the sequencer does not support {method:?}")))
             }
         }
     }
@@ -453,10 +459,10 @@ impl Service for Sequencer {
             tracing::warn!(?method, "a stream was refused: the sequencer does not support its method");
             return;
         }
-        let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
+        let seed = self.0.next_rng_seed.fetch_add(1, Ordering::Relaxed);
         drop(seams::tasks::spawn(with_rng_seed(
             seed,
-            serve::stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_backoff), duplex),
+            serve::handle_append_stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_backoff), duplex),
         )));
     }
 }
@@ -469,25 +475,28 @@ fn with_rng_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Out
 
 /// Spawns a task that publishes openraft's metrics as status and leadership updates. The task raises a fatal fault if
 /// openraft exits without a shutdown.
-fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
+fn spawn_status_publisher(
+    raft: &Raft,
+    fatal: FatalFaultLatch,
+) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
     let mut metrics = raft.metrics();
     let mut reader = StatusReader::default();
     let (sender, receiver) = watch::channel(reader.read(&metrics.borrow_watched()));
     let (leaders, leadership) = watch::channel(receiver.borrow().leadership());
     drop(seams::tasks::spawn(async move {
-        let mut reported = Status::default();
+        let mut logged_status = Status::default();
         loop {
             let open = metrics.changed().await.is_ok();
             let (status, end) = {
                 let metrics = metrics.borrow_watched();
                 (reader.read(&metrics), exit_reason(&metrics))
             };
-            log_status_changes(&mut reported, &status);
+            log_status_changes(&mut logged_status, &status);
             let now = status.leadership();
             sender.send_if_modified(|known| {
-                let changed = *known != status;
+                let has_changed = *known != status;
                 *known = status;
-                changed
+                has_changed
             });
             leaders.send_if_modified(|known| std::mem::replace(known, now) != now);
             match end {
@@ -510,7 +519,7 @@ fn log_status_changes(reported: &mut Status, status: &Status) {
             None => tracing::info!(term = status.term, "no leader is known"),
         }
     }
-    let is_known = status.members.committed && !status.members.voters.is_empty();
+    let is_known = status.members.is_committed && !status.members.voters.is_empty();
     if is_known && !Arc::ptr_eq(&reported.members, &status.members) {
         reported.members = Arc::clone(&status.members);
         let (voters, learners) = (status.members.voters.keys(), status.members.learners.keys());
@@ -532,14 +541,16 @@ fn exit_reason(metrics: &RaftMetrics) -> Option<RaftExit> {
     }
 }
 
-pub(crate) fn leader(forward: &ForwardToLeader<TypeConfig>) -> Option<Leader> {
+pub(crate) fn leader_from_redirect(forward: &ForwardToLeader<TypeConfig>) -> Option<Leader> {
     let address = forward.leader_node.as_ref()?.address.clone();
     Some(Leader { id: forward.leader_id?, address })
 }
 
-fn propose_fault(error: ClientWriteError<TypeConfig>) -> ProposeFault {
+fn to_propose_fault(error: ClientWriteError<TypeConfig>) -> ProposeFault {
     match error {
-        ClientWriteError::ForwardToLeader(forward) => ProposeFault::NotLeader { leader: leader(&forward) },
+        ClientWriteError::ForwardToLeader(forward) => {
+            ProposeFault::NotLeader { leader: leader_from_redirect(&forward) }
+        }
         ClientWriteError::LogEntryDiscarded(_) => {
             ProposeFault::Unknown("this node lost leadership; another leader may have kept the entry".to_owned())
         }

@@ -25,11 +25,11 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::config::{TypeConfig, Vote};
 use crate::encoding::{self, TransferRequest, TransferResponse};
-use crate::machine::Applied;
-use crate::network::{PeerConnection, STOPPED, UNREADABLE, refused};
+use crate::machine::AppliedPosition;
+use crate::network::{MALFORMED_REQUEST, NODE_STOPPED, PeerConnection, refusal_error};
 use crate::options::SequencerOptions;
 use crate::state_machine::{self, Raft, RaftSnapshot, SnapshotData, StateMachine};
-use crate::transfer_window::{PIECES_MAX, TransferWindow};
+use crate::transfer_window::{IN_FLIGHT_PIECES_MAX, TransferWindow};
 
 /// [`CallError::Refused`] code: the receiver has no record of this transfer. The sender must restart the transfer.
 const UNKNOWN_TRANSFER: u16 = 16;
@@ -37,15 +37,15 @@ const UNKNOWN_TRANSFER: u16 = 16;
 const STORAGE_FAILED: u16 = 17;
 /// [`CallError::Refused`] code: the receiver is fetching a co-signed state from other members instead
 /// ([`crate::offer`]). The sender must offer the same snapshot again later.
-pub(crate) const DEFERRED: u16 = 18;
+pub(crate) const SNAPSHOT_DEFERRED: u16 = 18;
 /// [`CallError::Refused`] code: the snapshot failed verification.
-const CORRUPT: u16 = 19;
+const SNAPSHOT_CORRUPT: u16 = 19;
 /// The delay before a snapshot is offered again to a receiver that deferred it.
-const DEFERRED_PAUSE: Duration = Duration::from_millis(250);
+const DEFERRED_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 // ---- sender ----
 
-pub(crate) async fn send(
+pub(crate) async fn send_snapshot(
     peer: &PeerConnection,
     vote: Vote,
     snapshot: RaftSnapshot,
@@ -55,15 +55,15 @@ pub(crate) async fn send(
     };
     let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
     let bytes = source.manifest().files().iter().map(storage::FileEntry::length).sum();
-    let _transfer = peer.transfers.begin(peer.id, index, bytes);
+    let _transfer = peer.snapshot_transfers.begin(peer.id, index, bytes);
     loop {
         match send_pieces(peer, vote, &source).await {
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
-            Err(CallError::Refused { code: DEFERRED, .. }) => {
-                peer.transfers.record_progress(peer.id, false);
-                tokio::time::sleep(DEFERRED_PAUSE).await;
+            Err(CallError::Refused { code: SNAPSHOT_DEFERRED, .. }) => {
+                peer.snapshot_transfers.record_progress(peer.id, false);
+                tokio::time::sleep(DEFERRED_RETRY_DELAY).await;
             }
-            Err(error @ CallError::Refused { code: CORRUPT, .. }) => {
+            Err(error @ CallError::Refused { code: SNAPSHOT_CORRUPT, .. }) => {
                 tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; taking a new one");
                 source.discard();
                 return Err(streaming_error(&error));
@@ -94,8 +94,8 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
                     seconds = started_at.elapsed().as_secs_f64(),
                     "sent a snapshot; the peer is installing it"
                 );
-                peer.transfers.record_progress(peer.id, true);
-                send_request(peer, &TransferRequest::Finish { transfer: transfer_id, vote }).await?
+                peer.snapshot_transfers.record_progress(peer.id, true);
+                send_request(peer, &TransferRequest::Finish { transfer_id, vote }).await?
             }
             TransferResponse::ResumeAt { file, offset } => {
                 send_pieces_from(peer, source, (file, offset), is_pipelined).await?
@@ -131,8 +131,7 @@ async fn send_pieces_from(
             window.record_sent(length);
             in_flight.push_back(async move {
                 let bytes = read_piece(peer, source, entry.name(), offset).await?;
-                let response =
-                    send_request(peer, &TransferRequest::Piece { transfer: transfer_id, file, offset, bytes }).await?;
+                let response = send_request(peer, &TransferRequest::Piece { transfer_id, file, offset, bytes }).await?;
                 Ok::<_, CallError>((response, next, length, started_at.elapsed()))
             });
         }
@@ -144,7 +143,7 @@ async fn send_pieces_from(
             return Ok(response);
         }
         window.record_response(length, latency);
-        peer.transfers.record_progress(peer.id, false);
+        peer.snapshot_transfers.record_progress(peer.id, false);
     }
 }
 
@@ -182,9 +181,9 @@ pub(crate) struct SnapshotReceiver {
     state_machine: StateMachine,
     /// The snapshot transfer in progress, if any. The lock is held while each request is handled, including the
     /// installation.
-    incoming: Arc<Mutex<Option<IncomingTransfer>>>,
+    incoming_transfer: Arc<Mutex<Option<IncomingTransfer>>>,
     /// Notified after each transfer request, to wake the handlers of snapshot pieces that arrived out of order.
-    step_finished: Arc<Notify>,
+    request_handled: Arc<Notify>,
     /// Limits how many out-of-order snapshot pieces may wait for earlier pieces. The limit covers the pieces in flight
     /// for both the current attempt and one abandoned attempt.
     early_piece_permits: Arc<Semaphore>,
@@ -195,15 +194,15 @@ struct IncomingTransfer {
     transfer_id: [u8; 32],
     vote: Vote,
     manifest: Manifest,
-    applied: Applied,
+    applied_position: AppliedPosition,
     sink: Box<dyn SnapshotSink>,
-    file: u32,
+    file_index: u32,
     offset: u64,
 }
 
 impl IncomingTransfer {
     fn position_response(&self) -> TransferResponse {
-        TransferResponse::ResumeAt { file: self.file, offset: self.offset }
+        TransferResponse::ResumeAt { file: self.file_index, offset: self.offset }
     }
 }
 
@@ -212,9 +211,9 @@ impl SnapshotReceiver {
         SnapshotReceiver {
             raft,
             state_machine,
-            incoming: Arc::default(),
-            step_finished: Arc::default(),
-            early_piece_permits: Arc::new(Semaphore::new(2 * PIECES_MAX)),
+            incoming_transfer: Arc::default(),
+            request_handled: Arc::default(),
+            early_piece_permits: Arc::new(Semaphore::new(2 * IN_FLIGHT_PIECES_MAX)),
             piece_timeout: options.snapshot_piece_timeout,
         }
     }
@@ -222,24 +221,24 @@ impl SnapshotReceiver {
     /// Handles one snapshot transfer request. The work runs in its own task, so a caller that disconnects does not
     /// interrupt it.
     pub(crate) async fn handle_request(&self, body: Bytes) -> Result<Bytes, CallError> {
-        let request = encoding::decode_transfer(body).map_err(|error| refused(UNREADABLE, error))?;
+        let request = encoding::decode_transfer(body).map_err(|error| refusal_error(MALFORMED_REQUEST, error))?;
         let receiver = self.clone();
         let step = seams::tasks::spawn(async move {
             let response = match request {
-                TransferRequest::Begin { vote, manifest } => receiver.begin(vote, &manifest).await,
-                TransferRequest::Piece { transfer: transfer_id, file, offset, bytes } => {
+                TransferRequest::Begin { vote, manifest } => receiver.begin_transfer(vote, &manifest).await,
+                TransferRequest::Piece { transfer_id, file, offset, bytes } => {
                     receiver.write_piece(transfer_id, file, offset, bytes).await
                 }
-                TransferRequest::Finish { transfer: transfer_id, vote } => receiver.finish(transfer_id, vote).await,
+                TransferRequest::Finish { transfer_id, vote } => receiver.finish_transfer(transfer_id, vote).await,
             };
-            receiver.step_finished.notify_waiters();
+            receiver.request_handled.notify_waiters();
             response
         });
-        let response = step.await.map_err(|error| refused(STOPPED, error))??;
+        let response = step.await.map_err(|error| refusal_error(NODE_STOPPED, error))??;
         // Sync the log before reporting completion. The leader then counts the snapshot's entries as durable on this
         // node, even if the snapshot was skipped because the log already contains them.
         if matches!(response, TransferResponse::Done { .. }) {
-            self.state_machine.wait_log_synced().await.map_err(|fault| refused(STORAGE_FAILED, fault))?;
+            self.state_machine.wait_log_synced().await.map_err(|fault| refusal_error(STORAGE_FAILED, fault))?;
         }
         Ok(encoding::encode(&response))
     }
@@ -249,15 +248,16 @@ impl SnapshotReceiver {
         self.raft.metrics().borrow_watched().vote
     }
 
-    async fn begin(&self, vote: Vote, manifest: &Bytes) -> Result<TransferResponse, CallError> {
-        let manifest = Manifest::decode(manifest).ok_or_else(|| refused(UNREADABLE, "the manifest"))?;
-        let applied = Applied::decode(manifest.label()).ok_or_else(|| refused(UNREADABLE, "the position"))?;
+    async fn begin_transfer(&self, vote: Vote, manifest: &Bytes) -> Result<TransferResponse, CallError> {
+        let manifest = Manifest::decode(manifest).ok_or_else(|| refusal_error(MALFORMED_REQUEST, "the manifest"))?;
+        let position = AppliedPosition::decode(manifest.label())
+            .ok_or_else(|| refusal_error(MALFORMED_REQUEST, "the position"))?;
         let transfer_id = *manifest.digest().as_bytes();
-        let mut incoming = self.incoming.lock().await;
+        let mut incoming = self.incoming_transfer.lock().await;
         let own_vote = self.own_vote();
         let applied_index = *self.state_machine.watch_applied().borrow();
-        let outvoted = vote.partial_cmp(&own_vote).is_none_or(std::cmp::Ordering::is_lt);
-        if outvoted || applied_index >= Some(applied.last.index) {
+        let is_vote_stale = vote.partial_cmp(&own_vote).is_none_or(std::cmp::Ordering::is_lt);
+        if is_vote_stale || applied_index >= Some(position.last_entry.index) {
             return Ok(TransferResponse::Done { vote: own_vote });
         }
         match &mut *incoming {
@@ -271,8 +271,16 @@ impl SnapshotReceiver {
         *incoming = None;
         let copy = manifest.clone();
         let begun = self.state_machine.call_or_stop(move |machine| machine.begin_restore(copy)).await;
-        let sink = begun.map_err(|fault| refused(STORAGE_FAILED, fault))?;
-        let begun = IncomingTransfer { transfer_id, vote, manifest, applied, sink, file: 0, offset: 0 };
+        let sink = begun.map_err(|fault| refusal_error(STORAGE_FAILED, fault))?;
+        let begun = IncomingTransfer {
+            transfer_id,
+            vote,
+            manifest,
+            applied_position: position,
+            sink,
+            file_index: 0,
+            offset: 0,
+        };
         Ok(incoming.insert(begun).position_response())
     }
 
@@ -285,9 +293,9 @@ impl SnapshotReceiver {
     ) -> MutexGuard<'_, Option<IncomingTransfer>> {
         let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_piece_permits.try_acquire());
         loop {
-            let (step_finished, slot) = (self.step_finished.notified(), self.incoming.lock().await);
+            let (step_finished, slot) = (self.request_handled.notified(), self.incoming_transfer.lock().await);
             let is_early =
-                slot.as_ref().is_some_and(|it| it.transfer_id == transfer_id && (it.file, it.offset) < position);
+                slot.as_ref().is_some_and(|it| it.transfer_id == transfer_id && (it.file_index, it.offset) < position);
             if !is_early || permit.is_err() || Instant::now() >= deadline {
                 return slot;
             }
@@ -305,48 +313,49 @@ impl SnapshotReceiver {
     ) -> Result<TransferResponse, CallError> {
         let mut slot = self.lock_at_position(transfer_id, (file, offset)).await;
         let current = slot.take_if(|current| current.transfer_id == transfer_id);
-        let Some(mut incoming) = current else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
-        if (file, offset) != (incoming.file, incoming.offset) {
+        let Some(mut incoming) = current else { return Err(refusal_error(UNKNOWN_TRANSFER, "unknown transfer")) };
+        if (file, offset) != (incoming.file_index, incoming.offset) {
             return Ok(slot.insert(incoming).position_response());
         }
-        let file_index = usize::try_from(file).map_err(|_too_large| refused(UNREADABLE, "the file's number"))?;
+        let file_index =
+            usize::try_from(file).map_err(|_too_large| refusal_error(MALFORMED_REQUEST, "the file's number"))?;
         let Some(entry) = incoming.manifest.files().get(file_index).cloned() else {
             return Ok(slot.insert(incoming).position_response());
         };
         let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
         let end = offset.saturating_add(length);
         if end > entry.length() || (length == 0 && entry.length() > 0) {
-            return Err(refused(UNREADABLE, "a piece that does not fit its file"));
+            return Err(refusal_error(MALFORMED_REQUEST, "a piece that does not fit its file"));
         }
         let name = entry.name().to_owned();
-        let written = seams::offload(self.state_machine.compute(), move || {
-            let written = Priority::Background.run(|| incoming.sink.write(&name, offset, &bytes));
-            (incoming, written)
+        let write_result = seams::offload(self.state_machine.compute(), move || {
+            let write_result = Priority::Background.run(|| incoming.sink.write(&name, offset, &bytes));
+            (incoming, write_result)
         });
-        let (mut incoming, written) = written.await;
-        written.map_err(|fault| self.handle_storage_fault(&fault))?;
-        (incoming.file, incoming.offset) = if end == entry.length() { (file + 1, 0) } else { (file, end) };
+        let (mut incoming, write_result) = write_result.await;
+        write_result.map_err(|fault| self.handle_storage_fault(&fault))?;
+        (incoming.file_index, incoming.offset) = if end == entry.length() { (file + 1, 0) } else { (file, end) };
         Ok(slot.insert(incoming).position_response())
     }
 
-    async fn finish(&self, transfer_id: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
-        let mut slot = self.incoming.lock().await;
+    async fn finish_transfer(&self, transfer_id: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
+        let mut slot = self.incoming_transfer.lock().await;
         let current = slot.take_if(|current| current.transfer_id == transfer_id);
-        let Some(incoming) = current else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
-        if usize::try_from(incoming.file) != Ok(incoming.manifest.files().len()) {
+        let Some(incoming) = current else { return Err(refusal_error(UNKNOWN_TRANSFER, "unknown transfer")) };
+        if usize::try_from(incoming.file_index) != Ok(incoming.manifest.files().len()) {
             return Ok(slot.insert(incoming).position_response());
         }
-        let meta =
-            state_machine::snapshot_meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
+        let meta = state_machine::snapshot_meta(&incoming.applied_position)
+            .ok_or_else(|| refusal_error(MALFORMED_REQUEST, "the membership"))?;
         let mut sink = incoming.sink;
         if !is_injected(InjectedBug::SnapshotReceivedUnverified) {
             let verify = move || Priority::Background.run(|| sink.prepare()).map(|()| sink);
-            let verified = seams::offload(self.state_machine.compute(), verify).await;
-            sink = verified.map_err(|fault| self.handle_storage_fault(&fault))?;
+            let verify_result = seams::offload(self.state_machine.compute(), verify).await;
+            sink = verify_result.map_err(|fault| self.handle_storage_fault(&fault))?;
         }
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
-        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-        let response = installed.map_err(|fatal| refused(STOPPED, fatal))?;
+        let install_result = self.raft.install_full_snapshot(vote, snapshot).await;
+        let response = install_result.map_err(|fatal| refusal_error(NODE_STOPPED, fatal))?;
         Ok(TransferResponse::Done { vote: response.vote })
     }
 
@@ -355,12 +364,12 @@ impl SnapshotReceiver {
     fn handle_storage_fault(&self, fault: &StorageFault) -> CallError {
         if matches!(fault, StorageFault::SnapshotMismatch { .. }) {
             tracing::warn!(%fault, "rejected a corrupt snapshot; waiting for another one");
-            return refused(CORRUPT, fault);
+            return refusal_error(SNAPSHOT_CORRUPT, fault);
         }
         if !fault.retry_is_safe() {
             drop(self.state_machine.stop(fault.clone().into()));
         }
-        refused(STORAGE_FAILED, fault)
+        refusal_error(STORAGE_FAILED, fault)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::config::{LogId, Payload, RaftEntry, Response, SnapshotMeta, StoredMem
 use crate::encoding;
 use crate::fault::{FatalFault, FatalFaultLatch};
 use crate::log_store;
-use crate::machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
+use crate::machine::{AppliedPosition, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 use crate::options::SequencerOptions;
 
 pub(crate) type RaftSnapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -44,15 +44,15 @@ struct StateMachineInner {
     machine: Arc<dyn Machine>,
     compute: Arc<dyn Compute>,
     log: Arc<log_store::LogStoreInner>,
-    fatal: FatalFaultLatch,
+    fatal_fault: FatalFaultLatch,
     apply_bytes_max: usize,
     apply_entries_max: usize,
     piece_bytes: usize,
     newest_snapshot: Mutex<Option<Arc<dyn SnapshotSource>>>,
     /// Locked while a snapshot is made or installed, so that these never overlap.
     snapshot_lock: tokio::sync::Mutex<()>,
-    applied: watch::Sender<Option<u64>>,
-    snapshot_times: Durations,
+    applied_index: watch::Sender<Option<u64>>,
+    snapshot_durations: Durations,
     /// The index of the last snapshot that was installed.
     installed_index: Mutex<Option<u64>>,
 }
@@ -69,35 +69,35 @@ impl StateMachine {
             machine,
             compute,
             log,
-            fatal,
+            fatal_fault: fatal,
             apply_bytes_max: options.apply_bytes_max,
             apply_entries_max: options.apply_entries_max,
             piece_bytes: options.snapshot_piece_bytes,
             newest_snapshot: Mutex::new(None),
             installed_index: Mutex::new(None),
             snapshot_lock: tokio::sync::Mutex::new(()),
-            applied: watch::Sender::new(None),
-            snapshot_times: Durations::default(),
+            applied_index: watch::Sender::new(None),
+            snapshot_durations: Durations::default(),
         }))
     }
 
     /// Loads the newest stored snapshot and the state machine's applied position.
     pub(crate) async fn open(&self) -> Result<(), MachineFault> {
         let newest = self.call_machine(|machine| machine.newest_snapshot()).await?;
-        let applied = self.call_machine(|machine| machine.applied()).await?;
-        self.0.applied.send_replace(applied.map(|applied| applied.last.index));
+        let position = self.call_machine(|machine| machine.applied_position()).await?;
+        self.0.applied_index.send_replace(position.map(|position| position.last_entry.index));
         *self.0.newest_snapshot.lock() = newest;
         Ok(())
     }
 
     /// Watches the index of the last entry applied.
     pub(crate) fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
-        self.0.applied.subscribe()
+        self.0.applied_index.subscribe()
     }
 
     /// Time taken to make each snapshot.
-    pub(crate) fn snapshot_times(&self) -> &Durations {
-        &self.0.snapshot_times
+    pub(crate) fn snapshot_durations(&self) -> &Durations {
+        &self.0.snapshot_durations
     }
 
     /// Runs `call` against the state machine on the compute pool, off the async runtime.
@@ -112,12 +112,16 @@ impl StateMachine {
     /// Waits until the log is durable up to the applied position. This is needed because a follower may apply committed
     /// entries before it has synced them itself. A disk fault stops the node.
     pub(crate) async fn wait_log_synced(&self) -> Result<(), StorageFault> {
-        self.0.log.wait_until_synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
+        self.0
+            .log
+            .wait_until_synced()
+            .await
+            .inspect_err(|fault| self.0.fatal_fault.raise(FatalFault::Log(fault.clone())))
     }
 
     /// The last entry that this node knows to be committed.
-    pub(crate) fn committed(&self) -> Option<LogId> {
-        self.0.log.committed()
+    pub(crate) fn last_committed(&self) -> Option<LogId> {
+        self.0.log.last_committed()
     }
 
     pub(crate) fn compute(&self) -> &dyn Compute {
@@ -151,7 +155,7 @@ impl StateMachine {
 
     /// Stops the node with a fatal state machine fault, and returns the fault as an I/O error for openraft.
     pub(crate) fn stop(&self, fault: MachineFault) -> io::Error {
-        self.0.fatal.raise(FatalFault::Machine(fault.clone()));
+        self.0.fatal_fault.raise(FatalFault::Machine(fault.clone()));
         io::Error::other(fault)
     }
 
@@ -176,7 +180,7 @@ impl StateMachine {
         if responses.len() != count {
             return Err(self.stop_with_reason(&format!("{} responses to {count} entries", responses.len())));
         }
-        self.0.applied.send_replace(Some(last));
+        self.0.applied_index.send_replace(Some(last));
         for (response, responder) in responses.into_iter().zip(batch.responders) {
             if let Some(responder) = responder {
                 responder.send(Response(response));
@@ -192,12 +196,12 @@ impl StateMachine {
         let started_at = Instant::now();
         let snapshot = seams::offload(&*self.0.compute, move || machine.snapshot()).await;
         let snapshot = snapshot.map_err(|fault| self.stop(fault))?;
-        self.0.snapshot_times.record(started_at.elapsed());
-        let position = self.snapshot_position(&*snapshot)?.last.index;
+        self.0.snapshot_durations.record(started_at.elapsed());
+        let position = self.snapshot_position(&*snapshot)?.last_entry.index;
         assert!(self.0.machine.durable_index() >= Some(position), "the machine can restart from its snapshot");
         let newest = self.newest_snapshot();
         let newer = match &newest {
-            Some(newest) => newest.is_discarded() || self.snapshot_position(&**newest)?.last.index < position,
+            Some(newest) => newest.is_discarded() || self.snapshot_position(&**newest)?.last_entry.index < position,
             None => true,
         };
         if newer {
@@ -210,12 +214,14 @@ impl StateMachine {
     /// there is no snapshot and nothing was purged.
     async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
         let installed_index = *self.0.installed_index.lock();
-        let needed = self.0.log.purged().map(|id| id.index).max(installed_index);
-        let usable = match self.newest_snapshot() {
-            Some(newest) => !newest.is_discarded() && Some(self.snapshot_position(&*newest)?.last.index) >= needed,
-            None => needed.is_none(),
+        let required_index = self.0.log.last_purged().map(|id| id.index).max(installed_index);
+        let is_usable = match self.newest_snapshot() {
+            Some(newest) => {
+                !newest.is_discarded() && Some(self.snapshot_position(&*newest)?.last_entry.index) >= required_index
+            }
+            None => required_index.is_none(),
         };
-        if !usable {
+        if !is_usable {
             // Take a new snapshot. The newest snapshot may predate a restore, and then does not cover all purged log
             // entries.
             self.make_snapshot().await?;
@@ -231,15 +237,15 @@ impl StateMachine {
         }
     }
 
-    fn snapshot_position(&self, source: &dyn SnapshotSource) -> io::Result<Applied> {
-        Applied::decode(source.manifest().label())
+    fn snapshot_position(&self, source: &dyn SnapshotSource) -> io::Result<AppliedPosition> {
+        AppliedPosition::decode(source.manifest().label())
             .ok_or_else(|| self.stop_with_reason("a snapshot without its position"))
     }
 
     fn raft_snapshot(&self, source: Arc<dyn SnapshotSource>) -> io::Result<RaftSnapshot> {
-        let applied = self.snapshot_position(&*source)?;
-        let meta =
-            snapshot_meta(&applied).ok_or_else(|| self.stop_with_reason("a snapshot with an unreadable membership"))?;
+        let position = self.snapshot_position(&*source)?;
+        let meta = snapshot_meta(&position)
+            .ok_or_else(|| self.stop_with_reason("a snapshot with an unreadable membership"))?;
         Ok(RaftSnapshot { meta, snapshot: SnapshotData::Stored(source) })
     }
 
@@ -256,8 +262,8 @@ impl StateMachine {
 }
 
 /// Returns openraft's metadata for a snapshot taken at `applied`, or `None` if the membership cannot be decoded.
-pub(crate) fn snapshot_meta(applied: &Applied) -> Option<SnapshotMeta> {
-    Some(SnapshotMeta { last_log_id: Some(applied.last.into()), last_membership: applied.stored_membership()? })
+pub(crate) fn snapshot_meta(applied: &AppliedPosition) -> Option<SnapshotMeta> {
+    Some(SnapshotMeta { last_log_id: Some(applied.last_entry.into()), last_membership: applied.stored_membership()? })
 }
 
 /// The committed entries that are passed to the state machine in one call.
@@ -271,12 +277,12 @@ struct ApplyBatch {
 impl ApplyBatch {
     fn push(&mut self, entry: RaftEntry, responder: Option<ApplyResponder<TypeConfig>>) {
         self.bytes = self.bytes.saturating_add(encoding::entry_bytes(&entry));
-        self.entries.push(committed(entry));
+        self.entries.push(into_committed_entry(entry));
         self.responders.push(responder);
     }
 }
 
-fn committed(entry: RaftEntry) -> CommittedEntry {
+fn into_committed_entry(entry: RaftEntry) -> CommittedEntry {
     let id = EntryId::from(entry.log_id);
     let kind = match entry.payload {
         EntryPayload::Blank => EntryKind::Blank,
@@ -293,12 +299,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let Some(applied) = self.call_or_stop(|machine| machine.applied()).await? else {
+        let Some(applied) = self.call_or_stop(|machine| machine.applied_position()).await? else {
             return Ok((None, StoredMembership::default()));
         };
         let membership =
             applied.stored_membership().ok_or_else(|| self.stop_with_reason("an unreadable membership"))?;
-        Ok((Some(applied.last.into()), membership))
+        Ok((Some(applied.last_entry.into()), membership))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -324,7 +330,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Declines to build a snapshot before the first entry is applied, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
-        let nothing_applied = self.0.applied.borrow().is_none();
+        let nothing_applied = self.0.applied_index.borrow().is_none();
         (force || !nothing_applied).then(|| self.clone())
     }
 
@@ -334,7 +340,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let _snapshot_guard = self.0.snapshot_lock.lock().await;
-        let applied_index = self.call_or_stop(|machine| machine.applied()).await?.map(|applied| applied.last.index);
+        let applied_index =
+            self.call_or_stop(|machine| machine.applied_position()).await?.map(|applied| applied.last_entry.index);
         if applied_index >= meta.last_log_id.map(|id| id.index) && !is_injected(InjectedBug::OldSnapshotInstalled) {
             tracing::info!(present = ?applied_index, %meta, "snapshot skipped: this node's state is at least as new");
             return Ok(());
@@ -343,18 +350,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Received(sink) => sink,
             SnapshotData::Stored(source) => self.restore_local_snapshot(source).await?,
         };
-        let restored = self.call_or_stop(move |machine| machine.finish_restore(sink)).await?;
-        if self::snapshot_meta(&restored).as_ref() != Some(meta) {
-            return Err(
-                self.stop_with_reason(&format!("restored the state at {}, but was promised {meta}", restored.last))
-            );
+        let restored_position = self.call_or_stop(move |machine| machine.finish_restore(sink)).await?;
+        if self::snapshot_meta(&restored_position).as_ref() != Some(meta) {
+            return Err(self.stop_with_reason(&format!(
+                "restored the state at {}, but was promised {meta}",
+                restored_position.last_entry
+            )));
         }
         assert!(
-            applied_index < Some(restored.last.index) || is_injected(InjectedBug::OldSnapshotInstalled),
+            applied_index < Some(restored_position.last_entry.index) || is_injected(InjectedBug::OldSnapshotInstalled),
             "a snapshot never takes the state backwards"
         );
-        *self.0.installed_index.lock() = Some(restored.last.index);
-        self.0.applied.send_replace(Some(restored.last.index));
+        *self.0.installed_index.lock() = Some(restored_position.last_entry.index);
+        self.0.applied_index.send_replace(Some(restored_position.last_entry.index));
         Ok(())
     }
 
@@ -369,7 +377,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         if is_injected(InjectedBug::PurgeBeforeFlush)
             && let Some(older) = self.newest_snapshot()
-            && let Some(applied) = self.call_or_stop(|machine| machine.applied()).await?
+            && let Some(applied) = self.call_or_stop(|machine| machine.applied_position()).await?
             && let Some(meta) = snapshot_meta(&applied)
         {
             return Ok(RaftSnapshot { meta, snapshot: SnapshotData::Stored(older) });

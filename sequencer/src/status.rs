@@ -43,9 +43,9 @@ pub struct Members {
     /// The members that only receive entries.
     pub learners: BTreeMap<NodeId, Address>,
     /// Whether this is a joint membership, which only leaders up to release 0.3.0 write.
-    pub changing: bool,
+    pub is_joint: bool,
     /// Whether these members are committed. Until then, the change may be undone.
-    pub committed: bool,
+    pub is_committed: bool,
 }
 
 /// A node's view of the cluster. The default value has no leader, members or log entries.
@@ -60,23 +60,23 @@ pub struct Status {
     /// The leader, if known.
     pub leader: Option<Leader>,
     /// Index of the last entry in this node's log.
-    pub last_log: Option<u64>,
+    pub last_log_index: Option<u64>,
     /// The last entry in this node's log that is known to be committed.
-    pub committed: Option<EntryId>,
+    pub last_committed: Option<EntryId>,
     /// Index of the last committed entry according to the leader. This node's log may not have it yet.
-    pub cluster_committed: Option<u64>,
+    pub leader_commit_index: Option<u64>,
     /// The last entry that this node's state machine has applied.
-    pub applied: Option<EntryId>,
+    pub last_applied: Option<EntryId>,
     /// Index of the last entry in this node's newest snapshot.
-    pub snapshot: Option<u64>,
+    pub snapshot_index: Option<u64>,
     /// Index of the last entry purged from this node's log.
-    pub purged: Option<u64>,
+    pub purged_index: Option<u64>,
     /// The members according to the last membership entry in this node's log.
     pub members: Arc<Members>,
     /// On the leader: the index up to which each other node's log is known to match.
-    pub replicated: BTreeMap<NodeId, Option<u64>>,
+    pub match_index_by_node: BTreeMap<NodeId, Option<u64>>,
     /// On the leader: the index up to which its own log is durable.
-    pub synced: Option<u64>,
+    pub synced_index: Option<u64>,
 }
 
 /// The leadership fields of a [`Status`]: role, leader and term.
@@ -107,13 +107,15 @@ pub(crate) struct StatusReader {
 impl StatusReader {
     fn members(&mut self, metrics: &RaftMetrics) -> Arc<Members> {
         let membership_entry = metrics.membership_config.log_id().map(EntryId::from);
-        let committed = membership_entry.map(|id| id.index) <= metrics.local_committed.map(|id| id.index);
+        let is_committed = membership_entry.map(|id| id.index) <= metrics.local_committed.map(|id| id.index);
         match &self.cached_members {
-            Some((cached_entry, members)) if *cached_entry == membership_entry && members.committed == committed => {
+            Some((cached_entry, members))
+                if *cached_entry == membership_entry && members.is_committed == is_committed =>
+            {
                 Arc::clone(members)
             }
             _ => {
-                let members = Arc::new(Members { committed, ..members(&metrics.membership_config) });
+                let members = Arc::new(Members { is_committed, ..members_from_stored(&metrics.membership_config) });
                 self.cached_members = Some((membership_entry, Arc::clone(&members)));
                 members
             }
@@ -122,20 +124,22 @@ impl StatusReader {
 
     pub(crate) fn read(&mut self, metrics: &RaftMetrics) -> Status {
         let members = self.members(metrics);
-        let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
+        let follower_progress = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
         Status {
             id: metrics.id,
             role: role(metrics),
             term: metrics.current_term,
             leader: metrics.current_leader.and_then(|id| members.leader(id)),
-            last_log: metrics.last_log_index,
-            committed: metrics.local_committed.map(EntryId::from),
-            cluster_committed: metrics.cluster_committed.map(|id| id.index),
-            applied: metrics.last_applied.map(EntryId::from),
-            snapshot: metrics.snapshot.map(|id| id.index),
-            purged: metrics.purged.map(|id| id.index),
-            replicated: others.map(|(id, matched)| (*id, matched.map(|matched| matched.index))).collect(),
-            synced: metrics.replication.as_ref().and_then(|all| Some(all.get(&metrics.id)?.as_ref()?.index)),
+            last_log_index: metrics.last_log_index,
+            last_committed: metrics.local_committed.map(EntryId::from),
+            leader_commit_index: metrics.cluster_committed.map(|id| id.index),
+            last_applied: metrics.last_applied.map(EntryId::from),
+            snapshot_index: metrics.snapshot.map(|id| id.index),
+            purged_index: metrics.purged.map(|id| id.index),
+            match_index_by_node: follower_progress
+                .map(|(id, matched)| (*id, matched.map(|matched| matched.index)))
+                .collect(),
+            synced_index: metrics.replication.as_ref().and_then(|all| Some(all.get(&metrics.id)?.as_ref()?.index)),
             members,
         }
     }
@@ -158,8 +162,8 @@ impl Members {
     }
 }
 
-pub(crate) fn members(stored: &StoredMembership) -> Members {
-    let mut members = Members { changing: stored.get_joint_config().len() > 1, ..Members::default() };
+pub(crate) fn members_from_stored(stored: &StoredMembership) -> Members {
+    let mut members = Members { is_joint: stored.get_joint_config().len() > 1, ..Members::default() };
     for (id, member) in stored.nodes() {
         let voter = stored.voter_ids().any(|voter| voter == *id);
         let group = if voter { &mut members.voters } else { &mut members.learners };

@@ -14,21 +14,21 @@ use seams::Address;
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 
 use crate::config::{LeaderId, LogId, Membership, RaftNode, StoredMembership, Vote};
-use crate::machine::{Applied, EntryId};
+use crate::machine::{AppliedPosition, EntryId};
 use crate::{NodeId, encoding};
 
 /// An error from bootstrapping the first node of a restored cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum SuccessionFault {
+pub enum BootstrapFault {
     /// The node id was already used in the old cluster.
     #[error("node {0} was a member before: choose an id that was never used")]
     NumberUsed(NodeId),
     /// The log is not empty.
     #[error("the log is not empty")]
-    LogInUse,
+    LogNotEmpty,
     /// The membership in the state cannot be decoded.
     #[error("the membership in the state is not in a format that this binary can read")]
-    Unreadable,
+    MembershipUnreadable,
     /// The disk failed.
     #[error(transparent)]
     Storage(#[from] StorageFault),
@@ -39,24 +39,27 @@ pub enum SuccessionFault {
 /// node starts.
 ///
 /// # Errors
-/// [`SuccessionFault`]. Nothing was written, except possibly after a fault of the disk.
-pub async fn bootstrap_after(
+/// [`BootstrapFault`]. Nothing was written, except possibly after a fault of the disk.
+pub async fn bootstrap_after_restore(
     log: &dyn LogEngine,
-    restored: &Applied,
+    restored: &AppliedPosition,
     id: NodeId,
     address: Address,
-) -> Result<Applied, SuccessionFault> {
+) -> Result<AppliedPosition, BootstrapFault> {
     let used_ids = used_node_ids(restored)?;
     if used_ids.contains(&id) {
-        return Err(SuccessionFault::NumberUsed(id));
+        return Err(BootstrapFault::NumberUsed(id));
     }
     let is_log_empty =
-        log.bounds()?.is_none() && log.meta(MetaKey::Vote)?.is_none() && log.meta(MetaKey::Purged)?.is_none();
+        log.index_bounds()?.is_none() && log.meta(MetaKey::Vote)?.is_none() && log.meta(MetaKey::Purged)?.is_none();
     if !is_log_empty {
-        return Err(SuccessionFault::LogInUse);
+        return Err(BootstrapFault::LogNotEmpty);
     }
-    let last =
-        EntryId { term: restored.last.term.saturating_add(1), node: id, index: restored.last.index.saturating_add(1) };
+    let last = EntryId {
+        term: restored.last_entry.term.saturating_add(1),
+        node: id,
+        index: restored.last_entry.index.saturating_add(1),
+    };
     let log_id = LogId::from(last);
     // Store a committed vote for this node, as if it had been elected leader in the new term.
     let vote = Vote { leader_id: LeaderId::new(last.term, id), committed: true };
@@ -64,23 +67,23 @@ pub async fn bootstrap_after(
         .purge_through(last.index)
         .put_meta(MetaKey::Purged, encoding::encode(&log_id))
         .put_meta(MetaKey::Vote, encoding::encode(&vote));
-    let membership = sole_voter(id, address).ok_or(SuccessionFault::Unreadable)?;
+    let membership = single_voter_membership(id, address).ok_or(BootstrapFault::MembershipUnreadable)?;
     let membership = encoding::encode(&StoredMembership::new(Some(log_id), membership));
     log.append(batch).await?;
-    Ok(Applied { last, membership })
+    Ok(AppliedPosition { last_entry: last, membership })
 }
 
-fn sole_voter(id: NodeId, address: Address) -> Option<Membership> {
+fn single_voter_membership(id: NodeId, address: Address) -> Option<Membership> {
     Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, RaftNode { address })])).ok()
 }
 
 /// Returns the node ids that the restored state shows to be used: its members and the leader of its last entry.
-fn used_node_ids(restored: &Applied) -> Result<BTreeSet<NodeId>, SuccessionFault> {
-    let mut used_ids = BTreeSet::from([restored.last.node]);
+fn used_node_ids(restored: &AppliedPosition) -> Result<BTreeSet<NodeId>, BootstrapFault> {
+    let mut used_ids = BTreeSet::from([restored.last_entry.node]);
     if !restored.membership.is_empty() {
-        let stored: StoredMembership =
-            encoding::decode(&restored.membership).map_err(|_malformed| SuccessionFault::Unreadable)?;
-        used_ids.extend(stored.membership().nodes().map(|(id, _)| *id));
+        let stored_membership: StoredMembership =
+            encoding::decode(&restored.membership).map_err(|_malformed| BootstrapFault::MembershipUnreadable)?;
+        used_ids.extend(stored_membership.membership().nodes().map(|(id, _)| *id));
     }
     Ok(used_ids)
 }

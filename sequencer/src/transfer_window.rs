@@ -9,12 +9,12 @@ use std::time::Duration;
 
 /// The maximum size of a bulk transfer's congestion window, in bytes. Half of it fills the HTTP/2 flow-control window,
 /// while the other half is being read from or written to disk.
-const BYTES_MAX: usize = 64 << 20;
+const WINDOW_BYTES_MAX: usize = 64 << 20;
 /// The extra latency, above the link's minimum, that is tolerated before the congestion window shrinks. If the minimum
 /// latency itself is larger than this value, it is used as the tolerance instead.
 const QUEUEING_DELAY_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of pieces in flight, regardless of their size.
-pub(crate) const PIECES_MAX: usize = 32;
+pub(crate) const IN_FLIGHT_PIECES_MAX: usize = 32;
 
 /// The congestion window of one bulk transfer, which limits the bytes and pieces in flight.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl TransferWindow {
 
     /// Whether another piece may be sent.
     pub const fn has_room(&self) -> bool {
-        self.bytes_in_flight < self.bytes_max && self.pieces_in_flight < PIECES_MAX
+        self.bytes_in_flight < self.bytes_max && self.pieces_in_flight < IN_FLIGHT_PIECES_MAX
     }
 
     /// Records that a piece was sent.
@@ -71,8 +71,9 @@ impl TransferWindow {
         } else {
             self.bytes_max + bytes
         };
-        self.bytes_max =
-            target_bytes.min(self.piece_bytes.saturating_mul(PIECES_MAX).min(BYTES_MAX)).max(self.piece_bytes);
+        self.bytes_max = target_bytes
+            .min(self.piece_bytes.saturating_mul(IN_FLIGHT_PIECES_MAX).min(WINDOW_BYTES_MAX))
+            .max(self.piece_bytes);
     }
 }
 

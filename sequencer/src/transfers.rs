@@ -15,18 +15,18 @@ use crate::NodeId;
 
 /// How long the log is retained after a transfer has ended, so that the receiver can catch up or a failed transfer can
 /// resume.
-const GRACE_PERIOD: Duration = Duration::from_secs(30);
+const LOG_RETENTION_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The most recent snapshot transfer to each node.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Transfers(Arc<Mutex<BTreeMap<NodeId, Transfer>>>);
+pub(crate) struct SnapshotTransfers(Arc<Mutex<BTreeMap<NodeId, SnapshotTransfer>>>);
 
 #[derive(Debug)]
-struct Transfer {
+struct SnapshotTransfer {
     /// The index after which the log is retained for the receiver. It starts at the snapshot's last entry, and advances
     /// as the receiver catches up.
-    index: u64,
-    bytes: u64,
+    retain_after_index: u64,
+    snapshot_bytes: u64,
     /// When the transfer ended, successfully or not. `None` while it is running.
     ended_at: Option<Instant>,
     /// When the receiver last accepted a snapshot piece, or reported that it is fetching the state from other members.
@@ -50,23 +50,32 @@ pub enum SnapshotProgress {
 /// A guard for a running snapshot transfer. Dropping the guard marks the transfer as ended.
 #[derive(Debug)]
 pub(crate) struct TransferGuard {
-    transfers: Transfers,
-    to: NodeId,
+    transfers: SnapshotTransfers,
+    receiver: NodeId,
 }
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        if let Some(transfer) = self.transfers.lock().get_mut(&self.to) {
+        if let Some(transfer) = self.transfers.lock().get_mut(&self.receiver) {
             transfer.ended_at = Some(Instant::now());
         }
     }
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     /// Registers a snapshot transfer to node `to`. `index` is the snapshot's last entry, and `bytes` is its size.
     pub(crate) fn begin(&self, to: NodeId, index: u64, bytes: u64) -> TransferGuard {
-        self.lock().insert(to, Transfer { index, bytes, ended_at: None, last_progress_at: None, is_installing: false });
-        TransferGuard { transfers: self.clone(), to }
+        self.lock().insert(
+            to,
+            SnapshotTransfer {
+                retain_after_index: index,
+                snapshot_bytes: bytes,
+                ended_at: None,
+                last_progress_at: None,
+                is_installing: false,
+            },
+        );
+        TransferGuard { transfers: self.clone(), receiver: to }
     }
 
     /// Records that the receiver has made progress.
@@ -96,14 +105,14 @@ impl Transfers {
         transfers.retain(|to, transfer| {
             let Some(matched) = replicated.get(to) else { return false };
             let Some(ended_at) = transfer.ended_at else { return true };
-            transfer.index = transfer.index.max(matched.unwrap_or_default());
-            transfer.index < through && ended_at.elapsed() < GRACE_PERIOD
+            transfer.retain_after_index = transfer.retain_after_index.max(matched.unwrap_or_default());
+            transfer.retain_after_index < through && ended_at.elapsed() < LOG_RETENTION_GRACE_PERIOD
         });
-        let worthwhile = transfers.values().filter(|transfer| transfer.bytes >= excess);
-        worthwhile.map(|transfer| transfer.index).min().unwrap_or(through).min(through)
+        let worthwhile = transfers.values().filter(|transfer| transfer.snapshot_bytes >= excess);
+        worthwhile.map(|transfer| transfer.retain_after_index).min().unwrap_or(through).min(through)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, SnapshotTransfer>> {
         self.0.lock()
     }
 }
@@ -120,7 +129,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_log_after_a_snapshot_is_retained_until_its_receiver_has_caught_up() {
-        let transfers = Transfers::default();
+        let transfers = SnapshotTransfers::default();
         assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "no transfer is running");
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
         assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
@@ -146,7 +155,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_transfer_blocks_purging_for_ever() {
-        let transfers = Transfers::default();
+        let transfers = SnapshotTransfers::default();
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
         assert_eq!(transfers.purge_limit(500, &replicated_through(0), 1_000), 100);
         assert_eq!(
@@ -155,9 +164,9 @@ mod tests {
             "a new snapshot is smaller than what is held"
         );
         drop(transfer);
-        tokio::time::sleep(GRACE_PERIOD / 2).await;
+        tokio::time::sleep(LOG_RETENTION_GRACE_PERIOD / 2).await;
         assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
-        tokio::time::sleep(GRACE_PERIOD).await;
+        tokio::time::sleep(LOG_RETENTION_GRACE_PERIOD).await;
         assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "the receiver has gone away");
 
         let _transfer = transfers.begin(RECEIVER, 100, 1_000);

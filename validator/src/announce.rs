@@ -91,12 +91,12 @@ impl Announcer {
                 Announcement::new(&self.identity, &self.address, self.clock.unix_millis(), &self.key).encode();
             let call = self.transport.call(node, Method::AnnounceValidator, announcement, ANNOUNCE_INTERVAL);
             let result = call.await;
-            let reached = result.is_ok();
+            let is_reachable = result.is_ok();
             let response = result.map_err(|error| error.to_string()).and_then(|response| self.read_reply(&response));
             if self.announce_status.record(node, &response) {
                 match &response {
                     Ok(()) => tracing::info!(%node, "a node accepted this validator"),
-                    Err(reason) if reached => tracing::warn!(%node, why = reason, "a node refused this validator"),
+                    Err(reason) if is_reachable => tracing::warn!(%node, why = reason, "a node refused this validator"),
                     Err(reason) => {
                         tracing::info!(%node, why = reason, "cannot announce this validator to an unreachable node")
                     }
@@ -109,7 +109,7 @@ impl Announcer {
     fn read_reply(&self, response: &[u8]) -> AnnounceResult {
         let reply = AnnounceReply::decode(response).map_err(|fault| fault.to_string())?;
         let key = self.key.party();
-        let unknown = || format!("key {key} is not configured: run seriatim admin add-validator {key}");
-        reply.is_in_validator_set.then_some(()).ok_or_else(unknown)
+        let unknown_key_message = || format!("key {key} is not configured: run seriatim admin add-validator {key}");
+        reply.is_in_validator_set.then_some(()).ok_or_else(unknown_key_message)
     }
 }

@@ -27,7 +27,7 @@ const SLICES_MAX: usize = 16;
 
 /// The maximum size of a bundle that is validated inline, because verifying a few signatures costs no more than
 /// switching threads. Inline validation runs on the async runtime, so it must never wait for parallel jobs.
-pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
+pub(crate) const INLINE_BUNDLE_BYTES_MAX: usize = 8 * 1024;
 
 /// Adapts [`Compute`] to the ledger's [`Parallel`] trait. The caller must already be off the async runtime.
 #[derive(Debug, Clone, Copy)]
@@ -53,14 +53,14 @@ impl BundleVerdicts {
 
     /// Returns a bitmap with one bit per transaction, which is set if the transaction is valid.
     pub fn bitmap(&self) -> VerdictBitmap {
-        let passed: Vec<bool> = self.verdicts.iter().map(Result::is_ok).collect();
-        VerdictBitmap::of(&passed)
+        let validity_flags: Vec<bool> = self.verdicts.iter().map(Result::is_ok).collect();
+        VerdictBitmap::of(&validity_flags)
     }
 
     /// Returns the bundle index and rejection reason of each rejected transaction, in ascending order.
     pub fn rejections(&self) -> Vec<(usize, Rejection)> {
-        let indexed = self.verdicts.iter().enumerate();
-        indexed.filter_map(|(index, verdict)| verdict.clone().err().map(|reason| (index, reason))).collect()
+        let indexed_verdicts = self.verdicts.iter().enumerate();
+        indexed_verdicts.filter_map(|(index, verdict)| verdict.clone().err().map(|reason| (index, reason))).collect()
     }
 
     /// Signs the verdicts as the validator with this key, under the validator set of `epoch`.
@@ -82,7 +82,7 @@ pub fn validate_bundle(
     limits: &Limits,
     compute: &dyn Compute,
 ) -> BundleVerdicts {
-    let transactions = slice_transactions(layout.members().len());
+    let transactions = transactions_per_slice(layout.members().len());
     validate_in_slices(bytes, layout, identity, limits, &ParallelCompute(compute), transactions)
 }
 
@@ -117,7 +117,7 @@ pub fn validate_in_slices(
 
 /// Returns the number of transactions to validate in each parallel job. The number of jobs is a power of two, so that
 /// they divide evenly among cores.
-fn slice_transactions(transactions: usize) -> usize {
+fn transactions_per_slice(transactions: usize) -> usize {
     let slices = (1 << (transactions / SLICE_TRANSACTIONS_MIN).max(1).ilog2()).min(SLICES_MAX);
     transactions.div_ceil(slices).max(1)
 }
@@ -127,8 +127,8 @@ fn split_into_slices(submissions: &[Submission], slice_transactions: usize) -> V
     let mut rest = submissions;
     while let Some(first) = rest.first() {
         let filled_at = first.members.start.saturating_add(slice_transactions);
-        let filling = rest.partition_point(|submission| submission.members.end < filled_at);
-        let (slice, after) = rest.split_at(rest.len().min(filling + 1));
+        let last_submission_index = rest.partition_point(|submission| submission.members.end < filled_at);
+        let (slice, after) = rest.split_at(rest.len().min(last_submission_index + 1));
         slices.push(slice);
         rest = after;
     }
@@ -142,7 +142,7 @@ enum DecodedSubmission {
     Malformed(Vec<bool>),
 }
 
-fn decode(bytes: &[u8], layout: &BundleLayout, submission: &Submission) -> DecodedSubmission {
+fn decode_submission(bytes: &[u8], layout: &BundleLayout, submission: &Submission) -> DecodedSubmission {
     let ranges = &layout.members()[submission.members.clone()];
     let decode = |range: &std::ops::Range<usize>| ReceivedTransaction::decode(&bytes[range.clone()]).ok();
     let members: Vec<Option<ReceivedTransaction>> = ranges.iter().map(decode).collect();
@@ -161,7 +161,7 @@ fn check_slice(
     limits: &Limits,
 ) -> Vec<Result<(), Rejection>> {
     let decoded: Vec<DecodedSubmission> =
-        submissions.iter().map(|submission| decode(bytes, layout, submission)).collect();
+        submissions.iter().map(|submission| decode_submission(bytes, layout, submission)).collect();
     let complete: Vec<&[ReceivedTransaction]> = decoded
         .iter()
         .filter_map(|submission| match submission {
@@ -169,12 +169,12 @@ fn check_slice(
             DecodedSubmission::Malformed(_) => None,
         })
         .collect();
-    let mut checked = check_submissions(&complete, identity, limits).into_iter();
+    let mut submission_verdicts = check_submissions(&complete, identity, limits).into_iter();
     let mut verdicts = Vec::new();
     for submission in &decoded {
         match submission {
             DecodedSubmission::Complete(_) => {
-                let members = checked.next().expect("the check returns verdicts for every submission");
+                let members = submission_verdicts.next().expect("the check returns verdicts for every submission");
                 verdicts.extend(members.into_iter().map(|verdict| verdict.map(|_| ())));
             }
             DecodedSubmission::Malformed(decodable) => verdicts.extend(malformed_submission_verdicts(decodable)),
@@ -186,8 +186,9 @@ fn check_slice(
 /// Returns the verdicts for a submission with an undecodable member: that member is rejected as malformed, and the rest
 /// of its atomic group is rejected with it.
 fn malformed_submission_verdicts(decodable: &[bool]) -> impl Iterator<Item = Result<(), Rejection>> {
-    let first = decodable.iter().position(|decodable| !decodable).and_then(|member| u16::try_from(member).ok());
-    let member = first.expect("a broken submission has a broken member, and its members count in 16 bits");
+    let first_malformed =
+        decodable.iter().position(|decodable| !decodable).and_then(|member| u16::try_from(member).ok());
+    let member = first_malformed.expect("a broken submission has a broken member, and its members count in 16 bits");
     let malformed = Rejection::Malformed {};
     let rejected_with_group = Rejection::GroupMemberRejected { member, code: malformed.code() };
     decodable.iter().map(move |decodable| Err(if *decodable { rejected_with_group.clone() } else { malformed.clone() }))
@@ -201,7 +202,7 @@ mod tests {
     fn the_slice_size_depends_on_the_bundle_size() {
         let rows = [(0, 1), (1, 1), (128, 128), (255, 255), (256, 128), (400, 200), (1_024, 128), (4_096, 256)];
         for (transactions, slice) in rows {
-            assert_eq!(slice_transactions(transactions), slice, "{transactions} transactions");
+            assert_eq!(transactions_per_slice(transactions), slice, "{transactions} transactions");
         }
     }
 }

@@ -21,7 +21,7 @@ pub use announce::{AnnounceStatus, Announcer};
 pub use check::{BundleVerdicts, ParallelCompute, validate_bundle};
 pub use policy_work::PolicyWork;
 pub use pool::{
-    CertificateSupply, CertifiedBundle, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool,
+    CertificateAvailability, CertifiedBundle, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool,
     ValidatorState, ValidatorStatus,
 };
 pub use service::{ServiceOptions, ValidatorService, ValidatorServiceMetrics};

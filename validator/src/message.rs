@@ -61,7 +61,7 @@ pub enum MessageFault {
     Empty,
     /// The message has an unsupported version.
     #[error("the message has version {0}, but this binary supports version {VERSION}")]
-    Version(u8),
+    UnsupportedVersion(u8),
     /// The message body is invalid.
     #[error("not a message of version {VERSION}: {0}")]
     Malformed(#[source] io::Error),
@@ -91,7 +91,7 @@ impl ValidateRequest {
     /// Prefixes an encoded request with the ledger's identity. Without the prefix, a validator of another ledger would
     /// certify transactions that are not meant for this ledger, and reject all others.
     #[must_use]
-    pub fn for_ledger(identity: &LedgerIdentity, request: &[u8]) -> Bytes {
+    pub fn with_ledger_prefix(identity: &LedgerIdentity, request: &[u8]) -> Bytes {
         [&ledger_prefix(identity), request].concat().into()
     }
 
@@ -144,16 +144,16 @@ impl ValidateReply {
     /// Whether there is exactly one reason for each rejected transaction, and the bitmap is encoded exactly as by
     /// [`VerdictBitmap::of`].
     pub fn is_consistent(&self) -> bool {
-        let mut passed = vec![true; self.certificate.attested.verdicts.len()];
+        let mut validity_flags = vec![true; self.certificate.attested.verdicts.len()];
         let mut next = 0;
         for (index, _) in &self.rejections {
-            let Some(verdict) = passed.get_mut(saturating::to_usize(*index)).filter(|_| *index >= next) else {
+            let Some(verdict) = validity_flags.get_mut(saturating::to_usize(*index)).filter(|_| *index >= next) else {
                 return false;
             };
             *verdict = false;
             next = index.saturating_add(1);
         }
-        VerdictBitmap::of(&passed) == self.certificate.attested.verdicts
+        VerdictBitmap::of(&validity_flags) == self.certificate.attested.verdicts
     }
 
     /// Splits the reply into the certificate and the rejection reasons, each with its transaction's index in the
@@ -170,7 +170,7 @@ impl ValidateReply {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Announcement {
     cluster: ClusterId,
-    group: u16,
+    raft_group: u16,
     address: String,
     validator: Party,
     announced_unix_ms: u64,
@@ -207,7 +207,7 @@ pub enum AnnouncementFault {
     Message(#[from] MessageFault),
     /// The announced address is empty or too long.
     #[error("the announced address is empty or longer than {ADDRESS_BYTES_MAX} bytes")]
-    Address,
+    InvalidAddress,
     /// The announcement is for another ledger.
     #[error("the announcement is for another ledger")]
     OtherLedger,
@@ -232,7 +232,7 @@ impl Announcement {
     pub fn new(identity: &LedgerIdentity, address: &Address, announced_unix_ms: u64, key: &SigningKey) -> Self {
         let mut announcement = Self {
             cluster: identity.cluster,
-            group: identity.group,
+            raft_group: identity.group,
             address: address.as_str().to_owned(),
             validator: key.party(),
             announced_unix_ms,
@@ -254,9 +254,9 @@ impl Announcement {
     pub fn decode(body: &[u8], identity: &LedgerIdentity) -> Result<Self, AnnouncementFault> {
         let announcement = Self::try_from_slice(strip_version(body)?).map_err(MessageFault::Malformed)?;
         if !(1..=ADDRESS_BYTES_MAX).contains(&announcement.address.len()) {
-            return Err(AnnouncementFault::Address);
+            return Err(AnnouncementFault::InvalidAddress);
         }
-        if (announcement.cluster, announcement.group) != (identity.cluster, identity.group) {
+        if (announcement.cluster, announcement.raft_group) != (identity.cluster, identity.group) {
             return Err(AnnouncementFault::OtherLedger);
         }
         let message = announcement.signed_message();
@@ -280,8 +280,8 @@ impl Announcement {
     }
 
     fn signed_message(&self) -> [u8; 48] {
-        let unsigned = (self.cluster, self.group, &self.address, self.validator, self.announced_unix_ms);
-        let statement = tagged_hash(b"seriatim annstmt", &[&canonical_bytes(&unsigned)]);
+        let signed_fields = (self.cluster, self.raft_group, &self.address, self.validator, self.announced_unix_ms);
+        let statement = tagged_hash(b"seriatim annstmt", &[&canonical_bytes(&signed_fields)]);
         message(b"seriatim announc", &statement)
     }
 }
@@ -299,7 +299,7 @@ fn ledger_prefix(identity: &LedgerIdentity) -> Vec<u8> {
 fn strip_version(body: &[u8]) -> Result<&[u8], MessageFault> {
     match body.split_first() {
         Some((&VERSION, rest)) => Ok(rest),
-        Some((version, _)) => Err(MessageFault::Version(*version)),
+        Some((version, _)) => Err(MessageFault::UnsupportedVersion(*version)),
         None => Err(MessageFault::Empty),
     }
 }

@@ -30,9 +30,9 @@ impl PolicyWork {
     /// transactions.
     #[must_use]
     pub fn estimate<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
-        let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_have_extension(bytes));
+        let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_use_policies(bytes));
         let decoded = candidates.filter_map(|bytes| ReceivedTransaction::decode(bytes).ok());
-        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_extended(&received)).sum()
+        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_transaction(&received)).sum()
     }
 
     /// Returns whether any transaction uses signing policies, which validators before protocol 11 cannot decode.
@@ -48,9 +48,12 @@ impl PolicyWork {
         self.0
     }
 
-    fn estimate_extended(received: &ReceivedTransaction) -> Self {
+    fn estimate_transaction(received: &ReceivedTransaction) -> Self {
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
-        let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
+        let keys = received
+            .signatures_to_verify()
+            .map(|(_, claim)| claim.key)
+            .chain(new_policy.into_iter().flat_map(|it| it.keys()));
         let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_WEIGHT_BYTES } else { P256_WEIGHT_BYTES };
         // Return at least 1, because 0 means that no signing policy is used. A transaction that completes a key
         // recovery uses a policy, but has no keys to verify.
@@ -78,7 +81,7 @@ impl Sum for PolicyWork {
 ///
 /// The function searches for that byte sequence instead of reading the length of the signature list, because a crafted
 /// key can imitate the length field.
-fn may_have_extension(mut bytes: &[u8]) -> bool {
+fn may_use_policies(mut bytes: &[u8]) -> bool {
     let Ok((.., signers)) = <(ClusterId, u16, LogTime, u64, Option<SeenHead>, u32)>::deserialize(&mut bytes) else {
         return false;
     };

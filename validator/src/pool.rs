@@ -9,7 +9,7 @@
 //! * No certificate leaves the pool before its signature, digest, epoch, key and reasons are checked.
 //! * Honest validators never disagree. If two certificates differ, this node checks the bundle itself and trusts only
 //!   its own result. A validator that signed something else is *faulty*: it is reported in the log and in
-//!   [`ValidatorPool::status`], and is not used again until [`ValidatorPool::pardon`].
+//!   [`ValidatorPool::status`], and is not used again until [`ValidatorPool::reinstate`].
 //! * Byzantine validators are therefore always detected if there are fewer of them than required certificates. If the
 //!   required number sign the same false verdict, it is accepted. A ledger that does not trust every single validator
 //!   must require two certificates.
@@ -18,7 +18,7 @@
 //! * If the node's own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the
 //!   validator set. Each checks the bundle itself and signs with its own key, under the same rules as any validator.
 //! * If one certificate is enough, the node also validates small bundles itself, because that is cheaper than a remote
-//!   call ([`PoolOptions::local_bytes_max`]).
+//!   call ([`PoolOptions::local_validation_bytes_max`]).
 //! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe
 //!   shows that it has been upgraded.
 //! * Processes with the same key are instances of one validator. They share its work, and if one instance signs a false
@@ -46,16 +46,16 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::announce::ANNOUNCE_INTERVAL;
-use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
+use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use crate::policy_work::PolicyWork;
 use call::{CallFault, EncodedRequest, VerifiedReply};
-use roster::{Instance, Probe, Roster, other_validator_reason};
+use roster::{Probe, ValidatorInstance, ValidatorRoster, wrong_validator_message};
 use round::CertificationRound;
 
 /// The longest time for which small bundles are validated locally before one is sent to a validator. This detects a
 /// failed validator before it is needed.
-const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
+const REMOTE_VALIDATION_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// The addresses, timeouts and limits of a [`ValidatorPool`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub struct PoolOptions {
     pub announcement_lease: Duration,
     /// The maximum size of a bundle that the node validates itself instead of calling a validator. This applies only if
     /// a validator was sent a bundle within the last 100 ms, or all validators are in other regions.
-    pub local_bytes_max: usize,
+    pub local_validation_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
 }
@@ -99,7 +99,7 @@ impl Default for PoolOptions {
             probation_min: Duration::from_millis(250),
             probation_max: Duration::from_secs(30),
             announcement_lease: ANNOUNCE_INTERVAL.saturating_mul(5),
-            local_bytes_max: 0,
+            local_validation_bytes_max: 0,
             limits: Limits::V1,
         }
     }
@@ -119,22 +119,24 @@ pub struct CertifiedBundle {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PoolFault {
     /// Too few validators are usable, even when this node's own key is counted.
-    #[error("{found} of the {required} validators that a bundle needs are usable")]
+    #[error("{available_count} of the {required_count} validators that a bundle needs are usable")]
     TooFewValidators {
         /// The number of certificates that were obtained or are obtainable.
-        found: usize,
+        available_count: usize,
         /// The number of certificates that a bundle needs.
-        required: usize,
+        required_count: usize,
     },
     /// The usable validators did not respond in time.
-    #[error("{found} of {required} certificates after {waited:?}: the validators are overloaded or too slow")]
+    #[error(
+        "{received_count} of {required_count} certificates after {wait_time:?}: the validators are overloaded or too slow"
+    )]
     TimedOut {
         /// The number of certificates that arrived in time.
-        found: usize,
+        received_count: usize,
         /// The number of certificates that a bundle needs.
-        required: usize,
+        required_count: usize,
         /// Time that the pool waited.
-        waited: Duration,
+        wait_time: Duration,
     },
 }
 
@@ -143,15 +145,15 @@ pub enum PoolFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
     /// The number of bundles that all usable validators can check concurrently.
-    pub concurrent: usize,
+    pub total_slots: usize,
     /// The number of bundles that the idle validators can check concurrently. A validator is idle if this pool has no
     /// request in flight to it.
-    pub idle: usize,
+    pub idle_slots: usize,
 }
 
 /// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CertificateSupply {
+pub enum CertificateAvailability {
     /// The regular validators and this node can provide the required certificates without standby validators.
     Sufficient,
     /// The required certificates can be obtained only with the help of standby validators.
@@ -159,9 +161,9 @@ pub enum CertificateSupply {
     /// Too few validators are available to certify any bundle, even with standby validators.
     Insufficient {
         /// The number of certificates that can be obtained.
-        found: usize,
+        available_count: usize,
         /// The number of certificates that a bundle needs.
-        required: usize,
+        required_count: usize,
     },
 }
 
@@ -169,23 +171,23 @@ pub enum CertificateSupply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PoolMetrics {
     /// The number of bundles that obtained all required certificates.
-    pub bundles: u64,
+    pub certified_bundle_count: u64,
     /// The number of bundles that could not be certified.
-    pub uncertified_bundles: u64,
+    pub uncertified_bundle_count: u64,
     /// The number of bundles that this node validated itself because too few validators were usable.
-    pub fallback_bundles: u64,
+    pub fallback_bundle_count: u64,
     /// The number of bundles certified with the help of standby validators.
-    pub standby_bundles: u64,
+    pub standby_bundle_count: u64,
     /// The number of hedged requests, which send a bundle to an additional validator because another is slow.
-    pub hedges: u64,
+    pub hedge_count: u64,
     /// Failed calls: the validator was unreachable, timed out, or sent an invalid response.
-    pub failures: u64,
+    pub failure_count: u64,
     /// Calls refused by an overloaded validator.
-    pub refusals: u64,
+    pub refusal_count: u64,
     /// Bundles about which validators disagreed.
-    pub disagreements: u64,
+    pub disagreement_count: u64,
     /// Invalid certificates and replies, each of which caused its validator to be marked as faulty.
-    pub faulty_replies: u64,
+    pub faulty_reply_count: u64,
 }
 
 /// The state of a validator in this pool.
@@ -196,7 +198,7 @@ pub enum ValidatorState {
     /// The validator failed, and receives no bundles until a probe succeeds.
     Probation {
         /// Number of failures since the validator's last successful response.
-        failures: u32,
+        failure_count: u32,
         /// The reason for the latest failure.
         reason: String,
     },
@@ -219,15 +221,15 @@ pub struct ValidatorStatus {
     /// Whether the pool can currently use the instance.
     pub state: ValidatorState,
     /// Number of bundles in flight to the instance.
-    pub in_flight: usize,
+    pub in_flight_count: usize,
     /// The 95th percentile of the instance's recent latencies. `None` before the first response.
     pub latency_p95: Option<Duration>,
     /// Number of bundles that the instance has certified.
-    pub served: u64,
+    pub certified_count: u64,
     /// Number of failed calls.
-    pub failed: u64,
+    pub failure_count: u64,
     /// Number of calls that the instance refused because it was overloaded.
-    pub refused: u64,
+    pub refusal_count: u64,
 }
 
 /// A gateway's pool of validators. Clones refer to the same pool.
@@ -243,11 +245,11 @@ struct PoolInner {
     identity: LedgerIdentity,
     local_key: SigningKey,
     entropy: Arc<dyn Entropy>,
-    roster: Mutex<Roster>,
+    roster: Mutex<ValidatorRoster>,
     /// Wakes pending certifications when a validator becomes usable or has free capacity.
     roster_changed: Notify,
     /// The time and epoch at which a bundle was last sent to the validators instead of being validated locally.
-    last_round: Mutex<Option<(Instant, u64)>>,
+    last_remote_validation: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Debug for ValidatorPool {
@@ -269,7 +271,7 @@ impl ValidatorPool {
         local_key: SigningKey,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
-        let roster = Mutex::new(Roster::new(&options, local_key.party(), Instant::now()));
+        let roster = Mutex::new(ValidatorRoster::new(&options, local_key.party(), Instant::now()));
         let roster_changed = Notify::new();
         let inner = Arc::new(PoolInner {
             options,
@@ -280,10 +282,10 @@ impl ValidatorPool {
             entropy,
             roster,
             roster_changed,
-            last_round: Mutex::default(),
+            last_remote_validation: Mutex::default(),
         });
         // Detach the maintenance task, which exits when the pool is dropped.
-        drop(tasks::spawn(maintain(Arc::downgrade(&inner))));
+        drop(tasks::spawn(run_maintenance(Arc::downgrade(&inner))));
         Self { inner }
     }
 
@@ -313,8 +315,8 @@ impl ValidatorPool {
         };
         let mut roster = self.inner.roster();
         match &result {
-            Ok(_) => roster.metrics.bundles += 1,
-            Err(_) => roster.metrics.uncertified_bundles += 1,
+            Ok(_) => roster.metrics.certified_bundle_count += 1,
+            Err(_) => roster.metrics.uncertified_bundle_count += 1,
         }
         result
     }
@@ -327,7 +329,7 @@ impl ValidatorPool {
         weight: usize,
         epoch: u64,
     ) -> CertifiedBundle {
-        let (inner, is_small) = (Arc::clone(&self.inner), weight <= SMALL_BUNDLE_BYTES);
+        let (inner, is_small) = (Arc::clone(&self.inner), weight <= INLINE_BUNDLE_BYTES_MAX);
         let certify = move || {
             let verdicts = inner.validate(&bundle, &layout, if is_small { &Inline } else { &*inner.compute });
             let certificate = verdicts.certify(layout.digest(), epoch, &inner.local_key);
@@ -344,16 +346,16 @@ impl ValidatorPool {
 
     /// Whether the certificates that `set` requires can be obtained, according to the latest calls and probes.
     #[must_use]
-    pub fn supply(&self, set: &ValidatorSet) -> CertificateSupply {
-        self.inner.roster().supply(set)
+    pub fn certificate_availability(&self, set: &ValidatorSet) -> CertificateAvailability {
+        self.inner.roster().certificate_availability(set)
     }
 
     /// Returns whether the required certificates can be obtained, and probes idle validators to keep that result
     /// current. Call this at least once a second. No idle validator is probed if this node's own certificate is enough.
     #[must_use]
-    pub fn check_supply(&self, set: &ValidatorSet) -> CertificateSupply {
+    pub fn check_certificate_availability(&self, set: &ValidatorSet) -> CertificateAvailability {
         let (mut roster, now) = (self.inner.roster(), Instant::now());
-        let supply = roster.supply(set);
+        let supply = roster.certificate_availability(set);
         roster.expedite_probes(supply, now);
         let idle = roster.due_idle_checks(set, supply, now);
         drop(roster);
@@ -378,7 +380,8 @@ impl ValidatorPool {
     /// Sets the keys and addresses of the standby validators, which are other nodes that validate bundles only while
     /// too few regular validators are usable.
     pub fn set_standbys(&self, standbys: Vec<(Party, Address)>) {
-        let standbys = standbys.into_iter().map(|(validator, address)| Instance { validator, address }).collect();
+        let standbys =
+            standbys.into_iter().map(|(validator, address)| ValidatorInstance { validator, address }).collect();
         self.inner.roster().set_standbys(&self.inner.options, standbys, Instant::now());
     }
 
@@ -401,10 +404,10 @@ impl ValidatorPool {
 
     /// Makes a faulty validator usable again. Returns false if it was not faulty.
     #[must_use]
-    pub fn pardon(&self, validator: &Party) -> bool {
-        let pardoned = self.inner.roster().pardon(validator);
+    pub fn reinstate(&self, validator: &Party) -> bool {
+        let was_faulty = self.inner.roster().reinstate(validator);
         self.inner.roster_changed.notify_waiters();
-        pardoned
+        was_faulty
     }
 
     /// Returns the status of every known validator instance, sorted by key, followed by the configured addresses with
@@ -420,19 +423,20 @@ impl ValidatorPool {
 }
 
 impl PoolInner {
-    fn roster(&self) -> MutexGuard<'_, Roster> {
+    fn roster(&self) -> MutexGuard<'_, ValidatorRoster> {
         self.roster.lock()
     }
 
     /// Returns whether this node should validate the bundle itself. If not, records that a bundle is being sent to the
     /// validators now.
     fn should_validate_locally(&self, weight: usize, set: &ValidatorSet) -> bool {
-        let mut last_round = self.last_round.lock();
-        let is_local = weight <= self.options.local_bytes_max
+        let mut last_round = self.last_remote_validation.lock();
+        let is_local = weight <= self.options.local_validation_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
             && last_round.is_some_and(|(started_at, epoch)| {
-                epoch == set.epoch && (started_at.elapsed() < ROUND_INTERVAL_MAX || self.roster().are_all_distant(set))
+                epoch == set.epoch
+                    && (started_at.elapsed() < REMOTE_VALIDATION_INTERVAL_MAX || self.roster().are_all_distant(set))
             });
         if !is_local {
             *last_round = Some((Instant::now(), set.epoch));
@@ -452,7 +456,7 @@ impl PoolInner {
 
     /// Updates a validator instance's health and statistics with the result of a call, even if the result is no longer
     /// needed.
-    fn record_call(&self, instance: &Instance, latency: Duration, result: &Result<VerifiedReply, CallFault>) {
+    fn record_call(&self, instance: &ValidatorInstance, latency: Duration, result: &Result<VerifiedReply, CallFault>) {
         let (now, random) = (Instant::now(), self.random_u64());
         let mut roster = self.roster();
         match result {
@@ -461,9 +465,9 @@ impl PoolInner {
                 roster.record_refusal(&self.options, instance, now, *retry_after, random);
             }
             Err(CallFault::Failed(reason)) => roster.record_failure(&self.options, instance, now, reason, random),
-            Err(CallFault::Outdated) => roster.mark_outdated(instance, now),
+            Err(CallFault::PoliciesUnsupported) => roster.mark_outdated(instance, now),
             Err(CallFault::OtherValidator(other)) => {
-                roster.record_failure(&self.options, instance, now, &other_validator_reason(other), random);
+                roster.record_failure(&self.options, instance, now, &wrong_validator_message(other), random);
             }
             Err(CallFault::InvalidReply(reason)) => roster.mark_faulty(&instance.validator, reason),
         }
@@ -480,7 +484,7 @@ fn bundle_size(bundle: &[u8]) -> usize {
 impl From<AnnouncementFault> for CallError {
     fn from(fault: AnnouncementFault) -> Self {
         let code = match fault {
-            AnnouncementFault::Message(_) | AnnouncementFault::Address => REFUSED_MALFORMED,
+            AnnouncementFault::Message(_) | AnnouncementFault::InvalidAddress => REFUSED_MALFORMED,
             AnnouncementFault::OtherLedger
             | AnnouncementFault::InvalidSignature(_)
             | AnnouncementFault::TooManyUnknownKeys(_)
@@ -495,7 +499,7 @@ impl From<AnnouncementFault> for CallError {
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Probes validators that are due and removes those whose announcements expired, until the pool is dropped.
-async fn maintain(pool: Weak<PoolInner>) {
+async fn run_maintenance(pool: Weak<PoolInner>) {
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -510,8 +514,8 @@ async fn maintain(pool: Weak<PoolInner>) {
         for instance in instances {
             drop(tasks::spawn(measure_round_trip(Arc::clone(&inner), instance)));
         }
-        let outdated = inner.roster().due_upgrade_checks(Instant::now());
-        for instance in outdated {
+        let outdated_instances = inner.roster().due_upgrade_checks(Instant::now());
+        for instance in outdated_instances {
             drop(tasks::spawn(check_upgrade(Arc::clone(&inner), instance)));
         }
     }
@@ -519,7 +523,7 @@ async fn maintain(pool: Weak<PoolInner>) {
 
 /// Measures an instance's round-trip time with an empty bundle. This also detects the failure of an idle or distant
 /// instance, which gets no other bundles.
-async fn measure_round_trip(inner: Arc<PoolInner>, instance: Instance) {
+async fn measure_round_trip(inner: Arc<PoolInner>, instance: ValidatorInstance) {
     let (epoch, started_at) = (inner.roster().epoch(), Instant::now());
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
     match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
@@ -531,7 +535,7 @@ async fn measure_round_trip(inner: Arc<PoolInner>, instance: Instance) {
 
 /// Checks whether an outdated validator instance now supports signing policies, by sending an empty bundle in a request
 /// format that only upgraded validators accept.
-async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
+async fn check_upgrade(inner: Arc<PoolInner>, instance: ValidatorInstance) {
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, true));
     if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
@@ -549,7 +553,7 @@ async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
     let mut roster = inner.roster();
     match probe.validator {
         Some(validator) => {
-            let instance = Instance { validator, address: probe.address };
+            let instance = ValidatorInstance { validator, address: probe.address };
             roster.record_probe(&inner.options, &instance, now, result.map(|_| ()), random);
         }
         None => {

@@ -19,7 +19,7 @@ use seams::{BoxFuture, CallError, Compute, Duplex, Inline, Method, Service, offl
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
+use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{
     REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OTHER_LEDGER, REFUSED_OVERLOADED, ValidateReply, ValidateRequest,
 };
@@ -29,7 +29,7 @@ use crate::message::{
 pub struct ServiceOptions {
     /// The maximum number of bundles checked concurrently. Each may need as much memory as the largest bundle, and
     /// bundles beyond those needed to keep the cores busy only add queueing.
-    pub concurrent_max: usize,
+    pub concurrent_bundles_max: usize,
     /// The retry delay that the validator suggests when it refuses a request as overloaded.
     pub retry_after: Duration,
     /// An artificial delay per transaction, for benchmarks of work distribution. Responses are delayed one bundle at a
@@ -39,7 +39,11 @@ pub struct ServiceOptions {
 
 impl Default for ServiceOptions {
     fn default() -> Self {
-        Self { concurrent_max: 16, retry_after: Duration::from_millis(20), wait_per_transaction: Duration::ZERO }
+        Self {
+            concurrent_bundles_max: 16,
+            retry_after: Duration::from_millis(20),
+            wait_per_transaction: Duration::ZERO,
+        }
     }
 }
 
@@ -47,23 +51,23 @@ impl Default for ServiceOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ValidatorServiceMetrics {
     /// Bundles for which a certificate was returned.
-    pub bundles: u64,
+    pub certified_bundle_count: u64,
     /// Number of transactions in the certified bundles.
-    pub transactions: u64,
+    pub transaction_count: u64,
     /// Number of rejected transactions in the certified bundles.
-    pub rejected: u64,
+    pub rejected_transaction_count: u64,
     /// The number of bundles that are currently being validated.
-    pub busy: u64,
+    pub in_flight_count: u64,
     /// Requests refused because the concurrency limit was reached.
-    pub refused: u64,
+    pub refusal_count: u64,
     /// The number of requests refused because they could not be decoded or were for another ledger.
-    pub malformed: u64,
+    pub malformed_request_count: u64,
 }
 
 /// A stateless validator. Clones refer to the same validator.
 #[derive(Clone)]
 pub struct ValidatorService {
-    shared: Arc<ServiceInner>,
+    inner: Arc<ServiceInner>,
 }
 
 struct ServiceInner {
@@ -76,12 +80,12 @@ struct ServiceInner {
     /// Held while a response is artificially delayed, so that the delays do not overlap.
     delay_lock: tokio::sync::Mutex<()>,
     metrics: Mutex<ValidatorServiceMetrics>,
-    check_times: Durations,
+    validation_durations: Durations,
 }
 
 impl Debug for ValidatorService {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ValidatorService({})", self.shared.key.party())
+        write!(formatter, "ValidatorService({})", self.inner.key.party())
     }
 }
 
@@ -95,23 +99,33 @@ impl ValidatorService {
         key: SigningKey,
         compute: Arc<dyn Compute>,
     ) -> Self {
-        let permits = Arc::new(Semaphore::new(options.concurrent_max));
+        let permits = Arc::new(Semaphore::new(options.concurrent_bundles_max));
         let (delay_lock, metrics) = (tokio::sync::Mutex::default(), Mutex::default());
         let check_times = Durations::default();
-        let shared =
-            ServiceInner { options, identity, limits, key, compute, permits, delay_lock, metrics, check_times };
-        Self { shared: Arc::new(shared) }
+        let inner = ServiceInner {
+            options,
+            identity,
+            limits,
+            key,
+            compute,
+            permits,
+            delay_lock,
+            metrics,
+            validation_durations: check_times,
+        };
+        Self { inner: Arc::new(inner) }
     }
 
     /// Returns the validator's current counters.
     pub fn metrics(&self) -> ValidatorServiceMetrics {
-        let permits_taken = self.shared.options.concurrent_max.saturating_sub(self.shared.permits.available_permits());
-        ValidatorServiceMetrics { busy: saturating::to_u64(permits_taken), ..*self.shared.metrics() }
+        let permits_taken =
+            self.inner.options.concurrent_bundles_max.saturating_sub(self.inner.permits.available_permits());
+        ValidatorServiceMetrics { in_flight_count: saturating::to_u64(permits_taken), ..*self.inner.metrics() }
     }
 
     /// Returns the distribution of the time taken to validate a bundle.
-    pub fn check_times(&self) -> Distribution {
-        self.shared.check_times.distribution()
+    pub fn validation_durations(&self) -> Distribution {
+        self.inner.validation_durations.distribution()
     }
 
     /// Handles a [`ValidateRequest`] and returns an encoded [`ValidateReply`].
@@ -119,22 +133,22 @@ impl ValidatorService {
     /// # Errors
     /// Refuses requests that cannot be decoded, and all requests while too many bundles are being checked.
     pub async fn validate(&self, body: Bytes) -> Result<Bytes, CallError> {
-        let shared = Arc::clone(&self.shared);
-        let Ok(permit) = Arc::clone(&shared.permits).try_acquire_owned() else {
-            shared.metrics().refused += 1;
+        let inner = Arc::clone(&self.inner);
+        let Ok(permit) = Arc::clone(&inner.permits).try_acquire_owned() else {
+            inner.metrics().refusal_count += 1;
             return Err(CallError::Refused {
                 code: REFUSED_OVERLOADED,
-                message: format!("{} bundles are already being validated", shared.options.concurrent_max),
-                retry_after: Some(shared.options.retry_after),
+                message: format!("{} bundles are already being validated", inner.options.concurrent_bundles_max),
+                retry_after: Some(inner.options.retry_after),
             });
         };
-        let job = Arc::clone(&shared);
+        let job = Arc::clone(&inner);
         let span = Span::child("check", SpanKind::Internal, &Parent::current());
-        span.set("seriatim.validator", || shared.key.party().to_string());
-        if ValidateRequest::is_for_other_ledger(&body, &shared.identity) {
+        span.set("seriatim.validator", || inner.key.party().to_string());
+        if ValidateRequest::is_for_other_ledger(&body, &inner.identity) {
             let message =
                 "this validator is configured for another ledger: correct its --cluster, or the node's --validators";
-            shared.metrics().malformed += 1;
+            inner.metrics().malformed_request_count += 1;
             tracing::warn!("a bundle was refused: {message}");
             return Err(CallError::Refused {
                 code: REFUSED_OTHER_LEDGER,
@@ -142,11 +156,11 @@ impl ValidatorService {
                 retry_after: None,
             });
         }
-        let request = ValidateRequest::decode(&body).map_err(|fault| shared.refuse_malformed(&fault.to_string()))?;
+        let request = ValidateRequest::decode(&body).map_err(|fault| inner.refuse_malformed(&fault.to_string()))?;
         // Never validate a bundle inline if it uses signing policies, because a few kilobytes can then hold dozens of
         // slow P-256 signatures.
-        let is_small =
-            !request.uses_policies && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
+        let is_small = !request.uses_policies
+            && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= INLINE_BUNDLE_BYTES_MAX;
         // Move the permit into the job, because the job runs to completion even if the caller stops waiting.
         let check = move || {
             let compute = if is_small { &Inline } else { &*job.compute };
@@ -154,9 +168,9 @@ impl ValidatorService {
                 .measure(|| job.process_request(&request, compute))
                 .map(|(response, count)| (response, count, permit))
         };
-        let (response, transactions, permit) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
+        let (response, transactions, permit) = if is_small { check() } else { offload(&*inner.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));
-        shared.delay_response(transactions).await;
+        inner.delay_response(transactions).await;
         drop(permit);
         Ok(response)
     }
@@ -173,31 +187,32 @@ impl ServiceInner {
 
     /// Validates the request's bundle. Returns the encoded response and the number of transactions in the bundle.
     fn process_request(&self, request: &ValidateRequest, compute: &dyn Compute) -> Result<(Bytes, u32), CallError> {
-        let unreadable = |fault: BundleFault| self.refuse_malformed(&format!("the bundle cannot be read: {fault}"));
-        let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(unreadable)?;
-        let layout = BundleLayout::read(&bundle, &self.limits).map_err(unreadable)?;
+        let to_malformed_error =
+            |fault: BundleFault| self.refuse_malformed(&format!("the bundle cannot be read: {fault}"));
+        let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(to_malformed_error)?;
+        let layout = BundleLayout::read(&bundle, &self.limits).map_err(to_malformed_error)?;
         let started_at = Instant::now();
         let verdicts = validate_bundle(&bundle, &layout, &self.identity, &self.limits, compute);
-        self.check_times.record(started_at.elapsed());
-        let reply = self.reply(&layout, &verdicts, request.epoch);
+        self.validation_durations.record(started_at.elapsed());
+        let reply = self.build_reply(&layout, &verdicts, request.epoch);
         let transactions = layout.members().len();
         let mut metrics = self.metrics();
-        metrics.bundles += 1;
-        metrics.transactions += saturating::to_u64(transactions);
-        metrics.rejected += saturating::to_u64(reply.rejections.len());
+        metrics.certified_bundle_count += 1;
+        metrics.transaction_count += saturating::to_u64(transactions);
+        metrics.rejected_transaction_count += saturating::to_u64(reply.rejections.len());
         Ok((reply.encode(), u32::try_from(transactions).expect("the limits keep bundles small")))
     }
 
-    fn reply(&self, layout: &BundleLayout, verdicts: &BundleVerdicts, epoch: u64) -> ValidateReply {
-        let numbered = |(index, reason)| (u32::try_from(index).expect("the limits keep bundles small"), reason);
+    fn build_reply(&self, layout: &BundleLayout, verdicts: &BundleVerdicts, epoch: u64) -> ValidateReply {
+        let with_u32_index = |(index, reason)| (u32::try_from(index).expect("the limits keep bundles small"), reason);
         ValidateReply {
             certificate: verdicts.certify(layout.digest(), epoch, &self.key),
-            rejections: verdicts.rejections().into_iter().map(numbered).collect(),
+            rejections: verdicts.rejections().into_iter().map(with_u32_index).collect(),
         }
     }
 
     fn refuse_malformed(&self, message: &str) -> CallError {
-        self.metrics().malformed += 1;
+        self.metrics().malformed_request_count += 1;
         CallError::Refused { code: REFUSED_MALFORMED, message: message.to_owned(), retry_after: None }
     }
 

@@ -87,7 +87,7 @@ pub struct AvailabilityWindow {
 pub struct AvailabilityMonitor {
     run_started_at: Instant,
     rtt: Duration,
-    allowance: Duration,
+    stall_allowance: Duration,
     clients: Arc<Mutex<Vec<MonitoredClient>>>,
 }
 
@@ -96,13 +96,13 @@ pub struct AvailabilityMonitor {
 pub struct MonitoredClient {
     route: ClientRoute,
     /// When the client submitted the newest transaction that it knows to be committed.
-    newest_committed: Arc<Mutex<Option<Instant>>>,
+    last_committed_submission_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl MonitoredClient {
     /// Records the commit of a transaction that was first submitted at `submitted_at`.
     pub fn record_commit(&self, submitted_at: Instant) {
-        let mut newest = self.newest_committed.lock();
+        let mut newest = self.last_committed_submission_at.lock();
         *newest = newest.max(Some(submitted_at));
     }
 }
@@ -111,20 +111,20 @@ impl AvailabilityMonitor {
     /// Creates a monitor with no clients, for a network whose longest round-trip time is `rtt`.
     #[must_use]
     pub fn new(run_started_at: Instant, rtt: Duration) -> Self {
-        Self { run_started_at, rtt, allowance: Duration::ZERO, clients: Arc::default() }
+        Self { run_started_at, rtt, stall_allowance: Duration::ZERO, clients: Arc::default() }
     }
 
     /// Returns a monitor of the same clients that tolerates longer stalls, to account for slow disks and links. The
     /// given duration is added to each stall limit.
     #[must_use]
-    pub fn with_allowance(&self, allowance: Duration) -> Self {
-        Self { allowance, ..self.clone() }
+    pub fn with_stall_allowance(&self, stall_allowance: Duration) -> Self {
+        Self { stall_allowance, ..self.clone() }
     }
 
     /// Adds a client, which must submit new transactions continuously from now on.
     #[must_use]
     pub fn add_client(&self, route: ClientRoute) -> MonitoredClient {
-        let client = MonitoredClient { route, newest_committed: Arc::default() };
+        let client = MonitoredClient { route, last_committed_submission_at: Arc::default() };
         self.clients.lock().push(client.clone());
         client
     }
@@ -146,7 +146,7 @@ impl AvailabilityMonitor {
         assert!(!clients.is_empty(), "the availability check needs clients");
         findings.count_checks(Property::Availability, 1);
         let begin = started_at.duration_since(self.run_started_at).as_secs_f64();
-        while clients.iter().any(|progress| progress.newest_committed <= started_at + duration_min) {
+        while clients.iter().any(|progress| progress.last_committed_submission_at <= started_at + duration_min) {
             let polled = Instant::now();
             sleep(POLL_INTERVAL).await;
             let elapsed = polled.elapsed().min(POLL_TIME_MAX);
@@ -158,8 +158,9 @@ impl AvailabilityMonitor {
                 break;
             }
         }
-        let longest =
-            |route| clients_on_route(&clients, route).map(|it| it.stall_max).max().unwrap_or_default().as_secs_f64();
+        let longest = |route| {
+            clients_on_route(&clients, route).map(|it| it.longest_stall).max().unwrap_or_default().as_secs_f64()
+        };
         AvailabilityWindow {
             fault: fault.to_owned(),
             begin,
@@ -173,8 +174,10 @@ impl AvailabilityMonitor {
         let routes =
             [(ClientRoute::Direct, "direct clients"), (ClientRoute::LoadBalanced, "clients of the load balancer")];
         routes.into_iter().find_map(|(route, name)| {
-            let (bound, all) = (route.stall_limit(self.rtt) + self.allowance, clients_on_route(clients, route).count());
-            let stalled = clients_on_route(clients, route).filter(|progress| progress.stall > bound).count();
+            let (bound, all) =
+                (route.stall_limit(self.rtt) + self.stall_allowance, clients_on_route(clients, route).count());
+            let stalled =
+                clients_on_route(clients, route).filter(|progress| progress.time_since_commit > bound).count();
             (stalled > 0).then(|| format!("{stalled} of {all} {name} committed nothing for {} s", bound.as_secs()))
         })
     }
@@ -185,21 +188,28 @@ struct ClientProgress {
     client: MonitoredClient,
     /// The submission time of the newest committed transaction. Initially the start of the window, because late
     /// responses to earlier submissions do not show availability.
-    newest_committed: Instant,
-    stall: Duration,
-    stall_max: Duration,
+    last_committed_submission_at: Instant,
+    time_since_commit: Duration,
+    longest_stall: Duration,
 }
 
 impl ClientProgress {
     fn new(client: &MonitoredClient, started_at: Instant) -> Self {
-        Self { client: client.clone(), newest_committed: started_at, stall: Duration::ZERO, stall_max: Duration::ZERO }
+        Self {
+            client: client.clone(),
+            last_committed_submission_at: started_at,
+            time_since_commit: Duration::ZERO,
+            longest_stall: Duration::ZERO,
+        }
     }
 
     fn advance(&mut self, elapsed: Duration) {
-        self.stall += elapsed;
-        self.stall_max = self.stall_max.max(self.stall);
-        if let Some(newest) = self.client.newest_committed.lock().filter(|newest| *newest > self.newest_committed) {
-            (self.newest_committed, self.stall) = (newest, Duration::ZERO);
+        self.time_since_commit += elapsed;
+        self.longest_stall = self.longest_stall.max(self.time_since_commit);
+        if let Some(newest) =
+            self.client.last_committed_submission_at.lock().filter(|newest| *newest > self.last_committed_submission_at)
+        {
+            (self.last_committed_submission_at, self.time_since_commit) = (newest, Duration::ZERO);
         }
     }
 }

@@ -20,7 +20,7 @@ pub struct GovernanceModel {
     /// The changes that took effect, keyed by the epoch for which they were signed.
     changes: BTreeMap<u64, GovernedChange>,
     /// The first log index at which each node was observed as a voter on the governed ledger.
-    voting_since: BTreeMap<NodeId, u64>,
+    first_log_index_by_voter: BTreeMap<NodeId, u64>,
 }
 
 impl GovernanceModel {
@@ -144,12 +144,12 @@ impl GovernanceModel {
         if let Some(node) = members.voters.keys().chain(members.learners.keys()).find(|node| !was_signed(node)) {
             return Err(format!("admitted node {node} against the governors' signed membership"));
         }
-        let has_voted = |node: &NodeId| self.voting_since.get(node).is_some_and(|since| *since <= index);
+        let has_voted = |node: &NodeId| self.first_log_index_by_voter.get(node).is_some_and(|since| *since <= index);
         if let Some(node) = signed.voters.keys().find(|node| has_voted(node) && !members.voters.contains_key(node)) {
             return Err(format!("removed node {node} from the voters against the governors' signed membership"));
         }
         for node in members.voters.keys() {
-            self.voting_since.entry(*node).and_modify(|since| *since = index.min(*since)).or_insert(index);
+            self.first_log_index_by_voter.entry(*node).and_modify(|since| *since = index.min(*since)).or_insert(index);
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ impl LinearizedSet {
 
 /// One step on the current search path: a call, and the state to restore when backtracking over that call.
 struct SearchFrame<S> {
-    call: usize,
+    call_index: usize,
     state_before: S,
 }
 
@@ -108,14 +108,14 @@ pub fn search<O: SequentialSpec>(object: &O, history: &[CallInterval<O::Call>], 
         }
         if let Some((_, call, after)) = next {
             linearized_count += usize::from(history.get(call).is_some_and(|interval| interval.responded_at.is_some()));
-            path.push(SearchFrame { call, state_before: std::mem::replace(&mut state, after) });
+            path.push(SearchFrame { call_index: call, state_before: std::mem::replace(&mut state, after) });
             next_candidate = 0;
             continue;
         }
         if path.len() >= longest_prefix.0.len() {
-            longest_prefix = (path.iter().map(|step| step.call).collect(), eligible);
+            longest_prefix = (path.iter().map(|step| step.call_index).collect(), eligible);
         }
-        let Some(SearchFrame { call, state_before }) = path.pop() else {
+        let Some(SearchFrame { call_index: call, state_before }) = path.pop() else {
             return SearchResult::NotLinearizable { longest_prefix: longest_prefix.0, blocked_calls: longest_prefix.1 };
         };
         state = state_before;
@@ -125,7 +125,7 @@ pub fn search<O: SequentialSpec>(object: &O, history: &[CallInterval<O::Call>], 
         next_candidate =
             candidates(history, &by_time, &linearized).iter().position(|other| *other == call).unwrap_or(0) + 1;
     }
-    SearchResult::Linearizable(path.into_iter().map(|step| step.call).collect())
+    SearchResult::Linearizable(path.into_iter().map(|step| step.call_index).collect())
 }
 
 /// Returns the calls that may be linearized next: those invoked before the earliest response among the remaining calls.

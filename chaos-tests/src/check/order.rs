@@ -85,7 +85,7 @@ fn replay(
         let message = format!("{} reads reflect batch {batch}, which is not in the log", reads.len());
         findings.record_violation(Property::Reads, message);
     }
-    let records = model.size();
+    let records = model.transaction_count();
     for property in [
         Property::SingleSpend,
         Property::KnownInputs,
@@ -105,8 +105,8 @@ fn check_reads(model: &LogReplay, reads: Option<Vec<(&Operation, &ReadResult)>>,
     for (operation, result) in reads.into_iter().flatten() {
         let ClientCall::Read { party, level, .. } = &operation.call else { continue };
         findings.count_checks(Property::Reads, 1);
-        let expected_outputs = model.held_by(party);
-        let outputs_match = if result.complete {
+        let expected_outputs = model.unspent_outputs(party);
+        let outputs_match = if result.is_complete {
             *expected_outputs == result.outputs
         } else {
             result.outputs.is_subset(expected_outputs)
@@ -133,7 +133,7 @@ fn check_acknowledgements(model: &LogReplay, operations: &[Operation], findings:
     let known = acknowledged_outcomes(operations);
     findings.count_checks(Property::Acknowledgements, known.len());
     for (id, record) in known {
-        let Some(logged) = model.record(&id) else {
+        let Some(logged) = model.outcome_record(&id) else {
             findings
                 .record_violation(Property::Acknowledgements, format!("{id} was acknowledged and is lost: {record:?}"));
             continue;
@@ -168,7 +168,7 @@ fn check_authority(model: &LogReplay, operations: &[Operation], findings: &mut C
     for operation in operations {
         let ClientCall::Submission { ids, responses, .. } = &operation.call else { continue };
         for (id, response) in ids.iter().zip(responses) {
-            let Some(logged) = model.record(id) else { continue };
+            let Some(logged) = model.outcome_record(id) else { continue };
             submitted += 1;
             // Compare only refusals here, because `check_acknowledgements` compares the acknowledged outcomes.
             let refused = response.iter().filter(|reported| reported.record().is_none());
@@ -177,9 +177,10 @@ fn check_authority(model: &LogReplay, operations: &[Operation], findings: &mut C
                 .for_each(|(property, message)| findings.record_violation(property, message));
         }
     }
-    findings.count_checks(Property::Authority, model.size());
-    if submitted < model.size() {
-        let message = format!("the log contains {} transactions that no client submitted", model.size() - submitted);
+    findings.count_checks(Property::Authority, model.transaction_count());
+    if submitted < model.transaction_count() {
+        let message =
+            format!("the log contains {} transactions that no client submitted", model.transaction_count() - submitted);
         findings.record_violation(Property::Authority, message);
     }
 }
@@ -202,7 +203,8 @@ fn check_real_time(model: &LogReplay, operations: &[Operation], findings: &mut C
     for operation in operations {
         match &operation.call {
             ClientCall::Submission { ids, .. } => {
-                let positions = ids.iter().filter_map(|id| model.record(id)).map(|record| record.sequence.plus(1));
+                let positions =
+                    ids.iter().filter_map(|id| model.outcome_record(id)).map(|record| record.sequence.plus(1));
                 ordered.extend(positions.map(|position| OrderedOperation { position, is_read: false, operation }));
             }
             ClientCall::Read { result: found, .. } => {
@@ -228,13 +230,13 @@ fn check_real_time(model: &LogReplay, operations: &[Operation], findings: &mut C
                 ),
             );
         }
-        let fresh = group.iter().filter(|ordered| must_be_fresh(ordered.operation));
+        let fresh = group.iter().filter(|ordered| must_be_linearizable(ordered.operation));
         latest = fresh.map(|ordered| ordered.operation.invoked_at).fold(latest, Duration::max);
     }
 }
 
 /// Returns whether the operation must be ordered after every operation that completed before its invocation.
-fn must_be_fresh(operation: &Operation) -> bool {
+fn must_be_linearizable(operation: &Operation) -> bool {
     match &operation.call {
         ClientCall::Submission { .. } | ClientCall::Read { level: ConsistencyLevel::Linearizable, .. } => true,
         ClientCall::Read { level: ConsistencyLevel::Local | ConsistencyLevel::AtLeast(_), .. } => false,

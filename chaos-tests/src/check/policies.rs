@@ -32,10 +32,11 @@ pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings:
     for (received, record) in logged {
         if let Some(sent) = history.transactions.get(&received.id()) {
             log.transactions.insert(received.id(), (received, record));
-            log.first_sent.insert(record.sequence, sent.first_sent);
+            log.first_sent_at_by_position.insert(record.sequence, sent.first_sent_at);
         }
     }
-    log.private_after = batches.iter().find(|it| it.change == Some(Setting::MakePrivate.change())).map(|it| it.head);
+    log.privacy_activation_head =
+        batches.iter().find(|it| it.change == Some(Setting::MakePrivate.change())).map(|it| it.head);
     match batches.iter().try_for_each(|batch| log.model.apply(batch)) {
         Ok(()) => {
             findings.count_checks(Property::Policies, log.transactions.len());
@@ -53,8 +54,8 @@ pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings:
 struct PolicyLog<'a> {
     model: PolicyModel,
     transactions: BTreeMap<TransactionId, (&'a ReceivedTransaction, &'a OutcomeRecord)>,
-    first_sent: BTreeMap<Sequence, Duration>,
-    private_after: Option<Head>,
+    first_sent_at_by_position: BTreeMap<Sequence, Duration>,
+    privacy_activation_head: Option<Head>,
 }
 
 impl PolicyLog<'_> {
@@ -64,9 +65,11 @@ impl PolicyLog<'_> {
         // The ledger evaluated the request either at the log position that the client already knew, or after a policy
         // change that was concurrent with the request.
         let changes = signers.iter().flat_map(|party| self.model.changes(party)).map(|change| change.sequence);
-        let overlaps =
-            |at: &Sequence| *at >= attempt.known_size && self.first_sent.get(at) <= Some(&attempt.responded_at);
-        let positions = changes.filter(overlaps).map(|at| at.plus(1)).chain([attempt.known_size]);
+        let overlaps = |at: &Sequence| {
+            *at >= attempt.log_size_before_request
+                && self.first_sent_at_by_position.get(at) <= Some(&attempt.responded_at)
+        };
+        let positions = changes.filter(overlaps).map(|at| at.plus(1)).chain([attempt.log_size_before_request]);
         let is_signed = members().all(has_valid_signatures);
         let authorised: BTreeSet<bool> = positions
             .map(|at| is_signed && members().all(|member| self.model.check_signers(member, at).is_ok()))
@@ -77,7 +80,7 @@ impl PolicyLog<'_> {
             let (id, logged) = (member.id(), self.transactions.get(&member.id()).map(|(logged, _)| *logged));
             let is_refused = match decision {
                 Decision::Sequenced { record, .. } => {
-                    let is_private = self.private_after.is_some_and(|head| record.sequence >= head.size);
+                    let is_private = self.privacy_activation_head.is_some_and(|head| record.sequence >= head.size);
                     if is_private && logged != Some(member) && !authorised.contains(&true) {
                         findings.record_violation(
                             Property::Privacy,
@@ -113,7 +116,8 @@ impl PolicyLog<'_> {
         let model = &self.model;
         let matches_model = match read {
             PolicyRead::State { party, state, head, clock_ms, size_min } => {
-                (state.as_ref(), *clock_ms) == (model.state_at(party, head.size), model.clock_ms(head.batch))
+                (state.as_ref(), *clock_ms)
+                    == (model.state_at(party, head.size), model.recovery_clock_ms_at(head.batch))
                     && head.size >= *size_min
             }
             PolicyRead::Change { party, revision, record } => {
@@ -140,7 +144,7 @@ impl PolicyLog<'_> {
     /// Checks that a private read used a valid credential. A credential may reveal any batch before the one that
     /// replaces its signing policy.
     fn check_credential(&self, call: &str, credential: &ReadCredential, head: &Head, findings: &mut CheckResults) {
-        if self.private_after.is_none_or(|public| head.batch <= public.batch) {
+        if self.privacy_activation_head.is_none_or(|public| head.batch <= public.batch) {
             return;
         }
         findings.count_checks(Property::Privacy, 1);
@@ -205,7 +209,7 @@ impl PolicyLog<'_> {
                 let call = ClientCall::Submission { members: vec![bytes], ids: vec![*id], responses };
                 operations.push(Operation {
                     client: WORKLOAD_CLIENT_ID,
-                    invoked_at: sent.first_sent,
+                    invoked_at: sent.first_sent_at,
                     responded_at,
                     call,
                 });

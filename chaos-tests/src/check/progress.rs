@@ -13,7 +13,7 @@ use crate::impairments::{FlowProperties, Impairments, NodeProperties};
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
 /// The lowest link bandwidth at which a leader still waits for a data transfer to finish, even if a majority of the
 /// nodes have faster links.
-const AWAITED_BYTES_PER_SECOND_MIN: u32 = 16_000;
+const SLOW_TRANSFER_BYTES_PER_SECOND_MIN: u32 = 16_000;
 const LINK_DELAY_MAX: Duration = Duration::from_millis(50);
 const LOSS_PER_MILLE_MAX: u32 = 10;
 const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub struct RequiredProgress {
     /// receives must commit.
     pub working_majority: Option<Vec<NodeId>>,
     /// The time added to the usual stall limit to account for slow disks and links.
-    pub allowance: Duration,
+    pub stall_allowance: Duration,
     /// The maximum number of elections. `None` if heartbeats are randomly delayed, which is indistinguishable from
     /// repeated failures.
     pub elections_max: Option<u64>,
@@ -52,20 +52,23 @@ impl RequiredProgress {
         let majority = |node: &dyn Fn(NodeId) -> bool, flow: fn(FlowProperties) -> bool| {
             let mut nodes: Vec<NodeId> = voters.iter().copied().filter(|id| node(*id)).collect();
             nodes.sort_by_key(|id| *id != leader);
-            connected_majority(voters.len(), &nodes, &|from, to| impairments.flows(from, to).all(flow))
+            connected_majority(voters.len(), &nodes, &|from, to| impairments.flows_between(from, to).all(flow))
         };
-        let is_fast = |id| is_working_node(impairments.node(id)) && impairments.node(id).sync_time.is_zero();
+        let is_fast = |id| {
+            is_working_node(impairments.node_properties(id)) && impairments.node_properties(id).sync_time.is_zero()
+        };
         let healthy = majority(&is_fast, |flow| flow == FlowProperties::default());
-        let working =
-            healthy.clone().or_else(|| majority(&|id| is_working_node(impairments.node(id)), is_working_flow));
+        let working = healthy
+            .clone()
+            .or_else(|| majority(&|id| is_working_node(impairments.node_properties(id)), is_working_flow));
 
         let members = || working.iter().flatten().copied();
-        let sync = members().map(|id| impairments.node(id).sync_time).max().unwrap_or_default();
-        let flows = members().flat_map(|from| members().flat_map(move |to| impairments.flows(from, to)));
+        let sync = members().map(|id| impairments.node_properties(id).sync_time).max().unwrap_or_default();
+        let flows = members().flat_map(|from| members().flat_map(move |to| impairments.flows_between(from, to)));
         let transfer = flows.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
 
         let is_awaited = |flow: &FlowProperties| {
-            flow.can_deliver(submission_bytes) && flow.bytes_per_second >= Some(AWAITED_BYTES_PER_SECOND_MIN)
+            flow.can_deliver(submission_bytes) && flow.bytes_per_second >= Some(SLOW_TRANSFER_BYTES_PER_SECOND_MIN)
         };
         let awaited = impairments.rules.iter().map(|rule| rule.properties).filter(is_awaited);
         let awaited = awaited.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
@@ -77,8 +80,8 @@ impl RequiredProgress {
         } else {
             u64::try_from(voters.len() + 1).ok().filter(|_| working.is_some() || !is_erratic)
         };
-        let allowance = sync * SYNCS_PER_RECOVERY + awaited.max(transfer * TRANSFERS_PER_RECOVERY);
-        Self { working_majority: working, allowance, elections_max }
+        let stall_allowance = sync * SYNCS_PER_RECOVERY + awaited.max(transfer * TRANSFERS_PER_RECOVERY);
+        Self { working_majority: working, stall_allowance, elections_max }
     }
 
     /// Checks the number of Raft terms that began during a fault.

@@ -22,32 +22,38 @@ use testing::model::{Model, RetentionBounds};
 /// Describes the first required batch that is missing or altered.
 pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Result<(), String> {
     let proofs = state.proof_status();
-    if state.protocol() < Protocol::PRUNING_WAITS || proofs.provers.is_empty() || state.prunes_unattested() {
+    if state.protocol() < Protocol::PRUNING_WAITS
+        || proofs.progress_by_prover.is_empty()
+        || state.may_prune_unattested_batches()
+    {
         return Ok(());
     }
     // Proof gaps block pruning only from the batch that activated protocol 12. Before that, batches that the provers
     // had skipped could be pruned.
     let activates = |it: ConfigurationChange| it == ConfigurationChange::RaiseProtocol(Protocol::COVERAGE);
     let activation = batches.iter().find(|batch| batch.change.iter().flat_map(plain_changes).any(activates));
-    let held_from = state.coverage().gaps.first().map(|gap| gap.max(activation.map_or(0, |batch| batch.head.batch)));
+    let held_from =
+        state.coverage().proof_gaps.first().map(|gap| gap.max(activation.map_or(0, |batch| batch.head.batch)));
     let is_proved = |batch: u64| {
         held_from.is_none_or(|first| batch < first)
-            && proofs.provers.values().flatten().filter(|it| it.proved_batch >= batch).count() >= proofs.required.into()
+            && proofs.progress_by_prover.values().flatten().filter(|it| it.last_proved_batch >= batch).count()
+                >= proofs.required_prover_count.into()
     };
-    let mut bounds = PruningBounds { heads: Vec::new(), history_ms: u64::MAX, references_ms: u64::MAX };
+    let mut bounds =
+        PruningBounds { heads: Vec::new(), history_retention_ms: u64::MAX, reference_retention_ms: u64::MAX };
     let mut released_at = LogTime::ZERO;
     for batch in batches {
-        bounds.end_batch(batch.head, batch.change.as_ref());
+        bounds.record_batch(batch.head, batch.change.as_ref());
         if is_proved(batch.head.batch)
             || batch.change.iter().flat_map(plain_changes).any(|it| affects_pruning_wait(&it))
         {
             released_at = batch.head.log_time;
         }
     }
-    let (first, _) = bounds.first_within_period(bounds.history_ms, released_at);
+    let (first, _) = bounds.first_within_period(bounds.history_retention_ms, released_at);
     batches.iter().filter(|batch| batch.head.batch >= first).try_for_each(|batch| {
         let number = batch.head.batch;
-        match state.evidence(number) {
+        match state.batch_for_provers(number) {
             Ok(Some(found)) if found == *batch => Ok(()),
             Ok(_) => Err(format!("the provers still need batch {number}, but it is missing or altered")),
             Err(fault) => Err(format!("the provers still need batch {number}, but {fault}")),
@@ -72,19 +78,20 @@ fn affects_pruning_wait(change: &ConfigurationChange) -> bool {
 #[derive(Debug)]
 pub(super) struct PruningBounds {
     heads: Vec<Head>,
-    history_ms: u64,
-    references_ms: u64,
+    history_retention_ms: u64,
+    reference_retention_ms: u64,
 }
 
 impl PruningBounds {
     pub(super) fn new(start: Head, settings: &GovernedSettings) -> Self {
         let references_ms = if settings.protocol < Protocol::REFERENCES { 0 } else { u64::MAX };
-        let mut bounds = Self { heads: vec![start], history_ms: u64::MAX, references_ms };
+        let mut bounds =
+            Self { heads: vec![start], history_retention_ms: u64::MAX, reference_retention_ms: references_ms };
         bounds.shorten_retention(settings.keep_history_ms, settings.keep_references_ms);
         bounds
     }
 
-    pub(super) fn end_batch(&mut self, head: Head, change: Option<&ConfigurationChange>) {
+    pub(super) fn record_batch(&mut self, head: Head, change: Option<&ConfigurationChange>) {
         self.heads.push(head);
         if let Some(signed) = change.and_then(SignedChange::of) {
             self.shorten_retention(signed.change.after.keep_history_ms, signed.change.after.keep_references_ms);
@@ -103,27 +110,28 @@ impl PruningBounds {
         now: LogTime,
         model: &Model,
     ) -> RetentionBounds {
-        let (heads_from, outputs_from) = self.first_within_period(self.history_ms, now);
-        let (_, references_from) = self.first_within_period(self.history_ms.max(self.references_ms), now);
-        let mut retained = RetentionBounds { references_from, ..RetentionBounds::default() };
+        let (heads_from, outputs_from) = self.first_within_period(self.history_retention_ms, now);
+        let (_, references_from) =
+            self.first_within_period(self.history_retention_ms.max(self.reference_retention_ms), now);
+        let mut retained = RetentionBounds { references_retained_from: references_from, ..RetentionBounds::default() };
         for record in records {
             let RecordedOutcome::Rejected(reason) = &record.outcome else { continue };
             if let Rejection::HeadUnknown { .. } = reason {
-                retained.heads_from = heads_from;
+                retained.first_retained_batch = heads_from;
             } else if let Rejection::InputUnknown { .. } | Rejection::ReferenceUnknown { .. } = reason {
-                retained.outputs_from = outputs_from;
+                retained.outputs_retained_from = outputs_from;
             } else if let Rejection::NoteRepeated { winner, .. } | Rejection::TermsSettled { winner, .. } = reason
                 && let Some(winner) = model.records.get(winner)
             {
-                retained.references_from = references_from.min(winner.sequence);
+                retained.references_retained_from = references_from.min(winner.sequence);
             }
         }
         retained
     }
 
     fn shorten_retention(&mut self, history_ms: Option<u64>, references_ms: Option<u64>) {
-        self.history_ms = self.history_ms.min(history_ms.unwrap_or(u64::MAX));
-        self.references_ms = self.references_ms.min(references_ms.unwrap_or(u64::MAX));
+        self.history_retention_ms = self.history_retention_ms.min(history_ms.unwrap_or(u64::MAX));
+        self.reference_retention_ms = self.reference_retention_ms.min(references_ms.unwrap_or(u64::MAX));
     }
 
     /// Returns the first batch number and log position that are less than `period_ms` old at `now`.

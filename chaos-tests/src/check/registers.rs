@@ -70,7 +70,7 @@ impl SequentialSpec for Register {
 
 /// Extracts the history of calls on each party's register from `operations`.
 #[must_use]
-pub fn histories(
+pub fn histories_by_party(
     operations: &[Operation],
     parties: &BTreeSet<Party>,
 ) -> BTreeMap<Party, Vec<CallInterval<RegisterCall>>> {
@@ -146,7 +146,7 @@ fn replaced_position(transaction: &Transaction) -> Option<(Party, Option<OutputI
 #[must_use]
 pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResults {
     let mut findings = CheckResults::default();
-    for (party, history) in histories(operations, parties) {
+    for (party, history) in histories_by_party(operations, parties) {
         findings.count_checks(Property::Registers, history.len());
         match search(&Register, &history, SEARCH_STEPS_MAX) {
             SearchResult::Linearizable(_) => {}

@@ -27,8 +27,8 @@ struct NumberedCall {
     completion: JepsenType,
     function: &'static str,
     /// The `:value` field of the Jepsen invocation event, in EDN.
-    request: String,
-    response: String,
+    invocation_value: String,
+    completion_value: String,
 }
 
 /// Numbers the values of each register in the order of their first use.
@@ -36,7 +36,7 @@ struct NumberedCall {
 struct ValueNumbers(BTreeMap<Party, BTreeMap<OutputId, usize>>);
 
 impl ValueNumbers {
-    fn number(&mut self, party: &Party, value: &OutputId) -> usize {
+    fn get_or_assign(&mut self, party: &Party, value: &OutputId) -> usize {
         let known = self.0.entry(*party).or_default();
         let next = known.len() + 1;
         *known.entry(*value).or_insert(next)
@@ -46,16 +46,16 @@ impl ValueNumbers {
         let Operation { client, invoked_at, responded_at, .. } = *operation;
         let (function, completion, request, response) = match call {
             RegisterCall::Create { to } => {
-                let value = self.number(party, to).to_string();
+                let value = self.get_or_assign(party, to).to_string();
                 ("write", JepsenType::Ok, value.clone(), value)
             }
             RegisterCall::Replace { from, to, succeeded } => {
-                let value = format!("[{} {}]", self.number(party, from), self.number(party, to));
+                let value = format!("[{} {}]", self.get_or_assign(party, from), self.get_or_assign(party, to));
                 let completion = if *succeeded == Some(false) { JepsenType::Fail } else { JepsenType::Ok };
                 ("cas", completion, value.clone(), value)
             }
             RegisterCall::Read(found) => {
-                let found = found.map_or(0, |found| self.number(party, &found));
+                let found = found.map_or(0, |found| self.get_or_assign(party, &found));
                 ("read", JepsenType::Ok, "nil".to_owned(), found.to_string())
             }
         };
@@ -68,8 +68,8 @@ impl ValueNumbers {
             responded_at,
             completion,
             function,
-            request: with_key(request),
-            response: with_key(response),
+            invocation_value: with_key(request),
+            completion_value: with_key(response),
         }
     }
 }
@@ -96,7 +96,7 @@ pub fn to_registers_edn(operations: &[Operation], parties: &BTreeSet<Party>) -> 
     let mut text = String::new();
     for (index, (time, kind, number, call)) in events.into_iter().enumerate() {
         let process = processes.assign(kind, number, call.client);
-        let value = if kind == JepsenType::Invoke { &call.request } else { &call.response };
+        let value = if kind == JepsenType::Invoke { &call.invocation_value } else { &call.completion_value };
         let (kind, function, nanos) = (kind.name(), call.function, time.as_nanos());
         writeln!(
             text,

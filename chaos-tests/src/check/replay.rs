@@ -29,7 +29,7 @@ pub struct LogReplay {
     unspent_by_holder: BTreeMap<Party, BTreeSet<OutputId>>,
     /// The perfect subtrees of the log's Merkle tree from left to right, as (leaf count, root).
     merkle_peaks: Vec<(u64, Hash)>,
-    unspent: UnspentDigest,
+    unspent_digest: UnspentDigest,
     /// Issued minus redeemed quantity of each asset.
     supply: AssetTotals,
     unspent_totals: AssetTotals,
@@ -48,7 +48,7 @@ impl Default for LogReplay {
             policies: PolicyModel::default(),
             unspent_by_holder: BTreeMap::new(),
             merkle_peaks: Vec::new(),
-            unspent: UnspentDigest::default(),
+            unspent_digest: UnspentDigest::default(),
             supply: AssetTotals::default(),
             unspent_totals: AssetTotals::default(),
             group_count: 0,
@@ -73,7 +73,7 @@ impl LogReplay {
 
     /// Returns the outcome of a transaction, if it has been replayed.
     #[must_use]
-    pub fn record(&self, id: &TransactionId) -> Option<&OutcomeRecord> {
+    pub fn outcome_record(&self, id: &TransactionId) -> Option<&OutcomeRecord> {
         self.model.records.get(id)
     }
 
@@ -88,7 +88,7 @@ impl LogReplay {
     }
 
     /// Returns the number of replayed transactions.
-    pub fn size(&self) -> usize {
+    pub fn transaction_count(&self) -> usize {
         self.model.records.len()
     }
 
@@ -99,7 +99,7 @@ impl LogReplay {
 
     /// Returns the party's unspent outputs.
     #[must_use]
-    pub fn held_by(&self, party: &Party) -> &BTreeSet<OutputId> {
+    pub fn unspent_outputs(&self, party: &Party) -> &BTreeSet<OutputId> {
         static EMPTY: BTreeSet<OutputId> = BTreeSet::new();
         self.unspent_by_holder.get(party).unwrap_or(&EMPTY)
     }
@@ -136,7 +136,7 @@ impl LogReplay {
             self.apply_submission(submission, log_time, limits)?;
         }
         if let Some(bounds) = &mut self.pruning_bounds {
-            bounds.end_batch(batch.head, batch.change.as_ref());
+            bounds.record_batch(batch.head, batch.change.as_ref());
             self.model.skip_to(batch.head.size);
         }
         self.check_head(&batch.head)?;
@@ -180,14 +180,14 @@ impl LogReplay {
 
     /// Updates the UTXO digest, the parties' unspent outputs and the per-asset totals for a committed transaction.
     fn update_totals(&mut self, transaction: &Transaction, change: &StateChange) {
-        for (output, ModelOutput { contract, .. }) in &change.consumed {
+        for (output, ModelOutput { contract, .. }) in &change.consumed_outputs {
             self.unspent_totals.subtract(contract.value());
-            self.unspent.remove(output);
+            self.unspent_digest.remove(output);
             self.unspent_by_holder.entry(contract.holder()).or_default().remove(output);
         }
-        for (output, contract) in &change.created {
+        for (output, contract) in &change.created_outputs {
             self.unspent_totals.add(contract.value());
-            self.unspent.insert(output);
+            self.unspent_digest.insert(output);
             self.unspent_by_holder.entry(contract.holder()).or_default().insert(*output);
         }
         if let Intent::Movements(movements) = &transaction.body.intent {
@@ -205,7 +205,8 @@ impl LogReplay {
     ) -> Result<(), PropertyViolation> {
         let (id, valid_until) = (received.id(), received.transaction().body.valid_until);
         let is_repeated = self.model.records.contains_key(&id);
-        let expected = self.model.record(id, valid_until, record.stamp.min(self.model.next_position()), time, outcome);
+        let expected =
+            self.model.record_outcome(id, valid_until, record.stamp.min(self.model.next_position()), time, outcome);
         if *record != expected {
             let message = format!("{id} should have the outcome {expected:?}, but has {record:?}");
             return Err(PropertyViolation::new(
@@ -249,8 +250,9 @@ impl LogReplay {
             );
             return Err(PropertyViolation::new(Property::AppendOnly, message));
         }
-        if self.pruning_bounds.is_none() && head.unspent != self.unspent {
-            let message = format!("the head's digest of unspent outputs is {}, not {}", head.unspent, self.unspent);
+        if self.pruning_bounds.is_none() && head.unspent != self.unspent_digest {
+            let message =
+                format!("the head's digest of unspent outputs is {}, not {}", head.unspent, self.unspent_digest);
             return Err(PropertyViolation::new(Property::Outcomes, message));
         }
         Ok(())
@@ -261,12 +263,12 @@ impl LogReplay {
     pub fn check_totals(&self) -> Result<(), PropertyViolation> {
         let mut unspent = UnspentDigest::default();
         let mut unspent_totals = AssetTotals::default();
-        for (id, ModelOutput { contract, .. }) in &self.model.unspent {
+        for (id, ModelOutput { contract, .. }) in &self.model.unspent_outputs {
             unspent.insert(id);
             unspent_totals.add(contract.value());
         }
-        if unspent_totals.non_zero().ne(self.supply.non_zero())
-            || unspent_totals.non_zero().ne(self.unspent_totals.non_zero())
+        if unspent_totals.non_zero_totals().ne(self.supply.non_zero_totals())
+            || unspent_totals.non_zero_totals().ne(self.unspent_totals.non_zero_totals())
         {
             let message = format!("the unspent outputs total [{unspent_totals}], but [{}] were issued", self.supply);
             return Err(PropertyViolation::new(Property::Conservation, message));
@@ -298,14 +300,14 @@ impl AssetTotals {
         }
     }
 
-    fn non_zero(&self) -> impl Iterator<Item = (&AssetType, &Total)> {
+    fn non_zero_totals(&self) -> impl Iterator<Item = (&AssetType, &Total)> {
         self.0.iter().filter(|(_, total)| **total != Total::default())
     }
 }
 
 impl fmt::Display for AssetTotals {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let totals: Vec<String> = self.non_zero().map(|(asset, total)| format!("{total} of {asset}")).collect();
+        let totals: Vec<String> = self.non_zero_totals().map(|(asset, total)| format!("{total} of {asset}")).collect();
         out.write_str(&totals.join(", "))
     }
 }
@@ -354,10 +356,10 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         Intent::Command(_) => Default::default(),
     };
     let mut balance = AssetTotals::default();
-    for (_, ModelOutput { contract, .. }) in &change.consumed {
+    for (_, ModelOutput { contract, .. }) in &change.consumed_outputs {
         balance.subtract(contract.value());
     }
-    for (_, contract) in &change.created {
+    for (_, contract) in &change.created_outputs {
         let is_granted = |asset| {
             let grants = |reference: &Reference| matches!(reference.contract, Contract::Grant(grant) if (grant.owner, grant.asset) == (contract.holder(), asset));
             matches!(contract, Contract::Position(_)) && references.iter().any(grants)
@@ -371,7 +373,7 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         balance.add(contract.value());
     }
     balance.subtract(supply.iter().map(|issued| (issued.asset, issued.quantity)));
-    let Some((asset, sum)) = balance.non_zero().next() else { return Ok(()) };
+    let Some((asset, sum)) = balance.non_zero_totals().next() else { return Ok(()) };
     let message = format!("{} creates {sum} of {asset} from nothing", transaction.id());
     Err(PropertyViolation::new(Property::Conservation, message))
 }

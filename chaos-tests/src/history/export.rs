@@ -62,13 +62,13 @@ fn events(operations: &[Operation]) -> Vec<JepsenEvent<'_>> {
     for (call, operation) in operations.iter().enumerate() {
         events.push(JepsenEvent { time: operation.invoked_at, kind: JepsenType::Invoke, call, operation });
         let time = operation.responded_at.or(end).unwrap_or_default();
-        events.push(JepsenEvent { time, kind: completion(operation), call, operation });
+        events.push(JepsenEvent { time, kind: completion_type(operation), call, operation });
     }
     events.sort_by_key(|event| (event.time, event.kind, event.call));
     events
 }
 
-fn completion(operation: &Operation) -> JepsenType {
+fn completion_type(operation: &Operation) -> JepsenType {
     if operation.responded_at.is_none() {
         return JepsenType::Info;
     }
@@ -87,9 +87,9 @@ fn completion(operation: &Operation) -> JepsenType {
 #[derive(Default)]
 pub(crate) struct JepsenProcesses {
     /// The process that made each open call, by the index of the call.
-    by_open_call: BTreeMap<usize, u64>,
+    process_by_open_call: BTreeMap<usize, u64>,
     idle_by_client: BTreeMap<u64, Vec<u64>>,
-    next: u64,
+    next_process_number: u64,
 }
 
 impl JepsenProcesses {
@@ -99,13 +99,13 @@ impl JepsenProcesses {
         if kind == JepsenType::Invoke {
             // a client may have several calls open at once; each of them needs a process of its own
             let process = self.idle_by_client.entry(client).or_default().pop().unwrap_or_else(|| {
-                self.next += 1;
-                self.next - 1
+                self.next_process_number += 1;
+                self.next_process_number - 1
             });
-            self.by_open_call.insert(call, process);
+            self.process_by_open_call.insert(call, process);
             return process;
         }
-        let process = self.by_open_call.remove(&call).unwrap_or(u64::MAX);
+        let process = self.process_by_open_call.remove(&call).unwrap_or(u64::MAX);
         if kind != JepsenType::Info {
             self.idle_by_client.entry(client).or_default().push(process);
         }
@@ -154,7 +154,7 @@ fn event_value(event: &JepsenEvent<'_>) -> Value {
             if let Some(found) = found.as_ref().filter(|_| reported) {
                 value["batch"] = found.head.batch.into();
                 value["size"] = found.head.size.get().into();
-                value["complete"] = found.complete.into();
+                value["complete"] = found.is_complete.into();
                 value["outputs"] = found.outputs.iter().map(ToString::to_string).collect();
             }
             value

@@ -28,7 +28,7 @@ pub(crate) struct PolicyHistory {
 /// All submissions of one transaction id.
 #[derive(Debug, Default)]
 pub(crate) struct SentTransaction {
-    pub(crate) first_sent: Duration,
+    pub(crate) first_sent_at: Duration,
     pub(crate) signed_variants: BTreeSet<Bytes>,
     /// Each different outcome that was reported, and when it was first reported.
     pub(crate) outcomes: Vec<(Duration, OutcomeRecord)>,
@@ -39,7 +39,7 @@ pub(crate) struct SentTransaction {
 pub(crate) struct SubmissionAttempt {
     pub(crate) members: Vec<(ReceivedTransaction, Decision)>,
     /// The largest log size that a client had seen before the request.
-    pub(crate) known_size: Sequence,
+    pub(crate) log_size_before_request: Sequence,
     pub(crate) responded_at: Duration,
 }
 

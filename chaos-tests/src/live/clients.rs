@@ -94,20 +94,20 @@ pub(super) struct ClientContext {
     pub(super) rng: SeededRng,
     trade_kinds: Vec<TradeKind>,
     /// The limit on the average number of calls per second, if any.
-    rate_max: Option<u32>,
+    calls_per_second_max: Option<u32>,
     journal: Mutex<Journal>,
     /// The ids of all transactions that this run's clients have submitted.
-    submitted: Mutex<BTreeSet<TransactionId>>,
+    submitted_ids: Mutex<BTreeSet<TransactionId>>,
     ignores_responses: AtomicBool,
     /// Whether background submissions by the SDK's contention strategies are blocked. Set at the end of a run.
     blocks_submissions: Mutex<bool>,
     /// Submissions that their client abandoned before the response arrived.
-    abandoned: Mutex<Vec<(OperationId, Vec<SignedTransaction>)>>,
+    abandoned_submissions: Mutex<Vec<(OperationId, Vec<SignedTransaction>)>>,
     /// The journal entry of each submission by an SDK contention strategy. The key is the id of the submission's first
     /// transaction, so that a retry maps to the same entry.
     strategy_submissions: Mutex<BTreeMap<TransactionId, OperationId>>,
     findings: Mutex<CheckResults>,
-    newest_committed: Mutex<Duration>,
+    last_committed_submission_at: Mutex<Duration>,
     activity: Mutex<CommitActivity>,
     stop_requested: AtomicBool,
 }
@@ -124,7 +124,7 @@ impl SubmissionJournal for ClientContext {
         }
     }
 
-    fn admit(&self, members: &[Bytes]) -> bool {
+    fn try_record_sent(&self, members: &[Bytes]) -> bool {
         let blocks_submissions = self.blocks_submissions.lock();
         if !*blocks_submissions {
             self.record_sent(members);
@@ -156,22 +156,22 @@ impl ClientContext {
         market: &WorkloadMarket,
         rng: &SeededRng,
         workloads: &[ClientWorkload],
-        rate_max: Option<u32>,
+        calls_per_second_max: Option<u32>,
     ) -> Arc<Self> {
         Arc::new(Self {
             started_at,
-            rate_max,
+            calls_per_second_max,
             market: market.clone(),
             rng: rng.fork(),
             trade_kinds: workloads.iter().flat_map(|workload| workload.trade_kinds()).copied().collect(),
             journal: Mutex::default(),
-            submitted: Mutex::default(),
+            submitted_ids: Mutex::default(),
             blocks_submissions: Mutex::default(),
             ignores_responses: AtomicBool::new(false),
-            abandoned: Mutex::default(),
+            abandoned_submissions: Mutex::default(),
             strategy_submissions: Mutex::default(),
             findings: Mutex::default(),
-            newest_committed: Mutex::default(),
+            last_committed_submission_at: Mutex::default(),
             activity: Mutex::default(),
             stop_requested: AtomicBool::new(false),
         })
@@ -182,19 +182,19 @@ impl ClientContext {
     }
 
     /// Returns the submission time of the most recent transaction that a client knows to be committed.
-    pub(super) fn newest_committed(&self) -> Duration {
-        *self.newest_committed.lock()
+    pub(super) fn last_committed_submission_at(&self) -> Duration {
+        *self.last_committed_submission_at.lock()
     }
 
     /// Starts to count commits for the coverage check. Returns the current time.
-    pub(super) fn begin_load(&self) -> Duration {
+    pub(super) fn start_counting_commits(&self) -> Duration {
         let now = self.now();
         *self.activity.lock() = CommitActivity::starting_at(now);
         now
     }
 
-    /// Returns the commit count and the outage-free time since [`Self::begin_load`] was called.
-    pub(super) fn activity(&self) -> CommitActivity {
+    /// Returns the commit count and the outage-free time since [`Self::start_counting_commits`] was called.
+    pub(super) fn commit_activity(&self) -> CommitActivity {
         *self.activity.lock()
     }
 
@@ -229,7 +229,7 @@ impl ClientContext {
     pub(super) fn exceeds_rate(&self) -> bool {
         const STEP_MS: u128 = 250;
         let allowed = |rate: u32| self.now().as_millis().next_multiple_of(STEP_MS) * u128::from(rate) / 1_000;
-        self.rate_max
+        self.calls_per_second_max
             .is_some_and(|rate| usize::try_from(allowed(rate)).is_ok_and(|allowed| self.call_count() >= allowed))
     }
 
@@ -244,7 +244,7 @@ impl ClientContext {
 
     /// Whether a client of this run has submitted the transaction.
     pub(super) fn has_submitted(&self, transaction: &TransactionId) -> bool {
-        self.submitted.lock().contains(transaction)
+        self.submitted_ids.lock().contains(transaction)
     }
 
     /// Stops recording responses, while still recording submissions. The SDK's contention strategies keep submitting in
@@ -276,10 +276,10 @@ impl ClientContext {
 
     fn record_submission(&self, client: u64, members: &[SignedTransaction]) -> OperationId {
         let ids: Vec<TransactionId> = members.iter().map(SignedTransaction::id).collect();
-        self.submitted.lock().extend(&ids);
+        self.submitted_ids.lock().extend(&ids);
         let bytes: Vec<Bytes> = members.iter().map(|member| member.bytes().clone()).collect();
         let call = ClientCall::Submission { responses: vec![None; bytes.len()], members: bytes, ids };
-        self.journal.lock().invoke(client, self.now(), call)
+        self.journal.lock().record_invocation(client, self.now(), call)
     }
 
     /// Records a submission's outcomes in the journal. Returns `true` if every outcome is now known.
@@ -298,7 +298,7 @@ impl ClientContext {
         if records.any(|record| record.outcome.is_committed())
             && let Some(operation) = journal.operation(operation_id)
         {
-            let mut newest = self.newest_committed.lock();
+            let mut newest = self.last_committed_submission_at.lock();
             *newest = operation.invoked_at.max(*newest);
             if operation.responded_at.is_none() {
                 self.activity.lock().record_commit(self.now());
@@ -313,12 +313,12 @@ impl ClientContext {
     }
 
     fn abandon(&self, operation_id: OperationId, members: Vec<SignedTransaction>) {
-        self.abandoned.lock().push((operation_id, members));
+        self.abandoned_submissions.lock().push((operation_id, members));
     }
 
     /// Issues the initial positions for the register and shared-position workloads. Must be called before the clients
     /// start.
-    pub(super) async fn prepare(&self, client: &Client) -> anyhow::Result<()> {
+    pub(super) async fn prepare_market(&self, client: &Client) -> anyhow::Result<()> {
         for transaction in self.market.setup_transactions() {
             self.submit(client, transaction).await.context("the workloads cannot start")?;
         }
@@ -327,7 +327,7 @@ impl ClientContext {
 
     /// Resubmits each submission whose outcome is unknown, until all outcomes are known or `RESOLVE_TIMEOUT` expires.
     /// If `is_pruned` is set, skips expired submissions, because the ledger may have pruned their outcomes.
-    pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
+    pub(super) async fn resolve_unknown_outcomes(self: &Arc<Self>, client: &Client, is_pruned: bool) {
         // block further submissions, because their outcomes would never be resolved
         *self.blocks_submissions.lock() = true;
         let has_expired = |bytes: &Bytes| {
@@ -378,7 +378,7 @@ pub(super) async fn run_client(context: Arc<ClientContext>, client_id: u64, clie
             0..=11 => read(&context, client_id, &client).await,
             12..=14 => resubmit(&context, &client).await,
             _ => {
-                for members in context.market.draw_from(&context.trade_kinds) {
+                for members in context.market.draw_submissions_from(&context.trade_kinds) {
                     submit(&context, client_id, &client, members).await;
                 }
             }
@@ -406,7 +406,7 @@ async fn submit(context: &ClientContext, client_id: u64, client: &Client, member
 /// Retries an abandoned submission with the same bytes, from another client.
 async fn resubmit(context: &ClientContext, client: &Client) {
     let next_abandoned = {
-        let mut abandoned = context.abandoned.lock();
+        let mut abandoned = context.abandoned_submissions.lock();
         if abandoned.is_empty() { None } else { Some(abandoned.swap_remove(0)) }
     };
     let Some((operation_id, members)) = next_abandoned else { return };
@@ -420,17 +420,20 @@ async fn read(context: &ClientContext, client_id: u64, client: &Client) {
     let (level, consistency) = match context.rng.between(0..=9) {
         0 => (ConsistencyLevel::Local, Consistency::Local),
         1 => {
-            let size = context.market.seen_size();
+            let size = context.market.last_seen_log_size();
             (ConsistencyLevel::AtLeast(size), Consistency::AtLeast(size))
         }
         _ => (ConsistencyLevel::Linearizable, Consistency::Linearizable),
     };
-    let operation_id =
-        context.journal.lock().invoke(client_id, context.now(), ClientCall::Read { party, level, result: None });
+    let operation_id = context.journal.lock().record_invocation(
+        client_id,
+        context.now(),
+        ClientCall::Read { party, level, result: None },
+    );
     let Ok(holdings) = client.holdings(&party, None, READ_PAGE_SIZE, consistency).await else { return };
     context.market.observe_head(&holdings.head);
     let outputs = holdings.outputs.iter().map(|output| output.id).collect();
-    let found = ReadResult { head: holdings.head, outputs, complete: holdings.next.is_none() };
+    let found = ReadResult { head: holdings.head, outputs, is_complete: holdings.next.is_none() };
     let mut journal = context.journal.lock();
     if !context.ignores_responses.load(Ordering::Relaxed) {
         journal.record_read(operation_id, context.now(), found);
@@ -464,7 +467,7 @@ pub(super) async fn send_probes(
             drop(permit);
         }));
     }
-    // wait until all calls have ended; `resolve_unknown` retries those with an unknown outcome
+    // wait until all calls have ended; `resolve_unknown_outcomes` retries those with an unknown outcome
     drop(permits.acquire_many(saturating::to_u32(PROBES_IN_FLIGHT_MAX)).await);
 }
 

@@ -44,9 +44,9 @@ pub(super) struct LiveNode {
     pub(super) disk: LiveDisk,
     pub(super) process: SupervisedProcess,
     /// The gRPC address on which the node listens, behind its proxy.
-    pub(super) grpc: SocketAddr,
-    http: SocketAddr,
-    proxy: SocketAddr,
+    pub(super) grpc_address: SocketAddr,
+    http_address: SocketAddr,
+    proxy_address: SocketAddr,
     /// The proxy's address as other processes know it.
     advertised_address: String,
     /// Whether the node is one of the cluster's initial members.
@@ -91,8 +91,8 @@ pub(super) struct LiveCluster {
     validators: Vec<Daemon>,
     prover: Option<(Daemon, Party)>,
     links: Links,
-    next_id: u64,
-    default_log_size: bool,
+    next_node_id: u64,
+    uses_default_log_size: bool,
 }
 
 /// The configuration of a cluster to start: its binary, directory and processes.
@@ -100,11 +100,11 @@ pub(super) struct LiveCluster {
 pub(super) struct ClusterPlan<'a> {
     pub(super) binary: &'a Path,
     pub(super) directory: &'a Path,
-    pub(super) nodes: usize,
-    pub(super) validators: usize,
-    pub(super) prover: bool,
+    pub(super) node_count: usize,
+    pub(super) validator_count: usize,
+    pub(super) has_prover: bool,
     pub(super) with_disk_faults: bool,
-    pub(super) default_log_size: bool,
+    pub(super) uses_default_log_size: bool,
 }
 
 impl LiveCluster {
@@ -118,22 +118,22 @@ impl LiveCluster {
             validators,
             prover,
             links: links.clone(),
-            next_id: 1,
-            default_log_size: plan.default_log_size,
+            next_node_id: 1,
+            uses_default_log_size: plan.uses_default_log_size,
         };
-        for slot in 0..=plan.nodes {
-            let node = cluster.create_node_slot(plan, slot, slot < plan.nodes).await?;
+        for slot in 0..=plan.node_count {
+            let node = cluster.create_node_slot(plan, slot, slot < plan.node_count).await?;
             cluster.nodes.push(node);
         }
-        for slot in 0..plan.nodes {
+        for slot in 0..plan.node_count {
             cluster.start_node(slot)?;
         }
         let mut keys = Vec::new();
-        for slot in 0..plan.validators {
+        for slot in 0..plan.validator_count {
             keys.push(cluster.add_validator(plan, slot).await?);
         }
         cluster.await_ready(plan, keys).await?;
-        if plan.prover {
+        if plan.has_prover {
             cluster.add_prover(plan).await?;
         }
         Ok(cluster)
@@ -147,20 +147,25 @@ impl LiveCluster {
     ) -> anyhow::Result<LiveNode> {
         let name = format!("node-{}", slot + 1);
         let root = plan.directory.join(&name);
-        let disk = if plan.with_disk_faults { LiveDisk::with_file_system(&root)? } else { LiveDisk::plain(&root)? };
+        let disk = if plan.with_disk_faults {
+            LiveDisk::with_file_system(&root)?
+        } else {
+            LiveDisk::with_plain_directory(&root)?
+        };
         let (link_end, log) = (LinkEnd::Node(slot), plan.directory.join(format!("{name}.log")));
-        let (ProcessAddresses { grpc, http, .. }, proxy) = self.allocate_addresses(link_end).await?;
+        let (ProcessAddresses { grpc_address: grpc, http_address: http, .. }, proxy) =
+            self.allocate_addresses(link_end).await?;
         let process = SupervisedProcess::new(self.links.network().command(link_end, plan.binary), log);
-        let id = self.next_id;
-        self.next_id += u64::from(is_initial_member);
-        let advertised_address = self.advertise(link_end, proxy);
+        let id = self.next_node_id;
+        self.next_node_id += u64::from(is_initial_member);
+        let advertised_address = self.register_advertised_address(link_end, proxy);
         Ok(LiveNode {
             id,
             disk,
             process,
-            grpc,
-            http,
-            proxy,
+            grpc_address: grpc,
+            http_address: http,
+            proxy_address: proxy,
             advertised_address,
             is_initial_member,
             is_member: is_initial_member,
@@ -186,7 +191,7 @@ impl LiveCluster {
 
     /// Returns the address that a process should advertise. If the run has DNS servers, registers a host name for the
     /// process and uses that name.
-    fn advertise(&self, link_end: LinkEnd, proxy: SocketAddr) -> String {
+    fn register_advertised_address(&self, link_end: LinkEnd, proxy: SocketAddr) -> String {
         self.links.name_servers().map_or_else(|| proxy.to_string(), |servers| servers.register(link_end, proxy))
     }
 
@@ -195,7 +200,8 @@ impl LiveCluster {
         let key = Key::generate(&OsEntropy);
         key.save(&key_file)?;
         let link_end = LinkEnd::Validator(slot);
-        let (ProcessAddresses { grpc, http, .. }, proxy) = self.allocate_addresses(link_end).await?;
+        let (ProcessAddresses { grpc_address: grpc, http_address: http, .. }, proxy) =
+            self.allocate_addresses(link_end).await?;
         let nodes: Vec<String> = self.nodes.iter().map(|node| node.advertised_address.clone()).collect();
         let arguments = role_arguments(
             "validator",
@@ -204,7 +210,7 @@ impl LiveCluster {
                 ("--key-file", key_file.display().to_string()),
                 ("--listen", grpc.to_string()),
                 ("--http-listen", http.to_string()),
-                ("--advertise", self.advertise(link_end, proxy)),
+                ("--advertise", self.register_advertised_address(link_end, proxy)),
                 ("--nodes", nodes.join(",")),
             ],
         );
@@ -249,7 +255,7 @@ impl LiveCluster {
     async fn await_ready(&mut self, plan: &ClusterPlan<'_>, keys: Vec<Bytes>) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         let request = wire::ConfigureValidatorsRequest { add: keys, remove: Vec::new(), required: 0 };
-        let mut validators_configured = plan.validators == 0;
+        let mut validators_configured = plan.validator_count == 0;
         loop {
             if let Some((slot, _)) = self.exited_nodes().first() {
                 bail!("node {} exited: {}", slot + 1, self.nodes[*slot].process.log_tail());
@@ -266,9 +272,9 @@ impl LiveCluster {
                 let keyed = status.members.iter().filter(|member| !member.key.is_empty()).count();
                 let known = status.validators.iter().flat_map(|set| &set.known);
                 let healthy = known.filter(|validator| validator.state == "healthy").count();
-                status.leader != 0 && keyed == plan.nodes && healthy >= plan.validators
+                status.leader != 0 && keyed == plan.node_count && healthy >= plan.validator_count
             };
-            if validators_configured && statuses.len() == plan.nodes && statuses.iter().all(complete) {
+            if validators_configured && statuses.len() == plan.node_count && statuses.iter().all(complete) {
                 return Ok(());
             }
             if Instant::now() > deadline {
@@ -296,13 +302,13 @@ impl LiveCluster {
             ("--cluster", CLUSTER_NAME.to_owned()),
             ("--id", node.id.to_string()),
             ("--data-dir", node.disk.data_directory().display().to_string()),
-            ("--listen", node.grpc.to_string()),
-            ("--http-listen", node.http.to_string()),
+            ("--listen", node.grpc_address.to_string()),
+            ("--http-listen", node.http_address.to_string()),
             ("--advertise", node.advertised_address.clone()),
             ("--scrub-interval", "5s".to_owned()),
         ];
         options.extend(self.links.topology().rtt_max_ms().map(|millis| ("--max-rtt-ms", millis.to_string())));
-        if !self.default_log_size {
+        if !self.uses_default_log_size {
             options.push(("--log-bytes-max", LOG_BYTES_MAX.to_string()));
         }
         // Bundles in these tests are small enough for local validation. Disable it on most nodes, so that validator
@@ -368,17 +374,20 @@ impl LiveCluster {
 
     /// Returns the addresses that clients use: the proxies of the initial members.
     pub(super) fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().filter(|node| node.is_initial_member).map(|node| node.proxy.to_string()).collect()
+        self.nodes.iter().filter(|node| node.is_initial_member).map(|node| node.proxy_address.to_string()).collect()
     }
 
     /// Returns a load balancer backend for each node.
     pub(super) fn backends(&self) -> Vec<Backend> {
-        self.nodes.iter().map(|node| Backend { traffic_address: node.proxy, http_address: node.http }).collect()
+        self.nodes
+            .iter()
+            .map(|node| Backend { traffic_address: node.proxy_address, http_address: node.http_address })
+            .collect()
     }
 
     /// Returns the nodes' direct gRPC addresses, bypassing the proxies, indexed by slot.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.grpc).collect()
+        self.nodes.iter().map(|node| node.grpc_address).collect()
     }
 
     /// Returns the slot and exit status of each node that exited without being killed.
@@ -389,7 +398,7 @@ impl LiveCluster {
 
     /// Restarts the processes that exited without an injected fault to explain it, and returns a description of each
     /// exit.
-    pub(super) fn restart_unexpected_exits(&mut self) -> Vec<String> {
+    pub(super) fn restart_crashed_processes(&mut self) -> Vec<String> {
         let mut problems = Vec::new();
         for slot in 0..self.nodes.len() {
             let Some(node) = self.nodes.get_mut(slot) else { continue };
@@ -420,7 +429,7 @@ impl LiveCluster {
 
     /// Returns each node's status, indexed by slot, or `None` for a node that does not respond.
     pub(super) async fn statuses(&self) -> Vec<Option<wire::NodeStatus>> {
-        statuses(&self.addresses()).await
+        fetch_statuses(&self.addresses()).await
     }
 
     /// Returns the slot of the leader. If several nodes claim leadership, returns the one with the highest term.
@@ -453,7 +462,7 @@ impl LiveCluster {
         loop {
             let mut reason = "there is no leader".to_owned();
             if let Some(slot) = self.leader().await {
-                let admin = AdminClient::new(channel(self.nodes[slot].grpc)?);
+                let admin = AdminClient::new(channel(self.nodes[slot].grpc_address)?);
                 match timeout(MEMBERSHIP_CHANGE_TIMEOUT, send(admin)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => reason = status.message().to_owned(),
@@ -476,9 +485,9 @@ impl LiveCluster {
     /// Waits until a node is ready and knows a leader.
     pub(super) async fn await_ready_node(&self, slot: usize, time_limit: Duration) -> bool {
         let deadline = Instant::now() + time_limit;
-        let address = [self.nodes[slot].grpc];
+        let address = [self.nodes[slot].grpc_address];
         while Instant::now() < deadline {
-            let status = statuses(&address).await.into_iter().flatten().next();
+            let status = fetch_statuses(&address).await.into_iter().flatten().next();
             if status.is_some_and(|status| status.leader != 0 && status.health == "ready") {
                 return true;
             }
@@ -490,8 +499,8 @@ impl LiveCluster {
     /// Starts a new member with an empty disk in the slot, adds it as a learner, and promotes it to a voter. The slot
     /// must have no running node.
     pub(super) async fn join_new_member(&mut self, slot: usize) -> anyhow::Result<()> {
-        let id = self.next_id;
-        self.next_id += 1;
+        let id = self.next_node_id;
+        self.next_node_id += 1;
         let node = self.nodes.get_mut(slot).context("no such node slot")?;
         node.disk.wipe()?;
         (node.id, node.is_initial_member, node.is_member) = (id, false, true);
@@ -534,7 +543,7 @@ impl LiveCluster {
 
     /// Creates a client that connects only to the node in `slot`, bypassing its proxy.
     pub(super) fn direct_client(&self, slot: usize) -> anyhow::Result<Client> {
-        let address = self.nodes.get(slot).context("no such node slot")?.grpc;
+        let address = self.nodes.get(slot).context("no such node slot")?.grpc_address;
         Ok(Client::builder().endpoint(address.to_string()).deadline(Duration::from_secs(20)).connect()?)
     }
 
@@ -564,7 +573,7 @@ fn channel(address: SocketAddr) -> anyhow::Result<Channel> {
 }
 
 /// Returns the status of the node at each address, or `None` for a node that does not respond.
-async fn statuses(addresses: &[SocketAddr]) -> Vec<Option<wire::NodeStatus>> {
+async fn fetch_statuses(addresses: &[SocketAddr]) -> Vec<Option<wire::NodeStatus>> {
     let requests = addresses.iter().map(|address| async move {
         let mut admin = AdminClient::new(channel(*address).ok()?);
         let response = timeout(STATUS_TIMEOUT, admin.get_status(wire::GetStatusRequest {})).await;

@@ -30,7 +30,7 @@ use super::clients::{CALL_TIMEOUT, ClientContext, ClientWorkload};
 use super::read_back::{self, ReportedBatch, ReportedLog};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
-use super::{LiveFault, ProgressLog, cli_name};
+use super::{LiveRunError, ProgressLog, cli_name};
 use crate::check::{CheckResults, Property, attestations, registers};
 use crate::history::Journal;
 use crate::report::{LiveReport, RunSettings};
@@ -56,11 +56,11 @@ pub struct DeploymentOptions {
     /// How long the workloads run.
     pub duration: Duration,
     /// How long to wait for unavailable nodes before and after the workloads.
-    pub wait: Duration,
+    pub recovery_timeout: Duration,
     /// Number of concurrent clients.
-    pub clients: usize,
+    pub client_count: usize,
     /// The limit on the average number of calls per second.
-    pub rate: u32,
+    pub calls_per_second_max: u32,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
     /// An existing directory to which the history files are written.
@@ -78,7 +78,7 @@ pub async fn check_deployment(
     options: &DeploymentOptions,
     stop: impl Future<Output = ()>,
     progress: ProgressLog<'_>,
-) -> Result<LiveReport, LiveFault> {
+) -> Result<LiveReport, LiveRunError> {
     let start = preflight::inspect(options, progress).await?;
     for node in &start.unlisted_nodes {
         progress(&format!("warning: node {node} is not among the endpoints, so its log will not be checked"));
@@ -89,7 +89,7 @@ pub async fn check_deployment(
 struct DeploymentCheck<'a> {
     options: &'a DeploymentOptions,
     progress: ProgressLog<'a>,
-    start: InitialClusterState,
+    initial_state: InitialClusterState,
     context: Arc<ClientContext>,
     followers: Vec<Arc<LogFollower>>,
     follower_tasks: JoinSet<()>,
@@ -98,14 +98,15 @@ struct DeploymentCheck<'a> {
 }
 
 impl<'a> DeploymentCheck<'a> {
-    fn new(options: &'a DeploymentOptions, start: InitialClusterState, progress: ProgressLog<'a>) -> Self {
+    fn new(options: &'a DeploymentOptions, initial_state: InitialClusterState, progress: ProgressLog<'a>) -> Self {
         // Seed the generator from the operating system, because the parties' keys derive from the seed and must differ
         // from those of earlier runs.
         let rng = SeededRng::new(next_u64(&OsEntropy));
-        let market = WorkloadMarket::new(&rng, Arc::new(SystemClock), start.identity)
-            .for_running_ledger(&start.head, &start.settings);
-        let context = ClientContext::new(Instant::now(), &market, &rng, &options.workloads, Some(options.rate));
-        let first_batch = if start.head.size.get() == 0 { 1 } else { start.head.batch };
+        let market = WorkloadMarket::new(&rng, Arc::new(SystemClock), initial_state.identity)
+            .for_running_ledger(&initial_state.head, &initial_state.settings);
+        let context =
+            ClientContext::new(Instant::now(), &market, &rng, &options.workloads, Some(options.calls_per_second_max));
+        let first_batch = if initial_state.head.size.get() == 0 { 1 } else { initial_state.head.batch };
         let follower = |address: &String| Arc::new(LogFollower::new(&context, &options.access, address, first_batch));
         let followers: Vec<_> = options.access.addresses.iter().map(follower).collect();
         let follower_tasks = followers.iter().cloned().map(LogFollower::run).collect();
@@ -114,19 +115,24 @@ impl<'a> DeploymentCheck<'a> {
                 .to_owned(),
         ];
         skipped_checks.extend(
-            start.unlisted_nodes.iter().map(|node| format!("the log of node {node}: it is not among the endpoints")),
+            initial_state
+                .unlisted_nodes
+                .iter()
+                .map(|node| format!("the log of node {node}: it is not among the endpoints")),
         );
         if options.workloads.contains(&ClientWorkload::Strategies) && !market.has_references {
-            skipped_checks
-                .push(format!("swaps in one transaction: protocol {} has no references", start.settings.protocol));
+            skipped_checks.push(format!(
+                "swaps in one transaction: protocol {} has no references",
+                initial_state.settings.protocol
+            ));
         }
-        if start.settings.is_private {
+        if initial_state.settings.is_private {
             skipped_checks.push("commands with several signers: a private ledger refuses them".to_owned());
         }
         Self {
             options,
             progress,
-            start,
+            initial_state,
             context,
             followers,
             follower_tasks,
@@ -136,7 +142,7 @@ impl<'a> DeploymentCheck<'a> {
     }
 
     async fn run(mut self, stop: impl Future<Output = ()>) -> anyhow::Result<LiveReport> {
-        let DeploymentOptions { access, clients, workloads, directory, .. } = self.options;
+        let DeploymentOptions { access, client_count: clients, workloads, directory, .. } = self.options;
         let watcher = StatusWatcher::start(&self.context, access.addresses.iter().cloned().zip(access.each()));
         self.check_visibility().await.context("the cluster is unavailable. Check it with `seriatim admin status`")?;
         let (mut load_period, mut finished) = (Duration::ZERO..Duration::ZERO, None);
@@ -145,14 +151,14 @@ impl<'a> DeploymentCheck<'a> {
             self.skipped_checks.push("the workloads: the endpoints had diverged before the start".to_owned());
         } else {
             let running = RunningWorkloads::start(&self.context, access, *clients, workloads, None).await?;
-            load_period.start = self.context.begin_load();
+            load_period.start = self.context.start_counting_commits();
             tokio::select! {
                 () = self.show_progress() => {}
                 // `show_progress` is safe to cancel, because it only sleeps and prints.
                 () = stop => {}
             }
             load_period.end = self.context.now();
-            coverage = self.context.activity().check(load_period.end);
+            coverage = self.context.commit_activity().check(load_period.end);
             finished = self.finish(running).await?;
         }
         self.context.ignore_responses();
@@ -166,7 +172,7 @@ impl<'a> DeploymentCheck<'a> {
         self.findings.extend(registers::check(journal.operations(), &self.context.market.registers()));
         self.findings.mark_undecided(Property::Recovery);
         self.findings.extend(coverage);
-        let batches = logs::batches_after(&log, &self.start.head).len();
+        let batches = logs::batches_after(&log, &self.initial_state.head).len();
         Ok(LiveReport::new(
             self.settings(),
             &journal,
@@ -179,7 +185,10 @@ impl<'a> DeploymentCheck<'a> {
     }
 
     async fn check_visibility(&self) -> anyhow::Result<()> {
-        retry(self.options.wait, self.progress, || visibility::check(&self.context, &self.options.access)).await
+        retry(self.options.recovery_timeout, self.progress, || {
+            visibility::check(&self.context, &self.options.access)
+        })
+        .await
     }
 
     /// Prints progress until the duration has passed.
@@ -188,7 +197,7 @@ impl<'a> DeploymentCheck<'a> {
         (self.progress)(&format!("the workloads are running for {} s: inject faults now", duration.as_secs()));
         while started_at.elapsed() < duration {
             sleep_until(started_at + duration.min(started_at.elapsed() + PROGRESS_INTERVAL)).await;
-            let stalled = self.context.now().saturating_sub(self.context.newest_committed()).as_secs();
+            let stalled = self.context.now().saturating_sub(self.context.last_committed_submission_at()).as_secs();
             let state = if stalled < 2 { String::new() } else { format!(", no commit for {stalled} s") };
             (self.progress)(&format!(
                 "{} of {} s: {} calls{state}",
@@ -214,8 +223,10 @@ impl<'a> DeploymentCheck<'a> {
         if self.context.findings().is_violated() {
             return Ok(None);
         }
-        let (limit, is_pruned) =
-            (self.options.wait.max(STEP_TIMEOUT_MIN), self.start.settings.keep_history_ms.is_some());
+        let (limit, is_pruned) = (
+            self.options.recovery_timeout.max(STEP_TIMEOUT_MIN),
+            self.initial_state.settings.keep_history_ms.is_some(),
+        );
         let Ok(result) = timeout(limit, workloads.finish(is_pruned, &mut self.findings)).await else {
             self.findings.record_undecided(
                 Property::Recovery,
@@ -232,9 +243,9 @@ impl<'a> DeploymentCheck<'a> {
     /// whose logs were read completely.
     async fn catch_up(&mut self) -> Vec<String> {
         (self.progress)("reading the rest of every node's log");
-        let limit = self.options.wait.max(STEP_TIMEOUT_MIN);
+        let limit = self.options.recovery_timeout.max(STEP_TIMEOUT_MIN);
         // Do not wait a second time for a node that has not recovered.
-        let wait = if self.findings.violations().is_empty() { self.options.wait } else { Duration::ZERO };
+        let wait = if self.findings.violations().is_empty() { self.options.recovery_timeout } else { Duration::ZERO };
         let results = join_all(
             self.followers.iter().map(|follower| retry(wait, self.progress, move || follower.catch_up(limit))),
         )
@@ -264,7 +275,7 @@ impl<'a> DeploymentCheck<'a> {
         (self.progress)("checking the history");
         let copied: Vec<_> =
             self.followers.iter().map(|follower| (follower.address.clone(), follower.take_log())).collect();
-        let interference = copied.iter().find_map(|(_, copy)| copy.interference);
+        let interference = copied.iter().find_map(|(_, copy)| copy.first_interfering_batch);
         let mut copies: Vec<_> = copied.into_iter().map(|(address, copy)| (address, copy.batches)).collect();
         let log = read_back::compare_logs(&copies, &mut self.findings);
         read_back::check_log_time(&log, &mut self.findings);
@@ -272,7 +283,7 @@ impl<'a> DeploymentCheck<'a> {
             "a violation was found first".to_owned()
         } else if fully_read.is_empty() {
             "no node's log could be read to its end".to_owned()
-        } else if let Some(gap) = logs::first_gap(&log, &self.start.head) {
+        } else if let Some(gap) = logs::first_missing_batch(&log, &self.initial_state.head) {
             format!("batch {gap} was pruned before it could be read. Set a retention period longer than any outage")
         } else if let Some(batch) = interference {
             format!("in batch {batch}, another client changed the holdings of this run's parties. Repeat the check")
@@ -281,8 +292,8 @@ impl<'a> DeploymentCheck<'a> {
             // Check receipts and attestations first, because the ledger may soon prune the data that these checks read.
             self.check_receipts(fully_read, &log).await?;
             self.check_attestations(&log).await?;
-            logs::replay(&log, &self.start, journal, &mut self.findings);
-            let resolved = logs::resolve_unknown(&log, journal, self.context.now(), &mut self.findings);
+            logs::replay(&log, &self.initial_state, journal, &mut self.findings);
+            let resolved = logs::resolve_unknown_outcomes(&log, journal, self.context.now(), &mut self.findings);
             match workloads {
                 Some(workloads) => workloads.check(&resolved, &mut self.findings),
                 None => self
@@ -295,7 +306,7 @@ impl<'a> DeploymentCheck<'a> {
             return Ok(log);
         };
         copies.retain(|(address, _)| fully_read.contains(address));
-        logs::report_lost_transactions(&copies, &self.start.head, journal, &mut self.findings);
+        logs::report_lost_transactions(&copies, &self.initial_state.head, journal, &mut self.findings);
         self.findings.record_undecided(Property::Outcomes, format!("the log was not replayed: {skip_reason}"));
         self.skipped_checks.push(
             "invariants 1 to 4, 7 to 9 and 11, reads, receipts and the SDK's strategies: the log was not replayed"
@@ -308,7 +319,7 @@ impl<'a> DeploymentCheck<'a> {
         for address in nodes {
             // Sample only transactions that are far from being pruned.
             let oldest_ms = self
-                .start
+                .initial_state
                 .settings
                 .keep_history_ms
                 .map_or(0, |keep_ms| SystemClock.unix_millis().saturating_sub(keep_ms / 2));
@@ -323,7 +334,7 @@ impl<'a> DeploymentCheck<'a> {
     }
 
     async fn check_attestations(&mut self, log: &[ReportedBatch]) -> anyhow::Result<()> {
-        let provers: Vec<Party> = self.start.settings.provers.keys.iter().copied().collect();
+        let provers: Vec<Party> = self.initial_state.settings.provers.keys.iter().copied().collect();
         if provers.is_empty() {
             self.skipped_checks.push("invariant 11: the cluster has no prover".to_owned());
             return Ok(());
@@ -331,22 +342,23 @@ impl<'a> DeploymentCheck<'a> {
         (self.progress)("checking the provers' attestations");
         let (client, name) = (connect(&self.options.access)?, &self.options.cluster);
         let last = log.last().map_or(0, |(head, ..)| head.batch);
-        let has_caught_up = retry(self.options.wait, self.progress, || async {
+        let has_caught_up = retry(self.options.recovery_timeout, self.progress, || async {
             let attested = client.proof_status(Consistency::Linearizable).await?.attested_batch;
             anyhow::ensure!(attested >= last, "the provers have attested {attested} of {last} batches");
             Ok(())
         })
         .await
         .is_ok();
-        let is_reconfigured = log.last().is_some_and(|(head, ..)| head.epoch != self.start.head.epoch);
+        let is_reconfigured = log.last().is_some_and(|(head, ..)| head.epoch != self.initial_state.head.epoch);
         if has_caught_up
             && logs::is_complete_log(log)
-            && self.start.settings.keep_history_ms.is_none()
+            && self.initial_state.settings.keep_history_ms.is_none()
             && !is_reconfigured
         {
             self.findings.extend(attestations::check(&client, name, &provers, None).await);
         } else {
-            let heads: Vec<Head> = logs::batches_after(log, &self.start.head).iter().map(|(head, ..)| *head).collect();
+            let heads: Vec<Head> =
+                logs::batches_after(log, &self.initial_state.head).iter().map(|(head, ..)| *head).collect();
             self.findings.extend(attestations::check_heads(&client, name, &heads).await);
             self.skipped_checks.push("replay of prover evidence: attestations were only compared with signed heads. Run `seriatim verify ledger` for a full replay".to_owned());
         }
@@ -358,10 +370,10 @@ impl<'a> DeploymentCheck<'a> {
             command: self.options.command.clone(),
             seed: None,
             cluster: Some(self.options.cluster.clone()),
-            nodes: self.start.voters,
-            validators: self.start.settings.validators.keys.len(),
-            prover: !self.start.settings.provers.keys.is_empty(),
-            clients: self.options.clients,
+            nodes: self.initial_state.voter_count,
+            validators: self.initial_state.settings.validators.keys.len(),
+            prover: !self.initial_state.settings.provers.keys.is_empty(),
+            clients: self.options.client_count,
             workloads: self.options.workloads.iter().map(cli_name).collect(),
             network: if self.options.access.tls.is_some() { "external, with TLS" } else { "external" }.to_owned(),
             skipped: self.skipped_checks.clone(),

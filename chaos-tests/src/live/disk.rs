@@ -89,7 +89,7 @@ pub(super) fn unsupported_reason() -> Option<String> {
 
 impl LiveDisk {
     /// Creates a disk backed by a plain directory.
-    pub(super) fn plain(root: &Path) -> io::Result<Self> {
+    pub(super) fn with_plain_directory(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         Ok(Self { root: root.to_owned(), image: None })
     }

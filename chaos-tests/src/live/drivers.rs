@@ -58,13 +58,13 @@ impl LiveDrivers {
         let environment = ProcessEnvironment {
             command: command.to_owned(),
             endpoints,
-            log: directory.join("drivers.log"),
+            log_path: directory.join("drivers.log"),
             context: Arc::clone(context),
             faults: Arc::default(),
         };
         let opening = SdkApplications::open(Box::new(environment.clone()), Arc::new(SystemClock), context.rng.fork());
         let applications = Box::pin(opening).await.with_context(|| {
-            format!("the driver `{command}` did not start: check --driver and {}", environment.log.display())
+            format!("the driver `{command}` did not start: check --driver and {}", environment.log_path.display())
         })?;
         applications.start(&ClientFault::ALL);
         Ok(Self { applications, environment })
@@ -154,14 +154,14 @@ struct ProcessEnvironment {
     command: String,
     endpoints: Vec<String>,
     /// The file to which every SDK driver's standard error is appended.
-    log: PathBuf,
+    log_path: PathBuf,
     context: Arc<ClientContext>,
     faults: Arc<Mutex<Vec<FaultSpan>>>,
 }
 
 impl DriverEnvironment for ProcessEnvironment {
     fn spawn(&self, _host: usize) -> anyhow::Result<Box<dyn RunningDriver>> {
-        let log = File::options().create(true).append(true).open(&self.log)?;
+        let log = File::options().create(true).append(true).open(&self.log_path)?;
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.command]).stderr(log).process_group(0);
         Ok(Box::new(ProcessGroup(DriverProcess::spawn(shell)?)))

@@ -94,7 +94,7 @@ pub enum Fault {
 
 impl Fault {
     /// Returns how many times this fault is injected in each cycle through all the enabled fault kinds.
-    pub(super) const fn injections_per_round(self) -> usize {
+    pub(super) const fn injections_per_cycle(self) -> usize {
         // acknowledged outcomes must survive a power cut at any point in time, so inject power cuts more often
         if matches!(self, Self::PowerCut | Self::PowerCutAll) { 4 } else { 1 }
     }
@@ -127,7 +127,7 @@ impl Fault {
     }
 
     /// Returns whether this is a network fault that lasts until the network is healed.
-    pub(super) const fn disturbs_network(self) -> bool {
+    pub(super) const fn is_lasting_network_fault(self) -> bool {
         matches!(
             self,
             Self::PartitionFollowers

@@ -60,23 +60,23 @@ struct LinksState {
     /// The directions in which the kernel drops packets.
     cut_by_kernel: BTreeSet<(LinkEnd, LinkEnd)>,
     /// The firewall rules, keyed by the connection's (opener, acceptor).
-    blocked: BTreeMap<(LinkEnd, LinkEnd), FirewallAction>,
+    firewall_rules: BTreeMap<(LinkEnd, LinkEnd), FirewallAction>,
     /// The processes whose network cable is unplugged or whose address was removed.
-    detached: BTreeSet<LinkEnd>,
+    disconnected_processes: BTreeSet<LinkEnd>,
     conditions: LinkConditions,
     /// The generated impairments, which identify each node by its [`slot_number`].
     impairments: Impairments,
     /// The number of injected connection resets so far. Incrementing it makes the proxies close all open connections.
-    resets: u64,
+    reset_count: u64,
 }
 
 impl LinksState {
     /// Returns the impairments of the data that `from` sends on the connection. The proxy cannot distinguish a node's
     /// traffic classes.
-    fn properties(&self, connection: (LinkEnd, LinkEnd), from: LinkEnd) -> FlowProperties {
+    fn flow_properties(&self, connection: (LinkEnd, LinkEnd), from: LinkEnd) -> FlowProperties {
         let (LinkEnd::Node(opener), LinkEnd::Node(acceptor)) = connection else { return FlowProperties::default() };
         let direction = if from == connection.0 { FlowDirection::Requests } else { FlowDirection::Responses };
-        self.impairments.flow(Flow {
+        self.impairments.flow_properties(Flow {
             opener: slot_number(opener),
             acceptor: slot_number(acceptor),
             class: TrafficClass::Control,
@@ -123,7 +123,7 @@ impl Links {
 
     fn site_of(&self, end: LinkEnd) -> usize {
         match end {
-            LinkEnd::Node(slot) | LinkEnd::Validator(slot) => self.topology().site_of(slot),
+            LinkEnd::Node(slot) | LinkEnd::Validator(slot) => self.topology().site_for_index(slot),
             LinkEnd::Clients | LinkEnd::Prover => 0,
         }
     }
@@ -150,14 +150,14 @@ impl Links {
     /// working.
     pub(super) fn block_connections(&self, from: LinkEnd, to: LinkEnd, action: FirewallAction) {
         self.state.send_modify(|state| {
-            state.blocked.insert((from, to), action);
+            state.firewall_rules.insert((from, to), action);
         });
     }
 
     /// Disconnects a process from the network by calling `fault`, such as [`LiveNetwork::unplug`].
     pub(super) fn detach(&self, end: LinkEnd, fault: fn(&LiveNetwork, LinkEnd) -> io::Result<()>) -> io::Result<()> {
         self.state.send_modify(|state| {
-            state.detached.insert(end);
+            state.disconnected_processes.insert(end);
         });
         fault(&self.network, end)
     }
@@ -167,8 +167,8 @@ impl Links {
         let (state, link) = (self.state.borrow(), (from, to));
         let is_cut = state.cut_by_proxy.contains(&link)
             || state.cut_by_kernel.contains(&link)
-            || state.blocked.contains_key(&link);
-        let is_detached = state.detached.contains(&from) || state.detached.contains(&to);
+            || state.firewall_rules.contains_key(&link);
+        let is_detached = state.disconnected_processes.contains(&from) || state.disconnected_processes.contains(&to);
         !is_cut && !is_detached && state.conditions == LinkConditions::default()
     }
 
@@ -187,22 +187,22 @@ impl Links {
 
     /// Restores all links, the name servers and normal conditions.
     pub(super) fn heal(&self) -> io::Result<()> {
-        self.state.send_modify(|state| *state = LinksState { resets: state.resets, ..LinksState::default() });
+        self.state.send_modify(|state| *state = LinksState { reset_count: state.reset_count, ..LinksState::default() });
         if let Some(servers) = &self.name_servers {
-            servers.set_silent(0);
+            servers.set_silent_count(0);
         }
         self.network.heal()
     }
 
     /// Breaks every open connection.
     pub(super) fn reset_connections(&self) {
-        self.state.send_modify(|state| state.resets += 1);
+        self.state.send_modify(|state| state.reset_count += 1);
     }
 
     /// Starts a proxy in front of a process, and returns the proxy's address. The proxy runs until the runtime shuts
     /// down.
-    pub(super) async fn start_proxy(&self, link_end: LinkEnd, site: &ProcessAddresses) -> io::Result<SocketAddr> {
-        let (listener, target) = (TcpListener::bind(site.proxy_address).await?, site.grpc);
+    pub(super) async fn start_proxy(&self, link_end: LinkEnd, addresses: &ProcessAddresses) -> io::Result<SocketAddr> {
+        let (listener, target) = (TcpListener::bind(addresses.proxy_address).await?, addresses.grpc_address);
         let address = listener.local_addr()?;
         let links = self.clone();
         drop(tokio::spawn(async move {
@@ -233,16 +233,16 @@ impl Links {
         let (inbound_reader, inbound_writer) = inbound.into_split();
         let (outbound_reader, outbound_writer) = outbound.into_split();
         let mut state = self.state.subscribe();
-        let resets = state.borrow_and_update().resets;
+        let resets = state.borrow_and_update().reset_count;
         let connection = (from, link_end);
-        let is_rejected = |state: &LinksState| state.blocked.get(&connection) == Some(&FirewallAction::Reject);
+        let is_rejected = |state: &LinksState| state.firewall_rules.get(&connection) == Some(&FirewallAction::Reject);
         let requests = self.forward_stream(connection, from, link_end, inbound_reader, outbound_writer);
         let responses = self.forward_stream(connection, link_end, from, outbound_reader, inbound_writer);
         tokio::select! {
             () = async { tokio::join!(requests, responses); } => {}
             // Stop relaying on an injected reset or a firewall rejection. Dropping the socket halves resets both
             // connections.
-            _ = state.wait_for(|state| state.resets != resets || is_rejected(state)) => {}
+            _ = state.wait_for(|state| state.reset_count != resets || is_rejected(state)) => {}
         }
     }
 
@@ -283,15 +283,17 @@ impl Links {
         let (in_flight, mut arriving) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_IN_FLIGHT_MAX);
         let reading = self.read_chunks(connection, from, to, input, in_flight);
         let mut state = self.state.subscribe();
-        let is_open =
-            |state: &LinksState| !state.cut_by_proxy.contains(&(from, to)) && !state.blocked.contains_key(&connection);
+        let is_open = |state: &LinksState| {
+            !state.cut_by_proxy.contains(&(from, to)) && !state.firewall_rules.contains_key(&connection)
+        };
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
                 sleep_until(arrival).await;
                 // Stall the connection while the chunk exceeds the size limit, to simulate a packet that exceeds the
                 // path MTU.
-                let passes =
-                    |state: &LinksState| is_open(state) && state.properties(connection, from).can_deliver(chunk.len());
+                let passes = |state: &LinksState| {
+                    is_open(state) && state.flow_properties(connection, from).can_deliver(chunk.len())
+                };
                 let is_intact = state.wait_for(passes).await.is_ok();
                 if !is_intact || output.write_all(&chunk).await.is_err() {
                     return;
@@ -319,7 +321,7 @@ impl Links {
     ) {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut last_arrival = Instant::now();
-        let properties = || self.state.borrow().properties(connection, from);
+        let properties = || self.state.borrow().flow_properties(connection, from);
         // Read smaller chunks on a bandwidth-limited link, so that data arrives gradually.
         let chunk_bytes = || match properties() {
             FlowProperties { bytes_per_second: Some(_), message_bytes_max: None, .. } => SLOW_CHUNK_BYTES,

@@ -22,7 +22,7 @@ const DNS_PORT: u16 = 53;
 const MESSAGE_BYTES_MAX: usize = 512;
 const HEADER_BYTES: usize = 12;
 const TYPE_A_CLASS_IN: [u8; 4] = [0, 1, 0, 1];
-const NAME_ERROR: u8 = 3;
+const RCODE_NXDOMAIN: u8 = 3;
 
 /// A shell script that mounts the resolver configuration and runs a command. Its arguments are the configuration
 /// directory, the mount points to detach, `--`, and the command.
@@ -74,7 +74,7 @@ impl NameServers {
     }
 
     /// Makes the first `count` servers ignore queries, and the others respond.
-    pub(super) fn set_silent(&self, count: usize) {
+    pub(super) fn set_silent_count(&self, count: usize) {
         self.state.lock().silent_count = count;
     }
 
@@ -118,7 +118,7 @@ fn respond(query: &[u8], records: &BTreeMap<String, Ipv4Addr>) -> Option<Vec<u8>
     let record = records.get(&labels.join("."));
     let resolved = record.filter(|_| question.ends_with(&TYPE_A_CLASS_IN));
     // Set the DNS header flags for an authoritative response, with recursion desired and available.
-    let flags = [0x85, 0x80 | if record.is_some() { 0 } else { NAME_ERROR }];
+    let flags = [0x85, 0x80 | if record.is_some() { 0 } else { RCODE_NXDOMAIN }];
     let section_counts = [0, 1, 0, u8::from(resolved.is_some()), 0, 0, 0, 0];
     let mut response = [query.get(..2)?, &flags, &section_counts, question].concat();
     if let Some(address) = resolved {

@@ -71,22 +71,22 @@ impl LiveNemesis<'_> {
             self.balancer.rebalance();
             sleep(self.rng.duration_between(&(Duration::from_millis(400)..=Duration::from_millis(1_200)))).await;
             if remaining.is_empty() {
-                remaining = kinds.iter().flat_map(|kind| repeat_n(*kind, kind.injections_per_round())).collect();
+                remaining = kinds.iter().flat_map(|kind| repeat_n(*kind, kind.injections_per_cycle())).collect();
             }
             let index = self.rng.next_u64() % u64::try_from(remaining.len()).unwrap_or(1);
             let kind = remaining.swap_remove(usize::try_from(index).unwrap_or_default());
             self.maybe_start_overlapping_fault(kind, kinds).await;
-            let span_index = self.open_span(kind);
+            let span_index = self.record_fault_start(kind);
             let result = Box::pin(self.inject(kind)).await;
             let healed = self.heal_network();
-            self.close_span(span_index, result.and_then(|detail| healed.map(|()| detail)), kind);
+            self.record_fault_end(span_index, result.and_then(|detail| healed.map(|()| detail)), kind);
             self.check_no_unexpected_exits();
             self.await_progress(kind).await;
-            self.await_activity().await;
+            self.await_enough_commits().await;
         }
     }
 
-    fn open_span(&self, kind: Fault) -> usize {
+    fn record_fault_start(&self, kind: Fault) -> usize {
         let begin = self.context.now().as_secs_f64();
         let mut spans = self.fault_spans.lock();
         spans.push(FaultSpan { name: cli_name(&kind), detail: String::new(), begin, end: begin });
@@ -94,13 +94,13 @@ impl LiveNemesis<'_> {
     }
 
     /// Resets the current fault's start time to now, to exclude the time spent finding its target.
-    fn reset_span_start(&self) {
+    fn reset_fault_start(&self) {
         if let Some(span) = self.fault_spans.lock().last_mut() {
             span.begin = self.context.now().as_secs_f64();
         }
     }
 
-    fn close_span(&mut self, span_index: usize, result: anyhow::Result<String>, kind: Fault) {
+    fn record_fault_end(&mut self, span_index: usize, result: anyhow::Result<String>, kind: Fault) {
         let detail = result.unwrap_or_else(|error| {
             let message = format!("{} could not be undone: {error:#}", cli_name(&kind));
             self.findings.record_violation(Property::Recovery, message.clone());
@@ -117,14 +117,14 @@ impl LiveNemesis<'_> {
     /// `kind`.
     async fn maybe_start_overlapping_fault(&mut self, kind: Fault, kinds: &[Fault]) {
         // exclude `LoseAddress`: a process that restarts without its address cannot listen, and correctly exits
-        let network_faults = |kind: &Fault| kind.disturbs_network() && *kind != Fault::LoseAddress;
+        let network_faults = |kind: &Fault| kind.is_lasting_network_fault() && *kind != Fault::LoseAddress;
         let network_faults: Vec<Fault> = kinds.iter().copied().filter(network_faults).collect();
         let (overlapping, is_drawn) = (self.rng.pick(&network_faults).copied(), self.rng.chance(OVERLAP_PER_MILLE));
         let Some(overlapping) = overlapping.filter(|_| is_drawn && kind.may_overlap()) else { return };
-        let span_index = self.open_span(overlapping);
+        let span_index = self.record_fault_start(overlapping);
         match Box::pin(self.apply_fault(overlapping)).await {
             Ok(detail) => self.overlapping_fault = Some((span_index, overlapping, detail)),
-            Err(error) => self.close_span(span_index, Err(error), overlapping),
+            Err(error) => self.record_fault_end(span_index, Err(error), overlapping),
         }
     }
 
@@ -132,7 +132,7 @@ impl LiveNemesis<'_> {
     fn heal_network(&mut self) -> anyhow::Result<()> {
         let healed = self.links.heal().context("healing the network");
         if let Some((span_index, overlapping, detail)) = self.overlapping_fault.take() {
-            self.close_span(span_index, Ok(format!("{detail}, concurrently with other faults")), overlapping);
+            self.record_fault_end(span_index, Ok(format!("{detail}, concurrently with other faults")), overlapping);
         }
         healed
     }
@@ -140,7 +140,7 @@ impl LiveNemesis<'_> {
     /// Checks that no process exited except because of an injected fault.
     fn check_no_unexpected_exits(&mut self) {
         self.findings.count_checks(Property::NoUnexpectedExits, self.cluster.process_count());
-        for message in self.cluster.restart_unexpected_exits() {
+        for message in self.cluster.restart_crashed_processes() {
             self.findings.record_violation(Property::NoUnexpectedExits, message);
         }
     }
@@ -151,7 +151,7 @@ impl LiveNemesis<'_> {
         let started_at = self.context.now();
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         self.findings.count_checks(Property::Recovery, 1);
-        while self.context.newest_committed() <= started_at {
+        while self.context.last_committed_submission_at() <= started_at {
             if Instant::now() > deadline {
                 let message = format!("no transaction committed within {PROGRESS_TIMEOUT:?} after {}", cli_name(&kind));
                 return self.findings.record_violation(Property::Recovery, message);
@@ -160,11 +160,11 @@ impl LiveNemesis<'_> {
         }
     }
 
-    fn fault_duration(&self) -> Duration {
+    fn random_fault_duration(&self) -> Duration {
         self.rng.duration_between(&(Duration::from_millis(800)..=Duration::from_millis(3_500)))
     }
 
-    fn downtime(&self) -> Duration {
+    fn random_downtime(&self) -> Duration {
         self.rng.duration_between(&(Duration::from_millis(100)..=Duration::from_millis(2_500)))
     }
 
@@ -197,10 +197,10 @@ impl LiveNemesis<'_> {
     /// Injects a fault and, if it is a network fault, keeps it active for a random duration. Returns a description.
     async fn inject(&mut self, kind: Fault) -> anyhow::Result<String> {
         let detail = self.apply_fault(kind).await?;
-        if !kind.disturbs_network() {
+        if !kind.is_lasting_network_fault() {
             return Ok(detail);
         }
-        let fault_duration = self.hold_fault(&[], self.fault_duration()).await;
+        let fault_duration = self.keep_fault_active(&[], self.random_fault_duration()).await;
         Ok(format!("{detail}, for {fault_duration:?}"))
     }
 
@@ -209,7 +209,7 @@ impl LiveNemesis<'_> {
         match kind {
             Fault::KillLeader => {
                 let leader = self.leader().await?;
-                self.reset_span_start();
+                self.reset_fault_start();
                 self.kill_and_restart(&[leader]).await
             }
             Fault::KillFollower => {
@@ -261,7 +261,7 @@ impl LiveNemesis<'_> {
             Fault::WipeAndRejoin => {
                 let target = self.random_member()?;
                 self.cluster.nodes[target].process.kill().await;
-                self.hold_fault(&[target], Duration::ZERO).await;
+                self.keep_fault_active(&[target], Duration::ZERO).await;
                 self.replace_member(target).await
             }
             Fault::ChangeMembers => self.change_members().await,

@@ -59,8 +59,8 @@ pub enum NetworkChoice {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ProcessAddresses {
     /// The address on which the process serves gRPC.
-    pub(super) grpc: SocketAddr,
-    pub(super) http: SocketAddr,
+    pub(super) grpc_address: SocketAddr,
+    pub(super) http_address: SocketAddr,
     /// The address on which the process's proxy listens. Port 0 means any free port.
     pub(super) proxy_address: SocketAddr,
 }
@@ -146,7 +146,7 @@ impl LiveNetwork {
     }
 
     /// Returns whether the kernel can drop packets between two processes.
-    pub(super) const fn can_cut(&self) -> bool {
+    pub(super) const fn can_cut_links(&self) -> bool {
         matches!(self, Self::Namespaces(_))
     }
 

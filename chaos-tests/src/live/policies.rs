@@ -18,7 +18,7 @@ use crate::workload::policies::{PolicyEnvironment, PolicyWorkload};
 pub(super) async fn start(access: &Access, rng: SeededRng, started_at: Instant) -> anyhow::Result<PolicyWorkload> {
     let nodes = access.addresses.iter().map(|address| node_at(address, None)).collect::<Result<_, _>>()?;
     let environment = PolicyEnvironment {
-        ledger: Ledger::builder(CLUSTER_NAME),
+        ledger_builder: Ledger::builder(CLUSTER_NAME),
         nodes,
         rng,
         started_at,

@@ -96,7 +96,7 @@ pub(super) async fn fetch_configuration_change(
 }
 
 /// Combines the reported outcomes with the transactions from the journal, because nodes report only outcomes.
-pub(super) fn with_transactions(
+pub(super) fn attach_transactions(
     reported: &[ReportedBatch],
     operations: &[Operation],
     findings: &mut CheckResults,

@@ -35,7 +35,7 @@ use crate::recording::RecordingNode;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
 use crate::rng::SeededRng;
 use crate::workload::WorkloadMarket;
-use crate::workload::books::Bookkeeping;
+use crate::workload::books::BookkeepingWorkload;
 
 /// The maximum factor by which a run may exceed its duration to reach the minimum number of client calls.
 const DURATION_FACTOR_MAX: u32 = 4;
@@ -54,21 +54,21 @@ pub struct LiveOptions {
     /// `duration`.
     pub operations_min: usize,
     /// Number of voting nodes.
-    pub nodes: usize,
+    pub node_count: usize,
     /// Number of validators.
-    pub validators: usize,
+    pub validator_count: usize,
     /// Whether a prover attests the batches during the run.
-    pub prover: bool,
+    pub has_prover: bool,
     /// Whether nodes use the default log size limit. Otherwise, the limit is so small that a node that was down needs a
     /// snapshot.
-    pub default_log_size: bool,
+    pub uses_default_log_size: bool,
     /// The number of concurrent clients. Each waits for a response before its next call.
-    pub clients: usize,
+    pub client_count: usize,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
     /// The shell command that starts a driver (a process that runs the SDK under test), or `None` to run without
     /// drivers.
-    pub driver: Option<String>,
+    pub driver_command: Option<String>,
     /// The kinds of faults to inject.
     pub faults: Vec<Fault>,
     /// The network between the processes.
@@ -87,13 +87,13 @@ pub type ProgressLog<'a> = &'a (dyn Fn(&str) + Sync);
 /// An error that prevented a run from producing a report.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct LiveFault(#[from] anyhow::Error);
+pub struct LiveRunError(#[from] anyhow::Error);
 
 /// Runs a cluster under faults and checks it. Writes the histories into the directory.
 ///
 /// # Errors
 /// If the cluster cannot be run at all. Violations are in the report instead.
-pub fn run(options: &LiveOptions, progress: ProgressLog<'_>) -> Result<LiveReport, LiveFault> {
+pub fn run(options: &LiveOptions, progress: ProgressLog<'_>) -> Result<LiveReport, LiveRunError> {
     let result = thread::scope(|scope| scope.spawn(|| run_in_network(options, progress)).join());
     Ok(result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
 }
@@ -137,13 +137,13 @@ async fn run_cluster(
     let plan = ClusterPlan {
         binary: &options.binary,
         directory: &options.directory,
-        nodes: options.nodes,
-        validators: options.validators,
-        prover: options.prover,
-        default_log_size: options.default_log_size,
+        node_count: options.node_count,
+        validator_count: options.validator_count,
+        has_prover: options.has_prover,
+        uses_default_log_size: options.uses_default_log_size,
         with_disk_faults: disks_missing.is_none(),
     };
-    progress(&format!("starting {} nodes and {} validators", options.nodes, options.validators));
+    progress(&format!("starting {} nodes and {} validators", options.node_count, options.validator_count));
     // Poll once to install the signal handlers now, so that an interrupt during startup does not leave file systems
     // mounted.
     let mut interruption = std::pin::pin!(await_interrupt());
@@ -153,10 +153,10 @@ async fn run_cluster(
         command: options.command.clone(),
         seed: Some(options.seed),
         cluster: None,
-        nodes: options.nodes,
-        validators: options.validators,
-        prover: options.prover,
-        clients: options.clients,
+        nodes: options.node_count,
+        validators: options.validator_count,
+        prover: options.has_prover,
+        clients: options.client_count,
         workloads: options.workloads.iter().map(cli_name).collect(),
         network: network_name,
         skipped,
@@ -210,8 +210,8 @@ fn supported_faults(
             return false;
         }
         let missing = [
-            (Fault::KillValidators, options.validators == 0, "there are no validators"),
-            (Fault::KillProver, !options.prover, "there is no prover"),
+            (Fault::KillValidators, options.validator_count == 0, "there are no validators"),
+            (Fault::KillProver, !options.has_prover, "there is no prover"),
             (Fault::FailSyncs, !syncs_fail, "it needs strace, and permission to trace"),
         ];
         if let Some((_, _, reason)) = missing.iter().find(|(kind, missing, _)| kind == fault && *missing) {
@@ -240,7 +240,7 @@ async fn run_under_faults(
     let rtt = Duration::from_millis(options.topology.rtt_max_ms().unwrap_or_default().try_into()?);
     let monitor = AvailabilityMonitor::new(started_at, rtt);
     let balancer = LoadBalancer::start(cluster.backends()).await.context("starting the load balancer")?;
-    let drivers = match &options.driver {
+    let drivers = match &options.driver_command {
         Some(command) => {
             progress("starting drivers, which will be killed, paused and duplicated");
             Some(LiveDrivers::start(command, cluster.endpoints(), &options.directory, &context).await?)
@@ -251,10 +251,13 @@ async fn run_under_faults(
         true => Some(policies::start(&access, rng.fork(), started_at).await?),
         false => None,
     };
-    let books =
-        options.workloads.contains(&ClientWorkload::Books).then(|| start_books(&context, &access)).transpose()?;
+    let books = options
+        .workloads
+        .contains(&ClientWorkload::Books)
+        .then(|| start_bookkeeping_workload(&context, &access))
+        .transpose()?;
     let mut workloads =
-        RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
+        RunningWorkloads::start(&context, &access, options.client_count, &options.workloads, Some(&monitor)).await?;
     workloads.start_load_balanced_clients(
         &Access::plain([balancer.address.to_string()]),
         cluster.nodes.len(),
@@ -263,11 +266,11 @@ async fn run_under_faults(
     let nodes = (1..)
         .zip(cluster.addresses())
         .map(|(number, address)| (format!("n{number}"), Access::plain([address.to_string()])));
-    let load_start = context.begin_load();
+    let load_start = context.start_counting_commits();
     let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
         "{} clients running; choosing from {} fault types for {:?}",
-        options.clients,
+        options.client_count,
         faults.len(),
         options.duration
     ));
@@ -296,7 +299,7 @@ async fn run_under_faults(
         .await;
     tokio::time::sleep_until(until).await;
     let (mut findings, availability_windows) = nemesis.finish();
-    findings.extend(context.activity().check(context.now()));
+    findings.extend(context.commit_activity().check(context.now()));
     if faults.is_empty() {
         let reason = "every requested fault was skipped. Provide what the faults need, or choose others with --faults";
         findings.record_undecided(Property::Coverage, reason);
@@ -371,14 +374,14 @@ async fn run_under_faults(
     Ok(LiveReport { availability_windows, drivers: drivers.map(|history| history.report), ..report })
 }
 
-fn start_books(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<Bookkeeping> {
+fn start_bookkeeping_workload(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<BookkeepingWorkload> {
     let recorded = |node| RecordingNode { node, journal: context.clone() }.into_node();
     let nodes: Vec<_> = access
         .addresses
         .iter()
         .map(|address| client::node_at(address, None).map(recorded))
         .collect::<Result<_, _>>()?;
-    Ok(Bookkeeping::start(super::cluster::CLUSTER_NAME, context.rng.fork(), move |client| {
+    Ok(BookkeepingWorkload::start(super::cluster::CLUSTER_NAME, context.rng.fork(), move |client| {
         nodes.iter().fold(client, |client, node| client.node(node.clone()))
     }))
 }
@@ -391,7 +394,7 @@ fn check_log(
     findings: &mut CheckResults,
 ) {
     read_back::check_log_time(reported, findings);
-    if let Some(batches) = read_back::with_transactions(reported, operations, findings) {
+    if let Some(batches) = read_back::attach_transactions(reported, operations, findings) {
         findings.extend(order::check(&batches, operations, &Limits::V1));
     }
     findings.extend(registers::check(operations, &market.registers()));

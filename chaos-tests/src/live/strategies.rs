@@ -49,9 +49,9 @@ struct LiveSeller {
 /// The settlement results that the SDK reported to the traders.
 #[derive(Debug, Default)]
 struct TraderResults {
-    settled: BTreeMap<TermsId, TransactionId>,
+    settled_terms: BTreeMap<TermsId, TransactionId>,
     /// The terms that were reported as not settled, each with its error message.
-    not_settled: BTreeMap<TermsId, String>,
+    failed_terms: BTreeMap<TermsId, String>,
 }
 
 /// The traders that exercise the SDK's contention strategies: one seller per strategy, and a single buyer.
@@ -82,7 +82,7 @@ impl StrategyTraders {
         let (stock, cash) = (asset(stock)?, asset(cash)?);
         let sellers: Vec<_> = STRATEGIES
             .into_iter()
-            .filter(|name| context.market.has_joint_commands || *name != "command")
+            .filter(|name| context.market.has_multi_signer_commands || *name != "command")
             .map(|name| (name, key()))
             .collect();
         let mut builder = client.begin().await?;
@@ -149,9 +149,9 @@ impl StrategyTraders {
         let result = seller.strategy.settle(Request::Settle(proposal)).await;
         let mut known = self.results.lock();
         match &result {
-            Ok(settled) => drop(known.settled.insert(id, settled.transaction)),
+            Ok(settled) => drop(known.settled_terms.insert(id, settled.transaction)),
             Err(Unsettled::Unknown { .. } | Unsettled::Stopped) => {}
-            Err(fault) => drop(known.not_settled.insert(id, format!("{}: {fault}", seller.name))),
+            Err(fault) => drop(known.failed_terms.insert(id, format!("{}: {fault}", seller.name))),
         }
         drop(known);
         result
@@ -201,8 +201,8 @@ impl TraderResults {
         let commit_position = |id: &TransactionId| {
             known.get(id).filter(|record| record.outcome.is_committed()).map(|record| record.sequence)
         };
-        findings.count_checks(Property::Acknowledgements, self.settled.len() + self.not_settled.len());
-        for (terms, transaction) in &self.settled {
+        findings.count_checks(Property::Acknowledgements, self.settled_terms.len() + self.failed_terms.len());
+        for (terms, transaction) in &self.settled_terms {
             if commit_position(transaction).is_none() {
                 let message = format!("the SDK reported that {transaction} settled {terms}, but it did not");
                 findings.record_violation(Property::Acknowledgements, message);
@@ -211,7 +211,7 @@ impl TraderResults {
         for operation in operations {
             let ClientCall::Submission { members, .. } = &operation.call else { continue };
             for (id, terms) in members.iter().flat_map(|bytes| settled_terms(bytes)) {
-                if let Some(reason) = self.not_settled.get(&terms)
+                if let Some(reason) = self.failed_terms.get(&terms)
                     && commit_position(&id).is_some_and(|position| position < log_size_before_retries)
                 {
                     let message = format!("the SDK reported {terms} as not settled ({reason}), but {id} settled them");
@@ -284,7 +284,7 @@ mod tests {
     use crate::workload::WorkloadMarket;
 
     #[tokio::test]
-    async fn the_results_of_traders_are_compared_with_the_journal() {
+    async fn trader_results_that_contradict_the_journal_are_violations() {
         let ledger = LocalLedger::new("floor");
         let rng = SeededRng::new(1);
         let market = WorkloadMarket::new(&rng, ledger.clock(), ledger.client().cluster().await.unwrap().identity);
@@ -292,7 +292,7 @@ mod tests {
         let node: Arc<dyn LedgerApi> = ledger.node();
         let traders = StrategyTraders::open(&context, ledger.client_builder(), [node]).await.unwrap();
         let trading = tokio::spawn(Arc::clone(&traders).trade(Arc::clone(&context)));
-        while traders.results.lock().settled.len() < 50 {
+        while traders.results.lock().settled_terms.len() < 50 {
             sleep(Duration::from_millis(1)).await;
         }
         context.stop();
@@ -304,9 +304,9 @@ mod tests {
         assert!(findings.violations().is_empty(), "{:?}", findings.violations());
 
         let mut results = traders.results.lock();
-        let terms = *results.settled.keys().next().unwrap();
-        results.not_settled.insert(terms, "so it was said".to_owned());
-        results.settled.insert(terms, TransactionId::from_bytes([7; 32]));
+        let terms = *results.settled_terms.keys().next().unwrap();
+        results.failed_terms.insert(terms, "so it was said".to_owned());
+        results.settled_terms.insert(terms, TransactionId::from_bytes([7; 32]));
         results.check(journal.operations(), log_size_before_retries, &mut findings);
         assert_eq!(findings.violations().len(), 2, "both are wrong: {:?}", findings.violations());
     }

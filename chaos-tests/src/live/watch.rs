@@ -23,25 +23,25 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls each node in a task of its own, so that a frozen node does not delay the others.
 pub(super) struct StatusWatcher {
-    tracks: Vec<Arc<Mutex<NodeTimeline>>>,
+    timelines: Vec<Arc<Mutex<NodeTimeline>>>,
     tasks: JoinSet<()>,
 }
 
 impl StatusWatcher {
     /// Starts to poll these nodes, each given by its name and address.
     pub(super) fn start(context: &Arc<ClientContext>, nodes: impl Iterator<Item = (String, Access)>) -> Self {
-        let mut watcher = Self { tracks: Vec::new(), tasks: JoinSet::new() };
+        let mut watcher = Self { timelines: Vec::new(), tasks: JoinSet::new() };
         for (name, access) in nodes {
             let track = Arc::new(Mutex::new(NodeTimeline::new(name)));
             let poller = StatusPoller { access, channel: None, has_admin_access: true };
             watcher.tasks.spawn(poller.run(Arc::clone(context), Arc::clone(&track)));
-            watcher.tracks.push(track);
+            watcher.timelines.push(track);
         }
         watcher
     }
 
     pub(super) fn stop(self) -> Vec<NodeTimeline> {
-        self.tracks.iter().map(|track| track.lock().clone()).collect()
+        self.timelines.iter().map(|track| track.lock().clone()).collect()
     }
 }
 

@@ -41,7 +41,7 @@ impl RunningWorkloads {
         monitor: Option<&AvailabilityMonitor>,
     ) -> anyhow::Result<Self> {
         let client = clients::connect(access)?;
-        context.prepare(&client).await?;
+        context.prepare_market(&client).await?;
         let (mut traders, mut swaps) = (None, None);
         if workloads.contains(&ClientWorkload::Strategies) {
             let nodes: Vec<_> = access
@@ -114,7 +114,7 @@ impl RunningWorkloads {
                 ),
             }
         }
-        self.context.resolve_unknown(&self.client, is_pruned).await;
+        self.context.resolve_unknown_outcomes(&self.client, is_pruned).await;
         Ok(())
     }
 

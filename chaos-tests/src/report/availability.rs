@@ -105,7 +105,7 @@ mod tests {
 
     /// Builds a node's timeline from one character per second: the id of the leader that it reports, or `-` while it is
     /// down.
-    fn track(name: &str, views: &str) -> NodeTimeline {
+    fn build_timeline(name: &str, views: &str) -> NodeTimeline {
         let point = |(second, view): (u32, char)| NodeStatusSample {
             at: f64::from(second),
             state: if view == '-' { NodeStatusSample::DOWN } else { "follower" }.to_owned(),
@@ -117,7 +117,12 @@ mod tests {
 
     #[test]
     fn a_frozen_leader_causes_one_outage_and_one_leader_change() {
-        let tracks = [track("a", "1---12"), track("b", "110222"), track("c", "110222"), track("spare", "------")];
+        let tracks = [
+            build_timeline("a", "1---12"),
+            build_timeline("b", "110222"),
+            build_timeline("c", "110222"),
+            build_timeline("spare", "------"),
+        ];
         assert_eq!(leader_changes(&tracks), [LeaderChange { at: 3.0, from: 1, to: 2 }]);
         let found = outages(&[], &tracks, &(Duration::from_secs(2)..Duration::from_secs(3)));
         let node_outage = Outage { node: Some("a".to_owned()), begin: 1.0, end: 4.0 };

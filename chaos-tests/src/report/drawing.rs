@@ -12,7 +12,7 @@ const AXIS_HEIGHT: f64 = 26.0;
 /// Space between two rows.
 const ROW_GAP: f64 = 14.0;
 /// The height of one row of bars, in SVG units.
-const LANE_HEIGHT: f64 = 15.0;
+const BAR_ROW_HEIGHT: f64 = 15.0;
 
 /// Escapes text for HTML.
 pub(super) fn escape(text: &str) -> String {
@@ -32,7 +32,7 @@ pub(super) struct TimeSeries {
     pub(super) points: Vec<(f64, f64)>,
     pub(super) color: &'static str,
     /// Whether the area below the line is filled.
-    pub(super) filled: bool,
+    pub(super) is_filled: bool,
 }
 
 /// The vertical scale of a row.
@@ -46,9 +46,9 @@ pub(super) enum AxisScale {
 
 /// An SVG drawing under construction.
 pub(super) struct Svg {
-    seconds: f64,
+    duration_seconds: f64,
     body: String,
-    bottom: f64,
+    content_height: f64,
     /// Shaded time spans drawn behind every line chart.
     bands: Vec<Bar>,
 }
@@ -56,7 +56,7 @@ pub(super) struct Svg {
 impl Svg {
     /// Creates an empty drawing whose time axis runs from zero to `seconds`.
     pub(super) fn new(seconds: f64, bands: Vec<Bar>) -> Self {
-        Self { seconds: seconds.max(1.0), body: String::new(), bottom: 4.0, bands }
+        Self { duration_seconds: seconds.max(1.0), body: String::new(), content_height: 4.0, bands }
     }
 
     fn push(&mut self, text: std::fmt::Arguments<'_>) {
@@ -64,12 +64,12 @@ impl Svg {
         self.body.push('\n');
     }
 
-    fn x(&self, seconds: f64) -> f64 {
-        LEFT_MARGIN + (WIDTH - LEFT_MARGIN - RIGHT_MARGIN) * (seconds / self.seconds).clamp(0.0, 1.0)
+    fn time_to_x(&self, seconds: f64) -> f64 {
+        LEFT_MARGIN + (WIDTH - LEFT_MARGIN - RIGHT_MARGIN) * (seconds / self.duration_seconds).clamp(0.0, 1.0)
     }
 
-    fn rectangle(&mut self, (begin, end): (f64, f64), (top, height): (f64, f64), color: &str, tooltip: &str) {
-        let (left, right) = (self.x(begin), self.x(end));
+    fn draw_rectangle(&mut self, (begin, end): (f64, f64), (top, height): (f64, f64), color: &str, tooltip: &str) {
+        let (left, right) = (self.time_to_x(begin), self.time_to_x(end));
         let width = (right - left).max(1.5);
         let tooltip = escape(tooltip);
         self.push(format_args!(
@@ -78,7 +78,7 @@ impl Svg {
         ));
     }
 
-    fn label(&mut self, x: f64, y: f64, anchor: &str, text: &str) {
+    fn draw_label(&mut self, x: f64, y: f64, anchor: &str, text: &str) {
         let text = escape(text);
         self.push(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{text}</text>"));
     }
@@ -92,10 +92,10 @@ impl Svg {
         scale: AxisScale,
         lines: &[TimeSeries],
     ) {
-        let (top, bottom) = (self.bottom + ROW_GAP, self.bottom + ROW_GAP + height);
+        let (top, bottom) = (self.content_height + ROW_GAP, self.content_height + ROW_GAP + height);
         for (begin, end, color) in self.bands.iter().map(|band| (band.begin, band.end, band.color)).collect::<Vec<_>>()
         {
-            let (left, right) = (self.x(begin), self.x(end));
+            let (left, right) = (self.time_to_x(begin), self.time_to_x(end));
             let width = (right - left).max(1.0);
             self.push(format_args!(
                 "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" fill=\"{color}\" \
@@ -114,18 +114,19 @@ impl Svg {
             self.push(format_args!(
                 "<line x1=\"{LEFT_MARGIN}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\" class=\"grid\"/>"
             ));
-            self.label(LEFT_MARGIN - 6.0, at + 4.0, "end", &format!("{mark}"));
+            self.draw_label(LEFT_MARGIN - 6.0, at + 4.0, "end", &format!("{mark}"));
         }
-        self.label(4.0, top + height / 2.0 - 4.0, "start", name);
-        self.label(4.0, top + height / 2.0 + 10.0, "start", unit);
+        self.draw_label(4.0, top + height / 2.0 - 4.0, "start", name);
+        self.draw_label(4.0, top + height / 2.0 + 10.0, "start", unit);
         for line in lines {
             let points: String = line.points.iter().fold(String::new(), |mut text, (at, value)| {
-                write!(text, "{:.1},{:.1} ", self.x(*at), y(*value)).expect("writing to memory cannot fail");
+                write!(text, "{:.1},{:.1} ", self.time_to_x(*at), y(*value)).expect("writing to memory cannot fail");
                 text
             });
             let color = line.color;
-            if let (true, Some((first, _)), Some((last, _))) = (line.filled, line.points.first(), line.points.last()) {
-                let (first, last) = (self.x(*first), self.x(*last));
+            if let (true, Some((first, _)), Some((last, _))) = (line.is_filled, line.points.first(), line.points.last())
+            {
+                let (first, last) = (self.time_to_x(*first), self.time_to_x(*last));
                 self.push(format_args!(
                     "<polygon points=\"{first:.1},{bottom:.1} {points}{last:.1},{bottom:.1}\" fill=\"{color}\" \
                      opacity=\"0.35\"/>"
@@ -135,52 +136,52 @@ impl Svg {
                 "<polyline points=\"{points}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"1.4\"/>"
             ));
         }
-        self.bottom = bottom;
+        self.content_height = bottom;
     }
 
     /// Adds a labelled row of bars, with a tick mark at each time in `ticks`.
-    pub(super) fn add_lane(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
-        let top = self.bottom + 3.0;
-        self.label(LEFT_MARGIN - 8.0, top + LANE_HEIGHT - 4.0, "end", name);
+    pub(super) fn add_bar_row(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
+        let top = self.content_height + 3.0;
+        self.draw_label(LEFT_MARGIN - 8.0, top + BAR_ROW_HEIGHT - 4.0, "end", name);
         let (left, width) = (LEFT_MARGIN, WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
         self.push(format_args!(
-            "<rect x=\"{left}\" y=\"{top:.1}\" width=\"{width}\" height=\"{LANE_HEIGHT}\" class=\"empty\"/>"
+            "<rect x=\"{left}\" y=\"{top:.1}\" width=\"{width}\" height=\"{BAR_ROW_HEIGHT}\" class=\"empty\"/>"
         ));
         for bar in bars {
-            self.rectangle((bar.begin, bar.end), (top, LANE_HEIGHT), bar.color, &bar.tooltip);
+            self.draw_rectangle((bar.begin, bar.end), (top, BAR_ROW_HEIGHT), bar.color, &bar.tooltip);
         }
         for tick in ticks {
-            let (x, end) = (self.x(*tick), top + LANE_HEIGHT);
+            let (x, end) = (self.time_to_x(*tick), top + BAR_ROW_HEIGHT);
             self.push(format_args!(
                 "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{end:.1}\" class=\"tick\"/>"
             ));
         }
-        self.bottom = top + LANE_HEIGHT;
+        self.content_height = top + BAR_ROW_HEIGHT;
     }
 
     /// Adds a heading above the next group of rows.
     pub(super) fn add_heading(&mut self, text: &str) {
-        self.bottom += ROW_GAP + 12.0;
-        let y = self.bottom;
+        self.content_height += ROW_GAP + 12.0;
+        let y = self.content_height;
         self.push(format_args!("<text x=\"4\" y=\"{y:.1}\" class=\"heading\">{}</text>", escape(text)));
-        self.bottom += 3.0;
+        self.content_height += 3.0;
     }
 
     /// Adds the time axis and returns the SVG.
     pub(super) fn finish(mut self) -> String {
-        let bottom = self.bottom + 4.0;
+        let bottom = self.content_height + 4.0;
         let step = [1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1_800.0, 3_600.0]
             .into_iter()
-            .find(|step| self.seconds / step <= 16.0)
+            .find(|step| self.duration_seconds / step <= 16.0)
             .unwrap_or(7_200.0);
         let mut at = 0.0;
-        while at <= self.seconds {
-            let x = self.x(at);
+        while at <= self.duration_seconds {
+            let x = self.time_to_x(at);
             let end = bottom + 4.0;
             self.push(format_args!(
                 "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{bottom:.1}\" y2=\"{end:.1}\" class=\"axis\"/>"
             ));
-            self.label(x, bottom + 17.0, "middle", &format!("{at} s"));
+            self.draw_label(x, bottom + 17.0, "middle", &format!("{at} s"));
             at += step;
         }
         let height = bottom + AXIS_HEIGHT;

@@ -131,7 +131,7 @@ fn observations_section(report: &LiveReport) -> String {
     let row = |(at, description): &(f64, String)| {
         format!("<tr><td class=\"number\">{at:.1} s</td><td>{}</td></tr>\n", escape(description))
     };
-    let rows: String = report.observations().iter().map(row).collect();
+    let rows: String = report.outages_and_leader_changes().iter().map(row).collect();
     let list = if rows.is_empty() { "<p>None were observed.</p>".to_owned() } else { format!("<table>{rows}</table>") };
     format!("<h2>Outages and leader changes</h2>\n{list}\n")
 }
@@ -195,13 +195,13 @@ fn timeline_svg(report: &LiveReport) -> String {
     let line = |value: fn(&super::TimeSlice) -> f64, color, filled| TimeSeries {
         points: report.slices.iter().filter(has_responses).map(|slice| (slice.at, value(slice))).collect(),
         color,
-        filled,
+        is_filled: filled,
     };
     let per_second = |count: u64| f64::from(saturating::to_u32(count)) * 2.0;
     let committed = TimeSeries {
         points: report.slices.iter().map(|slice| (slice.at, per_second(slice.committed))).collect(),
         color: "#1a7f37",
-        filled: true,
+        is_filled: true,
     };
     drawing.add_line_chart("Committed", "per second", 130.0, AxisScale::Linear, &[committed]);
     let latencies = [line(|slice| slice.max_ms, "#d08c00", false), line(|slice| slice.p50_ms, "#2463b0", false)];
@@ -211,13 +211,17 @@ fn timeline_svg(report: &LiveReport) -> String {
         let (bars, terms) = state_bars(track, report.seconds);
         // For `chaos check`, label the row with the node id, because the endpoint's address may not fit in the margin.
         let id = track.points.iter().rfind(|point| point.node > 0).filter(|_| report.setting.cluster.is_some());
-        drawing.add_lane(&id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)), &bars, &terms);
+        drawing.add_bar_row(
+            &id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)),
+            &bars,
+            &terms,
+        );
     }
     let stalls = report.outages.iter().filter(|outage| outage.node.is_none());
     let stalls: Vec<Bar> = stalls
         .map(|stall| Bar { begin: stall.begin, end: stall.end, color: "#c1121f", tooltip: stall.to_string() })
         .collect();
-    drawing.add_lane("no commits", &stalls, &[]);
+    drawing.add_bar_row("no commits", &stalls, &[]);
     if !report.faults.is_empty() {
         drawing.add_heading("Faults");
     }
@@ -227,7 +231,7 @@ fn timeline_svg(report: &LiveReport) -> String {
     kinds.sort_by_key(|kind| FAULT_FAMILIES.iter().position(|(_, color, _)| *color == fault_color(kind)));
     for kind in kinds {
         let bars: Vec<Bar> = report.faults.iter().filter(|fault| fault.name == kind).map(bar).collect();
-        drawing.add_lane(kind, &bars, &[]);
+        drawing.add_bar_row(kind, &bars, &[]);
     }
     drawing.finish()
 }

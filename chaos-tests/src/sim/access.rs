@@ -60,14 +60,14 @@ impl SimNodeApi {
             client_address: client_address.clone(),
             node,
             tamper: None,
-            peer: Peer::Known(Role::Auditor),
+            peer: Peer::WithRole(Role::Auditor),
         }
     }
 
     /// Removes the client's certificate, so that it needs read credentials on a private ledger.
     #[must_use]
     pub(super) fn without_certificate(self) -> Self {
-        Self { peer: Peer::Unknown, ..self }
+        Self { peer: Peer::WithoutCertificate, ..self }
     }
 
     fn request<Q>(&self, message: Q) -> Request<Q> {
@@ -100,7 +100,11 @@ impl SimNodeApi {
         }
     }
 
-    pub(super) async fn ask<Q, A, F>(self, request: Q, serve: impl FnOnce(Api, Request<Q>) -> F) -> Result<A, Problem>
+    pub(super) async fn call_unary<Q, A, F>(
+        self,
+        request: Q,
+        serve: impl FnOnce(Api, Request<Q>) -> F,
+    ) -> Result<A, Problem>
     where
         Q: Message,
         A: Message + Send + 'static,
@@ -190,7 +194,7 @@ macro_rules! unary {
     ($service:ident: $name:ident, $request:ident, $response:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<wire::$response, Problem>> {
             let serve = |api: Api, request| async move { grpc::$service(&api).$name(request).await };
-            self.clone().ask(request, serve).boxed()
+            self.clone().call_unary(request, serve).boxed()
         }
     };
 }
@@ -272,7 +276,9 @@ impl LedgerApi for SimNodeApi {
             // the node's replica alive.
             let api = Arc::new(api);
             let running = Arc::downgrade(&api);
-            drop(group.spawn(async move { api.pipeline(None, requests, results, Default::default()).await }));
+            drop(
+                group.spawn(async move { api.serve_submit_stream(None, requests, results, Default::default()).await }),
+            );
             let response = move |group: Vec<SubmissionResult>| {
                 let without_head = || wire::SubmitResponse {
                     results: group.iter().map(wire::SubmissionResult::from).collect(),

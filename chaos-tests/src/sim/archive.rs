@@ -84,7 +84,7 @@ impl SimArchive {
     }
 
     /// Sets whether requests to the simulated object storage succeed or fail.
-    pub fn set_storage(&self, condition: StoreCondition) {
+    pub fn set_storage_condition(&self, condition: StoreCondition) {
         self.world.record(&TraceEvent::Note(&format!("the archive's storage is {condition:?}")));
         self.store.set_condition(condition);
     }
@@ -111,7 +111,7 @@ impl SimArchive {
                     biased;
                     _killed = is_running.changed() => self.world.record(&TraceEvent::Crashed(&backup_address())),
                     result = Box::pin(job.run()) => {
-                        self.world.violation(Property::NoUnexpectedExits, format!("the backup process exited: {result:?}"));
+                        self.world.record_violation(Property::NoUnexpectedExits, format!("the backup process exited: {result:?}"));
                         self.set_running(false);
                     }
                 }

@@ -36,15 +36,15 @@ const HOLDINGS_MAX: usize = 10_000;
 /// Longest timeout of an attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The probability, in thousandths, that a simulated client uses the client library instead of calling nodes directly.
-const LIBRARY_PER_MILLE: u32 = 400;
+const LIBRARY_CLIENTS_PER_MILLE: u32 = 400;
 /// The probability, in thousandths, that a user of the client library sends all its submissions over one stream.
-const STREAMS_PER_MILLE: u32 = 500;
+const STREAMING_CLIENTS_PER_MILLE: u32 = 500;
 /// Deadline of the library's calls.
 const LIBRARY_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A connection through the client library, which submits either with separate calls or over a single stream.
 #[derive(Debug, Clone)]
-enum Library {
+enum LibraryClient {
     /// One call per submission.
     Calls(client::Client),
     /// All submissions over one stream.
@@ -62,7 +62,7 @@ pub struct SimClient {
     history: Recorder,
     market: WorkloadMarket,
     /// The client library connection used for submissions, or `None` if this client calls the nodes directly.
-    library: Option<Library>,
+    library: Option<LibraryClient>,
     bug: Option<EnvironmentBug>,
 }
 
@@ -79,7 +79,8 @@ impl SimClient {
         bug: Option<EnvironmentBug>,
     ) -> Self {
         let address = Address::new(format!("client-{client_id}:1"));
-        let library = world.chance(LIBRARY_PER_MILLE).then(|| connect_library(world, network, cluster, &address));
+        let library =
+            world.chance(LIBRARY_CLIENTS_PER_MILLE).then(|| connect_library(world, network, cluster, &address));
         Self {
             client_id,
             address,
@@ -111,7 +112,7 @@ impl SimClient {
                 // Sometimes send a burst of concurrent submissions, so that they share a bundle and spend each other's
                 // outputs within it.
                 let burst = if self.world.chance(200) { self.world.between(2..=6) } else { 1 };
-                let submissions = (0..burst).flat_map(|_| self.market.draw());
+                let submissions = (0..burst).flat_map(|_| self.market.draw_submissions());
                 join_all(submissions.map(|members| self.submit(members))).await;
             }
         }
@@ -121,7 +122,7 @@ impl SimClient {
     async fn submit_forgery(&self) {
         let (world, network, cluster) = (self.world.clone(), self.network.clone(), self.cluster.clone());
         let intruder = Intruder { world, network, cluster, address: self.address.clone() };
-        for transaction in self.market.draw_from(&[TradeKind::Forgery]).into_iter().flatten() {
+        for transaction in self.market.draw_submissions_from(&[TradeKind::Forgery]).into_iter().flatten() {
             intruder.send_with_forged_certificates(self.random_node(), &transaction).await;
         }
     }
@@ -131,7 +132,7 @@ impl SimClient {
         let bytes: Vec<Bytes> = members.iter().map(|member| Bytes::from(member.encode())).collect();
         let outcomes = vec![None; members.len()];
         let call = ClientCall::Submission { members: bytes.clone(), ids, responses: outcomes };
-        let ticket = self.history.invoke(self.client_id, call);
+        let ticket = self.history.record_invocation(self.client_id, call);
         match &self.library {
             Some(library) => self.submit_through_library(library, ticket, &bytes).await,
             None => self.submit_with_retries(ticket, &bytes).await,
@@ -153,13 +154,13 @@ impl SimClient {
     }
 
     /// Submits through the library, which retries; gives up after a random time.
-    async fn submit_through_library(&self, library: &Library, ticket: OperationId, members: &[Bytes]) {
+    async fn submit_through_library(&self, library: &LibraryClient, ticket: OperationId, members: &[Bytes]) {
         let time_limit = self.world.duration_between(&(Duration::from_millis(100)..=2 * LIBRARY_DEADLINE));
         let members = decode_transactions(members);
         let submitted = async {
             match library {
-                Library::Calls(client) => client.submit_group(&members).await,
-                Library::Stream(submitter) => submitter.enqueue(&members).await.await,
+                LibraryClient::Calls(client) => client.submit_group(&members).await,
+                LibraryClient::Stream(submitter) => submitter.enqueue(&members).await.await,
             }
         };
         if let Ok(outcomes) = timeout(time_limit, submitted).await {
@@ -179,7 +180,7 @@ impl SimClient {
         // The node's deadline is slightly shorter than the client's, so that the node sometimes responds with
         // "unknown".
         let deadline = Instant::now() + time_limit * 9 / 10;
-        let lane = if self.world.chance(50) { Lane::Light } else { Lane::Bulk };
+        let lane = if self.world.chance(50) { Lane::LowLatency } else { Lane::Bulk };
         let submission = |replica: Replica| async move {
             replica.gateway().submit(lane, request, deadline, Default::default(), None).ok()?.await.ok()
         };
@@ -228,10 +229,10 @@ impl SimClient {
         let party = self.market.random_holder();
         let level = match self.world.between(0..=9) {
             0 => ConsistencyLevel::Local,
-            1 => ConsistencyLevel::AtLeast(self.market.seen_size()),
+            1 => ConsistencyLevel::AtLeast(self.market.last_seen_log_size()),
             _ => ConsistencyLevel::Linearizable,
         };
-        let ticket = self.history.invoke(self.client_id, ClientCall::Read { party, level, result: None });
+        let ticket = self.history.record_invocation(self.client_id, ClientCall::Read { party, level, result: None });
         let consistency = match level {
             ConsistencyLevel::Local => Freshness::Local,
             ConsistencyLevel::AtLeast(_) if self.bug == Some(EnvironmentBug::ReadTooEarly) => Freshness::Local,
@@ -246,7 +247,7 @@ impl SimClient {
                 outputs.pop_first();
             }
             self.market.observe_head(&head);
-            self.history.record_read(self.client_id, ticket, ReadResult { head, outputs, complete: true });
+            self.history.record_read(self.client_id, ticket, ReadResult { head, outputs, is_complete: true });
         }
     }
 
@@ -257,10 +258,12 @@ impl SimClient {
             let bytes = vec![Bytes::from(transaction.encode())];
             let (ids, outcomes) = (vec![transaction.id()], vec![None]);
             let call = ClientCall::Submission { members: bytes.clone(), ids, responses: outcomes };
-            let ticket = self.history.invoke(self.client_id, call);
+            let ticket = self.history.record_invocation(self.client_id, call);
             while !self.submit_once(self.random_node(), ticket, &bytes, ATTEMPT_TIMEOUT).await {
                 if Instant::now() > deadline {
-                    return self.world.violation(Property::Recovery, "the ledger takes no work before the first fault");
+                    return self
+                        .world
+                        .record_violation(Property::Recovery, "the ledger takes no work before the first fault");
                 }
             }
             if let Some(ClientCall::Submission { responses: outcomes, .. }) = self.history.call(ticket) {
@@ -270,7 +273,7 @@ impl SimClient {
     }
 
     /// Retries every submission with an unknown outcome, with the same bytes.
-    pub async fn resolve_unknown(&self, deadline: Instant) {
+    pub async fn resolve_unknown_outcomes(&self, deadline: Instant) {
         for (ticket, members) in self.cluster.unresolved_submissions(&self.history) {
             let is_unresolved =
                 || self.cluster.unresolved_submissions(&self.history).iter().any(|(other, _)| *other == ticket);
@@ -289,28 +292,29 @@ impl SimClient {
     pub async fn submit_to_every_node(&self, deadline: Instant) {
         for (node, _) in self.cluster.replicas() {
             self.world.count_checks(Property::Recovery, 1);
-            let (mut ticket, mut bytes) = self.invoke_issue();
+            let (mut ticket, mut bytes) = self.record_new_issuance();
             while !self.submit_once(node, ticket, &bytes, ATTEMPT_TIMEOUT).await {
                 if Instant::now() > deadline {
-                    return self
-                        .world
-                        .violation(Property::Recovery, format!("node {node} takes no work after the last fault"));
+                    return self.world.record_violation(
+                        Property::Recovery,
+                        format!("node {node} takes no work after the last fault"),
+                    );
                 }
                 if self.cluster.is_pruned(&bytes) {
-                    (ticket, bytes) = self.invoke_issue();
+                    (ticket, bytes) = self.record_new_issuance();
                 }
             }
         }
     }
 
-    fn invoke_issue(&self) -> (OperationId, Vec<Bytes>) {
-        self.invoke_submission(&self.market.issue())
+    fn record_new_issuance(&self) -> (OperationId, Vec<Bytes>) {
+        self.record_submission(&self.market.issue())
     }
 
-    fn invoke_submission(&self, issue: &ledger::transaction::Transaction) -> (OperationId, Vec<Bytes>) {
+    fn record_submission(&self, issue: &ledger::transaction::Transaction) -> (OperationId, Vec<Bytes>) {
         let members = vec![Bytes::from(issue.encode())];
         let call = ClientCall::Submission { members: members.clone(), ids: vec![issue.id()], responses: vec![None] };
-        (self.history.invoke(self.client_id, call), members)
+        (self.history.record_invocation(self.client_id, call), members)
     }
 }
 
@@ -332,12 +336,12 @@ fn connect_library(
     network: &SimNetwork,
     cluster: &SimCluster,
     client_address: &Address,
-) -> Library {
+) -> LibraryClient {
     let client = sdk_client(world, network, cluster, client_address, LIBRARY_DEADLINE);
-    if world.chance(STREAMS_PER_MILLE) {
-        Library::Stream(Submitter::start(&client, SubmitterOptions::default()))
+    if world.chance(STREAMING_CLIENTS_PER_MILLE) {
+        LibraryClient::Stream(Submitter::start(&client, SubmitterOptions::default()))
     } else {
-        Library::Calls(client)
+        LibraryClient::Calls(client)
     }
 }
 

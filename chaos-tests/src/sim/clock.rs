@@ -59,7 +59,7 @@ impl Clock for NodeClock {
         let elapsed = saturating::to_i64(self.world.now().as_millis());
         let drifted = elapsed.saturating_add(elapsed.min(DRIFT_PERIOD_MS).saturating_mul(self.drift_per_mille) / 1000);
         let start =
-            EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_setback().as_millis()).unwrap_or_default());
+            EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.wall_clock_rewind().as_millis()).unwrap_or_default());
         let reading = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
         u64::try_from(reading).unwrap_or_default().max(self.unix_millis_min)
     }

@@ -18,12 +18,12 @@ use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::{ClusterId, LogTime, Party};
 use node::api::Api;
-use node::integrity::Integrity;
+use node::integrity::IntegrityTracker;
 use node::replica::Replica;
 use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use sequencer::{NodeId, RaftRole};
-use state::FlushSize;
+use state::FlushThresholds;
 
 use crate::history::OperationId;
 use crate::sim::bugs::EnvironmentBug;
@@ -41,9 +41,9 @@ use crate::sim::world::Simulation;
 use crate::workload::decode_transactions;
 
 /// Number of spare nodes, which can replace others.
-const SPARE_NODES: u64 = 3;
+const SPARE_NODE_COUNT: u64 = 3;
 /// The number of initially unused network addresses to which nodes can be moved.
-const SPARE_ADDRESSES: u64 = 2;
+const SPARE_ADDRESS_COUNT: u64 = 2;
 
 pub(super) const CLUSTER_NAME: &str = "simulated";
 
@@ -79,7 +79,7 @@ pub struct ClusterOptions {
     /// Size in bytes at which the log is compacted.
     pub log_bytes_max: u64,
     /// The amount of changes that a replica buffers in memory before it flushes them.
-    pub flush_size: FlushSize,
+    pub flush_size: FlushThresholds,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
     /// If set, nodes use the production timers for this round-trip time instead of timers derived from `heartbeat`.
@@ -124,10 +124,10 @@ struct SimClusterInner {
     stopped_nodes: Mutex<BTreeMap<NodeId, String>>,
     foreign_nodes: ForeignNodes,
     /// The nodes that are currently in service.
-    in_service: Mutex<BTreeSet<NodeId>>,
+    nodes_in_service: Mutex<BTreeSet<NodeId>>,
     spare_nodes: Mutex<Vec<NodeId>>,
     /// Set while a node is being replaced. Only one replacement runs at a time.
-    is_replacing: AtomicBool,
+    is_replacing_node: AtomicBool,
     /// The node whose removal was requested most recently.
     leaving_node: Mutex<Option<NodeId>>,
     governors: Option<Governors>,
@@ -155,7 +155,7 @@ struct SimNodeProcess {
     group: Option<TaskGroup>,
     replica: Option<Replica>,
     api: Option<Api>,
-    integrity: Option<Integrity>,
+    integrity: Option<IntegrityTracker>,
     /// Whether the simulation has deliberately altered the node's state.
     is_diverged: bool,
     /// The value of `--accept-state` with which the node starts.
@@ -200,10 +200,10 @@ impl SimCluster {
             world: world.clone(),
             network: network.clone(),
             identity: LedgerIdentity { cluster: ClusterId::of_name(CLUSTER_NAME), group: 0 },
-            nodes: (1..=options.nodes + SPARE_NODES).map(|id| (id, machine(id))).collect(),
-            in_service: Mutex::new((1..=options.nodes).collect()),
-            spare_nodes: Mutex::new((options.nodes + 1..=options.nodes + SPARE_NODES).rev().collect()),
-            is_replacing: AtomicBool::new(false),
+            nodes: (1..=options.nodes + SPARE_NODE_COUNT).map(|id| (id, machine(id))).collect(),
+            nodes_in_service: Mutex::new((1..=options.nodes).collect()),
+            spare_nodes: Mutex::new((options.nodes + 1..=options.nodes + SPARE_NODE_COUNT).rev().collect()),
+            is_replacing_node: AtomicBool::new(false),
             leaving_node: Mutex::default(),
             governors: options.governor_appointment.map(|_| Governors::new(world.fork())),
             has_unsigned_members: AtomicBool::new(false),
@@ -223,7 +223,7 @@ impl SimCluster {
 
     /// Returns the ids of the nodes in service, which excludes unused spares and removed nodes.
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.0.in_service.lock().iter().copied().collect()
+        self.0.nodes_in_service.lock().iter().copied().collect()
     }
 
     /// Returns the ids of all nodes, whether or not they are in service.
@@ -268,7 +268,7 @@ impl SimCluster {
 
     /// Returns every address that a node can have, including the spare addresses.
     pub(super) fn node_addresses(&self) -> Vec<Address> {
-        (1..=self.0.options.nodes + SPARE_NODES + SPARE_ADDRESSES).map(initial_address).collect()
+        (1..=self.0.options.nodes + SPARE_NODE_COUNT + SPARE_ADDRESS_COUNT).map(initial_address).collect()
     }
 
     /// Assigns a stopped node a new address for its next start.
@@ -337,7 +337,7 @@ impl SimCluster {
 
     /// Returns a node's record of disk corruption, which is available while the node runs or repairs its tables.
     #[must_use]
-    pub fn integrity(&self, id: NodeId) -> Option<Integrity> {
+    pub fn integrity(&self, id: NodeId) -> Option<IntegrityTracker> {
         self.machine(id).process().integrity.clone()
     }
 
@@ -385,7 +385,7 @@ impl SimCluster {
     }
 
     fn pruned_until(&self) -> LogTime {
-        let until = self.replicas().iter().map(|(_, replica)| replica.state().pruned_until()).max();
+        let until = self.replicas().iter().map(|(_, replica)| replica.state().pruned_until_time()).max();
         until.unwrap_or(LogTime::ZERO)
     }
 
@@ -419,7 +419,7 @@ impl SimCluster {
         for id in self.nodes() {
             self.crash(id);
         }
-        self.0.in_service.lock().clear();
+        self.0.nodes_in_service.lock().clear();
         for index in 0..self.validator_count() {
             self.crash_validator(index);
         }

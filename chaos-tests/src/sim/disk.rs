@@ -18,8 +18,8 @@ use seams::sync::Mutex;
 use storage::{KvStore, KvVolume, LogEngine, LogOp, MetaKey, StorageFault};
 
 pub use corruption::{CorruptFile, Corruption};
-pub use kv::KvMedium;
-pub use log::LogMedium;
+pub use kv::SimKvStorage;
+pub use log::SimLogStorage;
 
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -33,8 +33,8 @@ const SCRUB_ITEM_BYTES: u64 = 1 << 20;
 pub struct SimDisk {
     world: Simulation,
     name: String,
-    log: LogMedium,
-    kv: KvMedium,
+    log: SimLogStorage,
+    kv: SimKvStorage,
 }
 
 /// The kind of unsynced write during which a power cut is injected.
@@ -73,9 +73,9 @@ struct DiskConditionsState {
     /// The part of the disk (log or tables) whose next sync will fail, if any.
     failing_sync: Option<DiskPart>,
     /// The injected disk-full fault, if one is active. The fault survives node restarts.
-    full: Option<DiskFull>,
+    disk_full_fault: Option<DiskFull>,
     /// Whether a write or sync has failed since the node started: every later write fails too.
-    poisoned: bool,
+    is_poisoned: bool,
     /// The injected corruption of the Raft log, if any. The corruption survives node restarts.
     log_corruption: Option<LogCorruption>,
 }
@@ -84,14 +84,14 @@ struct DiskConditionsState {
 #[derive(Debug, Clone, Copy)]
 struct DiskFull {
     /// Whether a write has already failed because the disk is full.
-    was_hit: bool,
+    has_failed_write: bool,
 }
 
 /// An injected fault that makes some reads of the Raft log fail with a checksum error.
 #[derive(Debug, Clone, Copy)]
 struct LogCorruption {
     /// Whether a read has already failed because of the corruption.
-    was_hit: bool,
+    has_failed_read: bool,
 }
 
 impl DiskConditions {
@@ -101,8 +101,8 @@ impl DiskConditions {
             sync_latency,
             operations_until_failure: None,
             failing_sync: None,
-            full: None,
-            poisoned: false,
+            disk_full_fault: None,
+            is_poisoned: false,
             log_corruption: None,
         };
         Self { world: world.clone(), conditions: Arc::new(Mutex::new(conditions)) }
@@ -141,12 +141,12 @@ impl DiskConditions {
 
     /// Makes the disk full, or frees its space again.
     pub fn set_full(&self, full: bool) {
-        self.state().full = full.then_some(DiskFull { was_hit: false });
+        self.state().disk_full_fault = full.then_some(DiskFull { has_failed_write: false });
     }
 
     /// Whether a write or a sync has failed since the node started.
     pub fn has_failed(&self) -> bool {
-        self.is_dead() || self.state().poisoned
+        self.is_dead() || self.state().is_poisoned
     }
 
     /// Whether the disk has failed completely: reads fail too.
@@ -156,7 +156,7 @@ impl DiskConditions {
 
     fn clear_transient_faults(&self) {
         let mut conditions = self.state();
-        (conditions.operations_until_failure, conditions.failing_sync, conditions.poisoned) = (None, None, false);
+        (conditions.operations_until_failure, conditions.failing_sync, conditions.is_poisoned) = (None, None, false);
     }
 
     fn sync_latency(&self) -> RangeInclusive<Duration> {
@@ -170,7 +170,7 @@ impl DiskConditions {
         let Some(log_corruption) = conditions.log_corruption.as_mut().filter(|_| index % 8 == 3) else {
             return Ok(());
         };
-        let was_hit = std::mem::replace(&mut log_corruption.was_hit, true);
+        let was_hit = std::mem::replace(&mut log_corruption.has_failed_read, true);
         drop(conditions);
         if !was_hit {
             self.world.count_fault(&format!("corruption of {disk}"));
@@ -183,16 +183,16 @@ impl DiskConditions {
         let mut conditions = self.state();
         let before = conditions.operations_until_failure;
         conditions.operations_until_failure = before.map(|left| left.saturating_sub(1));
-        if conditions.operations_until_failure == Some(0) || conditions.poisoned {
+        if conditions.operations_until_failure == Some(0) || conditions.is_poisoned {
             drop(conditions);
             if before == Some(1) {
                 self.world.count_fault(&format!("failure of {disk}"));
             }
             return Err(StorageFault::Stopped);
         }
-        let Some(full) = &mut conditions.full else { return Ok(()) };
-        let was_hit = std::mem::replace(&mut full.was_hit, true);
-        conditions.poisoned = true;
+        let Some(full) = &mut conditions.disk_full_fault else { return Ok(()) };
+        let was_hit = std::mem::replace(&mut full.has_failed_write, true);
+        conditions.is_poisoned = true;
         drop(conditions);
         if !was_hit {
             self.world.count_fault(&format!("no room on {disk}"));
@@ -206,7 +206,7 @@ impl DiskConditions {
         if conditions.failing_sync != Some(part) {
             return Ok(());
         }
-        (conditions.failing_sync, conditions.poisoned) = (None, true);
+        (conditions.failing_sync, conditions.is_poisoned) = (None, true);
         drop(conditions);
         self.world.count_fault(&format!("a failed sync of {disk}"));
         Err(write_error(disk, io::ErrorKind::Other))
@@ -222,8 +222,8 @@ impl SimDisk {
     #[must_use]
     pub fn new(world: &Simulation, name: &str, bug: Option<EnvironmentBug>) -> Self {
         let conditions = DiskConditions::new(world);
-        let log = LogMedium::new(world, &format!("{name}/log"), &conditions, bug);
-        let kv = KvMedium::new(world, &format!("{name}/kv"), &conditions, bug);
+        let log = SimLogStorage::new(world, &format!("{name}/log"), &conditions, bug);
+        let kv = SimKvStorage::new(world, &format!("{name}/kv"), &conditions, bug);
         Self { world: world.clone(), name: name.to_owned(), log, kv }
     }
 
@@ -247,7 +247,7 @@ impl SimDisk {
 
     /// Corrupts the log permanently, so that some reads fail.
     pub fn corrupt_log(&self) {
-        self.conditions().state().log_corruption = Some(LogCorruption { was_hit: false });
+        self.conditions().state().log_corruption = Some(LogCorruption { has_failed_read: false });
     }
 
     /// Corrupts a file of the tables or of their snapshots.
@@ -256,7 +256,7 @@ impl SimDisk {
     }
 
     /// Returns the number of corruptions that have been injected into the tables and their snapshots.
-    pub fn table_corruptions(&self) -> u32 {
+    pub fn table_corruption_count(&self) -> u32 {
         self.kv.corruption_count()
     }
 
@@ -272,7 +272,7 @@ impl SimDisk {
 
     /// Whether a read has already hit corruption in the log.
     pub fn has_hit_corrupt_log(&self) -> bool {
-        self.conditions().state().log_corruption.is_some_and(|log_corruption| log_corruption.was_hit)
+        self.conditions().state().log_corruption.is_some_and(|log_corruption| log_corruption.has_failed_read)
     }
 
     /// Erases the disk. Its node must not be running.
@@ -292,29 +292,31 @@ impl SimDisk {
     #[must_use]
     pub fn copy(&self, name: &str) -> Self {
         let copy = Self::new(&self.world, name, None);
-        copy.fill_from(self);
+        copy.copy_from(self);
         copy
     }
 
     /// Replaces this disk's content with the durable content of `other`. This disk's node must not be running.
-    pub fn fill_from(&self, other: &Self) {
-        self.log.fill_from(&other.log);
-        self.kv.fill_from(&other.kv);
+    pub fn copy_from(&self, other: &Self) {
+        self.log.copy_from(&other.log);
+        self.kv.copy_from(&other.kv);
     }
 
     /// The index after the last durable log entry.
-    pub fn log_end(&self) -> u64 {
+    pub fn log_end_index(&self) -> u64 {
         self.log.end_index()
     }
 
     /// Whether the disk has an unsynced write of the kind that `crash_point` selects.
     #[must_use]
-    pub fn has_unsynced(&self, crash_point: CrashPoint) -> bool {
+    pub fn has_unsynced_write(&self, crash_point: CrashPoint) -> bool {
         match crash_point {
-            CrashPoint::AnyWrite => self.log.has_unsynced(|_| true) || self.kv.has_unsynced(),
-            CrashPoint::Vote => self.log.has_unsynced(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })),
+            CrashPoint::AnyWrite => self.log.has_unsynced_write(|_| true) || self.kv.has_unsynced_write(),
+            CrashPoint::Vote => {
+                self.log.has_unsynced_write(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. }))
+            }
             CrashPoint::TruncateOrPurge => {
-                self.log.has_unsynced(|op| matches!(op, LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_)))
+                self.log.has_unsynced_write(|op| matches!(op, LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_)))
             }
         }
     }
@@ -324,7 +326,7 @@ impl SimDisk {
         let log = self.log.cut_power();
         let kv = self.kv.cut_power();
         let (survived, lost) = (log.0 + kv.0, log.1 + kv.1);
-        self.world.record(&TraceEvent::PowerLost { disk: &self.name, survived, lost });
+        self.world.record(&TraceEvent::PowerLost { disk: &self.name, survived_count: survived, lost_count: lost });
     }
 }
 

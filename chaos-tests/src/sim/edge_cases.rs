@@ -18,14 +18,14 @@ use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::swaps::recorded_client;
 use crate::sim::world::Simulation;
-use crate::workload::{EdgeCase, EdgeCaseFault, EdgeClient};
+use crate::workload::{EdgeCase, EdgeCaseClient, EdgeCaseFault};
 
 /// A constant that is XORed with the seed to give the edge cases their own random stream.
 const RNG_STREAM: u64 = u64::from_be_bytes(*b"extremes");
 /// The edge-case client's id in the recorded history.
 const CLIENT_ID: u64 = 101;
 /// The probability, in thousandths, that a run with provers or pruning includes the edge-case client.
-const CLIENT_PER_MILLE: u32 = 600;
+const EDGE_CLIENT_PER_MILLE: u32 = 600;
 /// The share of provers that are slow, in thousandths.
 const SLOW_PROVER_PER_MILLE: u32 = 400;
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(2_000);
@@ -39,7 +39,7 @@ const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::
 #[derive(Debug)]
 pub(super) struct EdgeConditions {
     rng: SeededRng,
-    client: Option<EdgeClient>,
+    client: Option<EdgeCaseClient>,
     may_slow_provers: bool,
 }
 
@@ -52,13 +52,14 @@ impl EdgeConditions {
         history: &Recorder,
     ) -> Self {
         let rng = SeededRng::new(options.seed ^ RNG_STREAM);
-        let has_client = rng.chance(CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.prunes_history());
+        let has_client =
+            rng.chance(EDGE_CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.prunes_history());
         let client = has_client.then(|| {
             let client = recorded_client(world, network, cluster, history, (CLIENT_ID, &address()));
             let client = client.entropy(Arc::new(rng.fork())).connect().expect("a cluster has nodes");
-            EdgeClient::new(client, rng.fork())
+            EdgeCaseClient::new(client, rng.fork())
         });
-        Self { rng, client, may_slow_provers: options.faults }
+        Self { rng, client, may_slow_provers: options.injects_faults }
     }
 
     /// Returns the edge-case client's address, or `None` if this run has no such client.
@@ -81,7 +82,7 @@ impl EdgeConditions {
             world.tally("a prover is slow");
             let (provers, rng) = (provers.clone(), rng.fork());
             tasks.push(tokio::spawn(async move {
-                let _elapsed = timeout(duration, slow_down(&provers, index, &rng)).await;
+                let _elapsed = timeout(duration, throttle_prover(&provers, index, &rng)).await;
                 provers.resume(index);
             }));
         }
@@ -93,13 +94,13 @@ fn address() -> Address {
     Address::new("edge-cases:1")
 }
 
-async fn submit_cases(world: Simulation, mut client: EdgeClient, rng: SeededRng) {
+async fn submit_cases(world: Simulation, mut client: EdgeCaseClient, rng: SeededRng) {
     while let Some(&case) = rng.pick(&EdgeCase::ALL) {
         match Box::pin(client.run(case)).await {
             Ok(()) => world.tally(case.label()),
             Err(EdgeCaseFault::Interrupted) => {}
             Err(EdgeCaseFault::Violated(violation)) => {
-                world.violation(violation.property, format!("{case:?}: {}", violation.description))
+                world.record_violation(violation.property, format!("{case:?}: {}", violation.description))
             }
         }
         sleep(rng.duration_between(&THINK_TIME)).await;
@@ -107,7 +108,7 @@ async fn submit_cases(world: Simulation, mut client: EdgeClient, rng: SeededRng)
 }
 
 /// Throttles a prover, with an occasional long pause.
-async fn slow_down(provers: &Provers, index: usize, rng: &SeededRng) {
+async fn throttle_prover(provers: &Provers, index: usize, rng: &SeededRng) {
     loop {
         sleep(rng.duration_between(&TIME_SLICE)).await;
         if provers.suspend(index) {

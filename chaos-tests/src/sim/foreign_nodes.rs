@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use node::integrity::Integrity;
+use node::integrity::IntegrityTracker;
 use node::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions};
 use seams::sync::Mutex;
 use seams::{Address, Inline, TaskGroup};
@@ -46,7 +46,7 @@ pub(super) struct ForeignNodes {
 #[derive(Debug, Default)]
 struct ForeignNodesState {
     start_count: u64,
-    running: BTreeMap<Address, (u64, TaskGroup, SimDisk)>,
+    running_by_address: BTreeMap<Address, (u64, TaskGroup, SimDisk)>,
 }
 
 impl ForeignNodes {
@@ -64,15 +64,15 @@ impl ForeignNodes {
             let mut state = self.state.lock();
             state.start_count += 1;
             let start_number = state.start_count;
-            state.running.insert(address.clone(), (start_number, group.clone(), disk.clone()));
+            state.running_by_address.insert(address.clone(), (start_number, group.clone(), disk.clone()));
             start_number
         };
         self.world.record(&TraceEvent::Note(&format!("a stray node {} starts at {address}", identity.node)));
-        if let Some(informed_members) = identity.informed_members.clone().filter(|_| is_restricted) {
-            self.network.restrict(address.clone(), informed_members);
+        if let Some(detecting_members) = identity.detecting_members.clone().filter(|_| is_restricted) {
+            self.network.restrict(address.clone(), detecting_members);
         }
         let ((log, volume), clock) = (disk.mount(), Arc::new(NodeClock::exact(&self.world)));
-        let integrity = Integrity::load(identity.node, volume, clock.clone()).ok()?;
+        let integrity = IntegrityTracker::load(identity.node, volume, clock.clone()).ok()?;
         let dependencies = ReplicaDependencies {
             link_activity: Default::default(),
             transport: self.network.node_endpoint(identity.clone(), address.clone()),
@@ -99,17 +99,17 @@ impl ForeignNodes {
     }
 
     fn is_running_at(&self, address: &Address, start_number: u64) -> bool {
-        self.state.lock().running.get(address).is_some_and(|(running, ..)| *running == start_number)
+        self.state.lock().running_by_address.get(address).is_some_and(|(running, ..)| *running == start_number)
     }
 
     /// Whether no foreign node is running.
     pub(super) fn is_empty(&self) -> bool {
-        self.state.lock().running.is_empty()
+        self.state.lock().running_by_address.is_empty()
     }
 
     /// Whether a foreign node is running at `address`.
     pub(super) fn has_node_at(&self, address: &Address) -> bool {
-        self.state.lock().running.contains_key(address)
+        self.state.lock().running_by_address.contains_key(address)
     }
 
     /// Cuts the power of a foreign node. Returns whether it was running.
@@ -123,7 +123,7 @@ impl ForeignNodes {
 
     /// Cuts the power of the foreign node at `address`, if there is one.
     pub(super) fn stop_at(&self, address: &Address) {
-        let Some((_, group, disk)) = self.state.lock().running.remove(address) else { return };
+        let Some((_, group, disk)) = self.state.lock().running_by_address.remove(address) else { return };
         self.world.record(&TraceEvent::Note(&format!("the stray at {address} ends")));
         group.abort_all();
         self.network.leave(address);
@@ -131,7 +131,7 @@ impl ForeignNodes {
     }
 
     pub(super) fn stop_all(&self) {
-        let addresses: Vec<Address> = self.state.lock().running.keys().cloned().collect();
+        let addresses: Vec<Address> = self.state.lock().running_by_address.keys().cloned().collect();
         addresses.iter().for_each(|address| self.stop_at(address));
     }
 }

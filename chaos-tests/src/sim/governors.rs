@@ -22,12 +22,12 @@ const GOVERNED_PER_MILLE: u32 = 200;
 /// A mask that is XORed with the seed to give decisions about governors their own random stream.
 const RNG_MASK: u64 = u64::from_be_bytes(*b"governor");
 /// The number of keys from which the governors are chosen.
-const GOVERNOR_CANDIDATES: usize = 5;
-const APPOINTED_GOVERNORS: usize = 3;
+const GOVERNOR_CANDIDATE_COUNT: usize = 5;
+const APPOINTED_GOVERNOR_COUNT: usize = 3;
 const SIGNATURES_REQUIRED: u16 = 2;
 
 /// The id of a node that never runs. The governors use this id to test admitting a node and withdrawing its admission.
-pub(super) const ABSENT_NODE: NodeId = 60;
+pub(super) const ABSENT_NODE_ID: NodeId = 60;
 
 /// The point in a run at which the ledger's first governors are appointed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,13 +43,13 @@ pub enum AppointmentTime {
 pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
     let rng = SeededRng::new(options.seed ^ RNG_MASK);
     let has_injected_bug = options.bug.is_some() || InjectedBug::ALL.iter().copied().any(is_injected);
-    let is_eligible = options.faults
+    let is_eligible = options.injects_faults
         && options.fault_kinds.is_empty()
         && options.stolen_keys.is_empty()
         && !has_injected_bug
-        && !options.private;
+        && !options.is_private;
     let is_drawn = rng.chance(GOVERNED_PER_MILLE) && is_eligible && cluster.protocol >= Protocol::GOVERNORS;
-    let is_governed = options.governors || is_drawn;
+    let is_governed = options.forces_governors || is_drawn;
     if !is_governed && options.stolen_keys.is_empty() {
         return cluster;
     }
@@ -57,7 +57,7 @@ pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterO
     cluster.stolen_keys =
         if options.stolen_keys.is_empty() { drawn.into_iter().collect() } else { options.stolen_keys.clone() };
     let is_stolen = |key| cluster.stolen_keys.contains(&key);
-    let is_later = rng.chance(400) && options.faults;
+    let is_later = rng.chance(400) && options.injects_faults;
     cluster.governor_appointment =
         is_governed.then_some(if is_later { AppointmentTime::Later } else { AppointmentTime::AtStart });
     cluster.protocol = Protocol::NEWEST;
@@ -101,12 +101,12 @@ impl Governors {
     pub(super) fn new(rng: SeededRng) -> Self {
         let key = || SigningKey::from_seed(rng.key_seed());
         let (keys, absent_prover_key, absent_node_key) =
-            ((0..GOVERNOR_CANDIDATES).map(|_| key()).collect(), key().party(), key().party());
+            ((0..GOVERNOR_CANDIDATE_COUNT).map(|_| key()).collect(), key().party(), key().party());
         Self { rng, keys, absent_prover_key, absent_node_key, signed_changes: Arc::default() }
     }
 
     pub(super) fn initial_quorum(&self) -> Quorum {
-        Quorum::new(SIGNATURES_REQUIRED, self.keys.iter().take(APPOINTED_GOVERNORS).map(SigningKey::party))
+        Quorum::new(SIGNATURES_REQUIRED, self.keys.iter().take(APPOINTED_GOVERNOR_COUNT).map(SigningKey::party))
     }
 
     /// Signs a change with just enough keys to satisfy both the old and the new governor quorum.
@@ -115,7 +115,7 @@ impl Governors {
         let mut signed = change.unsigned();
         let first = usize::try_from(self.rng.between(0..=99)).unwrap_or_default();
         for quorum in quorums {
-            let rotated_keys = self.keys.iter().cycle().skip(first).take(GOVERNOR_CANDIDATES);
+            let rotated_keys = self.keys.iter().cycle().skip(first).take(GOVERNOR_CANDIDATE_COUNT);
             for key in rotated_keys.filter(|key| quorum.keys.contains(&key.party())).take(quorum.required.into()) {
                 signed.sign(key);
             }

@@ -19,7 +19,7 @@ use sequencer::NodeId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-pub(super) use self::sustained::WindowPlan;
+pub(super) use self::sustained::SustainedFaultPlan;
 use crate::check::Property;
 use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
@@ -32,10 +32,10 @@ use crate::sim::provers::Provers;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// Probability that a seed uses a kind of fault, in thousandths.
-const KIND_PER_MILLE: u32 = 700;
+const FAULT_KIND_PER_MILLE: u32 = 700;
 /// The share of seeds that use `BlockConnections` instead of `CutOneWay` as their one-way network fault, in
 /// thousandths.
-const BLOCKING_PER_MILLE: u32 = 400;
+const BLOCK_CONNECTIONS_PER_MILLE: u32 = 400;
 /// Shortest pause between two faults, in milliseconds.
 const PAUSE_MILLIS_MIN: u64 = 20;
 /// The range from which each seed draws its longest pause between two faults, in milliseconds. The pauses are short
@@ -82,7 +82,7 @@ pub struct SimNemesis {
     addresses: Vec<Address>,
     /// The fault kinds to draw from. Each kind is repeated according to its weight.
     kinds: Vec<SimFault>,
-    pause_max: u64,
+    pause_millis_max: u64,
     skipped_faults: BTreeSet<usize>,
     schedule: FaultSchedule,
     /// The tasks of the simulated operator actions that are in progress.
@@ -97,7 +97,7 @@ const LARGE_JUMP_PER_MILLE: u32 = 600;
 /// The maximum clock offset of every node but the first on a ledger that prunes its history, in milliseconds. The limit
 /// is needed because log time follows these clocks, and a pruning ledger delays submissions if log time lags more than
 /// 5 s behind the clients' clocks.
-const OFFSET_MILLIS_MAX: i64 = 7_500;
+const CLOCK_OFFSET_MILLIS_MAX: i64 = 7_500;
 const LARGE_JUMP_MILLIS_MAX: u64 = 2 * 86_400_000;
 
 impl SimNemesis {
@@ -116,10 +116,10 @@ impl SimNemesis {
         let cluster_faults = SimFault::value_variants().iter().copied().filter(|kind| kind.applies_to_any_cluster());
         // Choose either `BlockConnections` or `CutOneWay` for this seed. Use a separate random stream, so that the
         // schedules of regression seeds do not change.
-        let blocks = SeededRng::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
+        let blocks = SeededRng::new(options.seed.swap_bytes()).chance(BLOCK_CONNECTIONS_PER_MILLE);
         let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
         let mut drawn: Vec<SimFault> =
-            cluster_faults.filter(|kind| *kind != unused && rng.chance(KIND_PER_MILLE)).collect();
+            cluster_faults.filter(|kind| *kind != unused && rng.chance(FAULT_KIND_PER_MILLE)).collect();
         if !options.fault_kinds.is_empty() {
             drawn.clone_from(&options.fault_kinds);
         }
@@ -129,7 +129,7 @@ impl SimNemesis {
         addresses.extend_from_slice(other_addresses);
         Self {
             world: world.clone(),
-            pause_max: rng.between(PAUSE_MILLIS_MAX),
+            pause_millis_max: rng.between(PAUSE_MILLIS_MAX),
             rng,
             network: network.clone(),
             cluster: cluster.clone(),
@@ -147,7 +147,7 @@ impl SimNemesis {
     /// processes.
     pub async fn run(self, faults_end_at: Duration) {
         for number in 0.. {
-            sleep(Duration::from_millis(self.rng.between(PAUSE_MILLIS_MIN..=self.pause_max))).await;
+            sleep(Duration::from_millis(self.rng.between(PAUSE_MILLIS_MIN..=self.pause_millis_max))).await;
             if self.world.now() >= faults_end_at {
                 break;
             }
@@ -202,7 +202,7 @@ impl SimNemesis {
     async fn await_replacement(&self) {
         let deadline = self.world.now() + REPLACEMENT_TIMEOUT;
         let mut next_check_at = self.world.now() + OPERATOR_CHECK_INTERVAL;
-        while self.cluster.is_replacing() {
+        while self.cluster.is_replacing_node() {
             if self.world.now() > next_check_at {
                 next_check_at += OPERATOR_CHECK_INTERVAL;
                 self.cluster.accept_offered_states().await;
@@ -211,7 +211,7 @@ impl SimNemesis {
                 let nodes = self.cluster.replicas().into_iter();
                 let nodes: Vec<_> = nodes.map(|(_, it)| (it.sequencer().status(), it.warnings())).collect();
                 let message = format!("a node is not replaced after the last fault: {nodes:?}");
-                return self.world.violation(Property::Recovery, message);
+                return self.world.record_violation(Property::Recovery, message);
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -224,49 +224,49 @@ impl SimNemesis {
             SimFault::CrashNode => self.crash(&self.random_node()),
             SimFault::CrashLeader => self.crash(&self.random_leader()),
             SimFault::CrashAll => self.crash(&self.cluster.nodes()),
-            SimFault::CrashInWrite => self.inject_deferred(Self::crash_in_write),
-            SimFault::CrashInTurn => self.inject_deferred(Self::crash_at_await_point),
+            SimFault::CrashInWrite => self.inject_without_counting(Self::crash_during_write),
+            SimFault::CrashInTurn => self.inject_without_counting(Self::crash_at_await_point),
             SimFault::SplitVote if self.rng.chance(500) => self.reconnect_old_leader(),
             SimFault::SplitVote => self.split_vote(),
-            SimFault::FailDisk => self.inject_deferred(|nemesis| {
+            SimFault::FailDisk => self.inject_without_counting(|nemesis| {
                 nemesis.change_random_disk(|conditions| conditions.fail_after(nemesis.rng.between(1..=20)))
             }),
-            SimFault::FailSync => self.inject_deferred(|nemesis| {
+            SimFault::FailSync => self.inject_without_counting(|nemesis| {
                 nemesis.change_random_disk(|conditions| conditions.fail_sync(DiskPart::Log))
             }),
-            SimFault::FailTableSync => self.inject_deferred(|nemesis| {
+            SimFault::FailTableSync => self.inject_without_counting(|nemesis| {
                 nemesis.change_random_disk(|conditions| conditions.fail_sync(DiskPart::Tables))
             }),
-            SimFault::FillDisk => self.inject_deferred(Self::fill_disk),
+            SimFault::FillDisk => self.inject_without_counting(Self::fill_disk),
             SimFault::CorruptDisk => self.corrupt_tables(),
-            SimFault::CorruptLog => self.inject_deferred(Self::corrupt_log),
-            SimFault::Snapshot => self.inject_deferred(Self::trigger_snapshot),
+            SimFault::CorruptLog => self.inject_without_counting(Self::corrupt_log),
+            SimFault::Snapshot => self.inject_without_counting(Self::trigger_snapshot),
             SimFault::ChangeConfiguration if self.cluster.has_governors() => {
                 self.spawn_operator_action(Operator::change_validators)
             }
-            SimFault::ChangeConfiguration => self.inject_deferred(Self::change_configuration),
+            SimFault::ChangeConfiguration => self.inject_without_counting(Self::change_configuration),
             SimFault::SlowValidator => self.slow_validator(),
-            SimFault::Partition => self.with_scheduled_heal(self.partition(&[])),
+            SimFault::Partition => self.schedule_heal_after_cut(self.partition(&[])),
             SimFault::Bridge => {
                 let bridge: Vec<Address> = self.random_node().into_iter().map(|id| self.cluster.address(id)).collect();
-                self.with_scheduled_heal(self.partition(&bridge))
+                self.schedule_heal_after_cut(self.partition(&bridge))
             }
             SimFault::CutOneWay => {
                 let ends = (self.rng.pick(&self.addresses), self.rng.pick(&self.addresses));
                 let (Some(from), Some(to)) = ends else { return false };
-                self.with_scheduled_heal(from != to && self.network.cut(from, to))
+                self.schedule_heal_after_cut(from != to && self.network.cut(from, to))
             }
-            SimFault::BlockConnections => self.with_scheduled_heal(self.block_connections().is_some()),
-            SimFault::IsolateLeader => self.with_scheduled_heal(self.isolate(&self.random_leader())),
+            SimFault::BlockConnections => self.schedule_heal_after_cut(self.block_connections().is_some()),
+            SimFault::IsolateLeader => self.schedule_heal_after_cut(self.isolate(&self.random_leader())),
             // Healing the network is scheduled like a fault, but is not included in the fault count.
-            SimFault::Heal => self.inject_deferred(|nemesis| nemesis.network.heal()),
+            SimFault::Heal => self.inject_without_counting(|nemesis| nemesis.network.heal()),
             SimFault::ChangeWeather => self.change_network_conditions(),
             SimFault::ChangeDiskSpeed => self.change_disk_speed(),
             SimFault::JumpClock => self.jump_clock(),
             SimFault::CrashValidator => self.crash_validator(),
             SimFault::CrashProver => self.crash_prover(),
             SimFault::StallProver => self.stall_prover(),
-            SimFault::TransferLeader => self.inject_deferred(Self::transfer_leader),
+            SimFault::TransferLeader => self.inject_without_counting(Self::transfer_leader),
             // The last spare is reserved for replacing a node with a corrupt disk.
             SimFault::ReplaceNode => {
                 self.cluster.spare_count() > 1 && self.random_node().into_iter().any(|id| self.cluster.replace_node(id))
@@ -305,7 +305,7 @@ impl SimNemesis {
         false
     }
 
-    fn inject_deferred(&self, prepare: impl FnOnce(&Self)) -> bool {
+    fn inject_without_counting(&self, prepare: impl FnOnce(&Self)) -> bool {
         prepare(self);
         false
     }
@@ -324,12 +324,12 @@ impl SimNemesis {
         let millis = millis.saturating_sub(i64::try_from(range).unwrap_or_default());
         self.cluster
             .clock(id)
-            .jump(millis, if is_first || !self.cluster.prunes_history() { i64::MAX } else { OFFSET_MILLIS_MAX });
+            .jump(millis, if is_first || !self.cluster.prunes_history() { i64::MAX } else { CLOCK_OFFSET_MILLIS_MAX });
         millis != 0
     }
 
     fn stall_node(&self) -> bool {
-        let pause = self.draw_suspension();
+        let pause = self.draw_suspension_duration();
         let Some(id) = self.leader_or_random_node() else { return false };
         let cluster = self.cluster.clone();
         let is_suspended = cluster.suspend_after(id, 0);
@@ -340,7 +340,7 @@ impl SimNemesis {
     }
 
     fn stall_prover(&self) -> bool {
-        let pause = self.draw_suspension();
+        let pause = self.draw_suspension_duration();
         let Some(number) = self.random_prover() else { return false };
         let provers = self.provers.clone();
         let is_suspended = provers.suspend(number);
@@ -352,7 +352,7 @@ impl SimNemesis {
 
     /// Draws the length of a suspension: too short to notice, long enough for an election, or so long that every caller
     /// times out.
-    fn draw_suspension(&self) -> Duration {
+    fn draw_suspension_duration(&self) -> Duration {
         let ranges = [20..=200, 200..=1_500, 1_500..=4_000];
         let range = self.rng.pick(&ranges).cloned().unwrap_or(20..=200);
         Duration::from_millis(self.rng.between(range))
@@ -370,7 +370,7 @@ impl SimNemesis {
 
     /// Schedules the restoration of all network links after a random delay. Returns `is_cut` unchanged, so that callers
     /// can wrap a fault's result.
-    fn with_scheduled_heal(&self, is_cut: bool) -> bool {
+    fn schedule_heal_after_cut(&self, is_cut: bool) -> bool {
         self.heal_later();
         is_cut
     }
@@ -403,18 +403,18 @@ impl SimNemesis {
     }
 
     /// Draws the downtime of a crashed process, which is either long enough for an election or too short to notice.
-    fn downtime(&self) -> Duration {
+    fn draw_downtime(&self) -> Duration {
         let long = self.rng.chance(300);
         let range = if long { 800..=4_000 } else { 1..=200 };
         Duration::from_millis(self.rng.between(range))
     }
 
     fn crash(&self, nodes: &[NodeId]) -> bool {
-        nodes.iter().fold(false, |has_effect, id| has_effect | self.crash_for(*id, || self.downtime()))
+        nodes.iter().fold(false, |has_effect, id| has_effect | self.crash_and_restart(*id, || self.draw_downtime()))
     }
 
     /// Crashes a node and restarts it later. `downtime` is called only if the node was running.
-    fn crash_for(&self, id: NodeId, downtime: impl FnOnce() -> Duration) -> bool {
+    fn crash_and_restart(&self, id: NodeId, downtime: impl FnOnce() -> Duration) -> bool {
         let crashed = self.cluster.crash(id);
         if crashed {
             let (cluster, downtime) = (self.cluster.clone(), downtime());
@@ -428,29 +428,29 @@ impl SimNemesis {
 
     /// Crashes a node while it has an unsynced write of a randomly chosen kind. Sometimes crashes all nodes at that
     /// point instead.
-    fn crash_in_write(&self) {
+    fn crash_during_write(&self) {
         let watched = if self.rng.chance(500) { self.random_node() } else { self.cluster.nodes() };
         let crash_points = [CrashPoint::AnyWrite, CrashPoint::Vote, CrashPoint::TruncateOrPurge];
         let crash_point = self.rng.pick(&crash_points).copied().unwrap_or(CrashPoint::AnyWrite);
         let all = self.rng.chance(300);
         let nemesis = self.clone();
         drop(tokio::spawn(async move {
-            let Some(target) = nemesis.first_to_write(&watched, crash_point).await else { return };
+            let Some(target) = nemesis.wait_for_unsynced_write(&watched, crash_point).await else { return };
             nemesis.crash(&if all { nemesis.cluster.nodes() } else { vec![target] });
         }));
     }
 
     /// Waits until a node in `watched` has an unsynced write that matches `crash_point`, and returns that node.
-    async fn first_to_write(&self, watched: &[NodeId], crash_point: CrashPoint) -> Option<NodeId> {
-        let in_write = |id: &NodeId| self.cluster.disk(*id).has_unsynced(crash_point);
-        let target = self.wait_for_first(watched, in_write).await?;
+    async fn wait_for_unsynced_write(&self, watched: &[NodeId], crash_point: CrashPoint) -> Option<NodeId> {
+        let in_write = |id: &NodeId| self.cluster.disk(*id).has_unsynced_write(crash_point);
+        let target = self.wait_for_matching_node(watched, in_write).await?;
         self.world.count_fault(&format!("a crash of node {target} in {crash_point:?}"));
         Some(target)
     }
 
     /// Waits until a node in `watched` satisfies `condition`, and returns that node. Returns `None` on timeout or when
     /// fault injection ends.
-    async fn wait_for_first(&self, watched: &[NodeId], condition: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+    async fn wait_for_matching_node(&self, watched: &[NodeId], condition: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
         for _ in 0..TRIGGER_WAIT_MILLIS {
             if self.world.now() >= self.faults_end_at {
                 break;
@@ -476,7 +476,7 @@ impl SimNemesis {
         }
         let nemesis = self.clone();
         drop(tokio::spawn(async move {
-            match nemesis.wait_for_first(&[id], |id| nemesis.cluster.is_suspended(*id)).await {
+            match nemesis.wait_for_matching_node(&[id], |id| nemesis.cluster.is_suspended(*id)).await {
                 Some(_) => {
                     nemesis.world.count_fault(&format!("a crash of node {id} after {polls} turns"));
                     nemesis.crash(&[id]);
@@ -497,19 +497,19 @@ impl SimNemesis {
         let others: Vec<Address> = others.map(|id| self.cluster.address(id)).collect();
         let (left, right) = others.split_at(others.len() / 2);
         let is_cut = self.cut_between(left, right);
-        let crashed = self.crash_for(voter, || self.short_downtime());
+        let crashed = self.crash_and_restart(voter, || self.draw_short_downtime());
         let (nemesis, first_candidates) =
             (self.clone(), if self.rng.chance(500) { left.to_vec() } else { right.to_vec() });
         drop(tokio::spawn(async move {
-            let Some(voter) = nemesis.first_to_write(&[voter], CrashPoint::Vote).await else { return };
+            let Some(voter) = nemesis.wait_for_unsynced_write(&[voter], CrashPoint::Vote).await else { return };
             // Cut only the links from the candidates to the voter, so that the vote is still delivered.
             let voter_address = nemesis.cluster.address(voter);
             for candidate in &first_candidates {
                 nemesis.network.cut(candidate, &voter_address);
             }
-            nemesis.crash_for(voter, || nemesis.short_downtime());
+            nemesis.crash_and_restart(voter, || nemesis.draw_short_downtime());
         }));
-        self.with_scheduled_heal(is_cut || crashed)
+        self.schedule_heal_after_cut(is_cut || crashed)
     }
 
     /// Isolates the leader until another node receives a vote. The voter then crashes, and reconnects to the old leader
@@ -522,23 +522,23 @@ impl SimNemesis {
         let is_cut = self.cut_between(&[self.cluster.address(old)], &addresses);
         let nemesis = self.clone();
         drop(tokio::spawn(async move {
-            let votes = |id: &NodeId| nemesis.cluster.disk(*id).has_unsynced(CrashPoint::Vote);
-            let Some(candidate) = nemesis.wait_for_first(&others, votes).await else { return };
+            let votes = |id: &NodeId| nemesis.cluster.disk(*id).has_unsynced_write(CrashPoint::Vote);
+            let Some(candidate) = nemesis.wait_for_matching_node(&others, votes).await else { return };
             others.retain(|id| *id != candidate);
-            let Some(voter) = nemesis.first_to_write(&others, CrashPoint::Vote).await else { return };
+            let Some(voter) = nemesis.wait_for_unsynced_write(&others, CrashPoint::Vote).await else { return };
             let address = |id| nemesis.cluster.address(id);
             nemesis.network.heal();
             for other in others.into_iter().chain([old]) {
                 nemesis.network.cut(&address(candidate), &address(other));
             }
-            nemesis.crash_for(voter, || nemesis.short_downtime());
+            nemesis.crash_and_restart(voter, || nemesis.draw_short_downtime());
             nemesis.heal_later();
         }));
-        self.with_scheduled_heal(is_cut)
+        self.schedule_heal_after_cut(is_cut)
     }
 
     /// Draws a downtime that is shorter than the time between two elections.
-    fn short_downtime(&self) -> Duration {
+    fn draw_short_downtime(&self) -> Duration {
         Duration::from_millis(self.rng.between(1..=10))
     }
 
@@ -548,7 +548,7 @@ impl SimNemesis {
         if !self.cluster.crash_validator(number) {
             return false;
         }
-        let (cluster, downtime) = (self.cluster.clone(), self.downtime());
+        let (cluster, downtime) = (self.cluster.clone(), self.draw_downtime());
         drop(tokio::spawn(async move {
             sleep(downtime).await;
             cluster.start_validator(number);
@@ -565,7 +565,7 @@ impl SimNemesis {
         if !self.provers.crash(number) {
             return false;
         }
-        let (provers, downtime) = (self.provers.clone(), self.downtime());
+        let (provers, downtime) = (self.provers.clone(), self.draw_downtime());
         drop(tokio::spawn(async move {
             sleep(downtime).await;
             provers.start(number).await;
@@ -610,11 +610,11 @@ impl SimNemesis {
         };
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let changing = group.spawn(async move { replica.configure(change, deadline).await.is_ok() });
-        self.count_fault_if(changing, "a change of the configuration");
+        self.count_fault_on_success(changing, "a change of the configuration");
     }
 
     /// Waits in the background for the task `done`, and counts a fault if the task reports success.
-    fn count_fault_if(&self, done: JoinHandle<bool>, description: &'static str) {
+    fn count_fault_on_success(&self, done: JoinHandle<bool>, description: &'static str) {
         let world = self.world.clone();
         drop(tokio::spawn(async move {
             if done.await.unwrap_or_default() {
@@ -680,7 +680,7 @@ impl SimNemesis {
             latency,
             loss_per_mille: rate(&[0, 20, 100, 300]),
             duplication_per_mille: rate(&[0, 50, 300]),
-            breakage_per_mille: rate(&[0, 0, 5, 50]),
+            stream_break_per_mille: rate(&[0, 0, 5, 50]),
         };
         let is_calm = conditions == NetworkConditions::healthy();
         self.network.set_conditions(conditions) && !is_calm
@@ -703,7 +703,7 @@ impl SimNemesis {
             // Count the snapshot as a fault only if the request succeeds, because a node that is stopping takes no
             // snapshot.
             let triggered = group.spawn(async move { replica.sequencer().trigger_snapshot().await.is_ok() });
-            self.count_fault_if(triggered, "a snapshot");
+            self.count_fault_on_success(triggered, "a snapshot");
         }
     }
 

@@ -23,7 +23,7 @@ use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, TaskGroup, T
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(super) use self::identity::{InformedMembers, NodeIdentity};
+pub(super) use self::identity::{DetectingMembers, NodeIdentity};
 use crate::check::Property;
 use crate::impairments::FlowDirection;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -42,7 +42,7 @@ pub struct NetworkConditions {
     /// Share of calls that arrive twice, in thousandths.
     pub duplication_per_mille: u32,
     /// Probability that a message breaks its stream, in thousandths.
-    pub breakage_per_mille: u32,
+    pub stream_break_per_mille: u32,
 }
 
 impl NetworkConditions {
@@ -50,7 +50,7 @@ impl NetworkConditions {
     #[must_use]
     pub fn healthy() -> Self {
         let latency = Duration::from_millis(1)..=Duration::from_millis(3);
-        Self { latency, loss_per_mille: 0, duplication_per_mille: 0, breakage_per_mille: 0 }
+        Self { latency, loss_per_mille: 0, duplication_per_mille: 0, stream_break_per_mille: 0 }
     }
 }
 
@@ -74,14 +74,14 @@ struct SimNetworkState {
     blocked_connections: BTreeSet<(Address, Address)>,
     /// For each restricted address, the only cluster members with which it can exchange messages. Healing the network
     /// does not lift these restrictions.
-    restricted: BTreeMap<Address, InformedMembers>,
+    allowed_peers_by_address: BTreeMap<Address, DetectingMembers>,
     conditions: NetworkConditions,
     /// Whether fault injection has ended. Cutting a link after that point is a bug in the simulator.
     is_repaired: bool,
     streams: BTreeMap<u64, stream::SimStream>,
-    streams_opened: u64,
+    opened_stream_count: u64,
     /// The fixed latency and bandwidth between sites, which apply in addition to `conditions`.
-    links: SiteLinks,
+    site_links: SiteLinks,
     /// The addresses that are assigned to the sites in round-robin order. All other addresses are at the first site.
     site_addresses: Vec<Address>,
     shaping: shaping::TrafficShaping,
@@ -110,12 +110,12 @@ impl SimNetwork {
             listeners: BTreeMap::new(),
             cut_links: BTreeSet::new(),
             blocked_connections: BTreeSet::new(),
-            restricted: BTreeMap::new(),
+            allowed_peers_by_address: BTreeMap::new(),
             conditions: NetworkConditions::healthy(),
             is_repaired: false,
             streams: BTreeMap::new(),
-            streams_opened: 0,
-            links: SiteLinks::default(),
+            opened_stream_count: 0,
+            site_links: SiteLinks::default(),
             site_addresses: Vec::new(),
             shaping: shaping::TrafficShaping::default(),
             link_activities: BTreeMap::new(),
@@ -154,8 +154,8 @@ impl SimNetwork {
     }
 
     /// Restricts `address` to exchanging messages with the given cluster members, until its process leaves the network.
-    pub(super) fn restrict(&self, address: Address, informed_members: InformedMembers) {
-        self.state().restricted.insert(address, informed_members);
+    pub(super) fn restrict(&self, address: Address, detecting_members: DetectingMembers) {
+        self.state().allowed_peers_by_address.insert(address, detecting_members);
     }
 
     /// Whether the network has normal conditions and no cut or blocked links.
@@ -170,7 +170,7 @@ impl SimNetwork {
     pub fn leave(&self, address: &Address) {
         let mut state = self.state();
         state.listeners.remove(address);
-        state.restricted.remove(address);
+        state.allowed_peers_by_address.remove(address);
         state.streams.values().filter(|stream| stream.has_endpoint(address)).for_each(stream::SimStream::sever);
     }
 
@@ -183,17 +183,20 @@ impl SimNetwork {
     /// Assigns `addresses` to the sites of `topology` in round-robin order.
     pub fn place_at_sites(&self, topology: Topology, addresses: Vec<Address>) {
         let mut state = self.state();
-        (state.links, state.site_addresses) = (SiteLinks::new(topology), addresses);
+        (state.site_links, state.site_addresses) = (SiteLinks::new(topology), addresses);
     }
 
     /// Queues a message of `bytes` bytes on the link between the sites of `from` and `to`, and returns its arrival
     /// time.
-    fn site_arrival(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
+    fn enqueue_on_site_link(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
         let state = self.state();
         let site = |address| {
-            state.links.topology().site_of(state.site_addresses.iter().position(|it| it == address).unwrap_or(0))
+            state
+                .site_links
+                .topology()
+                .site_for_index(state.site_addresses.iter().position(|it| it == address).unwrap_or(0))
         };
-        state.links.enqueue(site(from), site(to), bytes)
+        state.site_links.enqueue(site(from), site(to), bytes)
     }
 
     /// Sets the network's latency and fault rates. Returns false if they are unchanged.
@@ -224,7 +227,7 @@ impl SimNetwork {
     fn check_faults_allowed(&self, from: &Address, to: &Address) {
         if self.state().is_repaired {
             let message = format!("the simulation itself cuts {from} -> {to} when faults are over");
-            self.0.world.violation(Property::NoUnexpectedExits, message);
+            self.0.world.record_violation(Property::NoUnexpectedExits, message);
         }
     }
 
@@ -241,7 +244,7 @@ impl SimNetwork {
     }
 
     /// Whether `from` can call `to` and receive the response.
-    pub(super) fn reaches(&self, from: &Address, to: &Address) -> bool {
+    pub(super) fn can_reach(&self, from: &Address, to: &Address) -> bool {
         !self.is_blocked(from, to) && !self.is_cut(from, to) && !self.is_cut(to, from)
     }
 
@@ -256,12 +259,13 @@ impl SimNetwork {
     fn is_cut(&self, from: &Address, to: &Address) -> bool {
         let state = self.state();
         let is_cut = state.cut_links.contains(&(from.clone(), to.clone()));
-        let restricted = [(from, to), (to, from)].map(|(one, other)| (state.restricted.get(one).cloned(), other));
+        let restricted =
+            [(from, to), (to, from)].map(|(one, other)| (state.allowed_peers_by_address.get(one).cloned(), other));
         drop(state);
         is_cut
             || restricted
                 .iter()
-                .any(|(informed_members, other)| informed_members.as_ref().is_some_and(|it| !it.contains(other)))
+                .any(|(detecting_members, other)| detecting_members.as_ref().is_some_and(|it| !it.contains(other)))
     }
 
     fn conditions(&self) -> NetworkConditions {
@@ -278,7 +282,8 @@ impl SimNetwork {
         world.record(&TraceEvent::Sent { from, to, method, body });
         let conditions = self.conditions();
         let lost = world.chance(conditions.loss_per_mille);
-        sleep_until(self.site_arrival(from, to, body.len()) + world.duration_between(&conditions.latency)).await;
+        sleep_until(self.enqueue_on_site_link(from, to, body.len()) + world.duration_between(&conditions.latency))
+            .await;
         if lost || self.is_cut(from, to) {
             world.record(&TraceEvent::Dropped { from, to, method });
             return false;
@@ -305,7 +310,7 @@ impl SimNetwork {
                 .as_ref()
                 .is_ok_and(|response| response.clone().is_ok_and(|it| !node::peers::strip_envelope(it).is_empty()))
             {
-                self.0.world.violation(Property::Identity, message);
+                self.0.world.record_violation(Property::Identity, message);
             }
         }
         Some(handled.unwrap_or_else(|_ended| Err(CallError::Lost("the process ended".to_owned()))))
@@ -387,7 +392,7 @@ impl Endpoint {
                     Err(_) => std::future::pending().await,
                 }
             };
-            progress.wait(Instant::now(), time_limit, received).await?
+            progress.wait_with_idle_timeout(Instant::now(), time_limit, received).await?
         })
     }
 }

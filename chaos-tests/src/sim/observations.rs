@@ -10,7 +10,7 @@ use ledger::governance::GovernedChange;
 use node::replica::Replica;
 use seams::saturating;
 use seams::sync::Mutex;
-use sequencer::{Applied, NodeId};
+use sequencer::{AppliedPosition, NodeId};
 use state::{BatchRecord, StateFault};
 
 use crate::check::governance::GovernanceModel;
@@ -70,7 +70,7 @@ impl Observations {
     }
 
     /// Records the batches that a replica applies, until the replica stops.
-    pub async fn follow(self, id: NodeId, replica: Replica) {
+    pub async fn follow_replica(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
         let mut seen = 0;
         while !self.ignored_nodes.lock().contains(&id) {
@@ -86,9 +86,10 @@ impl Observations {
                     Err(StateFault::Pruned { .. }) => {}
                     // Stop following the replica, because its disk has failed. Other checks report that failure.
                     Err(_) => return,
-                    Ok(None) => self
-                        .world
-                        .violation(Property::Acknowledgements, format!("node {id} lacks batch {number} of {newest}")),
+                    Ok(None) => self.world.record_violation(
+                        Property::Acknowledgements,
+                        format!("node {id} lacks batch {number} of {newest}"),
+                    ),
                 }
             }
             seen = seen.max(newest);
@@ -100,7 +101,7 @@ impl Observations {
     }
 
     /// Stops recording the batches of a node that is no longer honest.
-    pub(super) fn ignore(&self, id: NodeId) {
+    pub(super) fn ignore_node(&self, id: NodeId) {
         self.ignored_nodes.lock().insert(id);
     }
 
@@ -112,14 +113,14 @@ impl Observations {
         let Some(model) = replay.governance.as_mut().filter(|it| it.has_governors() || signed.is_some()) else {
             return;
         };
-        let Some(applied) = state.position().and_then(|position| Applied::decode(&position)) else { return };
+        let Some(applied) = state.position().and_then(|position| AppliedPosition::decode(&position)) else { return };
         let (configuration, members) = (state.configuration(), applied.members().unwrap_or_default());
         self.world.count_checks(Property::Governors, 1);
         let checked = model
             .check_settings(&configuration, signed.as_ref())
-            .and_then(|()| model.check_members(configuration.validators.epoch, applied.last.index, &members));
+            .and_then(|()| model.check_members(configuration.validators.epoch, applied.last_entry.index, &members));
         if let Err(message) = checked {
-            self.world.violation(Property::Governors, format!("node {id} {message}"));
+            self.world.record_violation(Property::Governors, format!("node {id} {message}"));
             replay.governance = None;
         }
     }
@@ -143,7 +144,7 @@ impl Observations {
         self.replay(incarnation);
         if expected != batch.head {
             let expected = expected.hash();
-            self.world.violation(
+            self.world.record_violation(
                 Property::EqualReplicas,
                 format!("node {id} has head {head} at batch {number}, and node {first_node} had {expected}"),
             );
@@ -159,13 +160,14 @@ impl Observations {
             if let Some(Err(message)) =
                 governance.as_mut().map(|it| it.apply(&batch.head, batch.change.as_ref(), incarnation))
             {
-                self.world.violation(Property::Governors, format!("batch {next_batch}: {message}"));
+                self.world.record_violation(Property::Governors, format!("batch {next_batch}: {message}"));
                 *governance = None;
             }
             let decoded = OrderedBatch::decode(&batch)
                 .map_err(|fault| PropertyViolation::new(Property::Outcomes, fault.to_string()));
             if let Err(violation) = decoded.and_then(|batch| replayed.apply(&batch, &Limits::V1)) {
-                self.world.violation(violation.property, format!("batch {next_batch}: {}", violation.description));
+                self.world
+                    .record_violation(violation.property, format!("batch {next_batch}: {}", violation.description));
                 *model = None;
             }
             batch.records.iter().for_each(|record| self.history.record_sequenced(record));
@@ -186,7 +188,7 @@ impl Observations {
 
     /// Describes each observed batch that is missing from, or differs in, the final history `batches`.
     #[must_use]
-    pub fn differences(&self, batches: &[Arc<BatchRecord>]) -> Vec<String> {
+    pub fn describe_lost_batches(&self, batches: &[Arc<BatchRecord>]) -> Vec<String> {
         let seen = self.batches.lock();
         self.world.count_checks(Property::Acknowledgements, seen.len());
         let mut faults = Vec::new();

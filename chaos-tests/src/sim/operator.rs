@@ -16,13 +16,13 @@ use std::time::Duration;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use node::replica::{Replica, ReplicaOptions};
 use seams::Address;
-use sequencer::{Applied, NodeId};
+use sequencer::{AppliedPosition, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
 use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
-use crate::sim::network::{InformedMembers, NodeIdentity, SimNetwork};
+use crate::sim::network::{DetectingMembers, NodeIdentity, SimNetwork};
 use crate::sim::world::Simulation;
 
 /// The range of times for which a foreign (non-member) node is left running, in milliseconds.
@@ -93,14 +93,14 @@ impl Operator {
     /// Returns the options for starting a removed node on its old disk, at a free address. The node can reach all
     /// members, so Raft's own rules must protect those that do not yet know of its removal.
     fn removed_node_options(&self, id: NodeId) -> Option<ForeignNodeOptions> {
-        let informed_members = self.informed_members(move |member| has_applied_removal(member, id));
-        let mut replica = self.options_at(id, self.cluster.address(id));
+        let detecting_members = self.members_with_evidence(move |member| has_applied_removal(member, id));
+        let mut replica = self.replica_options_at(id, self.cluster.address(id));
         let is_taken = self.cluster.nodes().iter().any(|other| self.cluster.address(*other) == replica.peers.address);
         if is_taken {
             replica.peers.address = self.free_address()?;
         }
         (!self.cluster.disk(id).is_corrupt()).then_some(ForeignNodeOptions {
-            identity: NodeIdentity { informed_members: Some(informed_members), ..NodeIdentity::member(id) },
+            identity: NodeIdentity { detecting_members: Some(detecting_members), ..NodeIdentity::member(id) },
             replica,
             disk: self.cluster.disk(id).copy(&format!("removed-{id}")),
             is_restricted: false,
@@ -108,14 +108,17 @@ impl Operator {
     }
 
     /// Returns the running members whose replica satisfies `has_evidence`.
-    fn informed_members(&self, has_evidence: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> InformedMembers {
+    fn members_with_evidence(
+        &self,
+        has_evidence: impl Fn(&Replica) -> bool + Send + Sync + 'static,
+    ) -> DetectingMembers {
         let cluster = self.cluster.clone();
-        InformedMembers(Arc::new(move |address| {
+        DetectingMembers(Arc::new(move |address| {
             cluster.replica_at(address).is_some_and(|member| has_evidence(&member))
         }))
     }
 
-    fn options_at(&self, id: NodeId, address: Address) -> ReplicaOptions {
+    fn replica_options_at(&self, id: NodeId, address: Address) -> ReplicaOptions {
         let mut options = self.cluster.replica_options(id);
         options.peers.address = address;
         options
@@ -155,6 +158,6 @@ impl Operator {
 
 /// Whether a member has applied a node's registration and its removal.
 fn has_applied_removal(member: &Replica, id: NodeId) -> bool {
-    let members = member.state().position().and_then(|position| Applied::decode(&position)?.members());
+    let members = member.state().position().and_then(|position| AppliedPosition::decode(&position)?.members());
     member.state().configuration().nodes.contains_key(&id) && members.is_some_and(|it| it.address(id).is_none())
 }

@@ -17,35 +17,35 @@ pub struct SimulationOptions {
     /// The length of the workload and fault injection phase, in steps of half a second of virtual time.
     pub steps: u32,
     /// Whether the clients are firms that use desks, checked against a model of their settlements.
-    pub desks: bool,
+    pub runs_desks: bool,
     /// Whether to simulate a settlement day, in which desks queue instructions across midnight. Takes precedence over
-    /// `desks`.
-    pub settlement_day: bool,
+    /// `runs_desks`.
+    pub runs_settlement_day: bool,
     /// Whether to run the bookkeeping workload, in which an application derives balances from events while the SDK, the
     /// wallet and a desk submit transactions.
-    pub bookkeeping: bool,
+    pub runs_bookkeeping: bool,
     /// Whether to run the archive workload, in which the ledger archives and prunes its history while provers lose
     /// their keys and disks. Takes precedence over all other workloads.
-    pub archive: bool,
+    pub runs_archive: bool,
     /// Whether the final availability check runs under randomly generated link and disk impairments, instead of the
     /// predefined sustained faults.
-    pub impairments: bool,
+    pub injects_impairments: bool,
     /// Whether to add the swap workload, in which parties settle single-transaction swaps through the SDK's strategies.
-    pub swaps: bool,
+    pub runs_swaps: bool,
     /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
-    pub sdk: bool,
+    pub runs_sdk_applications: bool,
     /// Whether parties also rotate their keys, while a client keeps trying the old keys.
-    pub policies: bool,
+    pub runs_key_rotations: bool,
     /// Whether the ledger is private or becomes private during the run. Without desks, parties swap on it while an
     /// outsider tries to read their data.
-    pub private: bool,
+    pub is_private: bool,
     /// Forces the ledger to have governors. Otherwise the seed decides.
-    pub governors: bool,
+    pub forces_governors: bool,
     /// The keys that an attacker has stolen. If empty, the seed chooses at most one, and only on a ledger with
     /// governors.
     pub stolen_keys: Vec<StolenKey>,
     /// Whether faults are injected.
-    pub faults: bool,
+    pub injects_faults: bool,
     /// The kinds of faults to draw from; if empty, the seed chooses them.
     pub fault_kinds: Vec<SimFault>,
     /// The schedule numbers of the faults to skip. Skipping a fault does not change the other faults.
@@ -63,18 +63,18 @@ impl SimulationOptions {
         Self {
             seed,
             steps: DEFAULT_STEPS,
-            desks: false,
-            settlement_day: false,
-            bookkeeping: false,
-            archive: false,
-            impairments: false,
-            swaps: false,
-            sdk: false,
-            policies: false,
-            private: false,
-            governors: false,
+            runs_desks: false,
+            runs_settlement_day: false,
+            runs_bookkeeping: false,
+            runs_archive: false,
+            injects_impairments: false,
+            runs_swaps: false,
+            runs_sdk_applications: false,
+            runs_key_rotations: false,
+            is_private: false,
+            forces_governors: false,
             stolen_keys: Vec::new(),
-            faults: true,
+            injects_faults: true,
             fault_kinds: Vec::new(),
             skipped_faults: BTreeSet::new(),
             bug: None,
@@ -83,40 +83,40 @@ impl SimulationOptions {
     }
 
     /// Returns the command that reproduces this execution, except for any injected bug.
-    pub fn command(&self) -> String {
+    pub fn replay_command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
-        if self.bookkeeping {
+        if self.runs_bookkeeping {
             command.push_str(" --books");
-        } else if self.settlement_day {
+        } else if self.runs_settlement_day {
             command.push_str(" --day");
-        } else if self.desks {
+        } else if self.runs_desks {
             command.push_str(" --desks");
         }
-        if self.archive {
+        if self.runs_archive {
             command.push_str(" --archive");
         }
-        if self.impairments {
+        if self.injects_impairments {
             command.push_str(" --impairments");
         }
-        if self.swaps {
+        if self.runs_swaps {
             command.push_str(" --swaps");
         }
-        if self.sdk {
+        if self.runs_sdk_applications {
             command.push_str(" --sdk");
         }
-        if self.policies {
+        if self.runs_key_rotations {
             command.push_str(" --policies");
         }
-        if self.private {
+        if self.is_private {
             command.push_str(" --private");
         }
-        if self.governors {
+        if self.forces_governors {
             command.push_str(" --governors");
         }
         if !self.stolen_keys.is_empty() {
             command.push_str(&format!(" --steal {}", StolenKey::format_list(&self.stolen_keys)));
         }
-        if !self.faults {
+        if !self.injects_faults {
             command.push_str(" --calm");
         }
         if !self.fault_kinds.is_empty() {

@@ -27,6 +27,6 @@ pub(crate) fn start_collecting() {
 }
 
 /// Stops collecting and returns the panics.
-pub(crate) fn take() -> Vec<String> {
+pub(crate) fn take_collected() -> Vec<String> {
     PANICS.take().unwrap_or_default()
 }

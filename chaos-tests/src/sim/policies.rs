@@ -18,14 +18,14 @@ use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{CLUSTER_NAME, SimCluster};
 use crate::sim::network::SimNetwork;
 use crate::sim::privacy::make_private;
-use crate::sim::run::PRUNING_VALIDITY;
+use crate::sim::run::TRANSACTION_VALIDITY_WITH_PRUNING;
 use crate::sim::world::Simulation;
-use crate::workload::policies::{Owner, OwnerStep, PolicyConnection, PolicyEnvironment, PolicyWorkload};
+use crate::workload::policies::{OwnerStep, PolicyConnection, PolicyEnvironment, PolicyOwner, PolicyWorkload};
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the script waits for the cluster to stabilise: long enough for an election, or for the nodes to exchange
 /// clock readings.
-const SETTLING_TIME: Duration = Duration::from_secs(2);
+const STABILISATION_DELAY: Duration = Duration::from_secs(2);
 /// The size of each clock jump in the scripted scenario, in milliseconds. A jump is longer than `LONG_RECOVERY_DELAY`,
 /// but the ledger counts one jump as only half of that key recovery delay.
 const CLOCK_JUMP_MS: i64 = 3 * 3_600_000;
@@ -46,18 +46,22 @@ pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimC
             sleep(Duration::from_millis(100)).await;
         }
     };
-    if timeout(SCRIPT_TIMEOUT, select(Box::pin(script(&connection, cluster)), Box::pin(violation))).await.is_err() {
-        world.violation(Property::Recovery, format!("the script is stuck at: {}", connection.describe_retries()));
+    if timeout(SCRIPT_TIMEOUT, select(Box::pin(run_script_steps(&connection, cluster)), Box::pin(violation)))
+        .await
+        .is_err()
+    {
+        world
+            .record_violation(Property::Recovery, format!("the script is stuck at: {}", connection.describe_retries()));
     }
     add_tallies(world, &connection.tallies.lock());
     check(world, cluster, &connection.take_history());
 }
 
-async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
-    let mut dormant = Owner::new(connection);
+async fn run_script_steps(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
+    let mut dormant = PolicyOwner::new(connection);
     dormant.recovery_delay = LONG_RECOVERY_DELAY;
     dormant.rotate().await;
-    let mut owner = Owner::new(connection);
+    let mut owner = PolicyOwner::new(connection);
     for step in OwnerStep::ALL {
         Box::pin(owner.run_step(step)).await;
     }
@@ -67,18 +71,18 @@ async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
     for _ in 0..16 {
         connection.advance_log_time().await;
     }
-    sleep(SETTLING_TIME).await;
+    sleep(STABILISATION_DELAY).await;
     cluster.nodes().into_iter().for_each(|id| _ = cluster.crash(id));
     cluster.start_all().await;
-    sleep(SETTLING_TIME).await;
+    sleep(STABILISATION_DELAY).await;
     connection.advance_log_time().await;
     dormant.try_founding_key().await;
 
     dormant.start_recovery().await;
     for _ in 0..2 {
-        dormant.try_completion().await;
+        dormant.try_complete_recovery().await;
         cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(CLOCK_JUMP_MS, i64::MAX));
-        sleep(SETTLING_TIME).await;
+        sleep(STABILISATION_DELAY).await;
         connection.advance_log_time().await;
     }
     dormant.complete_recovery().await;
@@ -96,7 +100,9 @@ pub(super) async fn start(
     is_private: bool,
 ) -> Option<PolicyWorkload> {
     let started = Box::pin(PolicyWorkload::start(environment(world, network, cluster, is_private))).await;
-    started.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()
+    started
+        .inspect_err(|fault| world.record_violation(Property::Recovery, format!("before the first fault: {fault:#}")))
+        .ok()
 }
 
 /// Checks that the clients complete their work after the faults.
@@ -136,10 +142,10 @@ fn environment(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, i
     };
     let ledger = Ledger::builder(CLUSTER_NAME).client(|client| {
         let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.fork()));
-        if cluster.prunes_history() { client.validity(PRUNING_VALIDITY) } else { client }
+        if cluster.prunes_history() { client.validity(TRANSACTION_VALIDITY_WITH_PRUNING) } else { client }
     });
     PolicyEnvironment {
-        ledger,
+        ledger_builder: ledger,
         nodes: cluster.all_nodes().into_iter().map(node).collect(),
         rng: world.fork(),
         started_at: Instant::now() - world.now(),

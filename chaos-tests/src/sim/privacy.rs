@@ -35,7 +35,7 @@ use crate::sim::world::Simulation;
 
 /// The timeout for a single call to a node.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-const STREAM_TIME: Duration = Duration::from_secs(3);
+const STREAM_READ_DURATION: Duration = Duration::from_secs(3);
 /// The time limit for making a ledger private, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const CREDENTIAL_VALIDITY_MS: u64 = 60_000;
@@ -73,7 +73,7 @@ pub(super) fn check_counterparties(world: &Simulation, observations: &Observatio
             world.count_checks(Property::Privacy, 1);
             if parties.len() > 1 {
                 let message = format!("transaction {} has settlements with different counterparties", record.sequence);
-                world.violation(Property::Privacy, message);
+                world.record_violation(Property::Privacy, message);
             }
         }
     }
@@ -95,7 +95,7 @@ pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observati
                 if parties.contains(&position.owner)
                     && position.quantity.minor_units() > legs.map(|leg| leg.quantity.minor_units()).sum()
                 {
-                    world.violation(
+                    world.record_violation(
                         Property::Privacy,
                         format!("transaction {} shows that a party holds more than it pays", record.sequence),
                     );
@@ -120,7 +120,7 @@ pub(super) struct Outsider {
 
 /// The name of an RPC method, and one encoded response message.
 type NamedResponse = (&'static str, Vec<u8>);
-type Call<T> = BoxFuture<'static, Result<T, Problem>>;
+type CallFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
 impl Outsider {
     pub(super) fn new(
@@ -146,7 +146,7 @@ impl Outsider {
             sleep(Duration::from_millis(self.rng.between(20..=200))).await;
             self.query_random_event();
         }
-        sleep(STREAM_TIME).await;
+        sleep(STREAM_READ_DURATION).await;
     }
 
     fn query_random_event(&self) -> Option<()> {
@@ -246,7 +246,7 @@ impl Outsider {
         })
     }
 
-    fn record_response<T: Message + 'static>(&self, name: &'static str, call: Call<T>) {
+    fn record_response<T: Message + 'static>(&self, name: &'static str, call: CallFuture<T>) {
         let responses = Arc::clone(&self.responses);
         drop(tokio::spawn(timeout(CALL_TIMEOUT, async move {
             if let Ok(response) = call.await {
@@ -258,10 +258,10 @@ impl Outsider {
     fn record_stream<T: Message + 'static>(
         &self,
         name: &'static str,
-        call: Call<BoxStream<'static, Result<T, Problem>>>,
+        call: CallFuture<BoxStream<'static, Result<T, Problem>>>,
     ) {
         let responses = Arc::clone(&self.responses);
-        drop(tokio::spawn(timeout(STREAM_TIME, async move {
+        drop(tokio::spawn(timeout(STREAM_READ_DURATION, async move {
             let Ok(mut messages) = call.await else { return };
             while let Some(Ok(message)) = messages.next().await {
                 responses.lock().push((name, message.encode_to_vec()));
@@ -278,7 +278,7 @@ impl Outsider {
         self.world.count_checks(Property::Privacy, if private.is_empty() { 0 } else { responses.len() });
         let leaking = responses.iter().filter(|(_, response)| response.windows(32).any(|id| private.contains(id)));
         for name in leaking.map(|(name, _)| name).collect::<BTreeSet<_>>() {
-            self.world.violation(Property::Privacy, format!("{name} shows an outsider a private transaction"));
+            self.world.record_violation(Property::Privacy, format!("{name} shows an outsider a private transaction"));
         }
     }
 }

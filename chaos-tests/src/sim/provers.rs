@@ -30,7 +30,7 @@ use crate::sim::byzantine::ByzantineProver;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::network::SimNetwork;
-use crate::sim::stolen_keys::{STOLEN_NODE, StolenKey};
+use crate::sim::stolen_keys::{COMPROMISED_NODE_ID, StolenKey};
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// Time between two attestations.
@@ -65,7 +65,7 @@ struct ProverHost {
     behaviour: ProverBehaviour,
     clock: Arc<NodeClock>,
     setup: Mutex<ProverSetup>,
-    running: Mutex<Option<SimProverProcess>>,
+    process: Mutex<Option<SimProverProcess>>,
 }
 
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Provers {
             behaviour: prover.behaviour,
             clock: Arc::new(NodeClock::new(world, Duration::from_secs(1))),
             setup: Mutex::new(ProverSetup::new(cluster, prover, directories.path().join(index.to_string()))),
-            running: Mutex::default(),
+            process: Mutex::default(),
         };
         let machines = cluster.provers().iter().enumerate().map(machine).collect();
         let (world, network, cluster) = (world.clone(), network.clone(), cluster.clone());
@@ -114,12 +114,12 @@ impl Provers {
     /// Starts a prover unless it already runs.
     pub async fn start(&self, index: usize) {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
-        let Some(machine) = machines.get(index).filter(|machine| machine.running.lock().is_none()) else { return };
+        let Some(machine) = machines.get(index).filter(|machine| machine.process.lock().is_none()) else { return };
         world.record(&TraceEvent::Started(&machine.address));
         if machine.behaviour == ProverBehaviour::Byzantine {
             let group = TaskGroup::new();
             drop(group.spawn(self.byzantine_prover(machine).run()));
-            *machine.running.lock() = Some(SimProverProcess { group, attester: None });
+            *machine.process.lock() = Some(SimProverProcess { group, attester: None });
             return;
         }
         let node = |id: NodeId| -> (String, Arc<dyn LedgerApi>) {
@@ -143,21 +143,21 @@ impl Provers {
             clock: machine.clock.clone(),
             entropy: Arc::new(world.fork()),
             checks_synchronously: true,
-            peers: if setup.has_peers { self.peers_of(machine) } else { Vec::new() },
+            checkpoint_sources: if setup.has_peers { self.peers_of(machine) } else { Vec::new() },
             archive: setup.archive_reader(),
         };
         let group = TaskGroup::new();
         let started = group.spawn(async move { Attester::start(setup.options, dependencies) }).await;
         match started {
-            Ok(Ok(attester)) => *machine.running.lock() = Some(SimProverProcess { group, attester: Some(attester) }),
-            other => world.violation(Property::Recovery, format!("a prover does not start: {other:?}")),
+            Ok(Ok(attester)) => *machine.process.lock() = Some(SimProverProcess { group, attester: Some(attester) }),
+            other => world.record_violation(Property::Recovery, format!("a prover does not start: {other:?}")),
         }
     }
 
     /// Kills a prover immediately. Returns false if it was not running.
     pub fn crash(&self, index: usize) -> bool {
         let Some(machine) = self.0.machines.get(index) else { return false };
-        let Some(SimProverProcess { group, .. }) = machine.running.lock().take() else { return false };
+        let Some(SimProverProcess { group, .. }) = machine.process.lock().take() else { return false };
         self.0.world.record(&TraceEvent::Crashed(&machine.address));
         group.abort_all();
         true
@@ -177,7 +177,7 @@ impl Provers {
     }
 
     fn task_group(&self, index: usize) -> Option<TaskGroup> {
-        let running = self.0.machines.get(index)?.running.lock();
+        let running = self.0.machines.get(index)?.process.lock();
         running.as_ref().map(|process| process.group.clone())
     }
 
@@ -197,7 +197,7 @@ impl Provers {
 
     /// Whether an attacker controls the node and makes it serve evidence with invalid signatures.
     fn corrupts_evidence(&self, id: NodeId) -> bool {
-        id == STOLEN_NODE && self.0.cluster.stolen_keys().contains(&StolenKey::Node)
+        id == COMPROMISED_NODE_ID && self.0.cluster.stolen_keys().contains(&StolenKey::Node)
     }
 
     fn byzantine_prover(&self, machine: &ProverHost) -> ByzantineProver {
@@ -250,19 +250,22 @@ impl Provers {
             if let Some(alarm) = self.alarm_of(machine) {
                 let message =
                     format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.description);
-                world.violation(Property::Attestations, message);
+                world.record_violation(Property::Attestations, message);
             }
             let Some(mut metrics) = machine.metrics() else { continue };
             if metrics.faulty_nodes.remove(COMPROMISED_NODE_NAME).is_some() {
                 world.tally("a prover names the node that spoils signatures");
             }
             if let Some(stuck) = metrics.stuck_reason {
-                world.violation(Property::Attestations, format!("{} makes no progress: {stuck}", machine.address));
+                world.record_violation(
+                    Property::Attestations,
+                    format!("{} makes no progress: {stuck}", machine.address),
+                );
             }
             if !metrics.faulty_nodes.is_empty() {
                 let message =
                     format!("{} blames nodes that told the truth: {:?}", machine.address, metrics.faulty_nodes);
-                world.violation(Property::Attestations, message);
+                world.record_violation(Property::Attestations, message);
             }
         }
         for machine in machines.iter().filter(|machine| machine.behaviour != ProverBehaviour::Honest) {
@@ -286,7 +289,7 @@ impl Provers {
                 Some(AttesterMetrics { stuck_reason: Some(stuck), .. }) => {
                     return stuck.contains("PositionUnavailable");
                 }
-                Some(metrics) if metrics.attested_batch >= newest => return false,
+                Some(metrics) if metrics.last_attested_batch >= newest => return false,
                 Some(_) | None => sleep(ATTESTATION_INTERVAL).await,
             }
         }
@@ -296,7 +299,7 @@ impl Provers {
     /// Returns a replay that resumes from the prover's newest checkpoint. An audit starts there if the first batches
     /// are pruned.
     fn replay_from_newest_checkpoint(&self, machine: &ProverHost) -> Option<Replay> {
-        let file = machine.running.lock().as_ref()?.attester.as_ref()?.newest_checkpoint();
+        let file = machine.process.lock().as_ref()?.attester.as_ref()?.newest_checkpoint();
         let mut bytes = Vec::new();
         file.ok()??.read_to_end(&mut bytes).ok()?;
         ReplayCheckpoint::from_bytes(&bytes)
@@ -309,7 +312,7 @@ impl Provers {
     fn alarm_of(&self, machine: &ProverHost) -> Option<Alarm> {
         let replicas = self.0.cluster.replicas();
         let mut statuses = replicas.iter().map(|(_, replica)| replica.state().proof_status());
-        statuses.find_map(|status| status.provers.get(&machine.party())?.as_ref()?.alarm.clone())
+        statuses.find_map(|status| status.progress_by_prover.get(&machine.party())?.as_ref()?.alarm.clone())
     }
 
     /// Waits until every replica has recorded an alarm for the prover on `machine`. The alarm arises when a prover
@@ -317,14 +320,14 @@ impl Provers {
     async fn await_alarm(&self, machine: &ProverHost) {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         let alarmed = |status: &ProofProgress| {
-            let progress = status.provers.get(&machine.party()).and_then(Option::as_ref);
+            let progress = status.progress_by_prover.get(&machine.party()).and_then(Option::as_ref);
             progress.is_some_and(|progress| progress.alarm.is_some())
         };
         self.0.world.count_checks(Property::Attestations, 1);
         while !self.0.cluster.replicas().iter().all(|(_, replica)| alarmed(&replica.state().proof_status())) {
             if Instant::now() > deadline {
                 let message = format!("{}: {:?}, and there is no alarm", machine.address, machine.behaviour);
-                return self.0.world.violation(Property::Attestations, message);
+                return self.0.world.record_violation(Property::Attestations, message);
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -341,7 +344,7 @@ impl Provers {
             }
             if Instant::now() > deadline {
                 let message = format!("replicas know different things of the provers: {statuses:?}");
-                return self.0.world.violation(Property::EqualReplicas, message);
+                return self.0.world.record_violation(Property::EqualReplicas, message);
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -354,7 +357,7 @@ impl ProverHost {
     }
 
     fn metrics(&self) -> Option<AttesterMetrics> {
-        Some(self.running.lock().as_ref()?.attester.as_ref()?.metrics())
+        Some(self.process.lock().as_ref()?.attester.as_ref()?.metrics())
     }
 }
 
@@ -374,7 +377,7 @@ fn falsify_first_outcome(record: Bytes) -> Bytes {
 fn corrupt_signature(record: Bytes) -> Bytes {
     let corrupted = || {
         let batch = from_slice::<BatchRecord>(&record).ok()?;
-        let (_, claim) = batch.transactions(&Limits::V1).ok()?.first()?.claims().next()?;
+        let (_, claim) = batch.transactions(&Limits::V1).ok()?.first()?.signatures_to_verify().next()?;
         let signature = claim.signature.as_bytes();
         let mut bytes = record.to_vec();
         *bytes.get_mut(record.windows(signature.len()).position(|window| window == signature)?)? ^= 1;

@@ -64,7 +64,7 @@ impl Recorder {
     }
 
     /// Records that a client begins a call.
-    pub fn invoke(&self, client: u64, call: ClientCall) -> OperationId {
+    pub fn record_invocation(&self, client: u64, call: ClientCall) -> OperationId {
         let operation = match &call {
             ClientCall::Submission { ids, .. } => format!("submission of {ids:?}"),
             ClientCall::Read { party, level, .. } => format!("{level:?} read of {party:?}"),
@@ -73,7 +73,7 @@ impl Recorder {
         let mut state = self.state.lock();
         let size = state.log_size;
         state.log_size_at_invocation.push(size);
-        self.journal.lock().invoke(client, self.world.now(), call)
+        self.journal.lock().record_invocation(client, self.world.now(), call)
     }
 
     /// Records the final log position and outcome of a transaction.
@@ -83,12 +83,12 @@ impl Recorder {
             state.reported_outcomes.get(&record.transaction).and_then(|reported| find_contradiction(reported, record));
         state.sequenced_outcomes.insert(record.transaction, record.clone());
         drop(state);
-        self.report(violation);
+        self.report_violation(violation);
     }
 
-    fn report(&self, violation: Option<(Property, String)>) {
+    fn report_violation(&self, violation: Option<(Property, String)>) {
         if let Some((property, message)) = violation {
-            self.world.violation(property, message);
+            self.world.record_violation(property, message);
         }
     }
 
@@ -100,7 +100,7 @@ impl Recorder {
         state.log_size = state.log_size.max(size);
         drop(state);
         let is_stale = size < size_at_invocation;
-        self.report(is_stale.then(|| {
+        self.report_violation(is_stale.then(|| {
             (
                 Property::RealTime,
                 format!("a call returned place {size}, and {size_at_invocation} were there when it began"),
@@ -116,7 +116,7 @@ impl Recorder {
             state.sequenced_outcomes.get(&record.transaction).and_then(|ordered| find_contradiction(reported, ordered));
         state.reported_outcomes.insert(record.transaction, reported.clone());
         drop(state);
-        self.report(violation);
+        self.report_violation(violation);
     }
 
     /// Records the outcomes of some or all transactions of a submission. Returns true once all outcomes are known.
@@ -125,7 +125,7 @@ impl Recorder {
         outcomes.iter().flatten().for_each(|reported| self.check_outcome(ticket, reported));
         let is_complete = self.journal.lock().record_outcomes(ticket, self.world.now(), outcomes);
         is_complete.unwrap_or_else(|contradiction| {
-            self.world.violation(Property::Acknowledgements, contradiction.to_string());
+            self.world.record_violation(Property::Acknowledgements, contradiction.to_string());
             false
         })
     }

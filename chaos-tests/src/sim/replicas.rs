@@ -22,9 +22,9 @@ use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
 /// The number of consistency proofs, and the number of receipts, that are verified for each replica.
-const SAMPLES: usize = 8;
+const SAMPLE_COUNT: usize = 8;
 /// Number of outcomes that are looked up per replica.
-const OUTCOME_LOOKUPS: usize = 64;
+const OUTCOME_LOOKUP_COUNT: usize = 64;
 /// The maximum error of a node's clock after drift and repeated jumps, in milliseconds. Only the first node's clock,
 /// which may jump by days, can exceed it.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 300_000;
@@ -40,25 +40,25 @@ pub(super) async fn check(
 ) {
     let replicas = cluster.replicas();
     let Some((first, replica)) = replicas.first() else {
-        return world.violation(Property::Recovery, "no replica runs in the end");
+        return world.record_violation(Property::Recovery, "no replica runs in the end");
     };
     let batches = match all_batches(replica, observations) {
         Ok(batches) => batches,
-        Err(fault @ HistoryGap::PrunedBeforeObserved(_)) => return world.mark_undecided(fault.to_string()),
-        Err(fault @ HistoryGap::Lost(_)) => {
+        Err(fault @ HistoryReadError::PrunedBeforeObserved(_)) => return world.mark_undecided(fault.to_string()),
+        Err(fault @ HistoryReadError::Lost(_)) => {
             let message = format!("the history of node {first} cannot be read: {fault}");
-            return world.violation(Property::Acknowledgements, message);
+            return world.record_violation(Property::Acknowledgements, message);
         }
     };
-    for fault in observations.differences(&batches) {
-        world.violation(Property::Acknowledgements, fault);
+    for fault in observations.describe_lost_batches(&batches) {
+        world.record_violation(Property::Acknowledgements, fault);
     }
     for (id, other) in replicas.iter().skip(1) {
         compare_history(world, observations, (*id, other), (*first, replica, &batches));
     }
     for (id, replica) in &replicas {
         if let Err(message) = pruning::check_evidence(replica.state(), &batches) {
-            world.violation(Property::Attestations, format!("node {id}: {message}"));
+            world.record_violation(Property::Attestations, format!("node {id}: {message}"));
         }
     }
     let ordered: Result<Vec<OrderedBatch>, _> = batches.iter().map(|batch| OrderedBatch::decode(batch)).collect();
@@ -71,7 +71,7 @@ pub(super) async fn check(
                 model.iter().for_each(|model| compare_tables(world, *id, replica, model, &batches));
             }
         }
-        Err(fault) => world.violation(Property::Outcomes, fault.to_string()),
+        Err(fault) => world.record_violation(Property::Outcomes, fault.to_string()),
     }
     check_log_time(world, &batches);
     for (id, replica) in &replicas {
@@ -82,7 +82,7 @@ pub(super) async fn check(
 
 /// The reason why a replica's complete history cannot be read.
 #[derive(Debug, thiserror::Error)]
-enum HistoryGap {
+enum HistoryReadError {
     /// The batch was pruned before it was observed. Log time can jump with the clocks, and a batch that is applied
     /// together with a much later batch is then pruned immediately.
     #[error("batch {0} was pruned before it was observed")]
@@ -92,13 +92,15 @@ enum HistoryGap {
 }
 
 /// Returns a replica's complete history, taking any batches that the replica has pruned from `observations`.
-fn all_batches(replica: &Replica, observations: &Observations) -> Result<Vec<Arc<BatchRecord>>, HistoryGap> {
+fn all_batches(replica: &Replica, observations: &Observations) -> Result<Vec<Arc<BatchRecord>>, HistoryReadError> {
     let state = replica.state();
     let read = |number| match state.batch(number) {
         Ok(Some(batch)) => Ok(batch),
-        Err(StateFault::Pruned { .. }) => observations.batch(number).ok_or(HistoryGap::PrunedBeforeObserved(number)),
-        Ok(None) => Err(HistoryGap::Lost(format!("batch {number} is missing"))),
-        Err(fault) => Err(HistoryGap::Lost(fault.to_string())),
+        Err(StateFault::Pruned { .. }) => {
+            observations.batch(number).ok_or(HistoryReadError::PrunedBeforeObserved(number))
+        }
+        Ok(None) => Err(HistoryReadError::Lost(format!("batch {number} is missing"))),
+        Err(fault) => Err(HistoryReadError::Lost(fault.to_string())),
     };
     (1..=state.head().batch).map(read).collect()
 }
@@ -121,18 +123,20 @@ fn compare_history(
     if earliest != expected {
         let message =
             format!("the history of node {id} begins with batch {earliest}, and that of node {first} with {expected}");
-        world.violation(Property::EqualReplicas, message);
+        world.record_violation(Property::EqualReplicas, message);
     }
     match all_batches(replica, observations) {
-        Err(fault) => {
-            world.violation(Property::Acknowledgements, format!("the history of node {id} cannot be read: {fault}"))
-        }
+        Err(fault) => world
+            .record_violation(Property::Acknowledgements, format!("the history of node {id} cannot be read: {fault}")),
         Ok(others) => {
             world.count_checks(Property::EqualReplicas, batches.len().max(others.len()));
             let differs = batches.iter().zip(&others).position(|(ours, theirs)| ours != theirs);
             if differs.is_some() || others.len() != batches.len() {
                 let batch = differs.unwrap_or_else(|| batches.len().min(others.len())) + 1;
-                world.violation(Property::EqualReplicas, format!("nodes {first} and {id} differ at batch {batch}"));
+                world.record_violation(
+                    Property::EqualReplicas,
+                    format!("nodes {first} and {id} differ at batch {batch}"),
+                );
             }
         }
     }
@@ -142,13 +146,13 @@ fn compare_history(
 fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &LogReplay, batches: &[Arc<BatchRecord>]) {
     for holder in model.holders() {
         world.count_checks(Property::EqualReplicas, 1);
-        let held = model.held_by(holder);
+        let held = model.unspent_outputs(holder);
         let reported = replica.state().holdings(holder, None, held.len() + 1).map_err(|fault| fault.to_string());
         let reported =
             reported.map(|holdings| holdings.outputs.iter().map(|output| output.id).collect::<BTreeSet<_>>());
         if reported.as_ref() != Ok(held) {
             let message = format!("node {id} says that {holder} holds {reported:?}, and it holds {held:?}");
-            world.violation(Property::EqualReplicas, message);
+            world.record_violation(Property::EqualReplicas, message);
         }
     }
     for party in model.policies().parties() {
@@ -158,13 +162,13 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
         let state = replica.state().policies(&[*party]).ok().and_then(|(mut states, ..)| states.pop()?);
         if changes != expected || state.as_deref() != expected.last().map(|change| &change.state) {
             let message = format!("the policy or the policy changes of {party} on node {id} differ from the model");
-            world.violation(Property::EqualReplicas, message);
+            world.record_violation(Property::EqualReplicas, message);
         }
     }
     let earliest = replica.state().earliest_batch();
     let records = batches.iter().flat_map(|batch| batch.records.iter().map(|record| (batch.head.batch, record)));
     let records: Vec<(u64, &OutcomeRecord)> = records.collect();
-    for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(OUTCOME_LOOKUPS).max(1)) {
+    for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(OUTCOME_LOOKUP_COUNT).max(1)) {
         let retained = (*batch >= earliest).then_some(*record);
         world.count_checks(Property::EqualReplicas, 1);
         let reported = replica.state().transaction(&record.transaction).map_err(|fault| fault.to_string());
@@ -172,7 +176,7 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
         if !matches!(&reported, Ok(reported) if reported.as_ref() == retained) {
             let name = record.transaction;
             let message = format!("node {id} says that {name} became {reported:?}, and it retains {retained:?}");
-            world.violation(Property::EqualReplicas, message);
+            world.record_violation(Property::EqualReplicas, message);
         }
     }
 }
@@ -186,13 +190,13 @@ fn check_log_time(world: &Simulation, batches: &[Arc<BatchRecord>]) {
             "batch {} has the log time {}, which is in the future (later than {latest})",
             batch.head.batch, batch.head.log_time
         );
-        world.violation(Property::LogTime, message);
+        world.record_violation(Property::LogTime, message);
     }
 }
 
-/// Returns up to [`SAMPLES`] evenly spaced items, including the last item.
+/// Returns up to [`SAMPLE_COUNT`] evenly spaced items, including the last item.
 fn sample<T>(items: &[T]) -> impl Iterator<Item = &T> {
-    let step = items.len().div_ceil(SAMPLES).max(1);
+    let step = items.len().div_ceil(SAMPLE_COUNT).max(1);
     items.iter().rev().step_by(step)
 }
 
@@ -211,8 +215,10 @@ fn prove_consistency(world: &Simulation, id: NodeId, replica: &Replica, batches:
         };
         if let Err(fault) = proved {
             let (old, new) = (old.size, newest.size);
-            world
-                .violation(Property::AppendOnly, format!("node {id} cannot prove that {new} continues {old}: {fault}"));
+            world.record_violation(
+                Property::AppendOnly,
+                format!("node {id} cannot prove that {new} continues {old}: {fault}"),
+            );
         }
     }
 }
@@ -234,7 +240,10 @@ async fn verify_receipts(world: &Simulation, cluster: &SimCluster, id: NodeId, b
             other => Err(format!("{other:?}")),
         };
         if let Err(fault) = proved {
-            world.violation(Property::AppendOnly, format!("node {id} gives no receipt for {transaction}: {fault}"));
+            world.record_violation(
+                Property::AppendOnly,
+                format!("node {id} gives no receipt for {transaction}: {fault}"),
+            );
         }
     }
 }

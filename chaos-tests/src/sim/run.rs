@@ -15,7 +15,7 @@ use seams::sync::Mutex;
 use seams::{Address, Clock as _};
 use sequencer::NodeId;
 use serde_json::json;
-use state::FlushSize;
+use state::FlushThresholds;
 use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +31,7 @@ use crate::sim::desks;
 use crate::sim::edge_cases::EdgeConditions;
 use crate::sim::fault::SimFault;
 use crate::sim::governors;
-use crate::sim::nemesis::{FaultSchedule, OPERATOR_CHECK_INTERVAL, ScheduledFault, SimNemesis, WindowPlan};
+use crate::sim::nemesis::{FaultSchedule, OPERATOR_CHECK_INTERVAL, ScheduledFault, SimNemesis, SustainedFaultPlan};
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
@@ -63,23 +63,23 @@ pub struct SeedReport {
     /// The configured length of the run, in simulation steps.
     pub steps: u32,
     /// The command line that reproduces this run.
-    pub command: String,
+    pub replay_command: String,
     /// Hash over all events, identical in every run of the seed.
     pub trace_hash: String,
     /// Number of events in the trace.
-    pub events: u64,
+    pub event_count: u64,
     /// Virtual time that passed.
     pub simulated_time: Duration,
     /// Number of faults that had an effect.
-    pub faults: u64,
+    pub fault_count: u64,
     /// Number of calls by clients.
-    pub operations: usize,
+    pub operation_count: usize,
     /// Number of transactions whose outcome a client knows.
-    pub acknowledged: usize,
+    pub acknowledged_count: usize,
     /// The number of batches in the ledger at the end of the run.
-    pub batches: u64,
+    pub batch_count: u64,
     /// Number of replicas that have purged the beginning of their log after a snapshot.
-    pub compacted_logs: usize,
+    pub compacted_log_count: usize,
     /// Nodes that stopped on their own, with the reasons.
     pub stopped_nodes: BTreeMap<NodeId, String>,
     /// The faults that were injected, in chronological order.
@@ -104,9 +104,9 @@ pub(super) struct RunArtifacts {
 
 impl SeedReport {
     /// Builds a partial report for a run that was aborted by a panic.
-    fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
+    fn for_aborted_run(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
-        world.violation(Property::NoUnexpectedExits, "the simulation did not finish");
+        world.record_violation(Property::NoUnexpectedExits, "the simulation did not finish");
         Self::from_artifacts(options, artifacts)
     }
 
@@ -115,19 +115,19 @@ impl SeedReport {
     pub(super) fn from_artifacts(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
         let operations = Recorder::new(world, &artifacts.journal).operations();
-        let (trace_hash, events) = world.trace_digest();
+        let (trace_hash, event_count) = world.trace_digest();
         Self {
             seed: options.seed,
             steps: options.steps,
-            command: options.command(),
+            replay_command: options.replay_command(),
             trace_hash,
-            events,
+            event_count,
             simulated_time: world.now(),
-            faults: world.fault_count(),
-            acknowledged: order::acknowledged_outcomes(&operations).len(),
-            operations: operations.len(),
-            batches: 0,
-            compacted_logs: 0,
+            fault_count: world.fault_count(),
+            acknowledged_count: order::acknowledged_outcomes(&operations).len(),
+            operation_count: operations.len(),
+            batch_count: 0,
+            compacted_log_count: 0,
             stopped_nodes: BTreeMap::new(),
             schedule: std::mem::take(&mut *artifacts.schedule.lock()),
             first_violation_at: world.first_violation_at(),
@@ -151,12 +151,12 @@ impl SeedReport {
             "seed": self.seed,
             "steps": self.steps,
             "trace_hash": self.trace_hash,
-            "events": self.events,
+            "events": self.event_count,
             "simulated_seconds": self.simulated_time.as_secs_f64(),
-            "faults": self.faults,
-            "operations": self.operations,
-            "acknowledged": self.acknowledged,
-            "batches": self.batches,
+            "faults": self.fault_count,
+            "operations": self.operation_count,
+            "acknowledged": self.acknowledged_count,
+            "batches": self.batch_count,
             "checked": checked,
             "tallies": self.tallies,
             "verdict": match (violations.is_empty(), &self.undecided_reason) {
@@ -166,7 +166,7 @@ impl SeedReport {
             },
             "violations": violations,
             "unjudged": self.undecided_reason,
-            "replay": format!("{} --trace", self.command),
+            "replay": format!("{} --trace", self.replay_command),
         })
         .to_string()
     }
@@ -220,20 +220,22 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
     let runtime = seeded_runtime(options.seed);
     crate::sim::panics::start_collecting();
     let artifacts = RunArtifacts::default();
-    let run_workload = || match options.desks {
-        _ if options.archive => runtime.block_on(Box::pin(archive::run(options.clone(), &artifacts))),
-        _ if options.bookkeeping => runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts))),
-        _ if options.settlement_day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
+    let run_workload = || match options.runs_desks {
+        _ if options.runs_archive => runtime.block_on(Box::pin(archive::run(options.clone(), &artifacts))),
+        _ if options.runs_bookkeeping => {
+            runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts)))
+        }
+        _ if options.runs_settlement_day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),
     };
     let result = verifying_once(|| catch_unwind(AssertUnwindSafe(run_workload)));
     // Build a partial report if the main task panicked. That happens if a check uses a replica that has panicked, or if
     // the simulator has a bug.
-    let mut report =
-        result.unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::aborted(options, &artifacts) }));
+    let mut report = result
+        .unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::for_aborted_run(options, &artifacts) }));
     drop(runtime);
-    for panic in crate::sim::panics::take() {
+    for panic in crate::sim::panics::take_collected() {
         report.findings.record_violation(Property::NoUnexpectedExits, format!("panic: {panic}"));
     }
     let journal = std::mem::take(&mut *artifacts.journal.lock());
@@ -246,11 +248,11 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
     let (mut cluster_options, links) = (
-        governors::draw_governance(&options, draw_cluster(&world, &options)),
+        governors::draw_governance(&options, draw_cluster_options(&world, &options)),
         RandomSiteLinks::draw(&options),
     );
-    cluster_options.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
-    if options.impairments {
+    cluster_options.rtt_max = (links.is_some() || options.injects_impairments).then_some(sites::RTT_MAX);
+    if options.injects_impairments {
         // Enlarge the log and disable pruning. The progress check allows time to transfer a large transaction once, but
         // not for a snapshot after each one or for the transaction to expire.
         (cluster_options.log_bytes_max, cluster_options.keep_history_ms) = (4 << 20, None);
@@ -258,8 +260,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let protocol = cluster_options.protocol;
     let cluster = SimCluster::new(&world, &network, &observations, cluster_options);
     cluster.bootstrap().await;
-    let is_private_later = options.private && options.faults && world.chance(PRIVATE_LATER_PER_MILLE);
-    if options.private && !is_private_later {
+    let is_private_later = options.is_private && options.injects_faults && world.chance(PRIVATE_MID_RUN_PER_MILLE);
+    if options.is_private && !is_private_later {
         privacy::make_private(cluster.clone(), Duration::ZERO).await;
     }
     cluster.appoint_governors_at_start().await;
@@ -267,8 +269,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     provers.start_all().await;
     let market =
         WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity()).for_protocol(protocol);
-    let market = if cluster.prunes_history() { market.with_validity(PRUNING_VALIDITY) } else { market };
-    let market = if options.private { market.for_private_ledger() } else { market };
+    let market =
+        if cluster.prunes_history() { market.with_validity(TRANSACTION_VALIDITY_WITH_PRUNING) } else { market };
+    let market = if options.is_private { market.for_private_ledger() } else { market };
     let client = |number: u64| SimClient::new(number, &world, &network, &cluster, &history, &market, options.bug);
     let clients: Vec<SimClient> = (1..=world.between(CLIENT_COUNTS)).map(client).collect();
     let mut addresses: Vec<Address> = clients.iter().map(|client| client.address().clone()).collect();
@@ -276,15 +279,22 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     for client in clients.iter().take(1) {
         client.prepare_market(Instant::now() + RECOVERY_TIMEOUT).await;
     }
-    let has_swaps = options.swaps || (options.private && !options.sdk && !options.policies);
+    let has_swaps =
+        options.runs_swaps || (options.is_private && !options.runs_sdk_applications && !options.runs_key_rotations);
     let traders = if has_swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
-    let applications =
-        if options.sdk { sdk::start(&world, &network, &cluster, &history, options.faults).await } else { None };
-    addresses.extend(sdk::addresses().filter(|_| options.sdk));
-    let mut rotations =
-        if options.policies { policies::start(&world, &network, &cluster, options.private).await } else { None };
-    addresses.extend(options.policies.then(policies::address));
+    let applications = if options.runs_sdk_applications {
+        sdk::start(&world, &network, &cluster, &history, options.injects_faults).await
+    } else {
+        None
+    };
+    addresses.extend(sdk::addresses().filter(|_| options.runs_sdk_applications));
+    let mut rotations = if options.runs_key_rotations {
+        policies::start(&world, &network, &cluster, options.is_private).await
+    } else {
+        None
+    };
+    addresses.extend(options.runs_key_rotations.then(policies::address));
     let edges = EdgeConditions::draw(&options, &world, &network, &cluster, &history);
     addresses.extend(edges.address());
     if let Some(links) = &links {
@@ -292,20 +302,21 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         network.place_at_sites(links.topology(), [cluster.addresses(), addresses.clone()].concat());
     }
     let term = || cluster.replicas().iter().map(|(_, replica)| replica.sequencer().status().term).max();
-    let fault_free_term = (!options.faults && cluster.governors().is_none()).then(term);
+    let fault_free_term = (!options.injects_faults && cluster.governors().is_none()).then(term);
     let until = world.now() + STEP_DURATION * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
     let clock = world.clone();
     tasks.extend(traders.clone().map(|traders| tokio::spawn(traders.trade(move || clock.now() < until))));
     tasks.extend(edges.start(&world, &provers, until));
-    let outsider = options.private.then(|| Outsider::new(&world, &network, &cluster, &observations));
+    let outsider = options.is_private.then(|| Outsider::new(&world, &network, &cluster, &observations));
     tasks.extend(outsider.clone().map(|outsider| tokio::spawn(outsider.run(until))));
     if is_private_later {
         tasks.push(tokio::spawn(privacy::make_private(cluster.clone(), STEP_DURATION * options.steps / 3)));
     }
-    let nemesis =
-        options.faults.then(|| SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule));
+    let nemesis = options
+        .injects_faults
+        .then(|| SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule));
     tasks.extend(nemesis.clone().map(|nemesis| tokio::spawn(nemesis.run(until))));
     let governing = cluster.governors().map(|_| Operator::new(&world, world.fork(), &network, &cluster));
     tasks.extend(governing.clone().map(|operator| tokio::spawn(operator.govern_until(until))));
@@ -313,11 +324,14 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     tasks.extend(attacker.clone().map(|attacker| tokio::spawn(attacker.run(until))));
     for task in tasks {
         if task.await.is_err() {
-            world.violation(Property::NoUnexpectedExits, "the simulator itself panicked");
+            world.record_violation(Property::NoUnexpectedExits, "the simulator itself panicked");
         }
     }
     if fault_free_term.is_some_and(|before| before != term()) {
-        world.violation(Property::Recovery, format!("a cluster without faults held an election; its links: {links:?}"));
+        world.record_violation(
+            Property::Recovery,
+            format!("a cluster without faults held an election; its links: {links:?}"),
+        );
     }
     if let Some(operator) = governing {
         operator.check_final_voters().await;
@@ -334,17 +348,18 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         policies::finish(&world, &cluster, rotations).await;
     }
     let swapped = match traders {
-        Some(traders) => Some((swaps::recover(&world, &cluster, &traders).await, traders)),
+        Some(traders) => Some((swaps::check_recovery(&world, &cluster, &traders).await, traders)),
         None => None,
     };
     check_recovery(&world, &cluster, &clients, &history).await;
     if let Some((nemesis, client)) = nemesis.zip(clients.first()) {
         // Skip the sustained faults after a violation, because the cluster may already be unhealthy.
-        for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.first_violation_at().is_none()) {
+        for plan in SustainedFaultPlan::draw(&options).into_iter().take_while(|_| world.first_violation_at().is_none())
+        {
             nemesis.run_sustained_faults(plan, until, client, &market).await;
             check_recovery(&world, &cluster, &clients, &history).await;
         }
-        if options.impairments && world.first_violation_at().is_none() {
+        if options.injects_impairments && world.first_violation_at().is_none() {
             nemesis.impair(options.seed, until, client, &market).await;
             check_recovery(&world, &cluster, &clients, &history).await;
         }
@@ -362,7 +377,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     }
     outsider.iter().for_each(Outsider::check);
     world.add_findings(registers::check(&operations, &market.registers()));
-    let compacted_logs = count_compacted_logs(&cluster);
+    let compacted_log_count = count_compacted_logs(&cluster);
     Operator::new(&world, world.fork(), &network, &cluster).run_final_checks().await;
     if let Some(attacker) = attacker {
         attacker.run_final_attempts().await;
@@ -371,8 +386,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     cluster.shut_down();
     sleep(Duration::from_millis(1)).await;
     SeedReport {
-        batches: observations.newest_batch(),
-        compacted_logs,
+        batch_count: observations.newest_batch(),
+        compacted_log_count,
         stopped_nodes,
         ..SeedReport::from_artifacts(&options, artifacts)
     }
@@ -383,16 +398,16 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
 const PRUNING_PER_MILLE: u32 = 150;
 /// The validity period of transactions on a ledger that prunes its history. A ledger never prunes a transaction that
 /// may still be valid.
-pub(super) const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
+pub(super) const TRANSACTION_VALIDITY_WITH_PRUNING: Duration = Duration::from_secs(5);
 /// Share of private ledgers that become private only during the run, in thousandths.
-const PRIVATE_LATER_PER_MILLE: u32 = 400;
+const PRIVATE_MID_RUN_PER_MILLE: u32 = 400;
 /// The range from which a run draws its number of clients. Fewer clients leave more time for faults between two calls.
 const CLIENT_COUNTS: RangeInclusive<u64> = 2..=4;
 /// The share of clusters that have a prover, in thousandths. The share is limited because the solver dominates the run
 /// time. A run with explicit fault kinds has a prover only if one of those kinds affects provers.
 const PROVER_PER_MILLE: u32 = 300;
 
-pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
+pub(super) fn draw_cluster_options(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
     let validators = world.between(0..=3);
     let byzantine_validator = [ByzantineValidator::ApproveAll, ByzantineValidator::ShiftVerdicts]
         .get(usize::from(world.chance(500)))
@@ -414,7 +429,12 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
     }
     ClusterOptions {
         keep_history_ms: prunes_history.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_rng.chance(700) || options.swaps || options.sdk || options.private || options.policies {
+        protocol: if separate_rng.chance(700)
+            || options.runs_swaps
+            || options.runs_sdk_applications
+            || options.is_private
+            || options.runs_key_rotations
+        {
             Protocol::NEWEST
         } else {
             Protocol::FIRST
@@ -430,10 +450,10 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
         validators,
         clock_skew: Duration::from_millis(world.between(0..=2_000)),
         log_bytes_max: world.between(8..=128) * 1024,
-        flush_size: FlushSize {
-            rows: saturating::to_usize(world.between(100..=5_000)),
+        flush_size: FlushThresholds {
+            row_count: saturating::to_usize(world.between(100..=5_000)),
             bytes: usize::MAX,
-            entries: usize::MAX,
+            entry_count: usize::MAX,
         },
         heartbeat: Duration::from_millis(world.between(30..=80)),
         rtt_max: None,
@@ -458,11 +478,11 @@ pub(super) async fn check_recovery(
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     world.count_checks(Property::Recovery, cluster.unresolved_submissions(history).len());
     for client in clients.iter().take(1) {
-        client.resolve_unknown(deadline).await;
+        client.resolve_unknown_outcomes(deadline).await;
     }
     let unknown = cluster.unresolved_submissions(history).len();
     if unknown > 0 {
-        world.violation(
+        world.record_violation(
             Property::Recovery,
             format!("{unknown} submissions still have no outcome {RECOVERY_TIMEOUT:?} after the last fault"),
         );
@@ -479,7 +499,7 @@ pub(super) async fn check_recovery(
         }
         if Instant::now() > deadline {
             let warnings: Vec<_> = cluster.replicas().into_iter().flat_map(|(_, replica)| replica.warnings()).collect();
-            return world.violation(
+            return world.record_violation(
                 Property::Recovery,
                 format!("replicas do not converge: {warnings:?} {heads:?} of {running}"),
             );
@@ -507,13 +527,13 @@ async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, clien
                 "a new transaction has the log time {log_time}, but every clock had reached {earliest} when it \
                      was submitted"
             );
-            return world.violation(Property::LogTime, message);
+            return world.record_violation(Property::LogTime, message);
         }
     }
 }
 
 pub(super) fn count_compacted_logs(cluster: &SimCluster) -> usize {
-    let purged = cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status().purged);
+    let purged = cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status().purged_index);
     purged.filter(Option::is_some).count()
 }
 
@@ -523,13 +543,13 @@ impl fmt::Display for SeedReport {
         let SeedReport {
             seed,
             trace_hash,
-            events,
+            event_count: events,
             simulated_time,
-            faults,
-            operations,
-            acknowledged,
-            batches,
-            compacted_logs,
+            fault_count: faults,
+            operation_count: operations,
+            acknowledged_count: acknowledged,
+            batch_count: batches,
+            compacted_log_count: compacted_logs,
             ..
         } = self;
         write!(
@@ -546,7 +566,7 @@ impl fmt::Display for SeedReport {
             write!(out, "\n  not fully checked: {reason}")?;
         }
         if !self.has_passed() {
-            write!(out, "\n  replay: {} --trace", self.command)?;
+            write!(out, "\n  replay: {} --trace", self.replay_command)?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{CLUSTER_NAME, SimCluster};
 use crate::sim::network::SimNetwork;
 use crate::sim::recorder::Recorder;
-use crate::sim::run::PRUNING_VALIDITY;
+use crate::sim::run::TRANSACTION_VALIDITY_WITH_PRUNING;
 use crate::sim::swaps::journal;
 use crate::sim::world::{Simulation, TraceEvent};
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SPARE_HOST, SdkApplications};
@@ -56,8 +56,9 @@ pub(super) async fn start(
     let environment =
         SimEnvironment { world: world.clone(), network: network.clone(), cluster: cluster.clone(), journal };
     let opening = SdkApplications::open(Box::new(environment), Arc::new(NodeClock::exact(world)), world.fork());
-    let report =
-        |fault: &anyhow::Error| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"));
+    let report = |fault: &anyhow::Error| {
+        world.record_violation(Property::Recovery, format!("before the first fault: {fault:#}"))
+    };
     let applications = Box::pin(opening).await.inspect_err(report).ok()?;
     applications.start(if has_faults { &ClientFault::ALL } else { &[] });
     Some(applications)
@@ -74,13 +75,13 @@ pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, application
     world.add_findings(findings);
     let earliest = cluster.replicas().iter().map(|(_, replica)| replica.state().earliest_batch()).max();
     let mut log =
-        SettlementLog { pruned_through: earliest.unwrap_or_default().saturating_sub(1), ..SettlementLog::default() };
+        SettlementLog { last_pruned_batch: earliest.unwrap_or_default().saturating_sub(1), ..SettlementLog::default() };
     for number in 1..=cluster.observations().newest_batch() {
         let Some(batch) = cluster.observations().batch(number) else {
             return world.mark_undecided(format!("batch {number} was pruned before it could be checked"));
         };
         if let Err(fault) = log.append(&batch, &parties) {
-            return world.violation(Property::Outcomes, format!("batch {number}: {fault}"));
+            return world.record_violation(Property::Outcomes, format!("batch {number}: {fault}"));
         }
     }
     world.add_findings(sdk::check(&log, &calls));
@@ -106,7 +107,7 @@ impl SimEnvironment {
             client = client.node(RecordingNode { node, journal: Arc::clone(&self.journal) }.into_node());
         }
         if self.cluster.prunes_history() {
-            client = client.validity(PRUNING_VALIDITY);
+            client = client.validity(TRANSACTION_VALIDITY_WITH_PRUNING);
         }
         client.clock(Arc::new(NodeClock::new(&self.world, CLOCK_SKEW_MAX))).entropy(Arc::new(self.world.fork()))
     }

@@ -21,37 +21,41 @@ pub struct ShrunkSchedule {
     /// The report of the run without the skipped faults.
     pub report: SeedReport,
     /// Number of faults in the original schedule.
-    pub faults_before: usize,
+    pub original_fault_count: usize,
     /// The number of simulations that shrinking took.
-    pub runs: usize,
+    pub run_count: usize,
 }
 
 /// Skips as many faults as possible while preserving the violation. A seed without violations is returned unchanged.
 #[must_use]
 pub fn shrink(options: &SimulationOptions) -> ShrunkSchedule {
     let first = simulate(options);
-    let faults_before = first.schedule.len();
+    let original_fault_count = first.schedule.len();
     let Some(property) = first.violations().first().map(|violation| violation.property) else {
         return ShrunkSchedule {
             skipped_faults: options.skipped_faults.clone(),
             report: first,
-            faults_before,
-            runs: 1,
+            original_fault_count,
+            run_count: 1,
         };
     };
-    let mut best =
-        ShrunkSchedule { skipped_faults: options.skipped_faults.clone(), report: first, faults_before, runs: 1 };
+    let mut best = ShrunkSchedule {
+        skipped_faults: options.skipped_faults.clone(),
+        report: first,
+        original_fault_count,
+        run_count: 1,
+    };
     let mut group_size = best.report.schedule.len().div_ceil(2).max(1);
     loop {
         let mut progress = false;
         let numbers: Vec<usize> = best.report.schedule.iter().map(|fault| fault.number).collect();
         for chunk in numbers.chunks(group_size) {
-            if best.runs >= RUNS_MAX {
+            if best.run_count >= RUNS_MAX {
                 return best;
             }
             let skipped_faults: BTreeSet<usize> = best.skipped_faults.iter().chain(chunk).copied().collect();
             let report = simulate(&SimulationOptions { skipped_faults: skipped_faults.clone(), ..options.clone() });
-            best.runs += 1;
+            best.run_count += 1;
             if violates(&report, property) {
                 (best.skipped_faults, best.report, progress) = (skipped_faults, report, true);
             }
@@ -74,8 +78,8 @@ impl fmt::Display for ShrunkSchedule {
             out,
             "{} of {} faults are enough to reproduce the failure ({} runs):",
             remaining.len(),
-            self.faults_before,
-            self.runs
+            self.original_fault_count,
+            self.run_count
         )?;
         for fault in remaining {
             write!(out, "\n  {:>8.3} s  {:>3}  {:?}", fault.started_at.as_secs_f64(), fault.number, fault.kind)?;
@@ -83,6 +87,6 @@ impl fmt::Display for ShrunkSchedule {
         for violation in self.report.violations() {
             write!(out, "\n  {violation}")?;
         }
-        write!(out, "\n  replay: {} --trace", self.report.command)
+        write!(out, "\n  replay: {} --trace", self.report.replay_command)
     }
 }

@@ -11,7 +11,7 @@ use crate::sim::options::SimulationOptions;
 /// The upper bound on the round-trip time between sites, which the nodes' default timers must tolerate.
 pub(super) const RTT_MAX: Duration = Duration::from_millis(100);
 /// Share of seeds that run across sites, in thousandths.
-const SITES_PER_MILLE: u32 = 150;
+const MULTI_SITE_PER_MILLE: u32 = 150;
 
 /// Random round-trip times and bandwidths for the links between three sites, in the order 1-2, 1-3 and 2-3.
 #[derive(Debug)]
@@ -36,8 +36,8 @@ impl RandomSiteLinks {
     /// use one site because it is faster, and runs with impairments because those add their own delays.
     pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
         let is_multi_site = options.fault_kinds.is_empty()
-            && !options.impairments
-            && SeededRng::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
+            && !options.injects_impairments
+            && SeededRng::new(options.seed.reverse_bits()).chance(MULTI_SITE_PER_MILLE);
         is_multi_site.then(|| Self::from_seed(options.seed))
     }
 

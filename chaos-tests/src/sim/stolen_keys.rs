@@ -31,7 +31,7 @@ use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
 /// The id of the node that the attacker controls when it has stolen a node key.
-pub(super) const STOLEN_NODE: NodeId = 1;
+pub(super) const COMPROMISED_NODE_ID: NodeId = 1;
 /// The range of pauses between two of the attacker's attempts, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 10..=200;
 /// The timeout for the attacker's final attempts, which run after all faults have ended.
@@ -140,7 +140,7 @@ impl Attacker {
             }
         };
         if timeout(FINAL_ATTEMPTS_TIMEOUT, attempts).await.is_err() {
-            self.world.violation(Property::Recovery, "the members cannot be changed after the last fault");
+            self.world.record_violation(Property::Recovery, "the members cannot be changed after the last fault");
         }
     }
 

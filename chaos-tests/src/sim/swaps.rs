@@ -27,7 +27,7 @@ use crate::workload::{SwapTraders, decode_transactions};
 
 /// The client id under which the traders' submissions are recorded in the history.
 const CLIENT_ID: u64 = 100;
-const DEADLINE: Duration = Duration::from_secs(3);
+const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 struct ClientJournal {
@@ -35,7 +35,7 @@ struct ClientJournal {
     history: Recorder,
     /// The operation id of each submission, keyed by its first transaction, so that a retry is recorded as the same
     /// operation.
-    tickets: Mutex<BTreeMap<TransactionId, OperationId>>,
+    operation_ids: Mutex<BTreeMap<TransactionId, OperationId>>,
 }
 
 impl SubmissionJournal for ClientJournal {
@@ -43,11 +43,12 @@ impl SubmissionJournal for ClientJournal {
         let ids: Vec<TransactionId> = decode_transactions(members).iter().map(client::SignedTransaction::id).collect();
         let Some(first) = ids.first().copied() else { return };
         let call = ClientCall::Submission { members: members.to_vec(), ids, responses: vec![None; members.len()] };
-        self.tickets.lock().entry(first).or_insert_with(|| self.history.invoke(self.client_id, call));
+        self.operation_ids.lock().entry(first).or_insert_with(|| self.history.record_invocation(self.client_id, call));
     }
 
     fn record_response(&self, responses: &[Answer]) {
-        let Some(ticket) = responses.first().and_then(|first| self.tickets.lock().get(&first.transaction).copied())
+        let Some(ticket) =
+            responses.first().and_then(|first| self.operation_ids.lock().get(&first.transaction).copied())
         else {
             return;
         };
@@ -68,7 +69,7 @@ pub(super) fn address() -> Address {
 
 /// Returns a journal that records submissions in `history` under `client_id`.
 pub(super) fn journal(client_id: u64, history: &Recorder) -> Arc<dyn SubmissionJournal> {
-    Arc::new(ClientJournal { client_id, history: history.clone(), tickets: Mutex::default() })
+    Arc::new(ClientJournal { client_id, history: history.clone(), operation_ids: Mutex::default() })
 }
 
 /// Returns a builder for an SDK client that signs observed heads and records its submissions in `history` under
@@ -81,7 +82,7 @@ pub(super) fn recorded_client(
     (client_id, address): (u64, &Address),
 ) -> ClientBuilder {
     let journal = journal(client_id, history);
-    let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
+    let mut client = Client::builder().deadline(CALL_DEADLINE).clock(Arc::new(NodeClock::exact(world)));
     for id in cluster.all_nodes() {
         let node = Arc::new(SimNodeApi::new(network, cluster, address, id).without_certificate());
         client = client.node(RecordingNode { node, journal: Arc::clone(&journal) }.into_node());
@@ -98,11 +99,13 @@ pub(super) async fn open(
     let client = recorded_client(world, network, cluster, history, (CLIENT_ID, &address()));
     let client = client.entropy(Arc::new(world.fork())).connect().expect("a cluster has nodes");
     let opened = Box::pin(SwapTraders::open(client, world.fork())).await;
-    opened.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()
+    opened
+        .inspect_err(|fault| world.record_violation(Property::Recovery, format!("before the first fault: {fault:#}")))
+        .ok()
 }
 
 /// Checks that the traders recover. Returns the length of the log afterwards.
-pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, traders: &SwapTraders) -> Sequence {
+pub(super) async fn check_recovery(world: &Simulation, cluster: &SimCluster, traders: &SwapTraders) -> Sequence {
     let mut findings = CheckResults::default();
     Box::pin(traders.check_recovery(&mut findings)).await;
     world.add_findings(findings);

@@ -50,12 +50,13 @@ impl Intruder {
     pub(super) async fn forward(&self, node: NodeId, request: &ForwardRequest) -> bool {
         // The attacker reuses an intercepted member's envelope for its own message.
         let intercepted_member = self.cluster.replicas().into_iter().find(|(id, _)| *id != node);
-        let envelope = intercepted_member.map(|(_, member)| member.peers().seal(node, &[])).unwrap_or_default();
+        let envelope =
+            intercepted_member.map(|(_, member)| member.peers().wrap_in_envelope(node, &[])).unwrap_or_default();
         let request = [envelope, request.encode()].concat().into();
         let transport = self.network.endpoint(self.address.clone());
         let response = transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await;
         let response = response.map(node::peers::strip_envelope).unwrap_or_default();
-        matches!(response.get(1..).map(borsh::from_slice), Some(Ok(ForwardResponse::Ordered(_))))
+        matches!(response.get(1..).map(borsh::from_slice), Some(Ok(ForwardResponse::Committed(_))))
     }
 }
 

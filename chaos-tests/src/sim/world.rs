@@ -55,16 +55,16 @@ pub enum TraceEvent<'a> {
         /// The name of the disk.
         disk: &'a str,
         /// The number of write batches that the sync made durable.
-        batches: usize,
+        batch_count: usize,
     },
     /// A disk lost its power.
     PowerLost {
         /// The name of the disk.
         disk: &'a str,
         /// Number of unsynced log batches and table writes that survived.
-        survived: usize,
+        survived_count: usize,
         /// Number of unsynced log batches and table writes that were lost.
-        lost: usize,
+        lost_count: usize,
     },
     /// A node or validator process started.
     Started(&'a Address),
@@ -107,8 +107,8 @@ impl fmt::Display for TraceEvent<'_> {
             }
             TraceEvent::Delivered { from, to, method } => write!(out, "{from} => {to} {}", MethodName(*method)),
             TraceEvent::Dropped { from, to, method } => write!(out, "{from} -x {to} {}", MethodName(*method)),
-            TraceEvent::Synced { disk, batches } => write!(out, "{disk} synced {batches}"),
-            TraceEvent::PowerLost { disk, survived, lost } => {
+            TraceEvent::Synced { disk, batch_count: batches } => write!(out, "{disk} synced {batches}"),
+            TraceEvent::PowerLost { disk, survived_count: survived, lost_count: lost } => {
                 write!(out, "{disk} lost power: {survived} kept, {lost} lost")
             }
             TraceEvent::Started(address) => write!(out, "{address} started"),
@@ -141,7 +141,7 @@ pub struct Simulation(Arc<SimulationInner>);
 struct SimulationInner {
     started_at: Instant,
     /// The duration by which all wall clocks are set back from the default start time.
-    calendar_setback: OnceLock<Duration>,
+    wall_clock_rewind: OnceLock<Duration>,
     rng: SeededRng,
     trace: Mutex<EventTrace>,
     findings: Mutex<CheckResults>,
@@ -160,7 +160,7 @@ struct EventTrace {
     hasher: blake3::Hasher,
     /// Events that are not hashed yet.
     unhashed_text: String,
-    events: u64,
+    event_count: u64,
     fault_count: u64,
     prints_events: bool,
 }
@@ -172,13 +172,13 @@ impl Simulation {
         let trace = EventTrace {
             hasher: blake3::Hasher::new(),
             unhashed_text: String::new(),
-            events: 0,
+            event_count: 0,
             fault_count: 0,
             prints_events,
         };
         Self(Arc::new(SimulationInner {
             started_at: Instant::now(),
-            calendar_setback: OnceLock::new(),
+            wall_clock_rewind: OnceLock::new(),
             rng: SeededRng::new(seed),
             trace: Mutex::new(trace),
             findings: Mutex::default(),
@@ -194,19 +194,19 @@ impl Simulation {
     }
 
     /// Sets all wall clocks back by `offset`. Call this once, before any clock is read.
-    pub(super) fn set_calendar_setback(&self, offset: Duration) {
-        assert!(self.0.calendar_setback.set(offset).is_ok(), "the calendar is set once");
+    pub(super) fn rewind_wall_clocks(&self, offset: Duration) {
+        assert!(self.0.wall_clock_rewind.set(offset).is_ok(), "the calendar is set once");
     }
 
-    pub(super) fn calendar_setback(&self) -> Duration {
-        self.0.calendar_setback.get().copied().unwrap_or_default()
+    pub(super) fn wall_clock_rewind(&self) -> Duration {
+        self.0.wall_clock_rewind.get().copied().unwrap_or_default()
     }
 
     /// Adds an event to the trace.
     pub fn record(&self, event: &TraceEvent<'_>) {
         let now = self.now().as_micros();
         let mut trace = self.0.trace.lock();
-        let EventTrace { hasher, unhashed_text, events, prints_events, .. } = &mut *trace;
+        let EventTrace { hasher, unhashed_text, event_count: events, prints_events, .. } = &mut *trace;
         let from = unhashed_text.len();
         writeln!(unhashed_text, "{now:>10} {event}").expect("writing to a string cannot fail");
         *events += 1;
@@ -244,19 +244,19 @@ impl Simulation {
     }
 
     /// Records a violation by the simulated system.
-    pub fn violation(&self, property: Property, message: impl Into<String>) {
+    pub fn record_violation(&self, property: Property, message: impl Into<String>) {
         let violation = PropertyViolation::new(property, message);
-        self.report_violation(&violation);
+        self.trace_violation(&violation);
         self.0.findings.lock().record_violation(violation.property, violation.description);
     }
 
     /// Adds the findings of a check.
     pub fn add_findings(&self, findings: CheckResults) {
-        findings.violations().iter().for_each(|violation| self.report_violation(violation));
+        findings.violations().iter().for_each(|violation| self.trace_violation(violation));
         self.0.findings.lock().extend(findings);
     }
 
-    fn report_violation(&self, violation: &PropertyViolation) {
+    fn trace_violation(&self, violation: &PropertyViolation) {
         self.0.first_violation_at.get_or_init(|| self.now());
         self.record(&TraceEvent::Note(&format!("VIOLATION {violation}")));
     }
@@ -286,7 +286,7 @@ impl Simulation {
     pub fn trace_digest(&self) -> (String, u64) {
         let trace = self.0.trace.lock();
         let hash = trace.hasher.clone().update(trace.unhashed_text.as_bytes()).finalize();
-        (hash.to_hex().to_string(), trace.events)
+        (hash.to_hex().to_string(), trace.event_count)
     }
 
     /// Number of faults so far that had an effect.

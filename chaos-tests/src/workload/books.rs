@@ -33,15 +33,15 @@ const WRITER_COUNT: usize = 3;
 type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
 
 /// A handle to the running bookkeeping workload. Dropping the handle stops the workload.
-pub(crate) struct Bookkeeping {
-    firm: Arc<Firm>,
+pub(crate) struct BookkeepingWorkload {
+    firm: Arc<FirmState>,
     task: JoinHandle<()>,
 }
 
 /// The workload state that survives reconnections.
-struct Firm {
+struct FirmState {
     ledger_name: &'static str,
-    configure: ConfigureClient,
+    configure_client: ConfigureClient,
     rng: SeededRng,
     /// The keys of the three parties. The first party issues the asset.
     keys: [Key; 3],
@@ -53,7 +53,7 @@ struct Firm {
 
 /// One connection to one incarnation of the ledger.
 struct Session {
-    firm: Arc<Firm>,
+    firm: Arc<FirmState>,
     ledger: Ledger,
     accounts: Vec<Account>,
     asset: Asset,
@@ -62,7 +62,7 @@ struct Session {
 /// Aborts the tasks of a connection when it is dropped.
 struct TaskGuard(TaskGroup);
 
-impl Bookkeeping {
+impl BookkeepingWorkload {
     /// Starts the workload. `configure` must add the nodes to a client builder.
     pub(crate) fn start(
         ledger: &'static str,
@@ -71,9 +71,9 @@ impl Bookkeeping {
     ) -> Self {
         let keys = [(); 3].map(|()| Key::from_seed(rng.key_seed()));
         let (is_stopping, mirror, last_error) = Default::default();
-        let firm = Arc::new(Firm {
+        let firm = Arc::new(FirmState {
             ledger_name: ledger,
-            configure: Box::new(configure),
+            configure_client: Box::new(configure),
             rng,
             keys,
             is_stopping,
@@ -102,7 +102,7 @@ impl Bookkeeping {
     }
 }
 
-impl Drop for Bookkeeping {
+impl Drop for BookkeepingWorkload {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -114,34 +114,34 @@ impl Drop for TaskGuard {
     }
 }
 
-impl Firm {
+impl FirmState {
     async fn run(self: Arc<Self>) {
         loop {
             let process = TaskGuard(TaskGroup::new());
             let Err(error) = process.0.scope(Box::pin(self.connect_and_work())).await else { return };
-            self.pause_after(Err(error)).await;
+            self.record_error_and_pause(Err(error)).await;
         }
     }
 
     async fn connect_and_work(self: &Arc<Self>) -> anyhow::Result<()> {
-        let ledger_name =
-            Ledger::builder(self.ledger_name).timeout(CALL_TIMEOUT).client(&self.configure).connect().await?;
-        let accounts = try_join_all(self.keys.clone().map(|key| ledger_name.account(key))).await?;
+        let ledger =
+            Ledger::builder(self.ledger_name).timeout(CALL_TIMEOUT).client(&self.configure_client).connect().await?;
+        let accounts = try_join_all(self.keys.clone().map(|key| ledger.account(key))).await?;
         let asset = accounts[0].define_asset("BOOKS", "Books", 0).await?;
-        let session = Session { firm: Arc::clone(self), ledger: ledger_name, accounts, asset };
+        let session = Session { firm: Arc::clone(self), ledger, accounts, asset };
         let (writers, has_written) = (Writers::open(&session).await?, AtomicBool::new(false));
         let writing = async {
             join_all((0..WRITER_COUNT).map(|_| async {
                 while let Some(kind) =
                     self.rng.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
                 {
-                    self.pause_after(writers.write(*kind).await).await;
+                    self.record_error_and_pause(writers.write(*kind).await).await;
                 }
             }))
             .await;
             for kind in WriteKind::ALL {
                 while let failed @ Err(_) = writers.write(kind).await {
-                    self.pause_after(failed).await;
+                    self.record_error_and_pause(failed).await;
                 }
             }
             has_written.store(true, Ordering::Relaxed);
@@ -153,7 +153,7 @@ impl Firm {
                 match session.reconcile().await {
                     Ok(()) if is_last => return Ok::<_, Error>(()),
                     Err(error) if error.kind() == ErrorKind::Restored => return Err(error),
-                    result => self.pause_after(result.map_err(Into::into)).await,
+                    result => self.record_error_and_pause(result.map_err(Into::into)).await,
                 }
                 // Occasionally pause for longer than the minimum retention period, so that the reader's cursor is
                 // pruned.
@@ -166,7 +166,7 @@ impl Firm {
         Ok(())
     }
 
-    async fn pause_after(&self, result: anyhow::Result<()>) {
+    async fn record_error_and_pause(&self, result: anyhow::Result<()>) {
         if let Err(error) = result {
             *self.last_error.lock() = format!("{error:#}");
         }

@@ -40,14 +40,14 @@ pub(crate) enum EdgeCaseFault {
 }
 
 #[derive(Debug)]
-pub(crate) struct EdgeClient {
+pub(crate) struct EdgeCaseClient {
     client: Client,
     rng: SeededRng,
     at_limit_per_mille: u32,
     /// The keys of the current case's parties. The first party issues the assets.
     keys: [Key; 2],
     /// One more than the highest log position among the outcomes that this client has received.
-    acknowledged_size: Sequence,
+    acknowledged_log_size: Sequence,
 }
 
 type StepResult<T = ()> = Result<T, EdgeCaseFault>;
@@ -68,7 +68,7 @@ impl EdgeCase {
     }
 }
 
-impl EdgeClient {
+impl EdgeCaseClient {
     /// Creates an edge-case client. `client` must have `sign_observed_head` enabled.
     pub(crate) fn new(client: Client, rng: SeededRng) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl EdgeClient {
             keys: new_keys(&rng),
             rng,
             at_limit_per_mille: AT_LIMIT_PER_MILLE,
-            acknowledged_size: Sequence::default(),
+            acknowledged_log_size: Sequence::default(),
         }
     }
 
@@ -84,16 +84,16 @@ impl EdgeClient {
         self.keys = new_keys(&self.rng);
         let [alice, bob] = self.keys.each_ref().map(Key::party);
         match case {
-            EdgeCase::HugeCommand => self.huge_command(alice, bob).await,
-            EdgeCase::HugeSwap => self.huge_swap(alice, bob).await,
-            EdgeCase::HugeDebt => self.huge_debt(alice, bob).await,
-            EdgeCase::ManyPositions => self.many_positions(alice, bob).await,
-            EdgeCase::ManyAssets => self.many_assets(alice, bob).await,
-            EdgeCase::MixedGroup => self.mixed_group(alice, bob).await,
+            EdgeCase::HugeCommand => self.run_huge_command(alice, bob).await,
+            EdgeCase::HugeSwap => self.run_huge_swap(alice, bob).await,
+            EdgeCase::HugeDebt => self.run_huge_debt(alice, bob).await,
+            EdgeCase::ManyPositions => self.run_many_positions(alice, bob).await,
+            EdgeCase::ManyAssets => self.run_many_assets(alice, bob).await,
+            EdgeCase::MixedGroup => self.run_mixed_group(alice, bob).await,
         }
     }
 
-    async fn huge_command(&mut self, from: Party, to: Party) -> StepResult {
+    async fn run_huge_command(&mut self, from: Party, to: Party) -> StepResult {
         let (asset, held) = (self.asset(0), self.huge_quantity());
         for _ in 0..2 {
             self.commit(|it| it.issue(asset, from, held)).await?;
@@ -107,7 +107,7 @@ impl EdgeClient {
         .await
     }
 
-    async fn huge_swap(&mut self, alice: Party, bob: Party) -> StepResult {
+    async fn run_huge_swap(&mut self, alice: Party, bob: Party) -> StepResult {
         let cash = Leg { payer: alice, receiver: bob, asset: self.asset(0), quantity: self.huge_quantity() };
         let bonds = Leg { payer: bob, receiver: alice, asset: self.asset(1), quantity: self.huge_quantity() };
         let terms = Terms { legs: vec![cash, bonds], nonce: self.rng.next_u64() };
@@ -120,7 +120,7 @@ impl EdgeClient {
         self.commit(|it| it.spend_all(received).redeem(bonds.asset, alice, bonds.quantity)).await.map(drop)
     }
 
-    async fn huge_debt(&mut self, alice: Party, bob: Party) -> StepResult {
+    async fn run_huge_debt(&mut self, alice: Party, bob: Party) -> StepResult {
         let asset = self.asset(0);
         let grant = self.commit(|it| it.grant(asset, alice)).await?[0];
         self.commit(|it| it.under_grant(&grant).transfer(alice, bob, asset, QUANTITY_MAX)).await?;
@@ -130,20 +130,20 @@ impl EdgeClient {
         self.commit(|it| it.spend(debt).spend_all(&repaid).revoke(&grant)).await.map(drop)
     }
 
-    async fn many_positions(&mut self, from: Party, to: Party) -> StepResult {
+    async fn run_many_positions(&mut self, from: Party, to: Party) -> StepResult {
         let Limits { outputs_max, inputs_max, command_inputs_max, .. } = Limits::V1;
         let (asset, count) = (self.asset(0), self.draw_size(outputs_max));
-        let units_each = i128::MAX / units(count);
+        let units_each = i128::MAX / count_to_i128(count);
         let issued =
             self.commit(|it| (0..count).fold(it, |it, _| it.issue(asset, from, Quantity::new(units_each)))).await?;
         let (spent, rest) = issued.split_at(inputs_max.min(count / 2));
-        let sum_of = |positions: usize| Quantity::new(units_each * units(positions));
+        let sum_of = |positions: usize| Quantity::new(units_each * count_to_i128(positions));
         self.commit(|it| it.spend_all(spent).transfer(from, to, asset, sum_of(spent.len()))).await?;
         let quantity = sum_of(rest.len().min(command_inputs_max));
         self.commit_command(Command::Transfer { asset, from, to, quantity }).await
     }
 
-    async fn many_assets(&mut self, payer: Party, receiver: Party) -> StepResult {
+    async fn run_many_assets(&mut self, payer: Party, receiver: Party) -> StepResult {
         let Limits { supply_max, references_max, legs_max, .. } = Limits::V1;
         let leg = |number| Leg { payer, receiver, asset: self.asset(number), quantity: self.huge_quantity() };
         let legs: Vec<Leg> = (0..self.draw_size(supply_max.min(references_max).min(legs_max))).map(leg).collect();
@@ -160,7 +160,7 @@ impl EdgeClient {
 
     /// Submits an atomic group in which every third transaction is a command that spends the funds issued by the two
     /// before it.
-    async fn mixed_group(&mut self, from: Party, to: Party) -> StepResult {
+    async fn run_mixed_group(&mut self, from: Party, to: Party) -> StepResult {
         let (asset, mut members) = (self.asset(0), Vec::new());
         for number in 0..self.draw_size(Limits::V1.group_members_max) {
             members.push(match number % 3 {
@@ -225,7 +225,7 @@ impl EdgeClient {
         let outcomes = self.client.submit_group(&signed).await;
         for outcome in &outcomes {
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = outcome {
-                self.acknowledged_size = self.acknowledged_size.max(record.sequence.plus(1));
+                self.acknowledged_log_size = self.acknowledged_log_size.max(record.sequence.plus(1));
             }
             // Treat a rejection as a violation unless a delay can cause it. The log replay checks whether such
             // rejections were justified.
@@ -243,11 +243,11 @@ impl EdgeClient {
 
     fn check_head(&self, member: &Prepared) -> StepResult {
         let size = member.body().seen_head.map(|head| head.size);
-        if member.required_signers().len() != 1 || size >= Some(self.acknowledged_size) {
+        if member.required_signers().len() != 1 || size >= Some(self.acknowledged_log_size) {
             return Ok(());
         }
         let message =
-            format!("the SDK signed a head of size {size:?} after outcomes up to size {}", self.acknowledged_size);
+            format!("the SDK signed a head of size {size:?} after outcomes up to size {}", self.acknowledged_log_size);
         Err(EdgeCaseFault::Violated(PropertyViolation::new(Property::RealTime, message)))
     }
 }
@@ -265,7 +265,7 @@ fn new_keys(rng: &SeededRng) -> [Key; 2] {
     [(); 2].map(|()| Key::from_seed(rng.key_seed()))
 }
 
-fn units(count: usize) -> i128 {
+fn count_to_i128(count: usize) -> i128 {
     i128::try_from(count).expect("a count fits in 128 bits")
 }
 
@@ -280,11 +280,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_case_commits_at_the_limits() {
+    async fn every_edge_case_commits_at_the_maximum_allowed_size() {
         let ledger = LocalLedger::new("edges");
         let client = ledger.client_builder().node(ledger.node()).sign_observed_head(true);
         let client = client.connect().expect("there is a node");
-        let mut edges = EdgeClient { at_limit_per_mille: 1_000, ..EdgeClient::new(client, SeededRng::new(1)) };
+        let mut edges = EdgeCaseClient { at_limit_per_mille: 1_000, ..EdgeCaseClient::new(client, SeededRng::new(1)) };
         for case in EdgeCase::ALL {
             let result = Box::pin(edges.run(case)).await;
             assert!(result.is_ok(), "{case:?}: {result:?}");

@@ -33,9 +33,9 @@ const POSITIONS_MAX: usize = 60;
 const REGISTER_COUNT: u64 = 3;
 /// The default validity period of a transaction. It outlasts any simulation, even with clock skew. A ledger that prunes
 /// its history may need a shorter period.
-pub(super) const VALIDITY: Duration = Duration::from_secs(3_600);
+pub(super) const DEFAULT_VALIDITY: Duration = Duration::from_secs(3_600);
 /// The initial quantity of the hot position, the single position that all clients compete to pay from.
-const HOT_QUANTITY: i128 = 1_000_000_000;
+const HOT_POSITION_QUANTITY: i128 = 1_000_000_000;
 
 /// The parties, assets and known outputs from which clients build transactions. Clones share the state.
 #[derive(Debug, Clone)]
@@ -48,11 +48,11 @@ pub struct WorkloadMarket {
     /// The minimum log size of a head that a transaction may cite as its `seen_head`. Earlier heads are ignored.
     head_size_min: Sequence,
     pub(crate) has_references: bool,
-    pub(crate) has_joint_commands: bool,
+    pub(crate) has_multi_signer_commands: bool,
     pub(super) keys: Arc<Vec<SigningKey>>,
     pub(super) assets: Arc<Vec<AssetType>>,
-    registers: Arc<Vec<SigningKey>>,
-    hot_key: SigningKey,
+    register_keys: Arc<Vec<SigningKey>>,
+    hot_position_key: SigningKey,
     state: Arc<Mutex<MarketState>>,
 }
 
@@ -66,7 +66,7 @@ struct MarketState {
     /// winner's transaction id, and looks up the new position here.
     competing_outputs: BTreeMap<TransactionId, Position>,
     last_seen_head: Option<SeenHead>,
-    nonce: u64,
+    last_nonce: u64,
     /// The terms of the most recent settle command, saved so that they can be submitted again.
     last_terms: Option<Terms>,
 }
@@ -93,14 +93,14 @@ impl WorkloadMarket {
             rng: rng.clone(),
             clock,
             identity,
-            validity: VALIDITY,
+            validity: DEFAULT_VALIDITY,
             head_size_min: Sequence::default(),
             has_references: true,
-            has_joint_commands: true,
+            has_multi_signer_commands: true,
             keys: Arc::new(keys),
             assets: Arc::new(assets),
-            registers: Arc::new((0..REGISTER_COUNT).map(|_| SigningKey::from_seed(rng.key_seed())).collect()),
-            hot_key: SigningKey::from_seed(rng.key_seed()),
+            register_keys: Arc::new((0..REGISTER_COUNT).map(|_| SigningKey::from_seed(rng.key_seed())).collect()),
+            hot_position_key: SigningKey::from_seed(rng.key_seed()),
             state: Arc::default(),
         }
     }
@@ -125,7 +125,7 @@ impl WorkloadMarket {
     /// Disables commands with several signers, which a private ledger refuses.
     #[must_use]
     pub fn for_private_ledger(self) -> Self {
-        Self { has_joint_commands: false, ..self }
+        Self { has_multi_signer_commands: false, ..self }
     }
 
     /// Adapts the market to the `settings` of a ledger that is already running. Transactions will not cite heads before
@@ -134,12 +134,13 @@ impl WorkloadMarket {
     pub fn for_running_ledger(self, start: &Head, settings: &GovernedSettings) -> Self {
         // A transaction must not outlive the retention period. Using half of the period leaves room for clock
         // differences.
-        let validity =
-            settings.keep_history_ms.map_or(VALIDITY, |keep_ms| VALIDITY.min(Duration::from_millis(keep_ms / 2)));
+        let validity = settings
+            .keep_history_ms
+            .map_or(DEFAULT_VALIDITY, |keep_ms| DEFAULT_VALIDITY.min(Duration::from_millis(keep_ms / 2)));
         Self {
             head_size_min: start.size,
             validity,
-            has_joint_commands: !settings.is_private,
+            has_multi_signer_commands: !settings.is_private,
             ..self.for_protocol(settings.protocol)
         }
     }
@@ -167,32 +168,32 @@ impl WorkloadMarket {
 
     /// Returns the parties whose single position serves as a register for the linearizability check.
     pub fn registers(&self) -> BTreeSet<Party> {
-        self.registers.iter().map(SigningKey::party).collect()
+        self.register_keys.iter().map(SigningKey::party).collect()
     }
 
     /// Picks a random party whose holdings a client can read: a trading party, or a register of the linearizability
     /// check.
     pub fn random_holder(&self) -> Party {
-        let register = self.rng.pick(&self.registers).map(SigningKey::party);
+        let register = self.rng.pick(&self.register_keys).map(SigningKey::party);
         if self.rng.chance(400) { register.unwrap_or_else(|| self.random_party()) } else { self.random_party() }
     }
 
     /// Returns the transactions that issue the positions that clients compete to spend. Commit them before any other
     /// transaction.
     pub fn setup_transactions(&self) -> Vec<Transaction> {
-        let registers = self.registers.iter().map(|key| self.issue_to(key.party(), Quantity::new(1)));
-        registers.chain([self.issue_to(self.hot_key.party(), Quantity::new(HOT_QUANTITY))]).collect()
+        let registers = self.register_keys.iter().map(|key| self.issue_to(key.party(), Quantity::new(1)));
+        registers.chain([self.issue_to(self.hot_position_key.party(), Quantity::new(HOT_POSITION_QUANTITY))]).collect()
     }
 
     /// Picks a random register of the linearizability check, and returns its last known position.
     pub(super) fn random_register(&self) -> Option<(Origin, Position)> {
-        let party = self.rng.pick(&self.registers)?.party();
+        let party = self.rng.pick(&self.register_keys)?.party();
         self.state.lock().contended_positions.get(&party).copied()
     }
 
     /// Returns the last known state of the hot position, the single position that all clients compete to pay from.
     pub(super) fn hot_position(&self) -> Option<(Origin, Position)> {
-        self.state.lock().contended_positions.get(&self.hot_key.party()).copied()
+        self.state.lock().contended_positions.get(&self.hot_position_key.party()).copied()
     }
 
     /// Records a transaction that competes for a contended position, and the position that it would create.
@@ -201,12 +202,12 @@ impl WorkloadMarket {
     }
 
     /// Returns the log size of the last head that a client has observed, or 0 if there is none.
-    pub fn seen_size(&self) -> Sequence {
+    pub fn last_seen_log_size(&self) -> Sequence {
         self.last_seen_head().map(|seen| seen.size).unwrap_or_default()
     }
 
     pub(crate) fn key_of(&self, party: &Party) -> Option<&SigningKey> {
-        let all = self.keys.iter().chain(self.registers.iter()).chain([&self.hot_key]);
+        let all = self.keys.iter().chain(self.register_keys.iter()).chain([&self.hot_position_key]);
         all.into_iter().find(|key| key.party() == *party)
     }
 
@@ -240,12 +241,12 @@ impl WorkloadMarket {
 
     pub(super) fn next_nonce(&self) -> u64 {
         let mut state = self.state.lock();
-        state.nonce += 1;
-        state.nonce
+        state.last_nonce += 1;
+        state.last_nonce
     }
 
     /// Returns `terms`, or sometimes the previous terms, which may have settled already.
-    pub(super) fn maybe_repeat(&self, terms: Terms) -> Terms {
+    pub(super) fn maybe_repeat_terms(&self, terms: Terms) -> Terms {
         let mut state = self.state.lock();
         match state.last_terms.take().filter(|_| terms.nonce.is_multiple_of(3)) {
             Some(last) => last,
@@ -268,7 +269,7 @@ impl WorkloadMarket {
     pub fn record_outcomes(&self, members: &[Transaction], outcomes: &[Option<ReportedOutcome>]) {
         for (member, reported) in members.iter().zip(outcomes) {
             if let Some(ReportedOutcome::Sequenced(record)) = reported {
-                self.update_contended(member, &record.outcome);
+                self.update_contended_position(member, &record.outcome);
             }
             if let Some(ReportedOutcome::Sequenced(record)) = reported
                 && let (RecordedOutcome::Committed { .. }, Intent::Movements(movements)) =
@@ -285,7 +286,7 @@ impl WorkloadMarket {
 
     /// Updates the cached position after a race to spend it. The new position is the output of `member` if it
     /// committed, or of the winning transaction that its rejection identifies.
-    fn update_contended(&self, member: &Transaction, outcome: &RecordedOutcome) {
+    fn update_contended_position(&self, member: &Transaction, outcome: &RecordedOutcome) {
         let mut state = self.state.lock();
         let (winner, created) = match outcome {
             RecordedOutcome::Committed { .. } => (member.id(), first_position(member)),
@@ -308,7 +309,7 @@ impl WorkloadMarket {
     }
 
     fn is_contended(&self, party: &Party) -> bool {
-        self.hot_key.party() == *party || self.registers.iter().any(|key| key.party() == *party)
+        self.hot_position_key.party() == *party || self.register_keys.iter().any(|key| key.party() == *party)
     }
 
     fn record_output(&self, origin: Origin, contract: &Contract, terms: Option<&Terms>) {

@@ -27,7 +27,7 @@ use crate::check::{CheckResults, Property};
 use crate::history::policies::PolicyHistory;
 use accounts::Trader;
 pub(crate) use connection::{PolicyConnection, PolicyEnvironment};
-pub(crate) use owner::{Owner, OwnerStep};
+pub(crate) use owner::{OwnerStep, PolicyOwner};
 
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(400);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ impl PolicyWorkload {
     pub(crate) async fn start(environment: PolicyEnvironment) -> anyhow::Result<Self> {
         let connection = Box::pin(PolicyConnection::open(environment)).await?;
         let (mut tasks, mut traders) = (JoinSet::new(), Vec::new());
-        let owners = [(); 2].map(|()| Owner::new(&connection));
+        let owners = [(); 2].map(|()| PolicyOwner::new(&connection));
         for owner in &owners {
             let opened = timeout(START_TIMEOUT, Box::pin(Trader::open(&connection, owner))).await;
             traders.push(opened.context("funding a party timed out")??);
@@ -57,7 +57,7 @@ impl PolicyWorkload {
             tasks.spawn(keep_rotating(Arc::clone(&connection), owner, 0));
         }
         tasks.spawn(traders[0].clone().keep_swapping(traders[1].clone()));
-        tasks.spawn(keep_rotating(Arc::clone(&connection), Owner::new(&connection), 300));
+        tasks.spawn(keep_rotating(Arc::clone(&connection), PolicyOwner::new(&connection), 300));
         tasks.spawn(keep_trying_old_keys(Arc::clone(&connection)));
         Ok(Self { connection, tasks })
     }
@@ -101,12 +101,12 @@ impl PolicyWorkload {
 
 /// Runs random [`OwnerStep`]s until the workload stops, and then one key recovery. After each step, `owner` is replaced
 /// by a new party with probability `replaced_per_mille`.
-async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, replaced_per_mille: u32) {
+async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: PolicyOwner, replaced_per_mille: u32) {
     while let Some(&step) = connection.rng.pick(&OwnerStep::ALL).filter(|_| connection.is_running()) {
         sleep(connection.rng.duration_between(&THINK_TIME)).await;
         Box::pin(owner.run_step(step)).await;
         if connection.rng.chance(replaced_per_mille) {
-            owner = Owner::new(&connection);
+            owner = PolicyOwner::new(&connection);
         }
     }
     Box::pin(owner.run_step(OwnerStep::Recover)).await;

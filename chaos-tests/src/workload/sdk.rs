@@ -33,7 +33,7 @@ use pool::{ClientPool, HOSTS, RETRY_PAUSE};
 use scenarios::{SYMBOLS, Scenarios};
 
 /// Number of scenarios that run concurrently.
-const WORKERS: usize = 5;
+const WORKER_COUNT: usize = 5;
 /// The minimum number of scenarios per worker, so that a run has enough calls to check even on a slow machine or after
 /// a long outage.
 const SCENARIOS_MIN: usize = 6;
@@ -63,7 +63,8 @@ impl SdkApplications {
         let accounts = [&issuer, &first, &second].into_iter().cloned().zip(seeds.map(hex::encode));
         let pool = Arc::new(ClientPool::new(environment, rng.fork(), accounts.collect()));
         let (traders, references) = ([first, second], AtomicU64::new(1));
-        let scenarios = Arc::new(Scenarios { pool, rng, clock, issuer, traders, merchant, next_reference: references });
+        let scenarios =
+            Arc::new(Scenarios { pool, rng, clock, issuer, traders, merchant, next_reference_number: references });
         let applications = Self { parties, scenarios, is_stopping: Arc::default() };
         let prepared = timeout(START_TIMEOUT, applications.prepare()).await;
         prepared.with_context(|| format!("the drivers did not issue the initial funds within {START_TIMEOUT:?}"))??;
@@ -77,7 +78,7 @@ impl SdkApplications {
             for symbol in SYMBOLS {
                 let definition =
                     json!({ "op": "define_asset", "account": issuer, "symbol": symbol, "name": symbol, "decimals": 2 });
-                process.set_up(definition).await?;
+                process.send_setup_request(definition).await?;
             }
         }
         self.scenarios.fund().await;
@@ -91,11 +92,12 @@ impl SdkApplications {
         drop(self.scenarios.pool.tasks.spawn(async move {
             let [have_faults_ended, has_work_ended] = [false; 2].map(AtomicBool::new);
             let injecting = async {
-                inject(&scenarios, faults, &is_stopping).await;
+                inject_faults(&scenarios, faults, &is_stopping).await;
                 have_faults_ended.store(true, Ordering::Relaxed);
             };
             let working = async {
-                join_all((0..WORKERS).map(|_| run_scenarios(&scenarios, [&is_stopping, &have_faults_ended]))).await;
+                join_all((0..WORKER_COUNT).map(|_| run_scenarios(&scenarios, [&is_stopping, &have_faults_ended])))
+                    .await;
                 has_work_ended.store(true, Ordering::Relaxed);
             };
             let reading =
@@ -111,7 +113,7 @@ impl SdkApplications {
         while pool.tasks.running() > 0 && pool.unexpected_failure.get().is_none() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
         }
-        findings.count_checks(Property::Recovery, WORKERS + self.scenarios.traders.len());
+        findings.count_checks(Property::Recovery, WORKER_COUNT + self.scenarios.traders.len());
         if let Some(crash) = pool.unexpected_failure.get() {
             findings.record_violation(Property::NoUnexpectedExits, format!("an application failed: {crash}"));
         } else if pool.tasks.running() > 0 {
@@ -133,7 +135,7 @@ impl Drop for SdkApplications {
 }
 
 /// Injects each fault once, and then random faults.
-async fn inject(scenarios: &Scenarios, faults: &[ClientFault], is_stopping: &AtomicBool) {
+async fn inject_faults(scenarios: &Scenarios, faults: &[ClientFault], is_stopping: &AtomicBool) {
     let (rng, mut first_round) = (scenarios.rng.fork(), faults.iter());
     let draw = || rng.pick(faults).filter(|_| !is_stopping.load(Ordering::Relaxed));
     while let Some(fault) = first_round.next().or_else(draw) {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property};
 use crate::rng::SeededRng;
-use books::SwapBooks;
+use books::SwapModel;
 use cheat::CheatingCounterparty;
 
 /// The SDK strategies under test. Each strategy has its own party.
@@ -56,7 +56,7 @@ pub(crate) struct SwapTraders {
     joint_groups: Vec<(Vec<Party>, JointSwaps)>,
     cheater: CheatingCounterparty,
     assets: [AssetType; 2],
-    books: Mutex<SwapBooks>,
+    model: Mutex<SwapModel>,
 }
 
 impl SwapTraders {
@@ -88,8 +88,8 @@ impl SwapTraders {
             let group = traders.iter().cycle().skip(first).take(size).map(|trader| trader.swapper.clone());
             joint_groups.push((group.clone().map(|swapper| swapper.party()).collect(), JointSwaps::open(group)?));
         }
-        let books = Mutex::new(SwapBooks::new(traders.iter().map(|trader| trader.swapper.party())));
-        Ok(Arc::new(Self { client, rng, traders, joint_groups, cheater, assets, books }))
+        let model = Mutex::new(SwapModel::new(traders.iter().map(|trader| trader.swapper.party())));
+        Ok(Arc::new(Self { client, rng, traders, joint_groups, cheater, assets, model }))
     }
 
     /// Runs random swaps while `is_running` returns true.
@@ -125,7 +125,7 @@ impl SwapTraders {
             Leg { payer: *payer, receiver: *receiver, asset: *asset, quantity }
         };
         let terms = Terms { legs: payments.map(leg).collect(), nonce: self.rng.next_u64() };
-        self.books.lock().record_agreement(&terms);
+        self.model.lock().record_agreement(&terms);
         terms
     }
 
@@ -134,7 +134,7 @@ impl SwapTraders {
         let number = if terms.nonce.is_multiple_of(16) { terms.nonce % 3 } else { terms.nonce };
         let reference: SettlementReference =
             format!("S-{number}").parse().expect("a letter and digits are a reference");
-        self.books.lock().record_reference(terms, party, reference.clone());
+        self.model.lock().record_reference(terms, party, reference.clone());
         reference
     }
 
@@ -157,9 +157,9 @@ impl SwapTraders {
             Some((!abandons).then_some(open)?.settle(&acceptance).ok()?.await)
         };
         let (accepted, submitted) = join(accepted, submitted).await;
-        let mut books = self.books.lock();
+        let mut model = self.model.lock();
         for result in submitted.iter().chain([&accepted]) {
-            books.record_result(terms, Some(acceptance.transaction()), result.as_ref());
+            model.record_result(terms, Some(acceptance.transaction()), result.as_ref());
         }
         accepted.is_ok() && submitted.is_some_and(|result| result.is_ok())
     }
@@ -171,7 +171,7 @@ impl SwapTraders {
         let Some(acceptance) = self.cheater.respond(&context, open.offer(), &self.rng) else { return };
         if let Ok(submitted) = open.settle(&acceptance) {
             let result = submitted.await;
-            self.books.lock().record_result(&terms, Some(acceptance.transaction()), result.as_ref());
+            self.model.lock().record_result(&terms, Some(acceptance.transaction()), result.as_ref());
         }
     }
 
@@ -188,7 +188,7 @@ impl SwapTraders {
         }
         for (settlement, terms) in pending {
             let result = settlement.await.map_err(|fault| fault.reason);
-            self.books.lock().record_result(&terms, None, result.as_ref());
+            self.model.lock().record_result(&terms, None, result.as_ref());
         }
     }
 
@@ -223,6 +223,6 @@ impl SwapTraders {
     /// Compares the traders' records with the committed transactions. Transactions at or after log position `log_size`
     /// may have been resubmitted after the run, so they do not contradict a reported failure.
     pub(crate) fn check(&self, committed: &[(Sequence, Body)], log_size: Sequence, findings: &mut CheckResults) {
-        self.books.lock().check(committed, log_size, findings);
+        self.model.lock().check(committed, log_size, findings);
     }
 }

@@ -9,12 +9,12 @@ use ledger::{
 };
 use seams::saturating;
 
-use super::market::{FundedTerms, VALIDITY, WorkloadMarket};
+use super::market::{DEFAULT_VALIDITY, FundedTerms, WorkloadMarket};
 
 /// The validity period of the few transactions that are intended to expire.
 const SHORT_VALIDITY: Duration = Duration::from_millis(1_500);
-/// One in every `REFERENCED_EVERY` payments or proposals has a reference.
-const REFERENCED_EVERY: u64 = 7;
+/// One in every `REFERENCE_INTERVAL` payments or proposals has a reference.
+const REFERENCE_INTERVAL: u64 = 7;
 /// The number of distinct references per party. It is small, so that references repeat, including across snapshots and
 /// pruning.
 const REFERENCES_PER_PARTY: u64 = 8;
@@ -84,13 +84,13 @@ const TRADE_MIX: [TradeKind; 31] = [
 
 impl WorkloadMarket {
     /// Draws a client's next submission, or several submissions that race each other.
-    pub fn draw(&self) -> Vec<Vec<Transaction>> {
-        self.draw_from(&TRADE_MIX)
+    pub fn draw_submissions(&self) -> Vec<Vec<Transaction>> {
+        self.draw_submissions_from(&TRADE_MIX)
     }
 
     /// Draws a client's next submissions from `kinds` only. A kind that is listed twice is drawn twice as often.
     #[must_use]
-    pub fn draw_from(&self, kinds: &[TradeKind]) -> Vec<Vec<Transaction>> {
+    pub fn draw_submissions_from(&self, kinds: &[TradeKind]) -> Vec<Vec<Transaction>> {
         let single = |body: Option<Body>| body.map(|body| vec![vec![self.sign(body)]]);
         let drawn = match self.rng.pick(kinds).copied().unwrap_or(TradeKind::Issue) {
             TradeKind::Issue => None,
@@ -101,7 +101,7 @@ impl WorkloadMarket {
             TradeKind::Propose => single(self.propose()),
             TradeKind::Settle => single(self.settle()),
             TradeKind::ReturnAllocation => single(self.return_allocation()),
-            TradeKind::Group => self.group(),
+            TradeKind::Group => self.atomic_group(),
             TradeKind::Command => single(Some(self.command())),
             TradeKind::Forgery => self.transfer().map(|transfer| vec![vec![self.with_invalid_signatures(transfer)]]),
         };
@@ -116,7 +116,7 @@ impl WorkloadMarket {
     /// Builds a transaction that issues one unit to each of `receivers` new parties. Their random ids keep the
     /// transaction large even after compression.
     #[must_use]
-    pub fn wide_issue(&self, receivers: u16) -> Transaction {
+    pub fn issue_to_many(&self, receivers: u16) -> Transaction {
         let asset = self.random_asset();
         let position =
             |_| Position { asset, owner: Party::from_bytes(self.rng.key_seed()), quantity: Quantity::new(1) };
@@ -148,7 +148,7 @@ impl WorkloadMarket {
     fn replace_register(&self) -> Option<Transaction> {
         let (origin, position) = self.random_register()?;
         let outputs = vec![Contract::Position(position)];
-        let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
+        let movements = Movements { inputs: vec![position_input(origin, position)], outputs, ..Movements::default() };
         let transaction = self.sign(self.body(vec![position.owner], Intent::Movements(movements)));
         self.record_competitor(transaction.id(), position);
         Some(transaction)
@@ -162,7 +162,7 @@ impl WorkloadMarket {
         let rest = Position { quantity: position.quantity.checked_sub(one)?, ..position };
         let paid = Position { owner: self.random_party(), quantity: one, ..position };
         let outputs = vec![Contract::Position(rest), Contract::Position(paid)];
-        let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
+        let movements = Movements { inputs: vec![position_input(origin, position)], outputs, ..Movements::default() };
         let transaction = self.sign(self.body(vec![position.owner], Intent::Movements(movements)));
         self.record_competitor(transaction.id(), rest);
         Some(transaction)
@@ -181,7 +181,7 @@ impl WorkloadMarket {
         let paid = self.random_part_of(position.quantity);
         let mut outputs = vec![Contract::Position(Position { owner: to, quantity: paid, ..position })];
         outputs.extend(change_output(&position, paid));
-        let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
+        let movements = Movements { inputs: vec![position_input(origin, position)], outputs, ..Movements::default() };
         self.body(vec![position.owner], Intent::Movements(movements))
     }
 
@@ -211,8 +211,8 @@ impl WorkloadMarket {
             Leg { payer: counterparty, receiver: payer, asset, quantity: price },
         ];
         let terms = Terms { legs, nonce: self.next_nonce() };
-        let lifetimes = [Duration::from_secs(2), Duration::from_secs(10), VALIDITY];
-        let lifetime = self.rng.pick(&lifetimes).copied().unwrap_or(VALIDITY);
+        let lifetimes = [Duration::from_secs(2), Duration::from_secs(10), DEFAULT_VALIDITY];
+        let lifetime = self.rng.pick(&lifetimes).copied().unwrap_or(DEFAULT_VALIDITY);
         let allocation = Allocation {
             terms: terms.id(),
             leg: 0,
@@ -225,7 +225,7 @@ impl WorkloadMarket {
         let mut outputs = vec![Contract::Allocation(allocation)];
         outputs.extend(change_output(&position, quantity));
         let movements = Movements {
-            inputs: vec![spend(origin, position)],
+            inputs: vec![position_input(origin, position)],
             outputs,
             terms: vec![TermsEntry { action: TermsAction::Propose, terms }],
             ..Movements::default()
@@ -253,7 +253,7 @@ impl WorkloadMarket {
         let locked = Input { origin, contract: Contract::Allocation(allocation), unlock: Unlock::Settle };
         let signers = vec![second_leg.payer];
         let movements = Movements {
-            inputs: vec![locked, spend(funds, position)],
+            inputs: vec![locked, position_input(funds, position)],
             outputs,
             terms: vec![TermsEntry { action: TermsAction::Settle, terms: terms.clone() }],
             ..Movements::default()
@@ -283,9 +283,9 @@ impl WorkloadMarket {
     }
 
     /// Two transfers in an atomic group; in half of the cases the second spends an output of the first.
-    fn group(&self) -> Option<Vec<Vec<Transaction>>> {
+    fn atomic_group(&self) -> Option<Vec<Vec<Transaction>>> {
         let first = self.transfer()?;
-        let second = if self.rng.chance(500) { self.spend_pending(&first)? } else { self.transfer()? };
+        let second = if self.rng.chance(500) { self.spend_uncommitted_output(&first)? } else { self.transfer()? };
         let mut bodies = vec![first, second];
         let group = AtomicGroupId::of(&bodies.iter().map(Body::id).collect::<Vec<_>>());
         bodies.iter_mut().for_each(|body| body.atomic = Some(group));
@@ -293,7 +293,7 @@ impl WorkloadMarket {
     }
 
     /// Pays out of the first output of a transfer that is not committed yet.
-    fn spend_pending(&self, transfer: &Body) -> Option<Body> {
+    fn spend_uncommitted_output(&self, transfer: &Body) -> Option<Body> {
         let Intent::Movements(movements) = &transfer.intent else { return None };
         let Contract::Position(received) = *movements.outputs.first()? else { return None };
         let origin = Origin { transaction: transfer.id(), index: 0 };
@@ -305,13 +305,13 @@ impl WorkloadMarket {
         let to = self.random_party_except(from);
         let (asset, other) = (self.random_asset(), self.random_asset());
         let quantity = |max: u64| Quantity::new(i128::from(self.rng.between(1..=max)));
-        if self.rng.chance(700) || !self.has_joint_commands {
+        if self.rng.chance(700) || !self.has_multi_signer_commands {
             let command = Command::Transfer { asset, from, to, quantity: quantity(500) };
             return self.body(vec![from], Intent::Command(command));
         }
         let leg = |payer, receiver, asset, quantity| Leg { payer, receiver, asset, quantity };
         let legs = vec![leg(from, to, asset, quantity(50)), leg(to, from, other, quantity(50))];
-        let terms = self.maybe_repeat(Terms { legs, nonce: self.next_nonce() });
+        let terms = self.maybe_repeat_terms(Terms { legs, nonce: self.next_nonce() });
         let signers = terms.parties().into_iter().collect();
         self.body(signers, Intent::Command(Command::Settle { terms }))
     }
@@ -333,7 +333,7 @@ impl WorkloadMarket {
     }
 
     fn with_optional_reference(&self, mut body: Body, target: ReferenceTarget) -> Body {
-        let is_due = self.has_references && body.nonce.is_multiple_of(REFERENCED_EVERY);
+        let is_due = self.has_references && body.nonce.is_multiple_of(REFERENCE_INTERVAL);
         if let Some(&party) = body.signers.first().filter(|_| is_due) {
             let reference = format!("R-{}", body.nonce % REFERENCES_PER_PARTY)
                 .parse()
@@ -362,7 +362,7 @@ impl WorkloadMarket {
     }
 }
 
-fn spend(origin: Origin, position: Position) -> Input {
+fn position_input(origin: Origin, position: Position) -> Input {
     Input { origin, contract: Contract::Position(position), unlock: Unlock::Owner }
 }
 

@@ -6,24 +6,24 @@ use chaos_tests::{SimulationOptions, simulate};
 
 use crate::simulation::{seed_count, simulate_many};
 
-fn with_archive(seed: u64) -> SimulationOptions {
-    SimulationOptions { archive: true, ..SimulationOptions::new(seed) }
+fn archive_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { runs_archive: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn the_archive_stays_complete_and_a_seed_is_reproducible() {
-    let report = simulate(&with_archive(1));
+    let report = simulate(&archive_options(1));
     assert!(report.has_passed(), "{report}");
     for property in [Property::GaplessProofs, Property::CompleteHistory, Property::Attestations] {
         assert!(report.findings.check_count(property) > 0, "{}: {report}", property.label());
     }
-    assert_eq!(report.trace_hash, simulate(&with_archive(1)).trace_hash);
+    assert_eq!(report.trace_hash, simulate(&archive_options(1)).trace_hash);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_archive_stays_complete_through_every_kind_of_recovery() {
-    let reports = simulate_many(seed_count().div_ceil(4), &with_archive(1));
+    let reports = simulate_many(seed_count().div_ceil(4), &archive_options(1));
     for tally in [
         "a key succeeds another",
         "a key starts without a predecessor",

@@ -103,18 +103,18 @@ fn clusters_commit_during_sustained_faults() {
     }
 }
 
-pub(crate) fn with_impairments(seed: u64) -> SimulationOptions {
-    SimulationOptions { impairments: true, steps: 1, ..SimulationOptions::new(seed) }
+pub(crate) fn impairment_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { injects_impairments: true, steps: 1, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn clusters_commit_during_generated_impairments() {
-    let reports = simulate_many(4, &with_impairments(1));
+    let reports = simulate_many(4, &impairment_options(1));
     assert!(reports.iter().any(|report| report.tallies.contains_key("impairments with a working majority")));
 }
 
 #[test]
-fn the_required_progress_follows_from_the_properties() {
+fn required_progress_is_derived_from_link_and_node_impairments() {
     let (all, none) = ([1, 2, 3], FlowProperties::default());
     let links = |to: &[u64], properties| Impairments {
         rules: vec![FlowRule::between(&all, to, properties)],
@@ -140,7 +140,7 @@ fn the_required_progress_follows_from_the_properties() {
     ] {
         let expected = RequiredProgress {
             working_majority: majority.map(Vec::from),
-            allowance: SECOND * allowance,
+            stall_allowance: SECOND * allowance,
             elections_max,
         };
         assert_eq!(RequiredProgress::from_impairments(&impairments, &all, 1, 64_000), expected, "{impairments}");

@@ -35,7 +35,7 @@ pub(crate) struct Detection {
 
 impl BugSearch {
     /// Returns whether `violation` is the violation that the injected bug is expected to cause.
-    fn is_intended(&self, report: &SeedReport, violation: &PropertyViolation) -> bool {
+    fn is_expected_violation(&self, report: &SeedReport, violation: &PropertyViolation) -> bool {
         if violation.property != Property::NoUnexpectedExits {
             return self.expected_properties.contains(&violation.property)
                 && violation.description.contains(self.expected_message);
@@ -59,7 +59,8 @@ impl BugSearch {
         );
         (1..=self.seeds_max).find_map(|seed| {
             let report = (self.simulate)(seed);
-            let violation = report.violations().iter().find(|violation| self.is_intended(&report, violation)).cloned();
+            let violation =
+                report.violations().iter().find(|violation| self.is_expected_violation(&report, violation)).cloned();
             violation.map(|violation| Detection { seed, violation, report })
         })
     }

@@ -4,18 +4,18 @@ use chaos_tests::{SeedReport, SimulationOptions, simulate};
 
 use crate::simulation::{seed_count, simulate_many};
 
-pub(crate) fn with_settlement_day(seed: u64) -> SimulationOptions {
-    SimulationOptions { settlement_day: true, ..SimulationOptions::new(seed) }
+pub(crate) fn settlement_day_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { runs_settlement_day: true, ..SimulationOptions::new(seed) }
 }
 
-fn tally(reports: &[SeedReport], label: &str) -> u64 {
+fn sum_tallies(reports: &[SeedReport], label: &str) -> u64 {
     reports.iter().filter_map(|report| report.tallies.get(label)).sum()
 }
 
 #[test]
 #[ignore = "long"]
-fn queued_instructions_settle_once_as_written_and_on_time_through_crashes() {
-    let reports = simulate_many(seed_count().div_ceil(4), &with_settlement_day(1));
+fn queued_instructions_settle_once_correctly_and_on_time_despite_crashes() {
+    let reports = simulate_many(seed_count().div_ceil(4), &settlement_day_options(1));
     for (label, minimum) in [
         ("an instruction settles", 100),
         ("an instruction settles after a shortfall", 30),
@@ -41,21 +41,23 @@ fn queued_instructions_settle_once_as_written_and_on_time_through_crashes() {
         ("a marker binds after earlier ones were pruned", 1),
         ("a settlement despite a stop is reported", 1),
     ] {
-        assert!(tally(&reports, label) >= minimum, "{label}: {} times", tally(&reports, label));
+        assert!(sum_tallies(&reports, label) >= minimum, "{label}: {} times", sum_tallies(&reports, label));
     }
-    assert!(reports.iter().map(|report| report.faults).sum::<u64>() >= 50);
+    assert!(reports.iter().map(|report| report.fault_count).sum::<u64>() >= 50);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_settlement_day_passes_on_a_private_ledger() {
-    let reports =
-        simulate_many(seed_count().div_ceil(12), &SimulationOptions { private: true, ..with_settlement_day(101) });
-    assert!(tally(&reports, "a trade settles between two desks") > 0);
+    let reports = simulate_many(
+        seed_count().div_ceil(12),
+        &SimulationOptions { is_private: true, ..settlement_day_options(101) },
+    );
+    assert!(sum_tallies(&reports, "a trade settles between two desks") > 0);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_settlement_day_seed_is_reproducible() {
-    assert_eq!(simulate(&with_settlement_day(1)).trace_hash, simulate(&with_settlement_day(1)).trace_hash);
+    assert_eq!(simulate(&settlement_day_options(1)).trace_hash, simulate(&settlement_day_options(1)).trace_hash);
 }

@@ -10,7 +10,7 @@ use seams::sync::Mutex;
 use storage::{KvChanges, KvStore, LogBatch, LogEngine, MetaKey, StorageFault, Table, WriteOptions, conformance};
 
 /// Returns a function that gets or creates a simulated disk by name. The same name always returns the same disk.
-fn disks() -> impl Fn(&str) -> SimDisk {
+fn disk_factory() -> impl Fn(&str) -> SimDisk {
     let world = Simulation::new(1, false);
     let disks: Mutex<BTreeMap<String, SimDisk>> = Mutex::default();
     move |name| {
@@ -20,15 +20,15 @@ fn disks() -> impl Fn(&str) -> SimDisk {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_simulated_log_conforms() {
-    let disks = disks();
-    conformance::log_engine(&|name| -> Arc<dyn LogEngine> { disks(name).open().0 }).await;
+async fn the_simulated_log_passes_the_conformance_suite() {
+    let disks = disk_factory();
+    conformance::run_log_engine_tests(&|name| -> Arc<dyn LogEngine> { disks(name).open().0 }).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_simulated_store_conforms() {
-    let disks = disks();
-    conformance::kv_store(&|name| -> Arc<dyn KvStore> { disks(name).open().1 });
+async fn the_simulated_store_passes_the_conformance_suite() {
+    let disks = disk_factory();
+    conformance::run_kv_store_tests(&|name| -> Arc<dyn KvStore> { disks(name).open().1 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -40,17 +40,17 @@ async fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_others() {
         let (log, kv) = disk.open();
         log.append(LogBatch::new().put(1, "one").put_meta(MetaKey::Vote, "me")).await.unwrap();
         let waiting: Vec<_> = (2..=5).map(|index| log.append(LogBatch::new().put(index, "more"))).collect();
-        kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"unsynced", b"row")).unwrap();
-        assert!(disk.has_unsynced(CrashPoint::AnyWrite));
+        kv.write(WriteOptions::default(), &|changes| changes.put(Table::Unspent, b"unsynced", b"row")).unwrap();
+        assert!(disk.has_unsynced_write(CrashPoint::AnyWrite));
         disk.cut_power();
         for result in waiting {
             assert!(matches!(result.await, Err(StorageFault::Stopped)));
         }
-        assert!(matches!(kv.get(Table::Live, b"unsynced"), Err(StorageFault::Stopped)));
+        assert!(matches!(kv.get(Table::Unspent, b"unsynced"), Err(StorageFault::Stopped)));
         let (log, kv) = disk.open();
-        let (first, last) = log.bounds().unwrap().unwrap();
+        let (first, last) = log.index_bounds().unwrap().unwrap();
         assert_eq!((first, log.meta(MetaKey::Vote).unwrap()), (1, Some(Bytes::from_static(b"me"))));
-        survived.push((last, kv.get(Table::Live, b"unsynced").unwrap().is_some()));
+        survived.push((last, kv.get(Table::Unspent, b"unsynced").unwrap().is_some()));
     }
     for last in 1..=5 {
         assert!(survived.iter().any(|survived| survived.0 == last), "{survived:?}");
@@ -70,7 +70,7 @@ async fn a_failed_disk_accepts_nothing_until_its_node_restarts() {
     disk.conditions().fail_after(9);
     assert!(disk.conditions().has_failed() && log.read(0..9, 9).is_err(), "the disk has already failed");
     let (log, _) = disk.open();
-    assert_eq!(log.bounds().unwrap(), Some((1, 1)));
+    assert_eq!(log.index_bounds().unwrap(), Some((1, 1)));
     log.append(LogBatch::new().put(2, "two")).await.unwrap();
 }
 
@@ -79,7 +79,7 @@ async fn a_disk_failure_counts_once_when_an_operation_hits_it() {
     let world = Simulation::new(1, false);
     let disk = SimDisk::new(&world, "disk", None);
     let (log, kv) = disk.open();
-    let row = |changes: &mut dyn KvChanges| changes.put(Table::Live, b"row", b"value");
+    let row = |changes: &mut dyn KvChanges| changes.put(Table::Unspent, b"row", b"value");
     disk.conditions().fail_sync(DiskPart::Tables);
     log.append(LogBatch::new().put(1, "one")).await.unwrap();
     kv.write(WriteOptions::default(), &row).unwrap();
@@ -103,7 +103,7 @@ async fn only_reads_of_corrupt_data_report_corruption() {
             log.append(LogBatch::new().put(index, "entry")).await.unwrap();
         }
         kv.write(WriteOptions::default(), &|changes| {
-            [[1], [3]].iter().for_each(|key| changes.put(Table::Live, key, b"value"));
+            [[1], [3]].iter().for_each(|key| changes.put(Table::Unspent, key, b"value"));
         })
         .unwrap();
         match part {
@@ -116,9 +116,9 @@ async fn only_reads_of_corrupt_data_report_corruption() {
         let in_log = part == DiskPart::Log;
         assert!(log.read(1..3, 99).is_ok() && log.read(4..9, 99).is_ok());
         assert_eq!(is_corrupt(log.read(1..9, 99).map(drop)), in_log);
-        assert!(kv.get(Table::Live, &[1]).is_ok() && kv.scan(Table::Live, &[], &[], 1).is_ok());
-        assert_eq!(is_corrupt(kv.get(Table::Live, &[3]).map(drop)), !in_log);
-        assert_eq!(is_corrupt(kv.scan(Table::Live, &[], &[], 2).map(drop)), !in_log);
+        assert!(kv.get(Table::Unspent, &[1]).is_ok() && kv.scan(Table::Unspent, &[], &[], 1).is_ok());
+        assert_eq!(is_corrupt(kv.get(Table::Unspent, &[3]).map(drop)), !in_log);
+        assert_eq!(is_corrupt(kv.scan(Table::Unspent, &[], &[], 2).map(drop)), !in_log);
         disk.cut_power();
         let (log, kv) = disk.open();
         assert_eq!(is_corrupt(log.read(1..9, 99).map(drop)), in_log, "the corruption survives a restart");

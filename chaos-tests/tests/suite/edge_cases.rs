@@ -15,7 +15,7 @@ const CONDITION_COUNT: usize = 7;
 
 #[test]
 #[ignore = "long"]
-fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
+fn every_edge_case_is_attested_and_slow_provers_catch_up() {
     let mut attested = BTreeSet::new();
     for seed in 1..=100 {
         let kinds = vec![SimFault::CrashProver];

@@ -13,14 +13,14 @@ use seams::Address;
 use tokio::time::Instant;
 
 use crate::simulation::{seed_count, simulate_many};
-use crate::three_nodes::ThreeNodes;
+use crate::three_nodes::ClusterFixture;
 
 /// Returns the options of a short run without faults, in which only the attacker and the governors disturb the clients.
-pub(crate) fn without_faults(seed: u64, governors: bool, stolen_keys: &[StolenKey]) -> SimulationOptions {
+pub(crate) fn fault_free_options(seed: u64, governors: bool, stolen_keys: &[StolenKey]) -> SimulationOptions {
     SimulationOptions {
-        governors,
+        forces_governors: governors,
         stolen_keys: stolen_keys.to_vec(),
-        faults: false,
+        injects_faults: false,
         steps: 8,
         ..SimulationOptions::new(seed)
     }
@@ -48,25 +48,30 @@ fn assert_nothing_is_stolen(key: StolenKey, count: u64, expected_tallies: &[&str
         "a restored ledger serves",
     ];
     let expected_tallies = [expected_tallies, &usual].concat();
-    let mut reports = simulate_many(count, &without_faults(1, true, &[key]));
+    let mut reports = simulate_many(count, &fault_free_options(1, true, &[key]));
     // Any change in timing changes the actions of a seed, so try further seeds if necessary.
     for seed in count + 1..count + 10 {
         if expected_tallies.iter().all(|label| has_tally(&reports, label)) {
             break;
         }
-        let report = simulate(&without_faults(seed, true, &[key]));
+        let report = simulate(&fault_free_options(seed, true, &[key]));
         assert!(report.has_passed(), "{report}");
         reports.push(report);
     }
     assert_tallies(&reports, &expected_tallies);
-    let report = simulate(&SimulationOptions { faults: true, steps: 16, ..without_faults(10 + count, true, &[key]) });
+    let report = simulate(&SimulationOptions {
+        injects_faults: true,
+        steps: 16,
+        ..fault_free_options(10 + count, true, &[key])
+    });
     assert!(report.has_passed(), "{report}");
 }
 
 #[test]
 #[ignore = "long"]
 fn ledgers_with_governors_keep_every_invariant_through_faults() {
-    let reports = simulate_many(seed_count() / 6, &SimulationOptions { governors: true, ..SimulationOptions::new(1) });
+    let reports =
+        simulate_many(seed_count() / 6, &SimulationOptions { forces_governors: true, ..SimulationOptions::new(1) });
     assert!(reports.iter().all(|report| report.findings.check_count(Property::Governors) > 0));
     assert_tallies(&reports, &["a signed change takes effect", "a governor is replaced", "a node is replaced"]);
 }
@@ -75,7 +80,8 @@ fn ledgers_with_governors_keep_every_invariant_through_faults() {
 #[ignore = "long"]
 fn governors_replace_nodes_and_approve_restores_while_leaders_change() {
     let kinds = vec![SimFault::ReplaceNode, SimFault::RestoreBeside, SimFault::ChangeHistory, SimFault::TransferLeader];
-    let options = SimulationOptions { governors: true, fault_kinds: kinds, steps: 16, ..SimulationOptions::new(1) };
+    let options =
+        SimulationOptions { forces_governors: true, fault_kinds: kinds, steps: 16, ..SimulationOptions::new(1) };
     assert_tallies(&simulate_many(seed_count() / 16, &options), &["a node is replaced", "a restored ledger serves"]);
 }
 
@@ -121,7 +127,7 @@ fn a_stolen_validator_prover_or_governor_key_cannot_steal_funds() {
 fn assert_theft_is_refuted(governors: bool, stolen_keys: &[StolenKey]) {
     // Try several seeds, because the governors may replace a stolen key before the attacker has used it.
     for report in (2..=6)
-        .map(|seed| simulate(&without_faults(seed, governors, stolen_keys)))
+        .map(|seed| simulate(&fault_free_options(seed, governors, stolen_keys)))
         .filter(|report| !report.has_passed())
     {
         let messages_for =
@@ -146,7 +152,7 @@ fn assert_theft_is_refuted(governors: bool, stolen_keys: &[StolenKey]) {
 
 #[test]
 #[ignore = "long"]
-fn without_governors_one_key_steals_and_is_refuted() {
+fn without_governors_one_stolen_key_allows_a_theft_that_provers_detect() {
     for key in [Node, Operator, Validator] {
         assert_theft_is_refuted(false, &[key]);
     }
@@ -154,7 +160,7 @@ fn without_governors_one_key_steals_and_is_refuted() {
 
 #[test]
 #[ignore = "long"]
-fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
+fn with_governors_two_stolen_keys_allow_a_theft_that_provers_detect() {
     assert_theft_is_refuted(true, &[Node, Validator]);
     assert_theft_is_refuted(true, &[Governor, Governor]);
 }
@@ -165,9 +171,9 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
 #[ignore = "long"]
 fn the_leader_refuses_a_governor_appointment_that_omits_a_member() {
     seeded_runtime(1).block_on(async {
-        let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
+        let ClusterFixture { cluster, .. } = ClusterFixture::bootstrap(1, Duration::ZERO).await;
         let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
-        let (status, governor) = (leader.state().governance(1..=3), SigningKey::from_seed([1; 32]));
+        let (status, governor) = (leader.state().governance_status(1..=3), SigningKey::from_seed([1; 32]));
         let mut change = GovernedChange::prepare(&status, status.head.log_time);
         change.after.governors = Quorum::new(1, [governor.party()]);
         let mut signed = change.unsigned();
@@ -191,6 +197,7 @@ fn the_leader_refuses_a_governor_appointment_that_omits_a_member() {
 #[ignore = "long"]
 fn nodes_are_replaced_under_governors_while_disks_fail() {
     let kinds = vec![SimFault::CorruptDisk, SimFault::FailDisk, SimFault::FailTableSync, SimFault::ReplaceNode];
-    let options = SimulationOptions { governors: true, fault_kinds: kinds, steps: 12, ..SimulationOptions::new(1) };
+    let options =
+        SimulationOptions { forces_governors: true, fault_kinds: kinds, steps: 12, ..SimulationOptions::new(1) };
     assert_tallies(&simulate_many(seed_count() / 8, &options), &["a node is replaced"]);
 }

@@ -25,12 +25,18 @@ struct ExpectedDetection {
     /// The number of seeds within which the bug must be detected.
     seeds_max: u64,
     /// The fault kinds with which to run the bug. If empty, each seed draws its own.
-    kinds: &'static [SimFault],
-    desks: bool,
+    fault_kinds: &'static [SimFault],
+    needs_desks: bool,
 }
 
 const fn detected_by(expected_properties: &'static [Property], seeds_max: u64) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max, kinds: &[], desks: false })
+    Some(ExpectedDetection {
+        expected_properties,
+        expected_stop_messages: &[],
+        seeds_max,
+        fault_kinds: &[],
+        needs_desks: false,
+    })
 }
 
 /// Expects the bug to be detected with only the fault `kinds` enabled. Use this for a bug that needs several faults of
@@ -40,7 +46,13 @@ const fn detected_with_faults(
     expected_properties: &'static [Property],
     seeds_max: u64,
 ) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max, kinds, desks: false })
+    Some(ExpectedDetection {
+        expected_properties,
+        expected_stop_messages: &[],
+        seeds_max,
+        fault_kinds: kinds,
+        needs_desks: false,
+    })
 }
 
 /// Expects detection by the simulation with desks.
@@ -48,7 +60,13 @@ const fn detected_with_desks(
     kinds: &'static [SimFault],
     expected_properties: &'static [Property],
 ) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max: 200, kinds, desks: true })
+    Some(ExpectedDetection {
+        expected_properties,
+        expected_stop_messages: &[],
+        seeds_max: 200,
+        fault_kinds: kinds,
+        needs_desks: true,
+    })
 }
 
 const fn detected_by_node_check(
@@ -56,7 +74,13 @@ const fn detected_by_node_check(
     expected_stop_messages: &'static [&'static str],
     seeds_max: u64,
 ) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { expected_properties, expected_stop_messages, seeds_max, kinds: &[], desks: false })
+    Some(ExpectedDetection {
+        expected_properties,
+        expected_stop_messages,
+        seeds_max,
+        fault_kinds: &[],
+        needs_desks: false,
+    })
 }
 
 /// Returns the check that must detect a bug in a simulation, or `None` if another test layer detects it
@@ -69,7 +93,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         InjectedBug::AppendBeforeSync => detected_by(&[EqualReplicas, Acknowledgements], 60),
         InjectedBug::SyncErrorSwallowed => detected_by(&[EqualReplicas, Acknowledgements], 100),
         InjectedBug::PurgeBeforeFlush => detected_by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),
-        InjectedBug::FlushInTwoSteps => detected_by_node_check(&[], &["do not add up to the head"], 60),
+        InjectedBug::NonAtomicFlush => detected_by_node_check(&[], &["do not add up to the head"], 60),
         InjectedBug::ReadWithoutMajority => detected_by(&[RealTime], 20),
         InjectedBug::ReadWithoutWaiting => detected_by(&[Reads], 60),
         InjectedBug::NoDeduplication => detected_by(&[OneOutcome], 20),
@@ -80,82 +104,88 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
             detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200)
         }
         InjectedBug::StaleInputs => detected_by(&[SingleSpend, Outcomes], 40),
-        InjectedBug::ConflictsUnlinked => detected_by(&[SingleSpend, Outcomes], 40),
-        InjectedBug::AllocationStays => detected_by(&[SingleSpend, Outcomes], 20),
+        InjectedBug::OutputConflictsIgnored => detected_by(&[SingleSpend, Outcomes], 40),
+        InjectedBug::AllocationNotConsumed => detected_by(&[SingleSpend, Outcomes], 20),
         InjectedBug::TermsSettleAgain | InjectedBug::ReferenceUsedAgain => detected_by(&[Outcomes], 40),
         InjectedBug::GroupPartlyApplied => detected_by(&[Atomicity, Outcomes], 20),
-        InjectedBug::LogTimeRunsBack => detected_by(&[AppendOnly], 40),
-        InjectedBug::LogTimeStandsStill => detected_by(&[LogTime], 20),
+        InjectedBug::LogTimeRunsBackwards => detected_by(&[AppendOnly], 40),
+        InjectedBug::LogTimeStopsAdvancing => detected_by(&[LogTime], 20),
         InjectedBug::SingleClockTrusted => detected_with_faults(&[SimFault::JumpClock], &[LogTime], 40),
         InjectedBug::ExpiryByLocalClock => detected_by(&[EqualReplicas], 20),
         InjectedBug::NondeterministicOutcomes => detected_by(&[EqualReplicas], 20),
         InjectedBug::CertificateUnchecked => detected_by(&[Authority], 20),
         InjectedBug::SignatureUnchecked => detected_by(&[Authority], 20),
         InjectedBug::VerdictsShifted => detected_by(&[Authority], 20),
-        InjectedBug::UnknownIsRefused => detected_by(&[Authority, Acknowledgements], 40),
-        InjectedBug::StatePastLog => detected_by(&[EqualReplicas], 100),
+        InjectedBug::TimeoutReportedAsRefusal => detected_by(&[Authority, Acknowledgements], 40),
+        InjectedBug::UncommittedEntriesApplied => detected_by(&[EqualReplicas], 100),
         InjectedBug::VoteBeforeSync => {
             detected_with_faults(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400)
         }
-        InjectedBug::DeafLeaderKeepsLeading => detected_with_faults(&[SimFault::IsolateLeader], &[Availability], 20),
+        InjectedBug::IsolatedLeaderBlocksElections => {
+            detected_with_faults(&[SimFault::IsolateLeader], &[Availability], 20)
+        }
         InjectedBug::AddresseeUnchecked => detected_with_faults(&[SimFault::SwapAddresses], &[Identity], 10),
         InjectedBug::ClusterUnchecked => detected_with_faults(&[SimFault::SecondLedger], &[Identity], 10),
         InjectedBug::IncarnationReused => detected_with_faults(&[SimFault::RestoreBeside], &[Identity], 10),
-        InjectedBug::RemovedUnchecked => {
+        InjectedBug::RemovedNodeAccepted => {
             detected_with_faults(&[SimFault::ReplaceNode, SimFault::StartRemovedNode], &[Identity], 10)
         }
         InjectedBug::EmptyNodeVotes => detected_with_faults(&[SimFault::StartEmptyNode], &[Identity], 20),
-        InjectedBug::StartsUnchecked | InjectedBug::AcknowledgedUnchecked | InjectedBug::ExclusionNotPersisted => {
-            detected_with_faults(&[SimFault::RollBackDisk], &[Identity], 10)
-        }
-        InjectedBug::SecondCopyUnchecked => detected_with_faults(&[SimFault::CloneDisk], &[Identity], 10),
-        InjectedBug::HeadsComparedAtOneBatch => detected_by(&[EqualReplicas], 60),
+        InjectedBug::ProcessStartsUnchecked
+        | InjectedBug::AcknowledgedEntriesUnchecked
+        | InjectedBug::ExclusionNotPersisted => detected_with_faults(&[SimFault::RollBackDisk], &[Identity], 10),
+        InjectedBug::DuplicateProcessAccepted => detected_with_faults(&[SimFault::CloneDisk], &[Identity], 10),
+        InjectedBug::HeadsComparedOnlyAtSameBatch => detected_by(&[EqualReplicas], 60),
         InjectedBug::ReferencePrunedWithHistory => detected_with_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
-        InjectedBug::SpellingsDiffer | InjectedBug::SwapHasOneReference => detected_with_desks(&[], &[AtMostOnce]),
-        InjectedBug::DecimalsRescale | InjectedBug::ItemsOvertake => detected_with_desks(&[], &[AsInstructed]),
-        InjectedBug::DryRunSettles | InjectedBug::HoldLeavesProposal | InjectedBug::JournalTakenAsCurrent => {
+        InjectedBug::ReferencesNotNormalised | InjectedBug::SwapOmitsCounterpartyReference => {
+            detected_with_desks(&[], &[AtMostOnce])
+        }
+        InjectedBug::MinorUnitsReadAsWholeUnits | InjectedBug::SameReferenceItemsReordered => {
+            detected_with_desks(&[], &[AsInstructed])
+        }
+        InjectedBug::DryRunSettles | InjectedBug::HoldLeavesProposalOpen | InjectedBug::JournalFreshnessUnchecked => {
             detected_with_desks(&[], &[CorrectResponses])
         }
-        InjectedBug::UnknownHasNoEffect => {
+        InjectedBug::UnknownOutcomeReportedAsNoEffect => {
             detected_with_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[CorrectResponses])
         }
         InjectedBug::RestoreUnnoticed => detected_with_desks(&[SimFault::Restore], &[CorrectResponses]),
         InjectedBug::ForeignCursorAccepted => detected_with_desks(&[SimFault::Restore], &[Delivery]),
-        InjectedBug::GapUnreported | InjectedBug::OldProposalsUnlisted => {
+        InjectedBug::EventGapUnreported | InjectedBug::OldProposalsUnlisted => {
             detected_with_desks(&[SimFault::PauseDesk], &[Delivery])
         }
         InjectedBug::LockedFundsUncounted => detected_with_desks(&[], &[Balances]),
         InjectedBug::TokenScopeIgnored => detected_with_desks(&[], &[Property::Privacy]),
         // Simulations of private ledgers detect these bugs. See `PRIVACY_BUGS`.
         InjectedBug::ReadCredentialUnverified
-        | InjectedBug::OthersTermsShown
-        | InjectedBug::OthersRecordsShown
+        | InjectedBug::OtherPartiesTermsDisclosed
+        | InjectedBug::OtherPartiesRecordsDisclosed
         | InjectedBug::CounterpartiesMixed
-        | InjectedBug::BalanceShown => None,
+        | InjectedBug::BalanceRevealedToCounterparty => None,
         // Settlement day simulations detect these bugs. See `SETTLEMENT_DAY_BUGS`.
         InjectedBug::SettledBeforeDate
-        | InjectedBug::StopAcknowledgedEarly
-        | InjectedBug::AuthorApproves
-        | InjectedBug::StopStaysLocal
-        | InjectedBug::ImmediateIgnoresStop
+        | InjectedBug::HoldOrCancelAcknowledgedEarly
+        | InjectedBug::SelfApprovalAllowed
+        | InjectedBug::HoldOrCancelNotPublished
+        | InjectedBug::ImmediateInstructionIgnoresHold
         | InjectedBug::CatchUpSkipped
         | InjectedBug::LeaseNotAwaited
-        | InjectedBug::RepeatedHoldUnmarked
-        | InjectedBug::FileHoldStaysLocal
-        | InjectedBug::MarkersEndAtPruned
-        | InjectedBug::MarkerSecretRederived
+        | InjectedBug::RepeatedHoldNotPublished
+        | InjectedBug::TradeFileHoldNotPublished
+        | InjectedBug::HoldScanEndsAtPrunedRecord
+        | InjectedBug::HoldRecordsLostAfterKeyRotation
         | InjectedBug::InFlightPaymentIgnored
         | InjectedBug::UnseenAmendmentApproved
         | InjectedBug::AnyoneReleasesHold
         | InjectedBug::TodayByLocalClock
         | InjectedBug::DailyTotalIgnored
         | InjectedBug::FundedLegNotReserved
-        | InjectedBug::SettingsNotMirrored
-        | InjectedBug::StopsNotRepublished
-        | InjectedBug::ExceptionUnreported
+        | InjectedBug::DeskSettingsNotBackedUp
+        | InjectedBug::CancellationsNotRepublished
+        | InjectedBug::SettlementDespiteHoldUnreported
         | InjectedBug::ToleranceUnlimited
-        | InjectedBug::OfferHasOwnTerms
-        | InjectedBug::ArrivalUnnoticed
+        | InjectedBug::RepeatedOfferChangesTerms
+        | InjectedBug::IncomingFundsUnnoticed
         | InjectedBug::LargeInstructionsStarve
         | InjectedBug::StatementOmitsMovements => None,
         // Scripted simulations detect these bugs. See the `scenarios` module.
@@ -168,8 +198,8 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::RepairsOverlap
         | InjectedBug::RepairWithoutSource
         | InjectedBug::HeartbeatTimeoutIsInterval
-        | InjectedBug::WindowIgnoresDelay
-        | InjectedBug::PreferenceWithoutDelay
+        | InjectedBug::InFlightLimitIgnoresLatency
+        | InjectedBug::PreferredLeaderReturnsImmediately
         | InjectedBug::ReceiptWaitsForAll
         | InjectedBug::WholeLogBisected
         | InjectedBug::NoRelayToLeader
@@ -178,18 +208,18 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::TransferWithoutBackoff
         | InjectedBug::StalledLeaderStays
         | InjectedBug::FailedLeaderReturns
-        | InjectedBug::SharedFaultDeposesLeader
+        | InjectedBug::LeaderStepsDownWithoutBetterCandidate
         | InjectedBug::TimeoutIgnoresProgress
         | InjectedBug::BundleProposedAgain
         | InjectedBug::ElectionsWithoutBackoff
-        | InjectedBug::PauseSilencesLeader
+        | InjectedBug::ShortPauseStopsHeartbeats
         | InjectedBug::RepairFromStaleSource
         | InjectedBug::RepairKeepsConflictingLog
         | InjectedBug::RepairDropsLogTail
         | InjectedBug::RepairLowersVote
         | InjectedBug::RepairHidesRollback
         | InjectedBug::RepairFromOneMember
-        | InjectedBug::RemovalOnOneClaim
+        | InjectedBug::SinglePeerRemovalClaimAccepted
         | InjectedBug::JoinUnchecked
         | InjectedBug::SupersededWithoutApproval
         | InjectedBug::ParallelRestoreUnchecked
@@ -198,7 +228,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         InjectedBug::FoundingKeyNotRetired
         | InjectedBug::RetiredPolicyAccepted
         | InjectedBug::RotationWaitsForNextBatch
-        | InjectedBug::ShortQuorumAccepted
+        | InjectedBug::QuorumThresholdIgnored
         | InjectedBug::ForeignKeysAccepted
         | InjectedBug::SignerCheckEndsEarly
         | InjectedBug::PolicySignatureUnchecked
@@ -208,19 +238,19 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::PolicyChangeReplayed
         | InjectedBug::RecoveryReplayed
         | InjectedBug::RecoveryDelayIgnored
-        | InjectedBug::LeapCompletesRecovery
+        | InjectedBug::ClockJumpCompletesRecovery
         | InjectedBug::VetoIgnored
         | InjectedBug::RetiredCredentialAccepted
         | InjectedBug::StreamOutlivesRotation
         | InjectedBug::UnauthorisedDuplicateDisclosed
-        | InjectedBug::UnauthorisedIsFinal
+        | InjectedBug::RetiredKeyRejectionReportedAsFinal
         | InjectedBug::StoredPoliciesOverlooked => None,
         // A scripted simulation detects this bug. See `scenarios::restore_hold`.
-        InjectedBug::RestoreNotHeld => None,
+        InjectedBug::RestoredClusterOpensEarly => None,
         // The swap workload detects these bugs. See `SWAP_BUGS`.
-        InjectedBug::SwapNetUnchecked | InjectedBug::AcceptanceGivenUp => None,
+        InjectedBug::SwapNetChangeUnchecked | InjectedBug::SignedSwapAbandonedEarly => None,
         // Applications on the settlement API detect these bugs. See `SDK_BUGS`.
-        InjectedBug::RepeatNotLookedUp
+        InjectedBug::EarlierAttemptNotLookedUp
         | InjectedBug::RepeatContentUnchecked
         | InjectedBug::NotAfterIgnored
         | InjectedBug::CursorSkipsRestOfBatch
@@ -230,23 +260,23 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         // The simulated attacker exposes these bugs. See `GOVERNANCE_BUGS`.
         InjectedBug::UnsignedChangeApplied
         | InjectedBug::OneGovernorSuffices
-        | InjectedBug::ChangeOfAnyEpoch
+        | InjectedBug::ChangeEpochUnchecked
         | InjectedBug::VotersUnchecked
         | InjectedBug::RestoreUnapproved
         | InjectedBug::SnapshotNotCosigned => None,
         InjectedBug::TruncationBeforeSync
         | InjectedBug::OldSnapshotInstalled
-        | InjectedBug::MembersInOneStep
+        | InjectedBug::JointConsensusSkipped
         | InjectedBug::NettingUnchecked
         | InjectedBug::OldEpochAccepted
-        | InjectedBug::PreparedUnderOldValidators
+        | InjectedBug::BundleNotRecheckedAfterValidatorChange
         | InjectedBug::StalePrefetchUsed
         | InjectedBug::QueryIgnoresFlush
         | InjectedBug::SubscriberSkipsBatch
         | InjectedBug::StalePrecomputedEffects
-        | InjectedBug::UnattestedPruned
+        | InjectedBug::UnattestedBatchesPruned
         | InjectedBug::SkippedBatchesAttested
-        | InjectedBug::UnarchivedPruned
+        | InjectedBug::UnarchivedBatchesPruned
         | InjectedBug::ArchiveGapConfirmed
         | InjectedBug::NeededCheckpointDeleted
         | InjectedBug::AttestedWithoutCheckpoint
@@ -258,7 +288,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
 /// Bugs that the provers must also detect independently, by refusing to attest, each with the maximum number of seeds.
 const PROVER_DETECTED_BUGS: [(InjectedBug, u64); 5] = [
     (InjectedBug::StaleInputs, 200),
-    (InjectedBug::ConflictsUnlinked, 200),
+    (InjectedBug::OutputConflictsIgnored, 200),
     (InjectedBug::GroupPartlyApplied, 40),
     (InjectedBug::TermsSettleAgain, 200),
     (InjectedBug::ReferenceUsedAgain, 200),
@@ -274,7 +304,7 @@ const GOVERNANCE_BUGS: [(InjectedBug, StolenKey, &[Property], &str); 6] = [
         &[Governors],
         "that 1 of the 2 required governors",
     ),
-    (InjectedBug::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
+    (InjectedBug::ChangeEpochUnchecked, StolenKey::Operator, &[Governors], "that was signed for epoch"),
     (
         InjectedBug::VotersUnchecked,
         StolenKey::Node,
@@ -292,14 +322,14 @@ const GOVERNANCE_BUGS: [(InjectedBug, StolenKey, &[Property], &str); 6] = [
 
 /// Bugs that the swap workload must detect, each with the expected properties and message.
 const SWAP_BUGS: [(InjectedBug, &[Property], &str); 2] = [
-    (InjectedBug::SwapNetUnchecked, &[AsInstructed], "differs from the terms"),
-    (InjectedBug::AcceptanceGivenUp, &[CorrectResponses], "that a swap failed"),
+    (InjectedBug::SwapNetChangeUnchecked, &[AsInstructed], "differs from the terms"),
+    (InjectedBug::SignedSwapAbandonedEarly, &[CorrectResponses], "that a swap failed"),
 ];
 
 fn swap_search(
     (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
 ) -> BugSearch {
-    let simulate = with_injected_bug(bug, crate::swaps::with_swaps);
+    let simulate = with_injected_bug(bug, crate::swaps::swap_options);
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
         name,
@@ -320,13 +350,17 @@ const BOOKKEEPING_BUGS: [(InjectedBug, &[Property], &str); 2] = [
 ];
 
 fn bookkeeping_search(bug: (InjectedBug, &'static [Property], &'static str)) -> BugSearch {
-    BugSearch { layer: "books", simulate: with_injected_bug(bug.0, crate::sdk::with_books), ..sdk_search(bug) }
+    BugSearch { layer: "books", simulate: with_injected_bug(bug.0, crate::sdk::bookkeeping_options), ..sdk_search(bug) }
 }
 
 /// Bugs that applications on the settlement API must detect, each with the expected properties and message.
 const SDK_BUGS: [(InjectedBug, &[Property], &str); 6] = [
     (InjectedBug::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
-    (InjectedBug::RepeatNotLookedUp, &[CorrectResponses], "the reference had been used before the call"),
+    (
+        InjectedBug::EarlierAttemptNotLookedUp,
+        &[CorrectResponses],
+        "the reference had been used before the call",
+    ),
     (InjectedBug::RepeatContentUnchecked, &[CorrectResponses], "that settlement has different content"),
     (InjectedBug::NotAfterIgnored, &[AsInstructed], "despite its not_after"),
     (InjectedBug::CursorSkipsRestOfBatch, &[Delivery], "the stream skipped"),
@@ -336,7 +370,7 @@ const SDK_BUGS: [(InjectedBug, &[Property], &str); 6] = [
 fn sdk_search(
     (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
 ) -> BugSearch {
-    let simulate = with_injected_bug(bug, crate::sdk::with_sdk);
+    let simulate = with_injected_bug(bug, crate::sdk::sdk_options);
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
         name,
@@ -353,15 +387,17 @@ fn sdk_search(
 /// Bugs that appear on private ledgers, each with the expected message and whether the simulation needs desks.
 const PRIVACY_BUGS: [(InjectedBug, &str, bool); 5] = [
     (InjectedBug::ReadCredentialUnverified, "shows an outsider", false),
-    (InjectedBug::OthersTermsShown, "ListProposals by terms shows an outsider", false),
-    (InjectedBug::OthersRecordsShown, "WatchUpdates shows an outsider", false),
+    (InjectedBug::OtherPartiesTermsDisclosed, "ListProposals by terms shows an outsider", false),
+    (InjectedBug::OtherPartiesRecordsDisclosed, "WatchUpdates shows an outsider", false),
     (InjectedBug::CounterpartiesMixed, "different counterparties", true),
-    (InjectedBug::BalanceShown, "more than it pays", true),
+    (InjectedBug::BalanceRevealedToCounterparty, "more than it pays", true),
 ];
 
 fn privacy_search((bug, expected_message, desks): (InjectedBug, &'static str, bool)) -> BugSearch {
-    let simulate =
-        with_injected_bug(bug, move |seed| SimulationOptions { desks, ..crate::privacy::with_private_ledger(seed) });
+    let simulate = with_injected_bug(bug, move |seed| SimulationOptions {
+        runs_desks: desks,
+        ..crate::privacy::private_ledger_options(seed)
+    });
     let (name, description, expected_properties) = (bug.to_string(), bug.sentence(), &[Property::Privacy]);
     BugSearch {
         name,
@@ -377,12 +413,12 @@ fn privacy_search((bug, expected_message, desks): (InjectedBug, &'static str, bo
 
 /// Bugs that the settlement day simulation must detect, each with the expected properties and message.
 const SETTLEMENT_DAY_BUGS: [(InjectedBug, &[Property], &str); 25] = [
-    (InjectedBug::MarkerSecretRederived, &[AsInstructed], "settles after a rotation"),
-    (InjectedBug::RepeatedHoldUnmarked, &[AsInstructed], "after a repeated hold"),
-    (InjectedBug::FileHoldStaysLocal, &[AsInstructed], "another desk's offer"),
-    (InjectedBug::MarkersEndAtPruned, &[AsInstructed], "markers were pruned"),
-    (InjectedBug::StopStaysLocal, &[AsInstructed], "a stopped payment settles"),
-    (InjectedBug::ImmediateIgnoresStop, &[AsInstructed], "a stopped payment settles"),
+    (InjectedBug::HoldRecordsLostAfterKeyRotation, &[AsInstructed], "settles after a rotation"),
+    (InjectedBug::RepeatedHoldNotPublished, &[AsInstructed], "after a repeated hold"),
+    (InjectedBug::TradeFileHoldNotPublished, &[AsInstructed], "another desk's offer"),
+    (InjectedBug::HoldScanEndsAtPrunedRecord, &[AsInstructed], "markers were pruned"),
+    (InjectedBug::HoldOrCancelNotPublished, &[AsInstructed], "a stopped payment settles"),
+    (InjectedBug::ImmediateInstructionIgnoresHold, &[AsInstructed], "a stopped payment settles"),
     (InjectedBug::CatchUpSkipped, &[AsInstructed], "at a desk that was behind"),
     (InjectedBug::LeaseNotAwaited, &[AsInstructed], "at a desk that was behind"),
     (InjectedBug::InFlightPaymentIgnored, &[AsInstructed], "that was in flight"),
@@ -391,15 +427,15 @@ const SETTLEMENT_DAY_BUGS: [(InjectedBug, &[Property], &str); 25] = [
     (InjectedBug::TodayByLocalClock, &[AsInstructed], "a wrong clock"),
     (InjectedBug::DailyTotalIgnored, &[AsInstructed], "daily threshold"),
     (InjectedBug::FundedLegNotReserved, &[Recovery], "both legs have arrived"),
-    (InjectedBug::SettingsNotMirrored, &[AsInstructed], "the loss of a file"),
-    (InjectedBug::StopsNotRepublished, &[AsInstructed], "a restore of the ledger"),
-    (InjectedBug::ExceptionUnreported, &[CorrectResponses], "no exception"),
+    (InjectedBug::DeskSettingsNotBackedUp, &[AsInstructed], "the loss of a file"),
+    (InjectedBug::CancellationsNotRepublished, &[AsInstructed], "a restore of the ledger"),
+    (InjectedBug::SettlementDespiteHoldUnreported, &[CorrectResponses], "no exception"),
     (InjectedBug::SettledBeforeDate, &[AsInstructed], "before its date"),
-    (InjectedBug::StopAcknowledgedEarly, &[AsInstructed], "settles"),
-    (InjectedBug::AuthorApproves, &[AsInstructed], "an author approves"),
+    (InjectedBug::HoldOrCancelAcknowledgedEarly, &[AsInstructed], "settles"),
+    (InjectedBug::SelfApprovalAllowed, &[AsInstructed], "an author approves"),
     (InjectedBug::ToleranceUnlimited, &[AsInstructed], "other than they are written"),
-    (InjectedBug::OfferHasOwnTerms, &[AtMostOnce], "and again"),
-    (InjectedBug::ArrivalUnnoticed, &[Recovery], "stays LackingFunds"),
+    (InjectedBug::RepeatedOfferChangesTerms, &[AtMostOnce], "and again"),
+    (InjectedBug::IncomingFundsUnnoticed, &[Recovery], "stays LackingFunds"),
     (InjectedBug::LargeInstructionsStarve, &[Recovery], "takes the funds"),
     (InjectedBug::StatementOmitsMovements, &[Balances], "does not add up"),
 ];
@@ -407,7 +443,7 @@ const SETTLEMENT_DAY_BUGS: [(InjectedBug, &[Property], &str); 25] = [
 fn settlement_day_search(
     (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
 ) -> BugSearch {
-    let simulate = with_injected_bug(bug, crate::day::with_settlement_day);
+    let simulate = with_injected_bug(bug, crate::day::settlement_day_options);
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
         name,
@@ -424,7 +460,7 @@ fn settlement_day_search(
 fn governance_search(
     (bug, key, expected_properties, expected_message): (InjectedBug, StolenKey, &'static [Property], &'static str),
 ) -> BugSearch {
-    let simulate = with_injected_bug(bug, move |seed| crate::governors::without_faults(seed, true, &[key]));
+    let simulate = with_injected_bug(bug, move |seed| crate::governors::fault_free_options(seed, true, &[key]));
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
         name,
@@ -458,18 +494,27 @@ fn with_injected_bug(
     })
 }
 
-fn simulate_with(bug: InjectedBug, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
+fn simulator_with_bug(
+    bug: InjectedBug,
+    kinds: &'static [SimFault],
+    desks: bool,
+) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
     with_injected_bug(bug, move |seed| SimulationOptions {
         fault_kinds: kinds.to_vec(),
-        desks,
+        runs_desks: desks,
         ..SimulationOptions::new(seed)
     })
 }
 
 fn simulation_search(bug: InjectedBug) -> Option<BugSearch> {
-    let ExpectedDetection { expected_properties, expected_stop_messages, seeds_max, kinds, desks } =
-        expected_detection(bug)?;
-    let simulate = simulate_with(bug, kinds, desks);
+    let ExpectedDetection {
+        expected_properties,
+        expected_stop_messages,
+        seeds_max,
+        fault_kinds: kinds,
+        needs_desks: desks,
+    } = expected_detection(bug)?;
+    let simulate = simulator_with_bug(bug, kinds, desks);
     let (name, description, layer, expected_message) =
         (bug.to_string(), bug.sentence(), if desks { "desks" } else { "simulation" }, "");
     Some(BugSearch {
@@ -496,12 +541,12 @@ fn prover_search((bug, seeds_max): (InjectedBug, u64)) -> BugSearch {
         expected_message,
         expected_stop_messages,
         seeds_max,
-        simulate: simulate_with(bug, &[], false),
+        simulate: simulator_with_bug(bug, &[], false),
     }
 }
 
 #[test]
-fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
+fn every_bug_injected_into_production_code_is_found_by_its_intended_check() {
     let searches = InjectedBug::ALL
         .iter()
         .copied()
@@ -521,9 +566,9 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
 /// Randomly generated network and node faults must expose both a stall and a needless election, without a scripted
 /// scenario.
 #[test]
-fn generated_impairments_find_bugs_in_the_rules_about_progress() {
+fn generated_impairments_expose_injected_liveness_bugs() {
     let search = |(bug, expected_message): (InjectedBug, &'static str)| {
-        let simulate = with_injected_bug(bug, crate::availability::with_impairments);
+        let simulate = with_injected_bug(bug, crate::availability::impairment_options);
         let (name, description) = (bug.to_string(), bug.sentence());
         BugSearch {
             name,
@@ -536,7 +581,7 @@ fn generated_impairments_find_bugs_in_the_rules_about_progress() {
             simulate,
         }
     };
-    let bugs = [(InjectedBug::StalledLeaderStays, "committed"), (InjectedBug::PauseSilencesLeader, "elections")];
+    let bugs = [(InjectedBug::StalledLeaderStays, "committed"), (InjectedBug::ShortPauseStopsHeartbeats, "elections")];
     let searches: Vec<_> = bugs.map(search).into_iter().filter(is_selected).collect();
     if !searches.is_empty() {
         find_bugs(&searches);

@@ -9,7 +9,7 @@ use chaos_tests::sim::run::seeded_runtime;
 use chaos_tests::workload::WorkloadMarket;
 use tokio::time::{Instant, sleep};
 
-use crate::three_nodes::ThreeNodes;
+use crate::three_nodes::ClusterFixture;
 
 /// Another node must take over from a leader that can still send messages but can no longer receive them.
 #[test]
@@ -20,7 +20,8 @@ fn a_leader_that_receives_no_messages_is_replaced() {
 }
 
 async fn cut_inbound_links_of_leader(seed: u64) {
-    let ThreeNodes { world, network, history, cluster } = ThreeNodes::bootstrap(seed, Duration::from_secs(1)).await;
+    let ClusterFixture { simulation: world, network, history, cluster } =
+        ClusterFixture::bootstrap(seed, Duration::from_secs(1)).await;
     let market = WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity());
     let client = SimClient::new(1, &world, &network, &cluster, &history, &market, None);
     client.prepare_market(Instant::now() + Duration::from_secs(30)).await;

@@ -5,7 +5,7 @@ use chaos_tests::{SimulationOptions, simulate};
 
 use crate::simulation::{seed_count, simulate_many};
 
-pub(crate) const OWNER_TALLIES: [&str; 5] = [
+pub(crate) const POLICY_TALLY_LABELS: [&str; 5] = [
     "a rotation commits",
     "old keys share a bundle with their rotation",
     "a rotated co-signer signs again",
@@ -13,13 +13,13 @@ pub(crate) const OWNER_TALLIES: [&str; 5] = [
     "a recovery completes",
 ];
 
-fn with_policies(seed: u64, private: bool) -> SimulationOptions {
-    SimulationOptions { policies: true, private, ..SimulationOptions::new(seed) }
+fn policy_options(seed: u64, private: bool) -> SimulationOptions {
+    SimulationOptions { runs_key_rotations: true, is_private: private, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn keys_rotate_under_faults_and_a_seed_is_reproducible() {
-    let options = SimulationOptions { steps: 8, ..with_policies(2, true) };
+    let options = SimulationOptions { steps: 8, ..policy_options(2, true) };
     let report = simulate(&options);
     assert!(report.has_passed(), "{report}");
     for property in [Property::Policies, Property::CorrectResponses, Property::AtMostOnce, Property::Privacy] {
@@ -30,11 +30,11 @@ fn keys_rotate_under_faults_and_a_seed_is_reproducible() {
 
 #[test]
 #[ignore = "long"]
-fn keys_rotate_on_public_and_private_ledgers_in_full() {
+fn keys_rotate_on_public_and_private_ledgers() {
     let reports =
-        [false, true].map(|private| simulate_many(seed_count().div_ceil(16), &with_policies(1, private))).concat();
+        [false, true].map(|private| simulate_many(seed_count().div_ceil(16), &policy_options(1, private))).concat();
     let account_tallies = ["an account with rotating keys pays", "accounts with rotating keys swap"];
-    for tally in OWNER_TALLIES.into_iter().chain(account_tallies) {
+    for tally in POLICY_TALLY_LABELS.into_iter().chain(account_tallies) {
         assert!(reports.iter().any(|report| report.tallies.contains_key(tally)), "in no seed {tally}");
     }
 }

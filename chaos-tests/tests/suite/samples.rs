@@ -7,13 +7,13 @@ use chaos_tests::sim::stolen_keys::StolenKey;
 use chaos_tests::{EnvironmentBug, SimulationOptions, simulate};
 
 use crate::bug_search::find_bugs;
-use crate::day::with_settlement_day;
-use crate::desks::with_desks;
+use crate::day::settlement_day_options;
+use crate::desks::desk_options;
 use crate::environment_bugs::search_for;
-use crate::governors::without_faults;
-use crate::privacy::with_private_ledger;
+use crate::governors::fault_free_options;
+use crate::privacy::private_ledger_options;
 use crate::simulation::simulate_many;
-use crate::swaps::with_swaps;
+use crate::swaps::swap_options;
 
 /// Asserts that the seeds pass, and that they have exercised the check of `property`.
 fn assert_passes(seeds: u64, options: &SimulationOptions, property: Property) {
@@ -37,16 +37,16 @@ fn corrupt_tables_are_repaired_under_load() {
 
 #[test]
 fn desks_and_swaps_move_money_once() {
-    for options in [with_desks(1), with_settlement_day(1), with_swaps(1)] {
+    for options in [desk_options(1), settlement_day_options(1), swap_options(1)] {
         assert_passes(2, &options, Property::AtMostOnce);
     }
 }
 
 #[test]
 fn private_and_governed_ledgers_keep_their_guarantees() {
-    assert_passes(2, &with_private_ledger(1), Property::Privacy);
-    assert_passes(2, &SimulationOptions { governors: true, ..SimulationOptions::new(1) }, Property::Governors);
-    assert_passes(1, &without_faults(1, true, &[StolenKey::Node]), Property::Governors);
+    assert_passes(2, &private_ledger_options(1), Property::Privacy);
+    assert_passes(2, &SimulationOptions { forces_governors: true, ..SimulationOptions::new(1) }, Property::Governors);
+    assert_passes(1, &fault_free_options(1, true, &[StolenKey::Node]), Property::Governors);
 }
 
 #[test]

@@ -27,16 +27,16 @@ use node::replica::Replica;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::three_nodes::ThreeNodes;
+use crate::three_nodes::ClusterFixture;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(5);
 /// Every scenario runs with these seeds.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 /// A non-default retention period. Scenarios commit this setting as a write that they can recognise later.
-const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
+const SENTINEL_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 
-type Verdict = Result<(), String>;
+type ScenarioResult = Result<(), String>;
 
 /// Defines a test for each scenario, with the injected bugs that it must detect and the error message expected for
 /// each.
@@ -67,7 +67,7 @@ macro_rules! scenarios {
 }
 use scenarios;
 
-fn run(scenario: impl AsyncFn(u64) -> Verdict) -> Verdict {
+fn run(scenario: impl AsyncFn(u64) -> ScenarioResult) -> ScenarioResult {
     SEEDS.into_iter().try_for_each(|seed| {
         run_seed(seed, &scenario).map_err(|failure_message| format!("seed {seed}: {failure_message}"))
     })
@@ -77,12 +77,12 @@ fn run_seed<T>(seed: u64, scenario: impl AsyncFn(u64) -> T) -> T {
     seeded_runtime(seed).block_on(scenario(seed))
 }
 
-fn require(condition: bool, failure_message: &str) -> Verdict {
+fn require(condition: bool, failure_message: &str) -> ScenarioResult {
     if condition { Ok(()) } else { Err(failure_message.to_owned()) }
 }
 
 struct Scenario {
-    fixture: ThreeNodes,
+    fixture: ClusterFixture,
     cluster: SimCluster,
     /// The first leader, and two of its followers.
     leader_and_followers: [NodeId; 3],
@@ -90,7 +90,7 @@ struct Scenario {
 
 impl Scenario {
     async fn begin(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
-        let fixture = ThreeNodes::bootstrap_with(seed, adjust).await;
+        let fixture = ClusterFixture::bootstrap_with(seed, adjust).await;
         let cluster = fixture.cluster.clone();
         cluster.appoint_governors_at_start().await;
         sleep(SECOND).await;
@@ -134,25 +134,28 @@ impl Scenario {
     /// Proposes no-op entries until every running node has purged all current entries from its Raft log.
     async fn purge_logs(&self) {
         let leader = self.cluster.leaders().pop().unwrap();
-        let last = self.replica(leader).sequencer().status().last_log;
-        while self.cluster.replicas().iter().any(|(_, it)| it.sequencer().status().purged <= last) {
+        let last = self.replica(leader).sequencer().status().last_log_index;
+        while self.cluster.replicas().iter().any(|(_, it)| it.sequencer().status().purged_index <= last) {
             assert!(self.propose(leader, SECOND).await);
         }
         sleep(SECOND * 2).await;
     }
 
-    async fn commit_marker(&self, node: NodeId) -> Verdict {
-        let (change, deadline) = (ConfigurationChange::KeepHistory(MARKER_RETENTION_MS), Instant::now() + SECOND * 10);
+    async fn commit_sentinel_write(&self, node: NodeId) -> ScenarioResult {
+        let (change, deadline) =
+            (ConfigurationChange::KeepHistory(SENTINEL_RETENTION_MS), Instant::now() + SECOND * 10);
         let committed = self.run_on(node, async move |it| it.configure(change, deadline).await).await;
         committed.map_err(|fault| format!("nothing commits: {fault}"))
     }
 
-    /// Waits until all of `nodes` have intact tables and have applied the write made by `commit_marker`.
-    async fn await_convergence(&self, nodes: &[NodeId]) -> Verdict {
-        self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
-        let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
-        let all_have_marker = || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_marker(it)));
-        self.eventually("a commit is lost", all_have_marker).await
+    /// Waits until all of `nodes` have intact tables and have applied the write made by `commit_sentinel_write`.
+    async fn await_convergence(&self, nodes: &[NodeId]) -> ScenarioResult {
+        self.require_eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id)))
+            .await?;
+        let has_sentinel = |it: Replica| it.state().configuration().keep_history_ms == SENTINEL_RETENTION_MS;
+        let all_have_sentinel =
+            || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_sentinel(it)));
+        self.require_eventually("a commit is lost", all_have_sentinel).await
     }
 
     fn corrupt(&self, id: NodeId, corruption: Corruption) {
@@ -160,7 +163,7 @@ impl Scenario {
     }
 
     /// Crashes a node, corrupts its tables so that they cannot be opened, and restarts it.
-    async fn restart_corrupt(&self, id: NodeId) {
+    async fn restart_with_corrupt_tables(&self, id: NodeId) {
         self.cluster.crash(id);
         self.corrupt(id, Corruption::Metadata);
         self.cluster.start(id).await;
@@ -171,32 +174,32 @@ impl Scenario {
     }
 
     fn repair_activity(&self, id: NodeId) -> String {
-        self.cluster.integrity(id).and_then(|integrity| integrity.repair_activity()).unwrap_or_default()
+        self.cluster.integrity(id).and_then(|integrity| integrity.repair_status_message()).unwrap_or_default()
     }
 
-    fn cut(&self, from: NodeId, to: NodeId) {
+    fn cut_link(&self, from: NodeId, to: NodeId) {
         self.fixture.network.cut(&self.cluster.address(from), &self.cluster.address(to));
     }
 
     fn isolate(&self, id: NodeId) {
         for other in self.cluster.nodes() {
-            self.cut(id, other);
-            self.cut(other, id);
+            self.cut_link(id, other);
+            self.cut_link(other, id);
         }
     }
 
     /// Fails with the first violation that the simulator's own checks have found.
-    fn check_no_violation(&self) -> Verdict {
-        self.fixture.world.findings().violations().first().map_or(Ok(()), |violation| Err(violation.to_string()))
+    fn check_no_violation(&self) -> ScenarioResult {
+        self.fixture.simulation.findings().violations().first().map_or(Ok(()), |violation| Err(violation.to_string()))
     }
 
-    async fn eventually(&self, failure_message: &str, condition: impl Fn() -> bool) -> Verdict {
+    async fn require_eventually(&self, failure_message: &str, condition: impl Fn() -> bool) -> ScenarioResult {
         let is_met = becomes_true_within(SECOND * 60, condition).await;
         self.check_no_violation().and(require(is_met, failure_message))
     }
 
     /// Fails with `failure_message` if `condition` becomes true within 15 seconds.
-    async fn never(&self, failure_message: &str, condition: impl Fn() -> bool) -> Verdict {
+    async fn require_never(&self, failure_message: &str, condition: impl Fn() -> bool) -> ScenarioResult {
         let has_happened = becomes_true_within(SECOND * 15, condition).await;
         self.check_no_violation().and(require(!has_happened, failure_message))
     }

@@ -5,13 +5,13 @@ use chaos_tests::{SimulationOptions, simulate};
 
 use crate::simulation::{seed_count, simulate_many};
 
-pub(crate) fn with_sdk(seed: u64) -> SimulationOptions {
-    SimulationOptions { sdk: true, ..SimulationOptions::new(seed) }
+pub(crate) fn sdk_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { runs_sdk_applications: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn applications_settle_once_and_a_seed_is_reproducible() {
-    let options = SimulationOptions { steps: 8, ..with_sdk(2) };
+    let options = SimulationOptions { steps: 8, ..sdk_options(2) };
     let report = simulate(&options);
     assert!(report.has_passed(), "{report}");
     for property in Property::DESK_PROPERTIES {
@@ -25,8 +25,10 @@ fn applications_settle_once_and_a_seed_is_reproducible() {
 
 #[test]
 #[ignore = "long"]
-fn applications_settle_once_on_public_and_private_ledgers_in_full() {
-    let run = |private| simulate_many(seed_count().div_ceil(24), &SimulationOptions { private, ..with_sdk(1) });
+fn applications_settle_once_on_public_and_private_ledgers() {
+    let run = |private| {
+        simulate_many(seed_count().div_ceil(24), &SimulationOptions { is_private: private, ..sdk_options(1) })
+    };
     let reports = [false, true].map(run).concat();
     for result in [
         "a call is a repeat",
@@ -40,13 +42,13 @@ fn applications_settle_once_on_public_and_private_ledgers_in_full() {
     assert!(reports.iter().any(|report| report.findings.check_count(Property::Privacy) > 0));
 }
 
-pub(crate) fn with_books(seed: u64) -> SimulationOptions {
-    SimulationOptions { bookkeeping: true, ..SimulationOptions::new(seed) }
+pub(crate) fn bookkeeping_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { runs_bookkeeping: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn books_reconcile_and_a_seed_is_reproducible() {
-    let options = SimulationOptions { steps: 6, ..with_books(1) };
+    let options = SimulationOptions { steps: 6, ..bookkeeping_options(1) };
     let report = simulate(&options);
     assert!(
         report.has_passed() && Property::DESK_PROPERTIES.into_iter().all(|it| report.findings.check_count(it) > 0),
@@ -58,7 +60,9 @@ fn books_reconcile_and_a_seed_is_reproducible() {
 #[test]
 #[ignore = "long"]
 fn books_reconcile_through_pruning_and_restores() {
-    let run = |private| simulate_many(seed_count().div_ceil(8), &SimulationOptions { private, ..with_books(1) });
+    let run = |private| {
+        simulate_many(seed_count().div_ceil(8), &SimulationOptions { is_private: private, ..bookkeeping_options(1) })
+    };
     let reports = [false, true].map(run).concat();
     for cause in ["events are pruned", "a cursor is from before a restore"] {
         assert!(reports.iter().any(|report| report.tallies.contains_key(cause)), "in no seed {cause}");

@@ -15,27 +15,28 @@ use clap::ValueEnum;
 const DEFAULT_SEED_COUNT: u64 = 48;
 const SEEDS_VARIABLE: &str = "SERIATIM_SIM_SEEDS";
 /// The environment variable that lists the seeds whose trace hashes a child test process prints.
-const CHILD_VARIABLE: &str = "SERIATIM_SIM_CHILD";
+const CHILD_SEEDS_VARIABLE: &str = "SERIATIM_SIM_CHILD";
 /// The minimum simulated time, faults and operations for a run of 2,000 seeds. The minimums scale with the number of
 /// seeds.
-const MINIMUMS: CoverageMinimums = CoverageMinimums { seeds: 2_000, hours: 10, faults: 60_000, operations: 800_000 };
+const COVERAGE_MINIMUMS: CoverageMinimums =
+    CoverageMinimums { seed_count: 2_000, simulated_hours: 10, fault_count: 60_000, operation_count: 800_000 };
 
-/// The minimum number of seeds for which `MINIMUMS` is enforced. Averages over fewer seeds are not meaningful.
-const SEEDS_FOR_MINIMUMS: u64 = 200;
+/// The minimum number of seeds for which `COVERAGE_MINIMUMS` is enforced. Averages over fewer seeds are not meaningful.
+const COVERAGE_CHECK_SEEDS_MIN: u64 = 200;
 
 /// The fault kinds that are also simulated in isolation, each with its number of seeds in a full-size run (see
-/// [`MINIMUMS`]). Each count is more than ten times the number of seeds needed to find the rarest injected bug that
-/// requires such a run.
+/// [`COVERAGE_MINIMUMS`]). Each count is more than ten times the number of seeds needed to find the rarest injected bug
+/// that requires such a run.
 const SINGLE_FAULT_RUNS: [(SimFault, u64); 2] = [(SimFault::SplitVote, 900), (SimFault::JumpClock, 40)];
 /// The number of seeds for each fault kind in `SINGLE_FAULT_RUNS` when the test run has fewer seeds than a full-size
 /// run.
-const SINGLE_FAULT_SEEDS_SHORT: u64 = 20;
+const SHORT_RUN_SEEDS_PER_FAULT: u64 = 20;
 
 struct CoverageMinimums {
-    seeds: u64,
-    hours: u64,
-    faults: u64,
-    operations: u64,
+    seed_count: u64,
+    simulated_hours: u64,
+    fault_count: u64,
+    operation_count: u64,
 }
 
 /// Number of seeds in this run.
@@ -82,9 +83,9 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
 #[test]
 #[ignore = "long"]
 fn a_cluster_without_faults_keeps_every_invariant() {
-    let report = simulate(&SimulationOptions { faults: false, ..SimulationOptions::new(1) });
+    let report = simulate(&SimulationOptions { injects_faults: false, ..SimulationOptions::new(1) });
     assert!(report.has_passed(), "{report}");
-    assert!(report.acknowledged > 500, "{report}");
+    assert!(report.acknowledged_count > 500, "{report}");
 }
 
 #[test]
@@ -94,8 +95,8 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     let reports = simulate_many(seed_count(), &SimulationOptions::new(1));
     let count = u64::try_from(reports.len()).unwrap();
     let sum = |metric: fn(&SeedReport) -> u64| reports.iter().map(metric).sum::<u64>();
-    let (faults, batches) = (sum(|report| report.faults), sum(|report| report.batches));
-    let operations: usize = reports.iter().map(|report| report.operations).sum();
+    let (faults, batches) = (sum(|report| report.fault_count), sum(|report| report.batch_count));
+    let operations: usize = reports.iter().map(|report| report.operation_count).sum();
     let simulated: Duration = reports.iter().map(|report| report.simulated_time).sum();
     println!(
         "{count} seeds in {:.0} s: {:.1} hours simulated, {faults} faults, {operations} operations, {batches} batches, no \
@@ -105,12 +106,12 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     );
     let windows = sum(|report| report.findings.check_count(Property::Availability));
     assert!(windows >= count / 5, "availability was checked in {windows} windows of {count} seeds");
-    if count >= SEEDS_FOR_MINIMUMS {
-        let enough = |done: u64, minimum: u64| done * MINIMUMS.seeds >= minimum * count;
+    if count >= COVERAGE_CHECK_SEEDS_MIN {
+        let enough = |done: u64, minimum: u64| done * COVERAGE_MINIMUMS.seed_count >= minimum * count;
         let operations = u64::try_from(operations).unwrap();
-        assert!(enough(simulated.as_secs(), MINIMUMS.hours * 3_600), "{simulated:?} simulated");
-        assert!(enough(faults, MINIMUMS.faults), "{faults} faults");
-        assert!(enough(operations, MINIMUMS.operations), "{operations} operations");
+        assert!(enough(simulated.as_secs(), COVERAGE_MINIMUMS.simulated_hours * 3_600), "{simulated:?} simulated");
+        assert!(enough(faults, COVERAGE_MINIMUMS.fault_count), "{faults} faults");
+        assert!(enough(operations, COVERAGE_MINIMUMS.operation_count), "{operations} operations");
     }
     assert!(
         faults > 20 * count && batches > 50 * count,
@@ -125,7 +126,7 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     for (kind, in_ci) in SINGLE_FAULT_RUNS {
         simulate_many(
-            if seed_count() >= MINIMUMS.seeds { in_ci } else { SINGLE_FAULT_SEEDS_SHORT },
+            if seed_count() >= COVERAGE_MINIMUMS.seed_count { in_ci } else { SHORT_RUN_SEEDS_PER_FAULT },
             &SimulationOptions { fault_kinds: vec![kind], ..SimulationOptions::new(1) },
         );
     }
@@ -162,16 +163,16 @@ fn regression_seeds_pass() {
         });
         let report = simulate(&SimulationOptions {
             steps,
-            desks,
-            settlement_day: day,
-            bookkeeping: modes.contains("books"),
-            archive: modes.contains("archive"),
-            impairments: modes.contains("impairments"),
-            swaps,
-            sdk,
-            policies,
-            governors,
-            private,
+            runs_desks: desks,
+            runs_settlement_day: day,
+            runs_bookkeeping: modes.contains("books"),
+            runs_archive: modes.contains("archive"),
+            injects_impairments: modes.contains("impairments"),
+            runs_swaps: swaps,
+            runs_sdk_applications: sdk,
+            runs_key_rotations: policies,
+            forces_governors: governors,
+            is_private: private,
             fault_kinds: kinds,
             ..SimulationOptions::new(seed)
         });
@@ -182,7 +183,7 @@ fn regression_seeds_pass() {
 /// The report must show at least one check of every property that a simulation can violate.
 #[test]
 #[ignore = "long"]
-fn every_property_has_a_count_of_checks() {
+fn every_property_is_checked_at_least_once() {
     // Seed 1 is skipped, because its network is too unreliable for any read to get a response.
     let reports = (2..=6).map(|seed| simulate(&SimulationOptions::new(seed)));
     // Ignore inconclusive runs, because they have skipped some checks.
@@ -205,12 +206,12 @@ fn an_unknown_peer_without_an_incarnation_is_not_mistaken_for_an_empty_node() {
 
 /// Returns the seeds whose traces are compared to check determinism. Every hundredth seed of the CI run is enough to
 /// cover all components that affect a trace, including provers.
-fn compared_seeds() -> Vec<u64> {
+fn determinism_check_seeds() -> Vec<u64> {
     (0..20).map(|number| 1 + 100 * number).collect()
 }
 
 /// The trace hash of each seed, one per line.
-fn traces(seeds: &[u64]) -> Vec<String> {
+fn trace_hash_lines(seeds: &[u64]) -> Vec<String> {
     let trace = |seed: &u64| {
         let report = simulate(&SimulationOptions::new(*seed));
         let proved = report.findings.check_count(Property::Attestations) > 0;
@@ -222,21 +223,21 @@ fn traces(seeds: &[u64]) -> Vec<String> {
 #[test]
 #[ignore = "long"]
 fn a_seed_has_one_trace_in_every_run_and_every_process() {
-    if let Ok(seeds) = env::var(CHILD_VARIABLE) {
+    if let Ok(seeds) = env::var(CHILD_SEEDS_VARIABLE) {
         let seeds: Vec<u64> = seeds.split(',').map(|seed| seed.parse().unwrap()).collect();
-        traces(&seeds).iter().for_each(|line| println!("{line}"));
+        trace_hash_lines(&seeds).iter().for_each(|line| println!("{line}"));
         return;
     }
-    let seeds = compared_seeds();
+    let seeds = determinism_check_seeds();
     let list: Vec<String> = seeds.iter().map(u64::to_string).collect();
     let name = "simulation::a_seed_has_one_trace_in_every_run_and_every_process";
     let child = Command::new(env::current_exe().unwrap())
         .args(["--include-ignored", "--exact", name, "--nocapture"])
-        .env(CHILD_VARIABLE, list.join(","))
+        .env(CHILD_SEEDS_VARIABLE, list.join(","))
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let parent_traces = traces(&seeds);
+    let parent_traces = trace_hash_lines(&seeds);
     let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
     // Search for `seed=` anywhere in each line, because the test runner prints its own text before the first trace
     // hash.
@@ -245,6 +246,6 @@ fn a_seed_has_one_trace_in_every_run_and_every_process() {
     assert_eq!(parent_traces, child_traces, "another process has other traces");
     let with_prover = parent_traces.iter().position(|line| line.ends_with("proved=true")).unwrap();
     for index in [0, with_prover] {
-        assert_eq!(traces(&seeds[index..=index]), parent_traces[index..=index], "two traces in one process");
+        assert_eq!(trace_hash_lines(&seeds[index..=index]), parent_traces[index..=index], "two traces in one process");
     }
 }

@@ -10,14 +10,14 @@ use chaos_tests::sim::recorder::Recorder;
 use chaos_tests::sim::world::Simulation;
 use ledger::protocol::Protocol;
 
-pub(crate) struct ThreeNodes {
-    pub(crate) world: Simulation,
+pub(crate) struct ClusterFixture {
+    pub(crate) simulation: Simulation,
     pub(crate) network: SimNetwork,
     pub(crate) history: Recorder,
     pub(crate) cluster: SimCluster,
 }
 
-impl ThreeNodes {
+impl ClusterFixture {
     pub(crate) async fn bootstrap(seed: u64, first_election_grace: Duration) -> Self {
         Self::bootstrap_with(seed, |options| options.first_election_grace = first_election_grace).await
     }
@@ -32,7 +32,7 @@ impl ThreeNodes {
             validators: 0,
             clock_skew: Duration::ZERO,
             log_bytes_max: 1024 * 1024,
-            flush_size: state::FlushSize::default(),
+            flush_size: state::FlushThresholds::default(),
             heartbeat: Duration::from_millis(50),
             rtt_max: None,
             preferred_leaders: Vec::new(),
@@ -50,6 +50,6 @@ impl ThreeNodes {
         adjust(&mut options);
         let cluster = SimCluster::new(&world, &network, &observations, options);
         cluster.bootstrap().await;
-        Self { world, network, history, cluster }
+        Self { simulation: world, network, history, cluster }
     }
 }

@@ -9,7 +9,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use client::Numbered;
-use client::archive::{ArchiveContents, ArchiveRead, LogArchive};
+use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
@@ -18,32 +18,32 @@ use tokio::sync::Mutex;
 
 use crate::store::StorageFuture;
 use crate::{Repository, RepositoryFault};
-use catalog::Catalog;
+use catalog::LogCatalog;
 pub use search::ArchivedTransaction;
 
 /// A reader of a repository's archived log. Its memory use does not grow with the length of the indexed log.
 #[derive(Debug)]
 pub struct ArchiveReader {
     repository: Repository,
-    catalog: Mutex<Catalog>,
+    catalog: Mutex<LogCatalog>,
 }
 
 impl ArchiveReader {
     /// Creates a reader without accessing the repository.
     #[must_use]
     pub fn new(repository: Repository) -> Self {
-        Self { catalog: Mutex::new(Catalog::new(repository.clone(), None)), repository }
+        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), None)), repository }
     }
 
     /// Creates a reader that ignores the index entries of deleted objects. `log` lists the batch ranges of the log
     /// objects that still exist.
     pub(crate) fn with_listing(repository: Repository, log: Vec<(u64, u64)>) -> Self {
-        Self { catalog: Mutex::new(Catalog::new(repository.clone(), Some(log))), repository }
+        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), Some(log))), repository }
     }
 
     /// Runs `read` on the cached index. If an object is missing, reloads the index and retries once, because the writer
     /// may have merged index files in the meantime.
-    async fn read<T>(&self, read: impl Fn(&mut Catalog) -> StorageFuture<'_, T>) -> Result<T, Problem> {
+    async fn read_with_refresh<T>(&self, read: impl Fn(&mut LogCatalog) -> StorageFuture<'_, T>) -> Result<T, Problem> {
         let mut catalog = self.catalog.lock().await;
         if catalog.is_empty() {
             catalog.refresh().await.map_err(to_problem)?;
@@ -57,25 +57,25 @@ impl ArchiveReader {
     }
 
     pub(crate) async fn stored_attestations(&self, first: u64, last: u64) -> Result<Vec<Numbered>, Problem> {
-        self.read(move |catalog| catalog.stored_attestations(first, last).boxed()).await
+        self.read_with_refresh(move |catalog| catalog.stored_attestations(first, last).boxed()).await
     }
 }
 
 impl LogArchive for ArchiveReader {
-    fn contents(&self) -> ArchiveRead<'_, ArchiveContents> {
-        self.read(|catalog| catalog.contents().boxed()).boxed()
+    fn contents(&self) -> ArchiveReadFuture<'_, ArchiveContents> {
+        self.read_with_refresh(|catalog| catalog.contents().boxed()).boxed()
     }
 
-    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>> {
-        self.read(move |catalog| catalog.batches(first).boxed()).boxed()
+    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
+        self.read_with_refresh(move |catalog| catalog.batches(first).boxed()).boxed()
     }
 
-    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>> {
-        self.read(move |catalog| catalog.attestations(first, last).boxed()).boxed()
+    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
+        self.read_with_refresh(move |catalog| catalog.attestations(first, last).boxed()).boxed()
     }
 
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
-        self.read(move |catalog| catalog.subtrees(requested.clone()).boxed()).boxed()
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
+        self.read_with_refresh(move |catalog| catalog.subtree_hashes(requested.clone()).boxed()).boxed()
     }
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use client::Numbered;
 use client::archive::{ArchiveContents, LogArchive};
 use futures::{StreamExt, stream};
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
 use seams::scratch::ScratchDirectory;
 use state::{ATTESTATIONS_MAX, LedgerState};
 
-use crate::log::{LogObject, batches_of};
+use crate::log::{LogObject, batches_in_objects};
 use crate::retention::saturating_millis;
 use crate::{
     ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
@@ -45,7 +45,7 @@ impl Repository {
         newest: u64,
         now_ms: u64,
     ) -> Result<BatchSet, RepositoryFault> {
-        let first = match (plan.log_retention, plan.retention, log.first()) {
+        let first_required_batch = match (plan.log_retention, plan.retention, log.first()) {
             (None, Some(_), _) => return Ok(BatchSet::default()),
             (Some(LogRetention::Period(retention)), _, Some(oldest))
                 if self.ends_at_or_before(*oldest, now_ms.saturating_sub(saturating_millis(retention))).await? =>
@@ -54,7 +54,7 @@ impl Repository {
             }
             _ => 1,
         };
-        Ok(BatchSet::from(first..=newest).difference(&batches_of(log)))
+        Ok(BatchSet::from(first_required_batch..=newest).difference(&batches_in_objects(log)))
     }
 
     /// Returns the snapshots that may contain missing batches, each paired with the batches that it may contain.
@@ -68,10 +68,10 @@ impl Repository {
         for snapshot in source.readable_snapshots().await? {
             // Look for each missing batch only in the first snapshot taken after it. If that snapshot has already
             // pruned the batch, so have all later snapshots.
-            let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
-            first_possible = earlier.map(|(_, first_batch)| *first_batch).fold(first_possible, u64::max);
-            let needed = missing.intersection(&(first_possible..=snapshot.batch).into());
-            candidates.extend((!needed.is_empty()).then_some((snapshot, needed)));
+            let earlier_searches = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
+            first_possible = earlier_searches.map(|(_, first_batch)| *first_batch).fold(first_possible, u64::max);
+            let needed_batches = missing.intersection(&(first_possible..=snapshot.batch).into());
+            candidates.extend((!needed_batches.is_empty()).then_some((snapshot, needed_batches)));
             first_possible = snapshot.batch + 1;
         }
         Ok(candidates)
@@ -120,23 +120,23 @@ impl Repository {
                 .await
                 .map_err(snapshot_search_problem)??,
         );
-        let available = needed.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
-        for batches in available.ranges() {
+        let available_batches = needed.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
+        for batches in available_batches.ranges() {
             let source = Arc::clone(&state);
-            let record = move |batch| source.evidence(batch).map_err(snapshot_search_problem).transpose();
+            let record = move |batch| source.batch_for_provers(batch).map_err(snapshot_search_problem).transpose();
             let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
             self.fill_gap(batches, records.boxed(), async |from| read_attestation_page(&state, from)).await?;
         }
         self.put_marker(SEARCHED_MARKERS_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
-        Ok(available)
+        Ok(available_batches)
     }
 
     /// Copies missing batches, and the records of the ledger's restores, from the previous repository. Once no batch is
     /// missing, the previous repository is never opened again.
-    pub(crate) async fn continue_from(
+    pub(crate) async fn backfill_from_previous_repository(
         &self,
         previous: &PreviousRepository,
-        cluster: &Coverage,
+        cluster: &ProofCoverage,
         missing: &mut BatchSet,
     ) -> Result<(), RepositoryFault> {
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
@@ -144,7 +144,7 @@ impl Repository {
         if self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?.contains(&marker) {
             return Ok(());
         }
-        self.copy_previous(previous, cluster, missing).await.map_err(|fault| {
+        self.copy_from_previous_repository(previous, cluster, missing).await.map_err(|fault| {
             let message = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
             let message = message.replace("--key-file", "--previous-key-file");
             RepositoryFault::NotContinued(format!("{} cannot be continued: {message}", previous.location))
@@ -152,28 +152,28 @@ impl Repository {
         if missing.is_empty() { self.put_marker(SEARCHED_MARKERS_DIRECTORY, marker).await } else { Ok(()) }
     }
 
-    async fn copy_previous(
+    async fn copy_from_previous_repository(
         &self,
         previous: &PreviousRepository,
-        cluster: &Coverage,
+        cluster: &ProofCoverage,
         missing: &mut BatchSet,
     ) -> Result<(), RepositoryFault> {
         let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
         // List the log directly, because the previous repository's index is no longer maintained and may refer to
         // deleted objects.
         let log = repository.list_log().await?;
-        let (batches, source) = (batches_of(&log), ArchiveReader::with_listing(repository.clone(), log));
-        let contents = ArchiveContents { batches, ..source.contents().await? }.in_history_of(cluster);
+        let (batches, source) = (batches_in_objects(&log), ArchiveReader::with_listing(repository.clone(), log));
+        let contents = ArchiveContents { batches, ..source.contents().await? }.restrict_to_cluster_history(cluster);
         let last_shared = self.require_shared_batch(&source, &contents.batches).await?;
         for restore in &contents.restores {
             self.add_restore(restore).await?;
         }
-        let needed = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
-        for batches in needed.ranges() {
+        let needed_batches = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
+        for batches in needed_batches.ranges() {
             self.copy_from_archive(&source, batches).await?;
         }
-        *missing = missing.difference(&needed);
-        tracing::info!(from = previous.location, copied = %needed, "the previous repository has been copied");
+        *missing = missing.difference(&needed_batches);
+        tracing::info!(from = previous.location, copied = %needed_batches, "the previous repository has been copied");
         self.backfill_from_snapshots(&repository, last_shared, missing).await
     }
 
@@ -209,21 +209,21 @@ impl Repository {
             object.batches.retain(|record| record.head.batch <= end);
             let batch_missing =
                 || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
-            let last = object.batches.last().ok_or_else(batch_missing)?.head.batch;
+            let last_batch = object.batches.last().ok_or_else(batch_missing)?.head.batch;
             // Also copy the attestations of earlier batches, because those batches may be backfilled from a snapshot
             // that was taken before they were attested.
-            let mut late_attestations = source.stored_attestations(first, last).await?;
+            let mut late_attestations = source.stored_attestations(first, last_batch).await?;
             late_attestations.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
             for Numbered { number, attestation } in
-                late_attestations.into_iter().chain(source.attestations(first, last).await?)
+                late_attestations.into_iter().chain(source.attestations(first, last_batch).await?)
             {
-                if attestation.findings.statement.last_batch <= last {
+                if attestation.findings.statement.last_batch <= last_batch {
                     object.attestations.push(canonical_bytes(&attestation));
-                    object.last_attestation = number;
+                    object.last_attestation_number = number;
                 }
             }
-            self.put_log_object((first, last), &object).await?;
-            first = last + 1;
+            self.put_log_object((first, last_batch), &object).await?;
+            first = last_batch + 1;
         }
         Ok(())
     }

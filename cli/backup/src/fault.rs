@@ -33,7 +33,7 @@ pub enum RepositoryFault {
     NoRepository(String),
     /// The repository is recorded as having existed, but is now missing.
     #[error(transparent)]
-    Lost(#[from] LostStateFault),
+    RepositoryLost(#[from] LostStateFault),
     /// The local file that records the repository's existence cannot be read or written.
     #[error("the inventory cannot be used: {0}. Set --state-dir to a writable directory")]
     Inventory(std::io::Error),
@@ -78,7 +78,7 @@ impl RepositoryFault {
     }
 
     /// Whether the storage has run out of space or quota.
-    pub fn is_full(&self) -> bool {
+    pub fn is_storage_full(&self) -> bool {
         matches!(self, Self::StoreFailed(text) if indicates_full_storage(text))
     }
 
@@ -114,7 +114,7 @@ impl From<RepositoryFault> for BackupFault {
             RepositoryFault::StoreFailed(_) | RepositoryFault::StoreUnavailable(_) => "StoreFailed",
             RepositoryFault::SecondWriter(_) => "SecondWriter",
             RepositoryFault::NoRepository(_) => "NoRepository",
-            RepositoryFault::Lost(_) => "RepositoryLost",
+            RepositoryFault::RepositoryLost(_) => "RepositoryLost",
             RepositoryFault::Inventory(_) => "Inventory",
             RepositoryFault::WrongKey(_) => "WrongKey",
             RepositoryFault::ObjectCorrupt(_) => "ObjectDamaged",

@@ -2,7 +2,7 @@
 //! checks that it detects the resulting bug. Outside tests, every mechanism is enabled.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Guard {
+pub(crate) enum Safeguard {
     /// A snapshot is not deleted while a reader has marked it as in use (pinned it).
     SnapshotPins,
     /// Expired objects are deleted only after a grace period.
@@ -17,7 +17,7 @@ pub(crate) enum Guard {
     /// gap may be a clock jump.
     LongPauseExclusion,
     /// A backup process does not start writing while another process holds the repository's lease.
-    WriterClaim,
+    WriterLease,
     /// A writer that has been replaced can no longer modify the repository.
     WriterFencing,
     /// The node being backed up must report the cluster incarnation id that the repository has recorded.
@@ -34,10 +34,10 @@ pub(crate) enum Guard {
 
 #[cfg(test)]
 thread_local! {
-    pub(crate) static DISABLED: std::cell::Cell<Option<Guard>> = const { std::cell::Cell::new(None) };
+    pub(crate) static DISABLED: std::cell::Cell<Option<Safeguard>> = const { std::cell::Cell::new(None) };
 }
 
-impl Guard {
+impl Safeguard {
     #[cfg(not(test))]
     pub(crate) const fn is_enabled(self) -> bool {
         true

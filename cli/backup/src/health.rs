@@ -18,15 +18,16 @@ impl BackupMetrics {
             (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
                 .then(|| format!("the last {part} began {} s ago. See the process's log for the cause", age.as_secs()))
         };
-        report.add_not_ready("no_backup", self.log_time.is_zero().then(|| "no backup is complete yet".to_owned()));
-        let rejected = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
+        report
+            .add_not_ready("no_backup", self.log_backup_time.is_zero().then(|| "no backup is complete yet".to_owned()));
+        let storage_failure_message = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
         let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
-        report.add_not_ready("repository_failed", has_failed.then(|| rejected.to_owned()));
+        report.add_not_ready("repository_failed", has_failed.then(|| storage_failure_message.to_owned()));
         report.add_not_ready(
             "backup_overdue",
-            overdue("successful copy of new batches", self.log_time, self.log_interval),
+            overdue("successful copy of new batches", self.log_backup_time, self.log_interval),
         );
-        let missing = self.missing_batches;
+        let missing = self.missing_batch_count;
         let incomplete = || {
             format!(
                 "the log lacks {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
@@ -48,7 +49,7 @@ mod tests {
         let current = BackupMetrics {
             snapshot_time: seconds(1_000),
             snapshot_interval: seconds(3_600),
-            log_time: seconds(1_000),
+            log_backup_time: seconds(1_000),
             log_interval: seconds(10),
             ..BackupMetrics::default()
         };
@@ -57,7 +58,7 @@ mod tests {
             (current, 1_050, &[]),
             (BackupMetrics { snapshot_storage_failed: true, ..current }, 1_050, &["repository_failed"]),
             (current, 1_100, &["backup_overdue"]),
-            (BackupMetrics { log_time: seconds(9_000), ..current }, 9_000, &["snapshot_overdue"]),
+            (BackupMetrics { log_backup_time: seconds(9_000), ..current }, 9_000, &["snapshot_overdue"]),
         ] {
             let mut report = HealthReport::default();
             metrics.check_health(&mut report, seconds(now));

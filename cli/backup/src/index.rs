@@ -1,8 +1,8 @@
 //! The index of a repository's log. It locates batches, attestations and transactions, and can be rebuilt from the log.
 //!
-//! The index consists of segments ([`IndexRun`]), each of which covers consecutive log objects. A segment's search keys
-//! are sorted by hash and divided into pages, so a lookup reads one page per segment. The [writer](build) merges small
-//! segments into larger ones, and readers scan the few objects that are not indexed yet.
+//! The index consists of segments ([`IndexSegment`]), each of which covers consecutive log objects. A segment's search
+//! keys are sorted by hash and divided into pages, so a lookup reads one page per segment. The [writer](build) merges
+//! small segments into larger ones, and readers scan the few objects that are not indexed yet.
 //!
 //! Invariant: a segment's manifest is written after its key pages and Merkle frontiers. A merged segment replaces the
 //! segments that it contains.
@@ -24,7 +24,7 @@ use crate::repository::parse_name_numbers;
 use crate::{Repository, RepositoryFault};
 
 /// The directory that stores the manifest of each index segment. The path includes the format version.
-const RUNS_DIRECTORY: &str = "index/1/runs";
+const SEGMENTS_DIRECTORY: &str = "index/1/runs";
 const KEY_PAGES_DIRECTORY: &str = "index/1/keys";
 const FRONTIERS_DIRECTORY: &str = "index/1/trees";
 
@@ -73,16 +73,16 @@ pub(crate) struct IndexEntry {
     /// The object's first and last batch.
     pub(crate) batch_range: (u64, u64),
     /// The number of leaves in the ledger's Merkle tree before the log object's first batch.
-    pub(crate) size_before: u64,
+    pub(crate) tree_size_before: u64,
     /// The number of leaves in the ledger's Merkle tree after the log object's last batch.
-    pub(crate) size_after: u64,
-    pub(crate) bytes: u64,
+    pub(crate) tree_size_after: u64,
+    pub(crate) size_bytes: u64,
     /// The batches that the object's attestations cover.
     pub(crate) attested_batches: BatchSet,
-    pub(crate) last_attestation: u64,
+    pub(crate) last_attestation_number: u64,
     /// The id of the index file that stores the Merkle frontier at the start of this log object, or `None` if that
     /// frontier is unknown.
-    pub(crate) frontiers_id: Option<u64>,
+    pub(crate) frontiers_file_id: Option<u64>,
 }
 
 impl IndexEntry {
@@ -92,18 +92,18 @@ impl IndexEntry {
         let statements = object.numbered_attestations().map(|found| found.attestation.findings.statement);
         Self {
             batch_range: range,
-            size_before: size_after.saturating_sub(count(object.batches.iter().map(|it| it.records.len()).sum())),
-            size_after,
-            bytes: count(borsh::object_length(object).unwrap_or_default()),
+            tree_size_before: size_after.saturating_sub(count(object.batches.iter().map(|it| it.records.len()).sum())),
+            tree_size_after: size_after,
+            size_bytes: count(borsh::object_length(object).unwrap_or_default()),
             attested_batches: statements.map(|statement| statement.first_batch..=statement.last_batch).collect(),
-            last_attestation: object.last_attestation,
-            frontiers_id: None,
+            last_attestation_number: object.last_attestation_number,
+            frontiers_file_id: None,
         }
     }
 }
 
 /// Merkle frontiers, keyed by the number of leaves in the tree.
-pub(crate) type Frontiers = BTreeMap<u64, MerkleFrontier>;
+pub(crate) type FrontiersBySize = BTreeMap<u64, MerkleFrontier>;
 /// One page of an index segment: sorted hashes of search keys, each paired with the position of the matching
 /// [`IndexEntry`] in the segment's manifest.
 pub(crate) type KeyPage = Vec<(u64, u32)>;
@@ -113,24 +113,31 @@ pub(crate) type KeyPage = Vec<(u64, u32)>;
 /// The summary is encoded in the file name of the segment's manifest (a list of [`IndexEntry`]), so that a reader can
 /// decide whether to download the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct IndexRun {
-    pub(crate) first: u64,
-    pub(crate) last: u64,
-    pub(crate) size_after: u64,
+pub(crate) struct IndexSegment {
+    pub(crate) first_batch: u64,
+    pub(crate) last_batch: u64,
+    pub(crate) tree_size_after: u64,
     /// A lower bound on the batch numbers covered by the attestations in this index segment.
-    pub(crate) attested_from: u64,
+    pub(crate) attested_batch_min: u64,
     /// The number of times that this index segment's entries have been merged, which is 0 for a new segment.
-    level: u64,
+    merge_level: u64,
     key_count: u64,
 }
 
 /// The average number of search keys in an index page. Each key takes 12 bytes. Tests use small pages.
 const KEYS_PER_PAGE: u64 = if cfg!(test) { 16 } else { 32_768 };
 
-impl IndexRun {
+impl IndexSegment {
     pub(crate) fn path(&self) -> String {
-        let Self { first, last, size_after, attested_from, level, key_count: keys } = self;
-        format!("{RUNS_DIRECTORY}/{first:020}-{last}-{size_after}-{attested_from}-{level}-{keys}")
+        let Self {
+            first_batch: first,
+            last_batch: last,
+            tree_size_after: size_after,
+            attested_batch_min: attested_from,
+            merge_level: level,
+            key_count: keys,
+        } = self;
+        format!("{SEGMENTS_DIRECTORY}/{first:020}-{last}-{size_after}-{attested_from}-{level}-{keys}")
     }
 
     const fn page_count(&self) -> u64 {
@@ -138,12 +145,12 @@ impl IndexRun {
     }
 
     /// Returns the number of the index page that would contain `hash`, or `None` if the segment has no keys.
-    pub(crate) fn page_of(&self, hash: u64) -> Option<u64> {
+    pub(crate) fn page_for_hash(&self, hash: u64) -> Option<u64> {
         u64::try_from((u128::from(hash) * u128::from(self.page_count())) >> 64).ok().filter(|_| self.key_count > 0)
     }
 
     pub(crate) fn page_path(&self, page: u64) -> String {
-        format!("{KEY_PAGES_DIRECTORY}/{:020}-{}-{}-{page}", self.first, self.last, self.key_count)
+        format!("{KEY_PAGES_DIRECTORY}/{:020}-{}-{}-{page}", self.first_batch, self.last_batch, self.key_count)
     }
 }
 
@@ -154,22 +161,22 @@ pub(crate) fn frontiers_path(frontiers_id: u64) -> String {
 impl Repository {
     /// Lists the index segments. Returns the current segments in batch order, and the obsolete segments that a merge
     /// has replaced.
-    pub(crate) async fn runs(&self) -> Result<(Vec<IndexRun>, Vec<IndexRun>), RepositoryFault> {
-        let run = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| IndexRun {
-            first,
-            last,
-            size_after,
-            attested_from,
-            level,
+    pub(crate) async fn list_index_segments(&self) -> Result<(Vec<IndexSegment>, Vec<IndexSegment>), RepositoryFault> {
+        let segment = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| IndexSegment {
+            first_batch: first,
+            last_batch: last,
+            tree_size_after: size_after,
+            attested_batch_min: attested_from,
+            merge_level: level,
             key_count: keys,
         };
-        let mut runs: Vec<_> =
-            self.list(RUNS_DIRECTORY).await?.iter().filter_map(parse_name_numbers).map(run).collect();
-        runs.sort_unstable_by_key(|run| (run.first, Reverse(run.last)));
+        let mut segments: Vec<_> =
+            self.list(SEGMENTS_DIRECTORY).await?.iter().filter_map(parse_name_numbers).map(segment).collect();
+        segments.sort_unstable_by_key(|segment| (segment.first_batch, Reverse(segment.last_batch)));
         let mut end = 0;
-        Ok(runs.into_iter().partition(|run| {
-            let is_current = run.first > end;
-            end = if is_current { run.last } else { end };
+        Ok(segments.into_iter().partition(|segment| {
+            let is_current = segment.first_batch > end;
+            end = if is_current { segment.last_batch } else { end };
             is_current
         }))
     }

@@ -4,7 +4,7 @@
 use ledger::Head;
 use ledger::identifier::canonical_bytes;
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 use crate::log::records_after;
 use crate::source::{BackupNode, ClusterIdentity, NodeReport};
 use crate::{Repository, RepositoryFault, restorable_ranges};
@@ -16,13 +16,13 @@ pub(crate) const IDENTITIES_DIRECTORY: &str = "cluster";
 /// The cluster identity and newest head recorded in a backup repository. A node must match both before its data is
 /// backed up.
 #[derive(Debug, Default)]
-pub(crate) struct Lineage {
+pub(crate) struct RepositoryLineage {
     /// The recorded cluster identity. `None` if the repository is empty, or was written only by earlier releases.
     identity: Option<ClusterIdentity>,
     newest_head: Option<Head>,
 }
 
-impl Lineage {
+impl RepositoryLineage {
     /// Creates a value from the cluster identity in a node's `report`, with `head` as the newest backed-up head.
     pub(crate) fn from_report(report: &NodeReport, head: Head) -> Self {
         Self { identity: Some(report.identity.clone()), newest_head: Some(head) }
@@ -37,20 +37,20 @@ impl Lineage {
     /// because an upgrade may have assigned one.
     pub(crate) async fn verify_node(&self, node: &impl BackupNode, report: &NodeReport) -> Result<(), RepositoryFault> {
         let (address, reported) = (node.address(), &report.identity);
-        let recorded = self.identity.clone().unwrap_or_default();
-        if Guard::IncarnationCheck.is_enabled()
-            && !recorded.incarnation.is_empty()
-            && recorded.incarnation != reported.incarnation
+        let recorded_identity = self.identity.clone().unwrap_or_default();
+        if Safeguard::IncarnationCheck.is_enabled()
+            && !recorded_identity.incarnation.is_empty()
+            && recorded_identity.incarnation != reported.incarnation
         {
             let reported =
                 if reported.incarnation.is_empty() { "none".to_owned() } else { hex::encode(&reported.incarnation) };
             return Err(RepositoryFault::Forked(format!(
                 "{address} belongs to another cluster: its incarnation is {reported}, but the repository's is {}",
-                hex::encode(recorded.incarnation)
+                hex::encode(recorded_identity.incarnation)
             )));
         }
         let Some(newest) =
-            self.newest_head.filter(|newest| *newest != report.head && Guard::AncestryCheck.is_enabled())
+            self.newest_head.filter(|newest| *newest != report.head && Safeguard::AncestryCheck.is_enabled())
         else {
             return Ok(());
         };
@@ -58,13 +58,13 @@ impl Lineage {
             Err(RepositoryFault::LogGap(_)) => {}
             compared => return compared.map(drop),
         }
-        if !recorded.incarnation.is_empty()
-            || !recorded.members.is_disjoint(&reported.members)
-            || !Guard::MembershipCheck.is_enabled()
+        if !recorded_identity.incarnation.is_empty()
+            || !recorded_identity.members.is_disjoint(&reported.members)
+            || !Safeguard::MembershipCheck.is_enabled()
         {
             return Ok(());
         }
-        if recorded.members.is_empty() && reported.incarnation.is_empty() {
+        if recorded_identity.members.is_empty() && reported.incarnation.is_empty() {
             tracing::warn!(
                 address,
                 batch = newest.batch,
@@ -87,11 +87,14 @@ fn identity_path((number, batch): (u64, u64)) -> String {
 }
 
 impl Repository {
-    pub(crate) async fn lineage(&self) -> Result<Lineage, RepositoryFault> {
+    pub(crate) async fn lineage(&self) -> Result<RepositoryLineage, RepositoryFault> {
         let newest = restorable_ranges(self).await?.pop().map(|(_, newest)| newest);
         // Ignore the recorded identity if the repository has no backup yet.
-        let is_bound = newest.is_some() || !self.snapshots().await?.is_empty();
-        Ok(Lineage { identity: if is_bound { self.recorded_identity().await? } else { None }, newest_head: newest })
+        let has_backup = newest.is_some() || !self.snapshots().await?.is_empty();
+        Ok(RepositoryLineage {
+            identity: if has_backup { self.recorded_identity().await? } else { None },
+            newest_head: newest,
+        })
     }
 
     pub(crate) async fn recorded_identity(&self) -> Result<Option<ClusterIdentity>, RepositoryFault> {
@@ -108,7 +111,7 @@ impl Repository {
     /// node.
     pub(crate) async fn record_identity(
         &self,
-        lineage: &mut Lineage,
+        lineage: &mut RepositoryLineage,
         report: &NodeReport,
     ) -> Result<(), RepositoryFault> {
         if lineage.identity.as_ref() != Some(&report.identity) {

@@ -34,20 +34,21 @@ pub(crate) struct LogObject {
     /// provers do not have to prove those batches again after a restore.
     pub(crate) attestations: Vec<Vec<u8>>,
     /// The sequence number of the newest attestation stored in this log object or an earlier one.
-    pub(crate) last_attestation: u64,
+    pub(crate) last_attestation_number: u64,
 }
 
 impl LogObject {
     /// Returns the object's attestations with their sequence numbers. The numbers are counted back from the last
     /// attestation, so they are inexact if the ledger had pruned an attestation in that range.
     pub(crate) fn numbered_attestations(&self) -> impl Iterator<Item = Numbered> {
-        let first = self.last_attestation.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
-        (first..)
+        let first_number =
+            self.last_attestation_number.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
+        (first_number..)
             .zip(&self.attestations)
             .filter_map(|(number, bytes)| Some(Numbered { number, attestation: borsh::from_slice(bytes).ok()? }))
     }
 
-    pub(crate) fn leaves(&self) -> impl Iterator<Item = Hash> {
+    pub(crate) fn merkle_leaves(&self) -> impl Iterator<Item = Hash> {
         self.batches.iter().flat_map(|record| &record.records).map(OutcomeRecord::leaf)
     }
 }
@@ -55,10 +56,10 @@ impl LogObject {
 /// Assembles log objects from a stream of batches and pages of attestations.
 struct LogObjectBuilder<F> {
     records: BatchRecordStream,
-    fetch_page: F,
-    page: VecDeque<Numbered>,
+    fetch_attestation_page: F,
+    attestation_page: VecDeque<Numbered>,
     /// The sequence number of the last attestation that this builder has consumed.
-    last_attestation: u64,
+    last_attestation_number: u64,
 }
 
 impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
@@ -83,31 +84,32 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
         // Give the attestations their own size limit, so that a large backlog is spread over several log objects.
         bytes = 0;
         while bytes < OBJECT_TARGET_BYTES
-            && self.last_attestation < attestation_max
-            && let Some(found) = self.attestation_up_to(head.batch).await?
+            && self.last_attestation_number < attestation_max
+            && let Some(found) = self.next_attestation_up_to(head.batch).await?
         {
             let encoded = canonical_bytes(&found.attestation);
             bytes += encoded.len();
             object.attestations.push(encoded);
         }
-        Ok((LogObject { last_attestation: self.last_attestation, ..object }, head))
+        Ok((LogObject { last_attestation_number: self.last_attestation_number, ..object }, head))
     }
 
     /// Consumes and returns the next attestation, unless it covers a batch after `batch`.
-    async fn attestation_up_to(&mut self, batch: u64) -> Result<Option<Numbered>, Problem> {
-        if self.page.is_empty() {
-            self.page = (self.fetch_page)(self.last_attestation + 1).await?.into();
+    async fn next_attestation_up_to(&mut self, batch: u64) -> Result<Option<Numbered>, Problem> {
+        if self.attestation_page.is_empty() {
+            self.attestation_page = (self.fetch_attestation_page)(self.last_attestation_number + 1).await?.into();
         }
         let is_due = |next: &Numbered| {
-            next.number > self.last_attestation && next.attestation.findings.statement.last_batch <= batch
+            next.number > self.last_attestation_number && next.attestation.findings.statement.last_batch <= batch
         };
-        let next = if self.page.front().is_some_and(is_due) { self.page.pop_front() } else { None };
-        Ok(next.inspect(|next| self.last_attestation = next.number))
+        let next =
+            if self.attestation_page.front().is_some_and(is_due) { self.attestation_page.pop_front() } else { None };
+        Ok(next.inspect(|next| self.last_attestation_number = next.number))
     }
 }
 
 /// Returns the set of batches in the given log objects. Each object is given as its first and last batch.
-pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
+pub(crate) fn batches_in_objects(log: &[(u64, u64)]) -> BatchSet {
     log.iter().map(|(first, last)| *first..=*last).collect()
 }
 
@@ -115,10 +117,10 @@ pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnd {
     pub(crate) head: Head,
-    pub(crate) last_attestation: u64,
+    pub(crate) last_attestation_number: u64,
     /// The last batch number and last attestation number of a log object whose upload returned an error. The retry must
     /// write the same content, because the object may have been stored and read despite the error.
-    pub(crate) failed_write: Option<(u64, u64)>,
+    pub(crate) failed_write_end: Option<(u64, u64)>,
 }
 
 pub(crate) fn log_object_path((first, last): (u64, u64)) -> String {
@@ -146,19 +148,21 @@ pub(crate) async fn records_after(
     report: &NodeReport,
     last_stored: &Head,
 ) -> Result<BatchRecordStream, RepositoryFault> {
-    let forked = || {
+    let fork_error = || {
         let (address, batch) = (node.address(), last_stored.batch);
         RepositoryFault::Forked(format!(
             "the ledger at {address} does not contain batch {batch} as stored in this repository"
         ))
     };
     if report.head.cluster != last_stored.cluster || report.head.batch < last_stored.batch {
-        return Err(forked());
+        return Err(fork_error());
     }
-    let mut records =
-        node.records(last_stored.batch.max(1)).await.map_err(|problem| as_log_gap(problem, last_stored.batch))?;
+    let mut records = node
+        .stream_batches(last_stored.batch.max(1))
+        .await
+        .map_err(|problem| as_log_gap(problem, last_stored.batch))?;
     if last_stored.batch > 0 && next_record(&mut records, last_stored.batch).await?.head != *last_stored {
-        return Err(forked());
+        return Err(fork_error());
     }
     Ok(records)
 }
@@ -199,9 +203,11 @@ impl Repository {
         let (after, until) = (log_object_path((*batches.start(), 0)), log_object_path((*batches.end(), u64::MAX)));
         // A local directory is not listed in sorted order, so the listing cannot stop early.
         let until = self.directory.is_none().then_some(until.as_str());
-        let listed =
-            with_retries(self.retry_timeout, || self.objects.partial_listing(LOG_DIRECTORY, &after, until)).await?;
-        let mut log: Vec<(u64, u64)> = listed.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
+        let listed_objects =
+            with_retries(self.retry_timeout, || self.storage.list_objects_between(LOG_DIRECTORY, &after, until))
+                .await?;
+        let mut log: Vec<(u64, u64)> =
+            listed_objects.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
         log.retain(|(first, _)| batches.contains(first));
         log.sort_unstable();
         Ok(log)
@@ -219,8 +225,8 @@ impl Repository {
             if let Some(object) = RepositoryFault::skip_if_corrupt(self.log_object(*range).await)? {
                 return Ok(object.batches.last().map(|last| LogEnd {
                     head: last.head,
-                    last_attestation: object.last_attestation,
-                    failed_write: None,
+                    last_attestation_number: object.last_attestation_number,
+                    failed_write_end: None,
                 }));
             }
         }
@@ -239,14 +245,19 @@ impl Repository {
         // over this address since `report` was fetched.
         report.require_incarnation(&node.report().await?.identity.incarnation)?;
         let fetch_page = async |from| node.attestations(from).await;
-        let mut feed =
-            LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
+        let mut object_builder = LogObjectBuilder {
+            records,
+            fetch_attestation_page: fetch_page,
+            attestation_page: VecDeque::new(),
+            last_attestation_number: end.last_attestation_number,
+        };
         while end.head.batch < newest {
-            let (last, attestation_max) = end.failed_write.unwrap_or((newest, u64::MAX));
-            let (object, head) = feed.next_object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
-            end.failed_write = Some((head.batch, object.last_attestation));
+            let (last, attestation_max) = end.failed_write_end.unwrap_or((newest, u64::MAX));
+            let (object, head) =
+                object_builder.next_object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
+            end.failed_write_end = Some((head.batch, object.last_attestation_number));
             self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
-            *end = LogEnd { head, last_attestation: object.last_attestation, failed_write: None };
+            *end = LogEnd { head, last_attestation_number: object.last_attestation_number, failed_write_end: None };
         }
         Ok(())
     }
@@ -261,12 +272,17 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
         let before: Vec<_> = self.list_log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
-        let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation);
-        let mut feed = LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation };
+        let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation_number);
+        let mut object_builder = LogObjectBuilder {
+            records,
+            fetch_attestation_page: fetch_page,
+            attestation_page: VecDeque::new(),
+            last_attestation_number: last_attestation,
+        };
         while first <= last {
-            let (mut object, head) = feed.next_object(first..=last, u64::MAX).await?;
+            let (mut object, head) = object_builder.next_object(first..=last, u64::MAX).await?;
             while head.batch == last
-                && let Some(Numbered { attestation, .. }) = feed.attestation_up_to(u64::MAX).await?
+                && let Some(Numbered { attestation, .. }) = object_builder.next_attestation_up_to(u64::MAX).await?
             {
                 if attestation.findings.statement.last_batch <= last {
                     object.attestations.push(canonical_bytes(&attestation));
@@ -281,23 +297,24 @@ impl Repository {
     /// Deletes the log objects that end before `batch`, except objects that end after the optional log time `time_ms`.
     /// The newest expired object is also retained, to show that the earlier batches have expired and were not lost.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
-        let mut expired: Vec<_> = self.list_log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
+        let mut expired_objects: Vec<_> =
+            self.list_log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {
-            let (mut old, mut recent) = (0, expired.len());
+            let (mut old, mut recent) = (0, expired_objects.len());
             while old < recent {
                 let middle = old.midpoint(recent);
-                (old, recent) = if self.ends_at_or_before(expired[middle], time_ms).await? {
+                (old, recent) = if self.ends_at_or_before(expired_objects[middle], time_ms).await? {
                     (middle + 1, recent)
                 } else {
                     (old, middle)
                 };
             }
-            expired.truncate(old.saturating_sub(1));
-            if !expired.is_empty() {
-                tracing::info!(expired = %batches_of(&expired), "deleting batches that are older than --keep-log");
+            expired_objects.truncate(old.saturating_sub(1));
+            if !expired_objects.is_empty() {
+                tracing::info!(expired = %batches_in_objects(&expired_objects), "deleting batches that are older than --keep-log");
             }
         }
-        self.delete(expired.into_iter().map(log_object_path).collect()).await
+        self.delete(expired_objects.into_iter().map(log_object_path).collect()).await
     }
 }
 

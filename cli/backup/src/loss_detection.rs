@@ -3,14 +3,14 @@
 
 use std::path::Path;
 
-use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
+use service::lost_state::{LostState, StateInventory, check_losses_accepted};
 
 use crate::{Repository, RepositoryFault, store};
 
 /// Settings for detecting a lost repository: where its existence is recorded, and whether the operator has accepted the
 /// loss.
 #[derive(Debug, Clone, Copy)]
-pub struct RepositoryRecord<'a> {
+pub struct LossDetectionOptions<'a> {
     /// The directory in which the repository's existence is recorded. It defaults to the parent directory of a local
     /// repository, and has no default for object storage.
     pub state_dir: Option<&'a Path>,
@@ -18,13 +18,14 @@ pub struct RepositoryRecord<'a> {
     pub accept_lost: Option<&'a str>,
 }
 
-impl RepositoryRecord<'_> {
+impl LossDetectionOptions<'_> {
     /// Opens a repository, or creates it unless it is known to have existed.
     ///
     /// # Errors
     /// If [`Repository::open_or_create`] fails, or the repository was lost and the operator has not accepted the loss.
     pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
-        let Some((inventory, entry)) = self.inventory(location).map_err(RepositoryFault::Inventory)? else {
+        let Some((inventory, entry)) = self.inventory_and_entry_name(location).map_err(RepositoryFault::Inventory)?
+        else {
             return Repository::open_or_create(location, key_file).await;
         };
         let repository = match Repository::open(location, key_file).await {
@@ -32,12 +33,12 @@ impl RepositoryRecord<'_> {
             opened => Some(opened?),
         };
         let is_lost = repository.is_none() && inventory.entries().map_err(RepositoryFault::Inventory)?.contains(&entry);
-        let lost = is_lost.then(|| LostState {
+        let lost_state = is_lost.then(|| LostState {
             name: "repository",
             description: format!("the backup repository {location}"),
             consequence: "A new repository is then created, from which no earlier point in time can be restored",
         });
-        refuse_unless_accepted(lost.as_slice(), self.accept_lost)?;
+        check_losses_accepted(lost_state.as_slice(), self.accept_lost)?;
         let repository = match repository {
             Some(repository) => repository,
             None => Repository::open_or_create(location, key_file).await?,
@@ -52,15 +53,17 @@ impl RepositoryRecord<'_> {
         Ok(repository)
     }
 
-    fn inventory(self, location: &str) -> std::io::Result<Option<(Inventory, String)>> {
+    fn inventory_and_entry_name(self, location: &str) -> std::io::Result<Option<(StateInventory, String)>> {
         if store::is_remote(location) {
             let entry = location.trim_end_matches('/').to_owned();
-            return Ok(self.state_dir.map(|directory| (Inventory::in_directory(directory), entry)));
+            return Ok(self.state_dir.map(|directory| (StateInventory::in_directory(directory), entry)));
         }
         let path = std::path::absolute(location)?;
         Ok(Some(match self.state_dir {
-            Some(directory) => (Inventory::in_directory(directory), path.components().as_path().display().to_string()),
-            None => Inventory::for_path(&path),
+            Some(directory) => {
+                (StateInventory::in_directory(directory), path.components().as_path().display().to_string())
+            }
+            None => StateInventory::for_path(&path),
         }))
     }
 }
@@ -76,13 +79,13 @@ mod tests {
         for (state_dir, removed) in [(None, "volume/repository"), (Some("state"), "volume")] {
             let root = tempfile::tempdir().unwrap();
             let (path, state_dir) = (root.path().join("volume/repository"), state_dir.map(|it| root.path().join(it)));
-            let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: None };
+            let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accept_lost: None };
             let location = path.to_str().unwrap();
             record.open_or_create(&format!("{location}/"), None).await.unwrap();
             std::fs::remove_dir_all(root.path().join(removed)).unwrap();
-            assert!(matches!(record.open_or_create(location, None).await, Err(RepositoryFault::Lost(_))));
+            assert!(matches!(record.open_or_create(location, None).await, Err(RepositoryFault::RepositoryLost(_))));
             assert!(!path.exists());
-            RepositoryRecord { accept_lost: Some("repository"), ..record }
+            LossDetectionOptions { accept_lost: Some("repository"), ..record }
                 .open_or_create(location, None)
                 .await
                 .unwrap();

@@ -1,7 +1,7 @@
 //! Searches a backup repository for the signing policy changes that were made after a restore point.
 
 use ledger::{Limits, Sequence};
-use node::backup::{BackupFault, LostChanges};
+use node::backup::{BackupFault, LostPolicyChanges};
 use tokio::runtime::Handle;
 
 use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
@@ -11,12 +11,12 @@ use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
 ///
 /// # Errors
 /// If the storage fails. Corrupt objects only make the result incomplete.
-pub fn lost_changes(
+pub fn find_lost_policy_changes(
     repository: &Repository,
     batch: u64,
     size: Sequence,
     runtime: &Handle,
-) -> Result<LostChanges, BackupFault> {
+) -> Result<LostPolicyChanges, BackupFault> {
     let (mut changes, mut read_ranges, mut newest) = (Vec::new(), Vec::new(), batch);
     for range in runtime.block_on(repository.list_log())?.into_iter().filter(|(_, last)| *last > batch) {
         newest = newest.max(range.1);
@@ -34,27 +34,28 @@ pub fn lost_changes(
     }
     let end_from =
         |batch| crate::log::contiguous_objects_after(&read_ranges, batch).last().map_or(batch, |(_, last)| *last);
-    let mut reached = end_from(batch);
+    let mut last_reached_batch = end_from(batch);
     // If the readable log ends before the newest snapshot, search that snapshot too. It contains all earlier policy
     // changes, because they are never pruned.
-    if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > reached) {
+    if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > last_reached_batch) {
         newest = newest.max(snapshot.batch);
-        let recovering = recover(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));
-        let records = runtime.block_on(recovering).map_err(BackupFault::from).and_then(|(backup, pin)| {
+        let recovery_future =
+            recover(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));
+        let records = runtime.block_on(recovery_future).map_err(BackupFault::from).and_then(|(backup, pin)| {
             let records = backup.policy_records_from(size);
             runtime.block_on(pin.release());
             records
         });
         match records {
             Ok(records) => {
-                changes.extend(records.into_iter().map(|record| (record.sequence, record.signed)));
-                reached = end_from(snapshot.batch);
+                changes.extend(records.into_iter().map(|record| (record.sequence, record.signed_change)));
+                last_reached_batch = end_from(snapshot.batch);
             }
             Err(fault) => tracing::warn!(%fault, "the newest snapshot could not be searched for policy changes"),
         }
     }
-    Ok(LostChanges {
+    Ok(LostPolicyChanges {
         changes: changes.into_iter().collect(),
-        first_unreadable_batch: (reached < newest).then_some(reached + 1),
+        first_unreadable_batch: (last_reached_batch < newest).then_some(last_reached_batch + 1),
     })
 }

@@ -40,7 +40,7 @@ impl Repository {
                 LogRetention::Period(Duration::from_millis(retention_ms))
             }
         };
-        Ok(self.markers(RETENTION_DIRECTORY).await?.pop().map(|(_, retention_ms)| period(retention_ms)))
+        Ok(self.list_markers(RETENTION_DIRECTORY).await?.pop().map(|(_, retention_ms)| period(retention_ms)))
     }
 
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
@@ -49,7 +49,7 @@ impl Repository {
     /// If the storage fails, or a previously stored setting is corrupt.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
         let retention_ms = if let LogRetention::Period(period) = retention { saturating_millis(period) } else { 0 };
-        match self.markers(RETENTION_DIRECTORY).await?.pop() {
+        match self.list_markers(RETENTION_DIRECTORY).await?.pop() {
             Some((_, recorded)) if recorded == retention_ms => Ok(()),
             last => {
                 if last.is_some() {
@@ -65,7 +65,7 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or the record of a restore is corrupt.
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
-        let markers = self.markers(RESTORES_DIRECTORY).await?.into_iter();
+        let markers = self.list_markers(RESTORES_DIRECTORY).await?.into_iter();
         Ok(markers
             .map(|(restored_batch, previous_last_batch)| ArchivedRestore { restored_batch, previous_last_batch })
             .collect())
@@ -96,9 +96,9 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let name = |head: ledger::Head| marker_path(HEADS_DIRECTORY, (head.batch, head.epoch));
         self.put(&name(signed.head), canonical_bytes(signed)).await?;
-        let replaced = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
+        let replaced_head_path = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
         // Ignore errors, because the storage may forbid deletion.
-        drop(self.objects.remove(replaced.as_slice()).await);
+        drop(self.storage.remove(replaced_head_path.as_slice()).await);
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl Repository {
 
     /// Lists the markers (empty objects whose names encode two numbers) in `directory`. Each marker is also read, so
     /// that its checksum or authentication tag verifies its name.
-    async fn markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+    async fn list_markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let markers = self.list_numbered(directory).await?;
         for marker in &markers {
             self.get(&marker_path(directory, *marker)).await?;

@@ -14,7 +14,7 @@ pub struct BackupMetrics {
     pub snapshot_interval: Duration,
     /// The start time of the last successful log backup. Every transaction acknowledged before this time can be
     /// restored.
-    pub log_time: Duration,
+    pub log_backup_time: Duration,
     /// The planned time between two log backups.
     pub log_interval: Duration,
     /// The last batch that can be restored.
@@ -23,13 +23,13 @@ pub struct BackupMetrics {
     /// cluster's protocol version is below 6.
     pub incarnation: Option<[u8; 16]>,
     /// The total number of failed snapshot and log backup attempts.
-    pub failures: u64,
+    pub failure_count: u64,
     /// Whether a snapshot has failed with a storage error since the last complete snapshot.
     pub snapshot_storage_failed: bool,
     /// Whether a log backup has failed with a storage error since the last complete log backup.
     pub log_storage_failed: bool,
     /// The number of batches that are missing from the archived log and could not be copied from any source.
-    pub missing_batches: u64,
+    pub missing_batch_count: u64,
 }
 
 impl Metrics for BackupMetrics {
@@ -38,14 +38,18 @@ impl Metrics for BackupMetrics {
             [("snapshot", snapshot), ("log", log)].map(|(part, value)| (vec![("part", part.to_owned())], value))
         };
         let help = "Start of the last successful snapshot or log backup, in Unix time; 0 before the first";
-        writer.seconds_gauges("backup_success_timestamp", help, &parts(self.snapshot_time, self.log_time))?;
+        writer.seconds_gauges("backup_success_timestamp", help, &parts(self.snapshot_time, self.log_backup_time))?;
         writer.seconds_gauges(
             "backup_interval",
             "Configured interval between backups",
             &parts(self.snapshot_interval, self.log_interval),
         )?;
         writer.gauge("backup_batch", "Last batch that can be restored", self.last_batch)?;
-        writer.gauge("backup_missing_batches", "Batches that are missing from the archive", self.missing_batches)?;
-        writer.counter("backup_failures", "Failed backup attempts", self.failures)
+        writer.gauge(
+            "backup_missing_batches",
+            "Batches that are missing from the archive",
+            self.missing_batch_count,
+        )?;
+        writer.counter("backup_failures", "Failed backup attempts", self.failure_count)
     }
 }

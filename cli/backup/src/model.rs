@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep};
 
 use self::clusters::{ModelCluster, ModelNode};
 use self::storage::{AccessRights, ModelStorage};
-use crate::guards::{DISABLED, Guard};
+use crate::guards::{DISABLED, Safeguard};
 use crate::readers::PIN_EXPIRY;
 use crate::recovery::plan_recovery;
 use crate::retention::grace_period;
-use crate::writer::CLAIM_EXPIRY;
-use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterClaim, restorable_ranges};
+use crate::writer::LEASE_DURATION;
+use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterLease, restorable_ranges};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -39,7 +39,7 @@ const PLAN: BackupPlan = BackupPlan {
 };
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 20_000 * DAY_MS;
-const JUMP_MS: u64 = 400 * DAY_MS;
+const CLOCK_JUMP_MS: u64 = 400 * DAY_MS;
 const EVENTS_PER_RUN: u64 = 70;
 
 /// Selects which clocks jump during a simulation run. The simulated storage uses the backup process's clock, as a local
@@ -50,15 +50,15 @@ enum ClockJumps {
     Local,
     /// The ledger's clock jumps forward repeatedly.
     Ledger,
-    BothOnce,
+    BothClocksOnce,
     Disabled,
 }
 
 #[derive(Debug)]
 struct BackupSimulation {
     rng_state: u64,
-    started: Instant,
-    jumps: ClockJumps,
+    started_at: Instant,
+    clock_jumps: ClockJumps,
     /// The writer's clock reading at the start of the simulation, in Unix milliseconds. A clock jump is simulated by
     /// changing this value.
     local_start_ms: u64,
@@ -67,26 +67,26 @@ struct BackupSimulation {
     clusters: Vec<ModelCluster>,
     /// The index of the cluster that responds at each endpoint.
     endpoints: [Option<usize>; 2],
-    restores_at_next_snapshot: bool,
+    should_restore_at_next_snapshot: bool,
     /// Every head that has ever been backed up, keyed by batch number. The test checks the repository against this
     /// reference model.
     restore_points: BTreeMap<u64, Head>,
     violations: Vec<String>,
-    counts: BTreeMap<&'static str, u64>,
+    event_counts: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Debug, Clone)]
 struct SharedSimulation(Arc<Mutex<BackupSimulation>>);
 
 impl SharedSimulation {
-    fn get(&self) -> MutexGuard<'_, BackupSimulation> {
+    fn lock(&self) -> MutexGuard<'_, BackupSimulation> {
         self.0.lock()
     }
 }
 
 impl Clock for SharedSimulation {
     fn unix_millis(&self) -> u64 {
-        let simulation = self.get();
+        let simulation = self.lock();
         simulation.local_start_ms + simulation.elapsed_ms()
     }
 }
@@ -106,16 +106,16 @@ impl BackupSimulation {
 
     /// Returns the simulated time since the start, unaffected by clock jumps.
     fn elapsed_ms(&self) -> u64 {
-        self.started.elapsed().as_millis().try_into().unwrap()
+        self.started_at.elapsed().as_millis().try_into().unwrap()
     }
 
-    fn count(&mut self, event_name: &'static str) {
-        *self.counts.entry(event_name).or_default() += 1;
+    fn count_event(&mut self, event_name: &'static str) {
+        *self.event_counts.entry(event_name).or_default() += 1;
     }
 
-    fn require(&mut self, holds: bool, violation: impl FnOnce() -> String) {
+    fn check_invariant(&mut self, holds: bool, violation: impl FnOnce() -> String) {
         if !holds {
-            self.violations.push(format!("{} after {:?}", violation(), self.started.elapsed()));
+            self.violations.push(format!("{} after {:?}", violation(), self.started_at.elapsed()));
         }
     }
 
@@ -134,19 +134,20 @@ impl BackupSimulation {
     }
 
     fn jump_clock(&mut self) {
-        match self.jumps {
+        match self.clock_jumps {
             ClockJumps::Local => {
-                let ahead = self.local_start_ms + JUMP_MS;
-                self.local_start_ms = self.choose(&[ahead, ahead, START_MS, START_MS - JUMP_MS]);
+                let jumped_ahead_ms = self.local_start_ms + CLOCK_JUMP_MS;
+                self.local_start_ms =
+                    self.choose(&[jumped_ahead_ms, jumped_ahead_ms, START_MS, START_MS - CLOCK_JUMP_MS]);
             }
-            ClockJumps::Ledger => self.ledger_start_ms += JUMP_MS,
-            ClockJumps::BothOnce => {
-                (self.local_start_ms, self.ledger_start_ms) = (START_MS + JUMP_MS, START_MS + JUMP_MS);
-                self.jumps = ClockJumps::Disabled;
+            ClockJumps::Ledger => self.ledger_start_ms += CLOCK_JUMP_MS,
+            ClockJumps::BothClocksOnce => {
+                (self.local_start_ms, self.ledger_start_ms) = (START_MS + CLOCK_JUMP_MS, START_MS + CLOCK_JUMP_MS);
+                self.clock_jumps = ClockJumps::Disabled;
             }
             ClockJumps::Disabled => return,
         }
-        self.count("leaps");
+        self.count_event("leaps");
     }
 }
 
@@ -154,26 +155,26 @@ impl BackupSimulation {
 async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     let process = storage::start_process(&shared, AccessRights::Writer);
     let started = Instant::now();
-    let claim = match WriterClaim::acquire(process.repository()).await {
-        Ok(claim) => claim,
-        Err(RepositoryFault::SecondWriter(_)) => return shared.get().count("second writers refused"),
+    let lease = match WriterLease::acquire(process.repository()).await {
+        Ok(lease) => lease,
+        Err(RepositoryFault::SecondWriter(_)) => return shared.lock().count_event("second writers refused"),
         Err(_) => return,
     };
-    let was_in_time = started.elapsed() < 3 * CLAIM_EXPIRY || !process.has_no_recent_failure();
-    shared.get().require(was_in_time, || "a successor was locked out".to_owned());
+    let was_in_time = started.elapsed() < 3 * LEASE_DURATION || !process.has_no_recent_failure();
+    shared.lock().check_invariant(was_in_time, || "a successor was locked out".to_owned());
     let nodes = (0..2).map(|endpoint| ModelNode::new(&shared, endpoint)).collect();
-    let job = BackupJob::new(claim.repository(), nodes, Arc::new(shared.clone()), PLAN);
+    let job = BackupJob::new(lease.repository(), nodes, Arc::new(shared.clone()), PLAN);
     let fault = if runs_once { job.run_once(&|_, _| {}).await.err() } else { job.run().await.err() };
     if matches!(fault, Some(RepositoryFault::Forked(_))) {
-        shared.get().count("other clusters refused");
+        shared.lock().count_event("other clusters refused");
     } else if matches!(fault, Some(RepositoryFault::SecondWriter(_))) {
-        shared.get().count("writers replaced");
+        shared.lock().count_event("writers replaced");
     }
-    claim.release().await;
+    lease.release().await;
 }
 
 /// Spawns a writer that is restarted whenever it exits.
-fn supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
+fn spawn_supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
     let shared = shared.clone();
     spawn_local(async move {
         loop {
@@ -185,18 +186,18 @@ fn supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
 
 /// Reads every object that a restore to `target` needs, with pauses that add up to `duration`.
 async fn restore(repository: Repository, target: Head, duration: Duration) -> Result<(), String> {
-    let failed = |fault: RepositoryFault| fault.to_string();
+    let describe_fault = |fault: RepositoryFault| fault.to_string();
     let (recovery, pin) =
-        plan_recovery(repository, Some(RecoveryTarget::Batch(target.batch)), None).await.map_err(failed)?;
-    let (mut head, files) = (*recovery.manifest.head(), recovery.manifest.snapshot().files());
+        plan_recovery(repository, Some(RecoveryTarget::Batch(target.batch)), None).await.map_err(describe_fault)?;
+    let (mut head, files) = (*recovery.manifest.head(), recovery.manifest.snapshot_manifest().files());
     for file in files {
         if !duration.is_zero() {
             sleep(duration / u32::try_from(files.len()).unwrap()).await;
         }
-        assert_eq!(blake3::hash(&recovery.chunk(file, 0).await.map_err(failed)?), file.hash());
+        assert_eq!(blake3::hash(&recovery.read_chunk(file, 0).await.map_err(describe_fault)?), file.hash());
     }
-    for range in recovery.objects.iter().take_while(|(first, _)| *first <= target.batch) {
-        for record in recovery.log_object(*range).await.map_err(failed)?.batches {
+    for range in recovery.log_objects.iter().take_while(|(first, _)| *first <= target.batch) {
+        for record in recovery.log_object(*range).await.map_err(describe_fault)?.batches {
             if record.head.batch == head.batch + 1 && head.batch < target.batch {
                 head = record.head;
             }
@@ -209,62 +210,66 @@ async fn restore(repository: Repository, target: Head, duration: Duration) -> Re
 /// Runs a slow restore to the oldest head within the retention period, so that the restore races with the deletion of
 /// expired data.
 async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: Duration) {
-    let Some(target) = shared.get().required_restore_points().first().copied() else { return };
+    let Some(target) = shared.lock().required_restore_points().first().copied() else { return };
     let (process, started) = (storage::start_process(&shared, rights), Instant::now());
-    let restored = restore(process.repository(), target, duration).await;
-    let mut simulation = shared.get();
+    let restore_result = restore(process.repository(), target, duration).await;
+    let mut simulation = shared.lock();
     let may_fail = rights == AccessRights::ReadOnly && started.elapsed() > grace_period(RETENTION);
-    simulation.require(restored.is_ok() || may_fail, || format!("a running restore failed: {restored:?}"));
+    simulation.check_invariant(restore_result.is_ok() || may_fail, || {
+        format!("a running restore failed: {restore_result:?}")
+    });
     if simulation.required_restore_points().first() != Some(&target) {
-        simulation.count("restores that outlasted their restore point");
+        simulation.count_event("restores that outlasted their restore point");
     }
 }
 
 /// Checks that the repository lists every head within the retention period as restorable. Also restores the oldest, the
 /// newest and a random head, without advancing simulated time.
 async fn check_restore_points(shared: &SharedSimulation) {
-    let required_restore_points = shared.get().required_restore_points();
+    let required_restore_points = shared.lock().required_restore_points();
     let (Some(oldest), Some(newest)) = (required_restore_points.first(), required_restore_points.last()) else {
         return;
     };
-    let random_point = shared.get().choose(&required_restore_points);
+    let random_point = shared.lock().choose(&required_restore_points);
     let process = storage::start_process(shared, AccessRights::Checker);
-    let listed = restorable_ranges(&process.repository()).await.unwrap();
+    let listed_ranges = restorable_ranges(&process.repository()).await.unwrap();
     let is_listed =
-        |target: &&Head| listed.iter().any(|(first, last)| (first.batch..=last.batch).contains(&target.batch));
-    let unlisted = required_restore_points.len() - required_restore_points.iter().filter(is_listed).count();
-    shared.get().require(unlisted == 0, || {
-        format!("one of the restore points is lost, with {unlisted} missing from the list")
+        |target: &&Head| listed_ranges.iter().any(|(first, last)| (first.batch..=last.batch).contains(&target.batch));
+    let unlisted_count = required_restore_points.len() - required_restore_points.iter().filter(is_listed).count();
+    shared.lock().check_invariant(unlisted_count == 0, || {
+        format!("one of the restore points is lost, with {unlisted_count} missing from the list")
     });
     for target in [*oldest, random_point, *newest] {
-        let restored = restore(process.repository(), target, Duration::ZERO).await;
-        shared.get().require(restored.is_ok(), || format!("batch {} is lost: {restored:?}", target.batch));
+        let restore_result = restore(process.repository(), target, Duration::ZERO).await;
+        shared
+            .lock()
+            .check_invariant(restore_result.is_ok(), || format!("batch {} is lost: {restore_result:?}", target.batch));
     }
 }
 
 fn inject_random_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &mut Vec<JoinHandle<()>>) {
-    let mut simulation = shared.get();
-    let until = Instant::now() + MINUTE * simulation.choose(&[1, 2, 3]);
+    let mut simulation = shared.lock();
+    let fault_ends_at = Instant::now() + MINUTE * simulation.choose(&[1, 2, 3]);
     match simulation.random_below(24) {
-        0 | 1 => simulation.storage.flaky_until = until,
-        2 => simulation.storage.outage_until = until,
+        0 | 1 => simulation.storage.flaky_until = fault_ends_at,
+        2 => simulation.storage.outage_until = fault_ends_at,
         3 | 4 => {
             writer.abort();
-            *writer = supervised_writer(shared);
+            *writer = spawn_supervised_writer(shared);
         }
         event @ 5..=7 => {
             if event > 5 {
-                simulation.storage.disconnect_writer(until);
+                simulation.storage.disconnect_writer(fault_ends_at);
             }
             others.push(spawn_local(Box::pin(run_writer(shared.clone(), true))));
         }
         8 | 9 => others.push(spawn_local(slow_restore(shared.clone(), AccessRights::ReadOnly, 20 * MINUTE))),
         10 => {
             let duration = MINUTE * simulation.choose(&[10, 100]);
-            others.push(spawn_local(slow_restore(shared.clone(), AccessRights::Reader, duration)));
+            others.push(spawn_local(slow_restore(shared.clone(), AccessRights::PinningReader, duration)));
         }
-        11..=13 if simulation.started.elapsed() > RETENTION => simulation.jump_clock(),
-        14..=19 => simulation.random_operator_action(),
+        11..=13 if simulation.started_at.elapsed() > RETENTION => simulation.jump_clock(),
+        14..=19 => simulation.apply_random_operator_action(),
         _ => simulation.endpoints = simulation.choose(&[[Some(0), Some(1)], [Some(1), Some(0)]]),
     }
 }
@@ -272,57 +277,58 @@ fn inject_random_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, o
 /// Checks that backups resume and expired objects are deleted after the faults stop.
 async fn check_recovery(shared: &SharedSimulation) {
     {
-        let mut simulation = shared.get();
-        (simulation.endpoints, simulation.restores_at_next_snapshot) = ([Some(0), Some(1)], false);
-        if simulation.jumps == ClockJumps::Local {
+        let mut simulation = shared.lock();
+        (simulation.endpoints, simulation.should_restore_at_next_snapshot) = ([Some(0), Some(1)], false);
+        if simulation.clock_jumps == ClockJumps::Local {
             simulation.local_start_ms = START_MS;
         }
     }
     sleep(PIN_EXPIRY.max(RETENTION) + grace_period(RETENTION) + 4 * PLAN.snapshot_interval).await;
     check_restore_points(shared).await;
-    let mut simulation = shared.get();
+    let mut simulation = shared.lock();
     let age_ms =
         simulation.restore_points.values().last().map(|head| simulation.elapsed_ms() - clusters::true_time_ms(head));
-    simulation.require(age_ms.is_some_and(|age_ms| age_ms < 600_000), || "backups have stopped".to_owned());
+    simulation.check_invariant(age_ms.is_some_and(|age_ms| age_ms < 600_000), || "backups have stopped".to_owned());
     let sizes = [("snapshots", 7), ("expired", 4), ("chunks", 24), ("log", 70), ("readers", 0), ("writers", 2)];
     for (directory, count_max) in sizes {
         let object_count = simulation.storage.object_names(directory).len();
         // Allow extra objects while the ledger's clock is ahead, because batches with a future log time are retained
         // until the local clock catches up.
-        let holds = object_count <= count_max || simulation.local_start_ms < simulation.ledger_start_ms;
-        simulation.require(holds, || format!("{object_count} objects stay in {directory}"));
+        let is_within_limit = object_count <= count_max || simulation.local_start_ms < simulation.ledger_start_ms;
+        simulation.check_invariant(is_within_limit, || format!("{object_count} objects stay in {directory}"));
     }
 }
 
 async fn simulate(seed: u64) -> SharedSimulation {
     let shared = SharedSimulation(Arc::new(Mutex::new(BackupSimulation {
         rng_state: seed,
-        started: Instant::now(),
-        jumps: [ClockJumps::Local, ClockJumps::Ledger, ClockJumps::BothOnce][usize::try_from(seed % 3).unwrap()],
+        started_at: Instant::now(),
+        clock_jumps: [ClockJumps::Local, ClockJumps::Ledger, ClockJumps::BothClocksOnce]
+            [usize::try_from(seed % 3).unwrap()],
         local_start_ms: START_MS,
         ledger_start_ms: START_MS,
         storage: ModelStorage::new(),
         clusters: vec![ModelCluster::new(0, seed % 4 == 3)],
         endpoints: [Some(0); 2],
-        restores_at_next_snapshot: false,
+        should_restore_at_next_snapshot: false,
         restore_points: BTreeMap::new(),
         violations: Vec::new(),
-        counts: BTreeMap::new(),
+        event_counts: BTreeMap::new(),
     })));
-    let settling = shared.clone();
+    let workload_simulation = shared.clone();
     spawn_local(async move {
         loop {
-            settling.get().advance_clusters();
+            workload_simulation.lock().advance_clusters();
             sleep(MINUTE).await;
         }
     });
-    let (mut writer, mut others) = (supervised_writer(&shared), Vec::new());
+    let (mut writer, mut others) = (spawn_supervised_writer(&shared), Vec::new());
     for _ in 0..EVENTS_PER_RUN {
-        let pause = Duration::from_secs(120 + shared.get().random_below(240));
+        let pause = Duration::from_secs(120 + shared.lock().random_below(240));
         sleep(pause).await;
         inject_random_event(&shared, &mut writer, &mut others);
         check_restore_points(&shared).await;
-        if !shared.get().violations.is_empty() {
+        if !shared.lock().violations.is_empty() {
             return shared;
         }
     }
@@ -333,7 +339,7 @@ async fn simulate(seed: u64) -> SharedSimulation {
     shared
 }
 
-fn run(seed: u64) -> SharedSimulation {
+fn run_seed(seed: u64) -> SharedSimulation {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, simulate(seed))
 }
@@ -344,10 +350,10 @@ fn every_point_in_time_within_retention_can_be_restored() {
     let fixed_seed = number("SERIATIM_SEED");
     let mut counts = BTreeMap::<_, u64>::new();
     for seed in fixed_seed.map_or(0..number("SERIATIM_SEEDS").unwrap_or(12), |seed| seed..seed + 1) {
-        let shared = run(seed);
-        let simulation = shared.get();
+        let shared = run_seed(seed);
+        let simulation = shared.lock();
         assert!(simulation.violations.is_empty(), "SERIATIM_SEED={seed}: {:#?}", simulation.violations);
-        for (event_name, count) in &simulation.counts {
+        for (event_name, count) in &simulation.event_counts {
             *counts.entry(*event_name).or_default() += count;
         }
     }
@@ -359,21 +365,21 @@ fn every_point_in_time_within_retention_can_be_restored() {
 #[ignore = "long"]
 fn injected_bugs_are_detected() {
     for (guard, violation) in [
-        (Guard::SnapshotPins, "a running restore failed"),
-        (Guard::GracePeriod, "a running restore failed"),
-        (Guard::Retries, "a running restore failed"),
-        (Guard::LedgerClock, "is lost"),
-        (Guard::LocalClock, "is lost"),
-        (Guard::LongPauseExclusion, "is lost"),
-        (Guard::WriterClaim, "a healthy writer was replaced"),
-        (Guard::WriterFencing, "two writers"),
-        (Guard::IncarnationCheck, "two incarnations"),
-        (Guard::AncestryCheck, "two histories"),
-        (Guard::MembershipCheck, "two histories"),
-        (Guard::RecheckAfterSnapshot, "two histories"),
+        (Safeguard::SnapshotPins, "a running restore failed"),
+        (Safeguard::GracePeriod, "a running restore failed"),
+        (Safeguard::Retries, "a running restore failed"),
+        (Safeguard::LedgerClock, "is lost"),
+        (Safeguard::LocalClock, "is lost"),
+        (Safeguard::LongPauseExclusion, "is lost"),
+        (Safeguard::WriterLease, "a healthy writer was replaced"),
+        (Safeguard::WriterFencing, "two writers"),
+        (Safeguard::IncarnationCheck, "two incarnations"),
+        (Safeguard::AncestryCheck, "two histories"),
+        (Safeguard::MembershipCheck, "two histories"),
+        (Safeguard::RecheckAfterSnapshot, "two histories"),
     ] {
         DISABLED.set(Some(guard));
-        let seed = (0..60).find(|seed| run(*seed).get().violations.iter().any(|found| found.contains(violation)));
+        let seed = (0..60).find(|seed| run_seed(*seed).lock().violations.iter().any(|found| found.contains(violation)));
         println!("without {guard:?}: {violation}, with seed {seed:?}");
         assert!(seed.is_some(), "nothing fails without {guard:?}");
     }

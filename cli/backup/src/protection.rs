@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_opens_only_unchanged_under_its_name_and_key() {
+    fn an_object_is_rejected_if_modified_renamed_or_read_with_the_wrong_key() {
         let content = b"a secret settlement".to_vec();
         for (protection, readable) in
             [(ObjectProtection::Checksum, true), (ObjectProtection::Encryption([1; 32]), false)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use seams::{OsEntropy, next_u64};
 use tokio::time::{sleep, timeout};
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 use crate::renewal::RenewalTask;
 use crate::repository::parse_name_numbers;
 use crate::snapshots::SnapshotName;
@@ -46,11 +46,11 @@ impl SnapshotPin {
                 return Self(None);
             }
         }
-        let renewing = (repository.clone(), name.clone());
+        let repository_and_pin_name = (repository.clone(), name.clone());
         let renewal = RenewalTask::spawn(async move {
             loop {
                 sleep(RENEWAL_INTERVAL).await;
-                if let Err(fault) = renewing.0.put(&renewing.1, Vec::new()).await {
+                if let Err(fault) = repository_and_pin_name.0.put(&repository_and_pin_name.1, Vec::new()).await {
                     tracing::warn!(%fault, "the snapshot's pin was not renewed: retrying");
                 }
             }
@@ -62,7 +62,7 @@ impl SnapshotPin {
     pub async fn release(self) {
         if let Some((repository, name, renewal)) = self.0 {
             drop(renewal);
-            drop(timeout(CONTACT_TIMEOUT, repository.objects.remove(&[name])).await);
+            drop(timeout(CONTACT_TIMEOUT, repository.storage.remove(&[name])).await);
         }
     }
 }
@@ -73,12 +73,12 @@ impl Repository {
     /// storage's clock.
     pub(crate) async fn pinned_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         let (pins, mut pinned, mut expired) = (self.list(PINS_DIRECTORY).await?, BTreeSet::new(), Vec::new());
-        if pins.is_empty() || !Guard::SnapshotPins.is_enabled() {
+        if pins.is_empty() || !Safeguard::SnapshotPins.is_enabled() {
             return Ok(pinned);
         }
         // Read the storage's clock from the modification time of the writer's lease. If there is no lease, for example
         // because the storage is full, the time is unknown and no snapshot pin expires.
-        let now_ms = if self.claim.is_some() { Some(self.storage_time_ms().await?) } else { None };
+        let now_ms = if self.lease_id.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
             let Some([batch, taken_ms, _reader]) = parse_name_numbers(&pin) else { continue };
             // Also expire a snapshot pin whose timestamp is far in the future, because it was written before the
@@ -88,7 +88,7 @@ impl Repository {
             }) {
                 expired.push(pin.location.into());
             }
-            pinned.insert(SnapshotName { batch, taken_ms });
+            pinned.insert(SnapshotName { batch, taken_at_ms: taken_ms });
         }
         if let Err(fault) = self.delete(expired).await {
             tracing::warn!(%fault, "expired pins cannot be removed");

@@ -4,7 +4,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use ledger::Head;
-use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource, LostChanges, verify_signatures};
+use node::backup::{
+    Backup, BackupFault, BackupManifest, BackupProgressCallback, BackupSource, LostPolicyChanges, verify_signatures,
+};
 use seams::saturating;
 use seams::scratch::ScratchDirectory;
 use state::LedgerState;
@@ -108,25 +110,28 @@ pub(crate) async fn plan_recovery(
         }
         let log = repository.list_log().await?;
         let objects = contiguous_objects_after(&log, snapshot.batch);
-        let reached = objects.last().map_or(snapshot.batch, |(_, last)| *last);
+        let last_reached_batch = objects.last().map_or(snapshot.batch, |(_, last)| *last);
         let is_uncovered = match target {
-            None => log.iter().any(|(_, last)| *last > reached) || snapshots.iter().any(|later| later.batch > reached),
-            Some(RecoveryTarget::Batch(batch)) => batch > reached,
+            None => {
+                log.iter().any(|(_, last)| *last > last_reached_batch)
+                    || snapshots.iter().any(|later| later.batch > last_reached_batch)
+            }
+            Some(RecoveryTarget::Batch(batch)) => batch > last_reached_batch,
             Some(RecoveryTarget::Time(millis)) => {
                 let end = repository.find_log_end(&objects).await?.map_or(*manifest.head(), |end| end.head);
-                let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_ms >= millis);
+                let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_at_ms >= millis);
                 // Refuse a target time after the end of the log only if the last log object is intact. If that object
                 // is corrupt, the restore proceeds, so that replaying the log reports the corruption.
-                end.batch == reached && end.log_time.unix_millis() < millis && !was_idle
+                end.batch == last_reached_batch && end.log_time.unix_millis() < millis && !was_idle
             }
         };
         if is_uncovered {
             return Err(RepositoryFault::NotCovered(format!(
-                "the log ends, or has a gap, after batch {reached}: use --until {reached} to restore up to that batch"
+                "the log ends, or has a gap, after batch {last_reached_batch}: use --until {last_reached_batch} to restore up to that batch"
             )));
         }
         let pin = SnapshotPin::acquire(&repository, snapshot).await;
-        let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, objects };
+        let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, log_objects: objects };
         // Check that the snapshot still exists now that it is pinned. The writer deletes a manifest before it looks for
         // pins, so either the writer sees this pin or this check sees the deletion.
         recovery.require_snapshot_retained().await?;
@@ -143,11 +148,11 @@ pub(crate) struct RecoveryPlan {
     repository: Repository,
     snapshot: SnapshotName,
     pub(crate) manifest: BackupManifest,
-    pub(crate) objects: Vec<(u64, u64)>,
+    pub(crate) log_objects: Vec<(u64, u64)>,
 }
 
 impl RecoveryPlan {
-    pub(crate) async fn chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, RepositoryFault> {
+    pub(crate) async fn read_chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, RepositoryFault> {
         self.explain_missing_object(self.repository.get(&chunk_name(file, offset)).await).await
     }
 
@@ -184,40 +189,41 @@ struct RecoverySource {
 }
 
 impl BackupSource for RecoverySource {
-    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
+    fn read_file_chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
         if offset >= file.length() {
             return Ok(Vec::new());
         }
-        Ok(self.runtime.block_on(self.recovery.chunk(file, offset))?)
+        Ok(self.runtime.block_on(self.recovery.read_chunk(file, offset))?)
     }
 
-    fn lost_changes(&self, restored: &Head) -> Result<LostChanges, BackupFault> {
-        crate::lost_changes(&self.recovery.repository, restored.batch, restored.size, &self.runtime)
+    fn lost_policy_changes(&self, restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
+        crate::find_lost_policy_changes(&self.recovery.repository, restored.batch, restored.size, &self.runtime)
     }
 
-    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault> {
+    fn roll_forward(&self, state: &LedgerState, progress: BackupProgressCallback<'_>) -> Result<u64, BackupFault> {
         let is_within_target = |record: &&ledger::batch::BatchRecord| {
             self.target.is_none_or(|target| target.compare(&record.head).is_le())
         };
-        let (mut bytes, count) = (0, saturating::to_u64(self.recovery.objects.len()));
+        let (mut bytes, count) = (0, saturating::to_u64(self.recovery.log_objects.len()));
         let mut signatures = 0;
-        for (done, (first, last)) in (1..).zip(self.recovery.objects.iter().copied()) {
-            let reached = state.head().batch;
-            if first > reached + 1 || self.target == Some(RecoveryTarget::Batch(reached)) {
+        for (done, (first, last)) in (1..).zip(self.recovery.log_objects.iter().copied()) {
+            let last_applied_batch = state.head().batch;
+            if first > last_applied_batch + 1 || self.target == Some(RecoveryTarget::Batch(last_applied_batch)) {
                 break;
             }
             let object = self.runtime.block_on(self.recovery.log_object((first, last)))?;
-            let new = object.batches.iter().filter(|record| record.head.batch > reached);
+            let new = object.batches.iter().filter(|record| record.head.batch > last_applied_batch);
             let records: Vec<_> = new.take_while(is_within_target).collect();
             signatures += verify_signatures(&records)?;
-            let redo_attestations = || object.attestations.iter().try_for_each(|it| state.redo_attestation(it.clone()));
+            let redo_attestations =
+                || object.attestations.iter().try_for_each(|it| state.replay_attestation(it.clone()));
             for record in records {
                 if record.change.is_some() {
                     // Replay the attestations before a configuration change, because the change may remove a prover,
                     // whose attestations would then be refused.
                     redo_attestations()?;
                 }
-                state.redo(record)?;
+                state.replay_batch(record)?;
                 bytes += u64::try_from(record.bundle.len()).unwrap_or_default();
             }
             redo_attestations()?;

@@ -15,7 +15,7 @@ use crate::protection::ObjectProtection;
 use crate::store::{CONTACT_TIMEOUT, ObjectStorage, READER_RETRY_TIMEOUT, with_retries};
 use crate::{RepositoryFault, StorageSettings, store};
 
-pub(crate) const DESCRIPTION_FILE: &str = "repository.json";
+pub(crate) const METADATA_FILE: &str = "repository.json";
 const FORMAT: &str = "seriatim-repository 1";
 /// The maximum number of objects to delete before checking again that this process still holds the repository's writer
 /// lease.
@@ -23,11 +23,11 @@ const DELETIONS_PER_CHECK_MAX: usize = 256;
 
 /// Identifies a writer's lease on the repository: a sequence number, and a random number that breaks ties between
 /// writers that start at the same time.
-pub(crate) type ClaimName = (u64, u64);
+pub(crate) type LeaseId = (u64, u64);
 
 /// The content of `repository.json`, the only object that is neither checksummed nor encrypted.
 #[derive(Serialize, Deserialize)]
-struct RepositoryDescription {
+struct RepositoryMetadata {
     format: String,
     encrypted: bool,
     /// A hexadecimal test value: empty content, encrypted or checksummed like every other object. Verifying this value
@@ -38,7 +38,7 @@ struct RepositoryDescription {
 /// A handle to the directory or object storage location that holds the backups of one ledger.
 #[derive(Debug, Clone)]
 pub struct Repository {
-    pub(crate) objects: Arc<dyn ObjectStorage>,
+    pub(crate) storage: Arc<dyn ObjectStorage>,
     pub(crate) protection: ObjectProtection,
     /// The directory of a local repository, or `None` for object storage.
     pub(crate) directory: Option<PathBuf>,
@@ -46,7 +46,7 @@ pub struct Repository {
     pub(crate) retry_timeout: Duration,
     /// The id of the writer's exclusive lease, which is checked before every write or deletion. `None` in a reader's
     /// handle.
-    pub(crate) claim: Option<ClaimName>,
+    pub(crate) lease_id: Option<LeaseId>,
 }
 
 fn load_protection(key_file: Option<&Path>) -> Result<ObjectProtection, RepositoryFault> {
@@ -55,19 +55,19 @@ fn load_protection(key_file: Option<&Path>) -> Result<ObjectProtection, Reposito
     Ok(secret.map_or(ObjectProtection::Checksum, ObjectProtection::Encryption))
 }
 
-async fn write_description(objects: &dyn ObjectStorage, protection: &ObjectProtection) -> Result<(), RepositoryFault> {
+async fn write_metadata(objects: &dyn ObjectStorage, protection: &ObjectProtection) -> Result<(), RepositoryFault> {
     let (encrypted, key_check) = (
         matches!(protection, ObjectProtection::Encryption(_)),
-        hex::encode(protection.protect(DESCRIPTION_FILE, Vec::new())),
+        hex::encode(protection.protect(METADATA_FILE, Vec::new())),
     );
-    let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted, key_check };
-    let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
-    with_retries(CONTACT_TIMEOUT, || objects.store(DESCRIPTION_FILE, description.clone())).await
+    let metadata = RepositoryMetadata { format: FORMAT.to_owned(), encrypted, key_check };
+    let metadata = Bytes::from(format!("{:#}\n", serde_json::json!(metadata)));
+    with_retries(CONTACT_TIMEOUT, || objects.store(METADATA_FILE, metadata.clone())).await
 }
 
 impl Repository {
     pub(crate) fn new(objects: Arc<dyn ObjectStorage>, protection: ObjectProtection) -> Self {
-        Self { objects, protection, directory: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
+        Self { storage: objects, protection, directory: None, retry_timeout: READER_RETRY_TIMEOUT, lease_id: None }
     }
 
     /// Sets how long a failing storage request is retried. A short timeout suits a reader that can fall back to another
@@ -85,7 +85,7 @@ impl Repository {
     /// Whether `location` may hold a repository: it is in object storage, or it contains `repository.json`.
     #[must_use]
     pub fn may_exist_at(location: &str) -> bool {
-        store::is_remote(location) || Path::new(location).join(DESCRIPTION_FILE).exists()
+        store::is_remote(location) || Path::new(location).join(METADATA_FILE).exists()
     }
 
     /// Opens an existing repository with the storage settings in the environment.
@@ -112,23 +112,23 @@ impl Repository {
         let protection = load_protection(key_file)?;
         let directory = (!store::is_remote(location)).then(|| location.into());
         let repository = Self { directory, ..Self::new(Arc::new(store::open_store(location, settings)?), protection) };
-        let description =
-            with_retries(CONTACT_TIMEOUT, || repository.objects.fetch(DESCRIPTION_FILE)).await?.ok_or_else(missing)?;
-        let description: RepositoryDescription = serde_json::from_slice(&description)
-            .map_err(|_malformed| RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned()))?;
-        if description.format != FORMAT {
-            return Err(BackupFault::FormatUnknown { found: description.format }.into());
+        let metadata =
+            with_retries(CONTACT_TIMEOUT, || repository.storage.fetch(METADATA_FILE)).await?.ok_or_else(missing)?;
+        let metadata: RepositoryMetadata = serde_json::from_slice(&metadata)
+            .map_err(|_malformed| RepositoryFault::ObjectCorrupt(METADATA_FILE.to_owned()))?;
+        if metadata.format != FORMAT {
+            return Err(BackupFault::FormatUnknown { found: metadata.format }.into());
         }
-        let key_matches = hex::decode(description.key_check)
-            .is_ok_and(|check| repository.protection.open(DESCRIPTION_FILE, check).is_some());
-        let reason = match (description.encrypted, key_file) {
+        let key_matches = hex::decode(metadata.key_check)
+            .is_ok_and(|check| repository.protection.open(METADATA_FILE, check).is_some());
+        let reason = match (metadata.encrypted, key_file) {
             _ if key_matches => return Ok(repository),
             (true, None) => "the repository is encrypted: specify its key with --key-file",
             (true, Some(_)) => "the repository is encrypted with a different key from the one in --key-file",
             (false, Some(_)) => {
                 "the repository is not encrypted: omit --key-file, or create a new, encrypted repository"
             }
-            (false, None) => return Err(RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned())),
+            (false, None) => return Err(RepositoryFault::ObjectCorrupt(METADATA_FILE.to_owned())),
         };
         Err(RepositoryFault::WrongKey(reason.to_owned()))
     }
@@ -144,9 +144,9 @@ impl Repository {
         }
         let protection = load_protection(key_file)?;
         if !store::is_remote(location) {
-            let created =
+            let create_result =
                 std::fs::create_dir_all(location).and_then(|()| seams::files::sync_directory_of(Path::new(location)));
-            created.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
+            create_result.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
         }
         let store = store::open_store(location, &StorageSettings::from_environment())?;
         // Refuse a location that contains unrelated files, because the clean-up of expired backups deletes objects that
@@ -155,9 +155,9 @@ impl Repository {
             with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
         let mut names = listing.objects.iter().map(|object| &object.location).chain(&listing.common_prefixes);
         if let Some(found) = names.find(|name| name.as_ref() != "lost+found") {
-            return Err(BackupFault::NotEmpty { directory: location.into(), found: found.to_string() }.into());
+            return Err(BackupFault::NotEmpty { directory: location.into(), existing_entry: found.to_string() }.into());
         }
-        write_description(&store, &protection).await?;
+        write_metadata(&store, &protection).await?;
         tracing::warn!(location, "no repository found: created a new one");
         // Open the repository to verify the key, because another process may have created it at the same time with a
         // different key.
@@ -166,8 +166,8 @@ impl Repository {
 
     /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
     pub async fn open_in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
-        if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION_FILE)).await?.is_none() {
-            write_description(&store, &ObjectProtection::Checksum).await?;
+        if with_retries(CONTACT_TIMEOUT, || store.fetch(METADATA_FILE)).await?.is_none() {
+            write_metadata(&store, &ObjectProtection::Checksum).await?;
         }
         Ok(Self::new(Arc::new(store), ObjectProtection::Checksum))
     }
@@ -178,24 +178,24 @@ impl Repository {
     /// # Errors
     /// If the key file cannot be read.
     pub fn is_matching_key(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
-        Ok(load_protection(key_file)?.open(DESCRIPTION_FILE, key_check.to_vec()).is_some())
+        Ok(load_protection(key_file)?.open(METADATA_FILE, key_check.to_vec()).is_some())
     }
 
-    pub(crate) async fn fetch(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {
-        with_retries(self.retry_timeout, || self.objects.fetch(name)).await
+    pub(crate) async fn fetch_raw(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {
+        with_retries(self.retry_timeout, || self.storage.fetch(name)).await
     }
 
     /// Fails if the repository has disappeared, for example because its disk was unmounted, or if another process has
     /// taken over as its writer.
     pub(crate) async fn require_present(&self) -> Result<(), RepositoryFault> {
-        if self.fetch(DESCRIPTION_FILE).await?.is_none() {
-            return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION_FILE} has disappeared")));
+        if self.fetch_raw(METADATA_FILE).await?.is_none() {
+            return Err(RepositoryFault::StoreFailed(format!("{METADATA_FILE} has disappeared")));
         }
-        with_retries(self.retry_timeout, || self.require_claim().boxed()).await
+        with_retries(self.retry_timeout, || self.check_lease().boxed()).await
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, RepositoryFault> {
-        self.fetch(name)
+        self.fetch_raw(name)
             .await?
             .and_then(|object| self.protection.open(name, object))
             .ok_or_else(|| RepositoryFault::ObjectCorrupt(name.to_owned()))
@@ -208,14 +208,14 @@ impl Repository {
     pub(crate) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), RepositoryFault> {
         let object = Bytes::from(self.protection.protect(name, content));
         let attempt = || async {
-            self.require_claim().await?;
-            self.objects.store(name, object.clone()).await
+            self.check_lease().await?;
+            self.storage.store(name, object.clone()).await
         };
         with_retries(self.retry_timeout, || attempt().boxed()).await
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, RepositoryFault> {
-        with_retries(self.retry_timeout, || self.objects.listing(directory)).await
+        with_retries(self.retry_timeout, || self.storage.list_objects(directory)).await
     }
 
     /// Lists the objects in `directory` whose names consist of two numbers, and returns the pairs in ascending order.
@@ -229,8 +229,8 @@ impl Repository {
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), RepositoryFault> {
         for names in names.chunks(DELETIONS_PER_CHECK_MAX) {
             let attempt = || async {
-                self.require_claim().await?;
-                self.objects.remove(names).await
+                self.check_lease().await?;
+                self.storage.remove(names).await
             };
             with_retries(self.retry_timeout, || attempt().boxed()).await?;
         }

@@ -21,7 +21,7 @@ impl Repository {
         self.put(&reserve_path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
     }
 
-    pub(crate) async fn release_reserve(&self) -> Result<(), RepositoryFault> {
+    pub(crate) async fn release_reserved_space(&self) -> Result<(), RepositoryFault> {
         self.delete(vec![reserve_path()]).await
     }
 }

@@ -10,15 +10,15 @@ use seams::{OsEntropy, next_u64};
 /// Creates the object store's HTTP clients, including those that fetch credentials, with the shared DNS resolver and
 /// any private CA certificates.
 #[derive(Debug)]
-pub(crate) struct Connector {
-    pub(crate) authorities: Vec<Certificate>,
+pub(crate) struct StorageHttpConnector {
+    pub(crate) ca_certificates: Vec<Certificate>,
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for StorageHttpConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let shuffles_addresses =
             options.get_config_value(&ClientConfigKey::RandomizeAddresses).is_none_or(|it| it != "false");
-        let options = self.authorities.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
+        let options = self.ca_certificates.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
         ReqwestConnector::default().connect(&options.with_dns_resolver(Arc::new(Resolver { shuffles_addresses })))
     }
 }

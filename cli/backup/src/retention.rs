@@ -16,7 +16,7 @@ use std::time::Duration;
 use node::backup::BackupManifest;
 use seams::saturating;
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 use crate::snapshots::{CHUNKS_DIRECTORY, SnapshotName, chunk_names};
 use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 
@@ -37,8 +37,8 @@ pub(crate) struct ClockReadings {
 }
 
 impl ClockReadings {
-    pub(crate) fn earlier_ms(self) -> u64 {
-        match (Guard::LocalClock.is_enabled(), Guard::LedgerClock.is_enabled()) {
+    pub(crate) fn earlier_reading_ms(self) -> u64 {
+        match (Safeguard::LocalClock.is_enabled(), Safeguard::LedgerClock.is_enabled()) {
             (true, true) => self.local_ms.min(self.ledger_ms),
             (true, false) => self.local_ms,
             (false, _) => self.ledger_ms,
@@ -65,14 +65,14 @@ pub(crate) enum StorageSpace {
 /// Computes the age of backup data for retention. If the longest gap between snapshots is unusually long, it is
 /// excluded from the age, because it may be a clock jump.
 #[derive(Debug)]
-struct Timeline {
+struct AgeCalculator {
     now_ms: u64,
     /// The end of the longest pause between snapshots, in milliseconds of Unix time.
     pause_end_ms: u64,
-    pause_ms: u64,
+    excluded_pause_ms: u64,
 }
 
-impl Timeline {
+impl AgeCalculator {
     /// Creates an age calculator from the snapshot times.
     ///
     /// The longest gap between snapshots is treated as a clock jump if it is longer than twice `interval` and longer
@@ -86,26 +86,26 @@ impl Timeline {
         let mut pauses: Vec<_> = snapshots_ms.windows(2).map(|pair| (pair[1] - pair[0], pair[1])).collect();
         pauses.sort_unstable();
         let (longest_ms, pause_end_ms) =
-            pauses.pop().filter(|_| Guard::LongPauseExclusion.is_enabled()).unwrap_or_default();
+            pauses.pop().filter(|_| Safeguard::LongPauseExclusion.is_enabled()).unwrap_or_default();
         let usual_ms =
             pauses.pop().map_or(0, |(length_ms, _)| length_ms).max(saturating_millis(interval).saturating_mul(2));
-        Self { now_ms, pause_end_ms, pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
+        Self { now_ms, pause_end_ms, excluded_pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
     }
 
     /// Returns the cut-off time, in Unix milliseconds, before which data is at least `age` old. A suspected clock jump
     /// does not count towards the age.
     fn cutoff_ms(&self, age: Duration) -> u64 {
         let time_ms = self.now_ms.saturating_sub(saturating_millis(age));
-        if time_ms < self.pause_end_ms { time_ms.saturating_sub(self.pause_ms) } else { time_ms }
+        if time_ms < self.pause_end_ms { time_ms.saturating_sub(self.excluded_pause_ms) } else { time_ms }
     }
 }
 
 /// Returns when a snapshot was taken, in Unix milliseconds. This is its recorded start time or the log time of its last
 /// batch, whichever is later. A start time in the future is ignored.
 fn snapshot_time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
-    let is_plausible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+    let is_plausible = snapshot.taken_at_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
     let last_batch_ms = manifest.map_or(0, |manifest| manifest.head().log_time.unix_millis());
-    if is_plausible { snapshot.taken_ms.max(last_batch_ms) } else { last_batch_ms }
+    if is_plausible { snapshot.taken_at_ms.max(last_batch_ms) } else { last_batch_ms }
 }
 
 impl Repository {
@@ -117,7 +117,7 @@ impl Repository {
         clocks: ClockReadings,
         space: StorageSpace,
     ) -> Result<usize, RepositoryFault> {
-        let pinned = self.pinned_snapshots().await?;
+        let pinned_snapshots = self.pinned_snapshots().await?;
         let Some(retention) = plan.retention else { return Ok(0) };
         if clocks.local_ms.abs_diff(clocks.ledger_ms) > CLOCK_SKEW_MAX_MS {
             tracing::warn!(
@@ -133,15 +133,16 @@ impl Repository {
         }
         let times =
             snapshots.iter().filter(|_| space == StorageSpace::Available).map(|(_, time_ms, _)| *time_ms).collect();
-        let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
+        let age_calculator = AgeCalculator::new(clocks.earlier_reading_ms(), times, plan.snapshot_interval);
         // Retain the last intact snapshot before the retention period, because a restore to the start of that period
         // needs it.
         let old_count =
-            snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.cutoff_ms(retention)).count();
-        let unneeded = snapshots[..old_count].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
+            snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= age_calculator.cutoff_ms(retention)).count();
+        let unneeded_count =
+            snapshots[..old_count].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
         // Retain snapshots that backfill has not searched yet, because they may hold the only copy of batches that are
         // missing from the archive.
-        let unsearched = match (plan.log_retention, space) {
+        let unsearched_snapshots = match (plan.log_retention, space) {
             (Some(_), StorageSpace::Available) => {
                 self.unsearched_snapshots(
                     self,
@@ -152,49 +153,52 @@ impl Repository {
             _ => Vec::new(),
         };
         let is_deletable = |snapshot: &SnapshotName| {
-            pinned.first().is_none_or(|oldest| snapshot < oldest)
-                && unsearched.iter().all(|(other, _)| other != snapshot)
+            pinned_snapshots.first().is_none_or(|oldest| snapshot < oldest)
+                && unsearched_snapshots.iter().all(|(other, _)| other != snapshot)
         };
-        let expiring: Vec<_> = snapshots[..unneeded].iter().filter(|(snapshot, ..)| is_deletable(snapshot)).collect();
-        if expiring.len() < unneeded {
+        let expiring_snapshots: Vec<_> =
+            snapshots[..unneeded_count].iter().filter(|(snapshot, ..)| is_deletable(snapshot)).collect();
+        if expiring_snapshots.len() < unneeded_count {
             tracing::info!(
-                snapshots = unneeded - expiring.len(),
+                snapshots = unneeded_count - expiring_snapshots.len(),
                 "retaining old snapshots for a running restore, verification or backfill"
             );
         }
-        for (snapshot, _, manifest) in &expiring {
+        for (snapshot, _, manifest) in &expiring_snapshots {
             if let Some(manifest) = manifest.as_ref().filter(|_| space == StorageSpace::Available) {
                 let content = [&clocks.ledger_ms.to_le_bytes()[..], manifest.to_json().to_string().as_bytes()].concat();
                 self.put(&snapshot.path_in(EXPIRED_DIRECTORY), content).await?;
             }
             self.delete(vec![snapshot.path()]).await?;
         }
-        let grace = if Guard::GracePeriod.is_enabled() && space == StorageSpace::Available {
+        let grace = if Safeguard::GracePeriod.is_enabled() && space == StorageSpace::Available {
             grace_period(retention)
         } else {
             Duration::ZERO
         };
         for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await?.into_iter().filter(is_deletable) {
-            let expired = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
-            if grace.is_zero() || expired.is_none_or(|(expired_at_ms, _)| expired_at_ms <= timeline.cutoff_ms(grace)) {
+            let expiry_record = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
+            if grace.is_zero()
+                || expiry_record.is_none_or(|(expired_at_ms, _)| expired_at_ms <= age_calculator.cutoff_ms(grace))
+            {
                 self.delete(vec![snapshot.path_in(EXPIRED_DIRECTORY)]).await?;
             }
         }
         match (self.delete_unused_chunks().await?, plan.log_retention) {
             (None, _) | (_, Some(LogRetention::Forever)) => {}
             (Some(batch), Some(LogRetention::Period(retention))) => {
-                self.expire_log(batch, Some(timeline.cutoff_ms(retention))).await?
+                self.expire_log(batch, Some(age_calculator.cutoff_ms(retention))).await?
             }
             (Some(batch), None) => self.expire_log(batch, None).await?,
         }
-        Ok(expiring.len())
+        Ok(expiring_snapshots.len())
     }
 
     /// Deletes the file chunks that no snapshot refers to. Returns the batch of the oldest readable snapshot, before
     /// which the log is not needed. This cannot race with a snapshot upload, because both run in the same task.
     async fn delete_unused_chunks(&self) -> Result<Option<u64>, RepositoryFault> {
-        let readable = self.readable_snapshots().await?;
-        if !self.pinned_snapshots().await?.is_subset(&readable) {
+        let readable_snapshots = self.readable_snapshots().await?;
+        if !self.pinned_snapshots().await?.is_subset(&readable_snapshots) {
             tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
             return Ok(None);
         }
@@ -203,14 +207,14 @@ impl Repository {
             manifests.push(self.manifest(&snapshot).await?);
         }
         for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await? {
-            let expired = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
-            manifests.extend(expired.map(|(_, manifest)| manifest));
+            let expiry_record = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
+            manifests.extend(expiry_record.map(|(_, manifest)| manifest));
         }
-        let needed: BTreeSet<_> =
-            manifests.iter().flat_map(|manifest| manifest.snapshot().files()).flat_map(chunk_names).collect();
-        let Some(oldest) = readable.first() else { return Ok(None) };
+        let needed_chunks: BTreeSet<_> =
+            manifests.iter().flat_map(|manifest| manifest.snapshot_manifest().files()).flat_map(chunk_names).collect();
+        let Some(oldest) = readable_snapshots.first() else { return Ok(None) };
         let chunks = self.list(CHUNKS_DIRECTORY).await?.into_iter().map(|chunk| String::from(chunk.location));
-        self.delete(chunks.filter(|chunk| !needed.contains(chunk)).collect()).await?;
+        self.delete(chunks.filter(|chunk| !needed_chunks.contains(chunk)).collect()).await?;
         Ok(Some(oldest.batch))
     }
 
@@ -256,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_unusual_pause_does_not_count_as_age() {
+    fn one_unusually_long_gap_between_snapshots_is_excluded_from_their_age() {
         // Columns: the snapshot times (the last is the current time), an age, and the expected cut-off time for that
         // age.
         for (snapshots, age, expected) in [
@@ -266,8 +270,9 @@ mod tests {
             (vec![100, 200, 300, 400], 150, 250),
             (vec![100], 500, 0),
         ] {
-            let timeline = Timeline::new(snapshots[snapshots.len() - 1], snapshots.clone(), Duration::from_millis(10));
-            assert_eq!(timeline.cutoff_ms(Duration::from_millis(age)), expected, "{snapshots:?}");
+            let age_calculator =
+                AgeCalculator::new(snapshots[snapshots.len() - 1], snapshots.clone(), Duration::from_millis(10));
+            assert_eq!(age_calculator.cutoff_ms(Duration::from_millis(age)), expected, "{snapshots:?}");
         }
     }
 }

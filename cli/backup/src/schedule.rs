@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use node::backup::{BackupManifest, BackupProgress};
-use proto::convert::{batch_ranges, batch_set};
+use node::backup::{BackupManifest, BackupProgressCallback};
+use proto::convert::{batch_set_from_wire, batch_set_to_wire};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::guards::Guard;
-use crate::lineage::Lineage;
+use crate::guards::Safeguard;
+use crate::lineage::RepositoryLineage;
 use crate::log::{LogEnd, contiguous_objects_after};
 use crate::retention::{ClockReadings, StorageSpace};
 use crate::snapshots::read_snapshot_header;
@@ -76,18 +76,18 @@ pub struct BackupJob<N> {
     ///
     /// The lock is held from verifying a node until its data is stored, so that the log and the snapshots never come
     /// from conflicting clusters.
-    lineage: Mutex<Option<Lineage>>,
-    has_found_ledger: AtomicBool,
+    lineage: Mutex<Option<RepositoryLineage>>,
+    has_verified_a_node: AtomicBool,
     metrics: watch::Sender<BackupMetrics>,
-    snapshot_due: Notify,
-    log_due: Notify,
-    maintenance_due: Notify,
-    contents: watch::Sender<wire::RepositoryReport>,
-    previous: Option<PreviousRepository>,
-    has_read_previous: AtomicBool,
+    snapshot_trigger: Notify,
+    log_backup_trigger: Notify,
+    maintenance_trigger: Notify,
+    repository_report: watch::Sender<wire::RepositoryReport>,
+    previous_repository: Option<PreviousRepository>,
+    has_copied_previous_repository: AtomicBool,
     /// Whether the placeholder object that reserves storage space was deleted because the storage was full. The
     /// placeholder is not recreated, because that would fill the storage again.
-    has_released_reserve: AtomicBool,
+    has_released_reserved_space: AtomicBool,
 }
 
 /// The position at which copying the log resumes, and the node that last supplied the log.
@@ -100,7 +100,7 @@ struct LogCursor {
 }
 
 impl<N: BackupNode> BackupJob<N> {
-    /// Creates a job. `repository` must come from a [`crate::WriterClaim`].
+    /// Creates a job. `repository` must come from a [`crate::WriterLease`].
     pub fn new(repository: Repository, nodes: Vec<N>, clock: Arc<dyn Clock>, plan: BackupPlan) -> Self {
         let BackupPlan { snapshot_interval, log_interval, .. } = plan;
         Self {
@@ -109,34 +109,34 @@ impl<N: BackupNode> BackupJob<N> {
             clock,
             plan,
             lineage: Mutex::new(None),
-            has_found_ledger: AtomicBool::new(false),
+            has_verified_a_node: AtomicBool::new(false),
             metrics: watch::Sender::new(BackupMetrics { snapshot_interval, log_interval, ..BackupMetrics::default() }),
-            snapshot_due: Notify::new(),
-            log_due: Notify::new(),
-            maintenance_due: Notify::new(),
-            contents: watch::Sender::default(),
-            previous: None,
-            has_read_previous: AtomicBool::new(false),
-            has_released_reserve: AtomicBool::new(false),
+            snapshot_trigger: Notify::new(),
+            log_backup_trigger: Notify::new(),
+            maintenance_trigger: Notify::new(),
+            repository_report: watch::Sender::default(),
+            previous_repository: None,
+            has_copied_previous_repository: AtomicBool::new(false),
+            has_released_reserved_space: AtomicBool::new(false),
         }
     }
 
     /// Makes the job also copy the log of `previous`, the repository that this repository replaces.
     #[must_use]
     pub fn with_previous_repository(self, previous: Option<PreviousRepository>) -> Self {
-        Self { previous, ..self }
+        Self { previous_repository: previous, ..self }
     }
 
     /// Makes the job write to the repository under a writer lease that was acquired after the job was created.
     #[must_use]
-    pub fn with_claim(self, claim: &crate::WriterClaim) -> Self {
-        Self { repository: claim.repository(), ..self }
+    pub fn with_lease(self, lease: &crate::WriterLease) -> Self {
+        Self { repository: lease.repository(), ..self }
     }
 
     /// Subscribes to reports of the repository's contents. A report's `key_check` field is empty until the job has
     /// first listed the repository.
-    pub fn contents(&self) -> watch::Receiver<wire::RepositoryReport> {
-        self.contents.subscribe()
+    pub fn watch_contents(&self) -> watch::Receiver<wire::RepositoryReport> {
+        self.repository_report.subscribe()
     }
 
     /// Frees space on full storage by deleting expired data and releasing the reserved space. This stores nothing, so
@@ -149,8 +149,8 @@ impl<N: BackupNode> BackupJob<N> {
             self.with_any_node(0, async |node: &N| Ok(self.verify_node(node).await?.1.time_ms)).await?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
         let expired_snapshots = self.repository.expire(&self.plan, clocks, StorageSpace::Full).await?;
-        self.has_released_reserve.store(true, Ordering::Relaxed);
-        self.repository.release_reserve().await?;
+        self.has_released_reserved_space.store(true, Ordering::Relaxed);
+        self.repository.release_reserved_space().await?;
         tracing::warn!(
             expired_snapshots,
             "the repository's storage is full. If this persists, add space or shorten --keep"
@@ -167,14 +167,14 @@ impl<N: BackupNode> BackupJob<N> {
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can be used.
-    pub async fn run_once(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+    pub async fn run_once(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         let summary = self.take_snapshot(progress).await?;
         let mut cursor = LogCursor::default();
         retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         match Box::pin(self.run_maintenance(&mut None)).await {
             // Treat a failure of backfilling or indexing as a warning. The backup itself is complete, and the user
             // requested neither an archive nor a copy of a previous repository.
-            Err(fault) if self.plan.log_retention.is_none() && self.previous.is_none() => {
+            Err(fault) if self.plan.log_retention.is_none() && self.previous_repository.is_none() => {
                 tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
             }
             Err(fault) => return Err(fault),
@@ -210,7 +210,7 @@ impl<N: BackupNode> BackupJob<N> {
             return Err(fault);
         }
         tracing::warn!(part, %fault, "a backup failed: retrying");
-        self.metrics.send_modify(|metrics| metrics.failures += 1);
+        self.metrics.send_modify(|metrics| metrics.failure_count += 1);
         Ok(())
     }
 
@@ -224,13 +224,13 @@ impl<N: BackupNode> BackupJob<N> {
         };
         // Derive the schedule from the stored snapshots, so that a restart does not change it. Ignore future times,
         // which come from a wrong clock.
-        let times = snapshots.iter().map(|snapshot| Duration::from_millis(snapshot.taken_ms));
+        let times = snapshots.iter().map(|snapshot| Duration::from_millis(snapshot.taken_at_ms));
         let newest = times.filter(|time| *time <= self.now()).max().unwrap_or_default();
         self.metrics.send_modify(|metrics| metrics.snapshot_time = newest);
         loop {
             let age = self.now().saturating_sub(self.metrics.borrow().snapshot_time);
             let _due_or_needed =
-                timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_due.notified()).await;
+                timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_trigger.notified()).await;
             let mut pause = RETRY_BACKOFF.0;
             while let Err(fault) = self.take_snapshot(&|_, _| {}).await {
                 self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_storage_failure());
@@ -238,7 +238,7 @@ impl<N: BackupNode> BackupJob<N> {
                 sleep(pause).await;
                 pause = RETRY_BACKOFF.1.min(2 * pause);
             }
-            self.log_due.notify_one();
+            self.log_backup_trigger.notify_one();
         }
     }
 
@@ -248,13 +248,15 @@ impl<N: BackupNode> BackupJob<N> {
             if let Err(fault) = self.copy_log(&mut cursor).await {
                 // Trigger a snapshot, which lets the log resume after a gap, and which deletes expired data if the
                 // storage is full.
-                if matches!(fault, RepositoryFault::LogGap(_)) || (fault.is_full() && self.plan.retention.is_some()) {
-                    self.snapshot_due.notify_waiters();
+                if matches!(fault, RepositoryFault::LogGap(_))
+                    || (fault.is_storage_full() && self.plan.retention.is_some())
+                {
+                    self.snapshot_trigger.notify_waiters();
                 }
                 self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_storage_failure());
                 self.count_failure("log", fault)?;
             }
-            let _due_or_possible = timeout(self.plan.log_interval, self.log_due.notified()).await;
+            let _due_or_possible = timeout(self.plan.log_interval, self.log_backup_trigger.notified()).await;
         }
     }
 
@@ -285,7 +287,7 @@ impl<N: BackupNode> BackupJob<N> {
                 }
             }
             if problems.is_empty() || started.elapsed() >= CONTACT_TIMEOUT {
-                return Err(self.no_node_fault(&problems, fork_reasons));
+                return Err(self.no_usable_node_fault(&problems, fork_reasons));
             }
             sleep(CONTACT_RETRY_DELAY).await;
         }
@@ -295,8 +297,8 @@ impl<N: BackupNode> BackupJob<N> {
     ///
     /// A node of another cluster makes the error fatal, unless the job has reached the right cluster before and some
     /// nodes are merely unavailable.
-    fn no_node_fault(&self, problems: &[Problem], mut reasons: Vec<String>) -> RepositoryFault {
-        let may_return = !problems.is_empty() && self.has_found_ledger.load(Ordering::Relaxed);
+    fn no_usable_node_fault(&self, problems: &[Problem], mut reasons: Vec<String>) -> RepositoryFault {
+        let may_return = !problems.is_empty() && self.has_verified_a_node.load(Ordering::Relaxed);
         let is_forked = !reasons.is_empty() && !may_return;
         reasons.extend(problems.iter().map(|problem| problem.message.clone()));
         if is_forked {
@@ -310,7 +312,10 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Checks that a node belongs to the repository's ledger. Nothing else is added to the repository while the
     /// returned guard is held.
-    async fn verify_node(&self, node: &N) -> Result<(MutexGuard<'_, Option<Lineage>>, NodeReport), RepositoryFault> {
+    async fn verify_node(
+        &self,
+        node: &N,
+    ) -> Result<(MutexGuard<'_, Option<RepositoryLineage>>, NodeReport), RepositoryFault> {
         let mut guard = self.lineage.lock().await;
         let lineage = match &mut *guard {
             Some(lineage) => lineage,
@@ -318,14 +323,14 @@ impl<N: BackupNode> BackupJob<N> {
         };
         let report = node.report().await?;
         lineage.verify_node(node, &report).await?;
-        self.has_found_ledger.store(true, Ordering::Relaxed);
+        self.has_verified_a_node.store(true, Ordering::Relaxed);
         Ok((guard, report))
     }
 
-    async fn take_snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+    async fn take_snapshot(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         let attempt = async || {
             let result = self.store_snapshot(progress).await;
-            let is_full = self.plan.retention.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
+            let is_full = self.plan.retention.is_some() && result.as_ref().is_err_and(RepositoryFault::is_storage_full);
             if is_full {
                 // Free space, including the chunks of the failed snapshot, so that log backups can continue.
                 self.free_space().await?;
@@ -333,12 +338,12 @@ impl<N: BackupNode> BackupJob<N> {
             result
         };
         match attempt().await {
-            Err(fault) if fault.is_full() => attempt().await,
+            Err(fault) if fault.is_storage_full() => attempt().await,
             result => result,
         }
     }
 
-    async fn store_snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+    async fn store_snapshot(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         self.repository.require_present().await?;
         let (started, request) = (self.now(), self.repository.snapshot_request().await?);
         tracing::info!("taking a snapshot");
@@ -348,7 +353,7 @@ impl<N: BackupNode> BackupJob<N> {
             let mut parts = node.snapshot(request.clone()).await?;
             let begin = read_snapshot_header(&mut parts).await?;
             report.require_incarnation(&begin.incarnation)?;
-            Ok((report, clocks.earlier_ms(), begin, parts))
+            Ok((report, clocks.earlier_reading_ms(), begin, parts))
         };
         let (index, (report, taken_ms, begin, parts)) =
             retry_while_catching_up(async || self.with_any_node(0, &open).await).await?;
@@ -361,11 +366,11 @@ impl<N: BackupNode> BackupJob<N> {
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
         // Report success even if old snapshots cannot be deleted. Otherwise, storage that forbids deletion would make
         // the job retry the snapshot for ever.
-        let expired = self.repository.expire(&self.plan, clocks, StorageSpace::Available).await;
-        let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
-        let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
+        let expiry_result = self.repository.expire(&self.plan, clocks, StorageSpace::Available).await;
+        let expired_snapshots = expiry_result.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
+        let (batch, bytes) = (manifest.head().batch, manifest.snapshot_manifest().total_bytes());
         tracing::info!(node = manifest.origin().node, batch, bytes, new_bytes, expired_snapshots, "snapshot stored");
-        if !self.has_released_reserve.load(Ordering::Relaxed)
+        if !self.has_released_reserved_space.load(Ordering::Relaxed)
             && let Err(fault) = self.repository.reserve_space(bytes).await
         {
             tracing::warn!(%fault, "no space could be reserved in the repository. The next snapshot tries again");
@@ -382,17 +387,17 @@ impl<N: BackupNode> BackupJob<N> {
         manifest: &BackupManifest,
         taken_ms: u64,
     ) -> Result<ClockReadings, RepositoryFault> {
-        let checked = async {
-            if !Guard::RecheckAfterSnapshot.is_enabled() {
+        let node_check = async {
+            if !Safeguard::RecheckAfterSnapshot.is_enabled() {
                 return Ok((self.lineage.lock().await, initial_report.clone()));
             }
             let (guard, report) = self.verify_node(node).await?;
             initial_report.require_incarnation(&report.identity.incarnation)?;
-            Lineage::from_report(initial_report, *manifest.head()).verify_node(node, &report).await?;
+            RepositoryLineage::from_report(initial_report, *manifest.head()).verify_node(node, &report).await?;
             Ok((guard, report))
         };
         // Make the error retryable: the next attempt decides whether any node belongs to the repository's ledger.
-        let (mut guard, report) = checked.await.map_err(|fault| {
+        let (mut guard, report) = node_check.await.map_err(|fault| {
             let RepositoryFault::Forked(reason) = fault else { return fault };
             Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {reason}")).into()
         })?;
@@ -420,24 +425,24 @@ impl<N: BackupNode> BackupJob<N> {
             let Some(end) = end else { return Ok(()) };
             let mut lineage = guard.take().unwrap_or_default();
             self.repository.record_identity(&mut lineage, &report).await?;
-            self.append_over_gaps(node, &report, end).await?;
+            self.append_skipping_gaps(node, &report, end).await?;
             *guard = Some(lineage.with_head(end.head));
             drop(guard);
-            if self.metrics.borrow().log_time.is_zero() {
+            if self.metrics.borrow().log_backup_time.is_zero() {
                 // Store the retention setting only after the first log backup, which proves that this process is
                 // backing up the repository's own ledger.
                 if let Some(retention) = self.plan.log_retention {
                     self.repository.set_log_retention(retention).await?;
                 }
-                self.maintenance_due.notify_one();
+                self.maintenance_trigger.notify_one();
             }
             self.metrics.send_modify(|metrics| {
-                (metrics.log_time, metrics.last_batch) = (started, end.head.batch);
+                (metrics.log_backup_time, metrics.last_batch) = (started, end.head.batch);
                 metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
-            let unsigned = last_signed.map_or(0, |head| head.batch) + 1..=end.head.batch;
-            if let Some(signed) = signed.filter(|signed| unsigned.contains(&signed.head.batch)) {
+            let batches_since_signed_head = last_signed.map_or(0, |head| head.batch) + 1..=end.head.batch;
+            if let Some(signed) = signed.filter(|signed| batches_since_signed_head.contains(&signed.head.batch)) {
                 self.repository.add_signed_head(&signed, *last_signed).await?;
                 *last_signed = Some(signed.head);
             }
@@ -447,16 +452,22 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    async fn append(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
-        let first = end.head.batch + 1;
+    async fn append_batches(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
+        let first_new_batch = end.head.batch + 1;
         let result = self.repository.append_log(node, report, end).await;
-        self.contents
-            .send_modify(|it| it.log = batch_ranges(&batch_set(&it.log).union(&(first..=end.head.batch).into())));
+        self.repository_report.send_modify(|it| {
+            it.log = batch_set_to_wire(&batch_set_from_wire(&it.log).union(&(first_new_batch..=end.head.batch).into()))
+        });
         result
     }
 
-    async fn append_over_gaps(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
-        while let Err(fault) = self.append(node, report, end).await {
+    async fn append_skipping_gaps(
+        &self,
+        node: &N,
+        report: &NodeReport,
+        end: &mut LogEnd,
+    ) -> Result<(), RepositoryFault> {
+        while let Err(fault) = self.append_batches(node, report, end).await {
             let RepositoryFault::LogGap(batch) = fault else { return Err(fault) };
             *end = self.log_end_after_snapshot(node, batch.max(end.head.batch + 1)).await?.ok_or(fault)?;
             tracing::warn!(
@@ -489,11 +500,11 @@ impl<N: BackupNode> BackupJob<N> {
         for snapshot in self.repository.snapshots().await?.iter().filter(|snapshot| snapshot.batch >= batch) {
             let Some(manifest) = self.repository.intact_manifest(snapshot).await? else { continue };
             let head = *manifest.head();
-            let nearest_attestation = node.attestation_near(head.batch).await?;
+            let nearest_attestation = node.attestation_number_near_batch(head.batch).await?;
             return Ok(Some(LogEnd {
                 head,
-                last_attestation: nearest_attestation.saturating_sub(ATTESTATION_OVERLAP),
-                failed_write: None,
+                last_attestation_number: nearest_attestation.saturating_sub(ATTESTATION_OVERLAP),
+                failed_write_end: None,
             }));
         }
         Ok(None)

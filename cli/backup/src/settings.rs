@@ -88,7 +88,7 @@ impl StorageSettings {
     /// Returns whether `location` is in object storage and these settings contain no credentials for it. Access then
     /// relies on the host's own cloud credentials.
     #[must_use]
-    pub fn needs_host_identity(&self, location: &str) -> bool {
+    pub fn needs_host_credentials(&self, location: &str) -> bool {
         Bucket::from_location(location).ok().flatten().is_some_and(|bucket| !bucket.has_credentials(self))
     }
 
@@ -107,7 +107,7 @@ impl StorageSettings {
     }
 
     /// Returns the name and value of the first variable in `names` that is set.
-    fn first_set(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+    fn first_defined_variable(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|name| Some((*name, self.get(name)?)))
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use node::backup::{BackupManifest, BackupProgress};
+use node::backup::{BackupManifest, BackupProgressCallback};
 use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
 use storage::FileEntry;
@@ -26,7 +26,7 @@ pub struct SnapshotName {
     /// The last batch that the snapshot contains.
     pub batch: u64,
     /// The time at which the snapshot started, in milliseconds of Unix time.
-    pub taken_ms: u64,
+    pub taken_at_ms: u64,
 }
 
 impl SnapshotName {
@@ -35,7 +35,7 @@ impl SnapshotName {
     }
 
     pub(crate) fn path_in(&self, directory: &str) -> String {
-        format!("{directory}/{:020}-{}", self.batch, self.taken_ms)
+        format!("{directory}/{:020}-{}", self.batch, self.taken_at_ms)
     }
 }
 
@@ -62,7 +62,7 @@ impl Repository {
             .list_numbered(directory)
             .await?
             .into_iter()
-            .map(|(batch, taken_ms)| SnapshotName { batch, taken_ms })
+            .map(|(batch, taken_ms)| SnapshotName { batch, taken_at_ms: taken_ms })
             .collect())
     }
 
@@ -94,20 +94,20 @@ impl Repository {
     /// the node does not send them again.
     pub(crate) async fn snapshot_request(&self) -> Result<wire::BackupRequest, RepositoryFault> {
         let is_stored = self.stored_file_predicate().await?;
-        let mut known = Vec::new();
+        let mut stored_file_hashes = Vec::new();
         if let Some(newest) = self.snapshots().await?.last()
             && let Some(newest) = self.intact_manifest(newest).await?
         {
-            known.extend(
+            stored_file_hashes.extend(
                 newest
-                    .snapshot()
+                    .snapshot_manifest()
                     .files()
                     .iter()
                     .filter(|file| is_stored(file))
                     .map(|file| Bytes::copy_from_slice(file.hash().as_bytes())),
             );
         }
-        Ok(wire::BackupRequest { known })
+        Ok(wire::BackupRequest { known: stored_file_hashes })
     }
 
     /// Stores the files of a node's snapshot. Returns the manifest, which is not stored yet, and the number of bytes
@@ -117,12 +117,13 @@ impl Repository {
         begin: wire::BackupBegin,
         mut parts: SnapshotStream,
         taken_ms: u64,
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<(BackupManifest, u64), RepositoryFault> {
         let is_stored = self.stored_file_predicate().await?;
         let taken_at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_ms));
         let manifest = BackupManifest::from_begin_message(begin, taken_at.to_string())?;
-        let new_files: Vec<_> = (0..).zip(manifest.snapshot().files()).filter(|(_, file)| !is_stored(file)).collect();
+        let new_files: Vec<_> =
+            (0..).zip(manifest.snapshot_manifest().files()).filter(|(_, file)| !is_stored(file)).collect();
         let (mut stored_bytes, total) = (0, new_files.iter().map(|(_, file)| file.length()).sum());
         for (file_index, file) in new_files {
             self.add_file(file_index, file, &mut parts).await?;
@@ -136,10 +137,10 @@ impl Repository {
     pub(crate) async fn add_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
         // Check that all chunks still exist, because another process may have deleted some since the upload.
         let is_stored = self.stored_file_predicate().await?;
-        if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
+        if let Some(missing) = manifest.snapshot_manifest().files().iter().find(|file| !is_stored(file)) {
             return Err(RepositoryFault::StoreFailed(format!("{} disappeared after it was written", missing.name())));
         }
-        let name = SnapshotName { batch: manifest.head().batch, taken_ms };
+        let name = SnapshotName { batch: manifest.head().batch, taken_at_ms: taken_ms };
         self.put(&name.path(), manifest.to_json().to_string().into_bytes()).await
     }
 
@@ -185,9 +186,9 @@ pub(crate) async fn read_snapshot_header(parts: &mut SnapshotStream) -> Result<w
 }
 
 async fn next_part(parts: &mut SnapshotStream) -> Result<Part, Problem> {
-    let interrupted = |reason: &str| {
+    let interruption_error = |reason: &str| {
         Problem::new(ProblemKind::Unreachable, format!("the snapshot transfer from the node was interrupted: {reason}"))
     };
-    let part = parts.next().await.transpose().map_err(|status| interrupted(status.message()))?;
-    part.and_then(|part| part.part).ok_or_else(|| interrupted("the stream ended early"))
+    let part = parts.next().await.transpose().map_err(|status| interruption_error(status.message()))?;
+    part.and_then(|part| part.part).ok_or_else(|| interruption_error("the stream ended early"))
 }

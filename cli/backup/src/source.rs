@@ -7,12 +7,12 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use client::Numbered;
 use futures::stream::BoxStream;
 use ledger::batch::BatchRecord;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use ledger::{Head, SignedHead};
 use proto::{Problem, ProblemKind, wire};
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 
 /// A stream of consecutive batch records from a node.
 pub type BatchRecordStream = BoxStream<'static, Result<BatchRecord, Problem>>;
@@ -43,7 +43,7 @@ impl NodeReport {
     /// Fails if `current_incarnation` differs from the incarnation in this report, which means that the cluster at the
     /// node's address was upgraded or replaced. A retry fetches a new report and verifies the node again.
     pub(crate) fn require_incarnation(&self, current_incarnation: &[u8]) -> Result<(), Problem> {
-        if self.identity.incarnation == current_incarnation || !Guard::IncarnationCheck.is_enabled() {
+        if self.identity.incarnation == current_incarnation || !Safeguard::IncarnationCheck.is_enabled() {
             return Ok(());
         }
         let reason = "the cluster at a node's address was upgraded or replaced during the backup: run the backup again";
@@ -59,12 +59,12 @@ pub trait BackupNode {
     /// Returns the node's state after the node has caught up with its cluster.
     async fn report(&self) -> Result<NodeReport, Problem>;
     /// Streams batches, starting at `from_batch`.
-    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem>;
+    async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem>;
     /// Returns a page of attestations, starting at number `from`. The page is empty only if there are no more
     /// attestations.
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
     /// Returns the number of the first attestation that covers `batch`, or else the number of the newest attestation.
-    async fn attestation_near(&self, batch: u64) -> Result<u64, Problem>;
+    async fn attestation_number_near_batch(&self, batch: u64) -> Result<u64, Problem>;
     /// Streams a new snapshot, omitting the files that `request` lists as already stored.
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem>;
     /// Returns the node's current head if a majority of the voters sign it promptly.
@@ -72,7 +72,7 @@ pub trait BackupNode {
     /// Returns the root hashes of the requested Merkle subtrees that the node still retains.
     async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
     /// Returns which of the ledger's batches are proved, and which are archived.
-    async fn coverage(&self) -> Result<Coverage, Problem>;
+    async fn coverage(&self) -> Result<ProofCoverage, Problem>;
     /// Reports to the ledger which batches and attestations the archive has stored.
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;
 }

@@ -13,7 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 use crate::settings::Bucket;
 use crate::{RepositoryFault, StorageSettings};
 
@@ -36,17 +36,17 @@ pub(crate) type StorageFuture<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>
 pub(crate) trait ObjectStorage: Debug + Send + Sync {
     fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>>;
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()>;
-    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
+    fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()>;
     /// Lists the objects whose names are between `after` and `until`, and possibly others. Pass `until` only if the
     /// storage lists objects in sorted order.
-    fn partial_listing<'a>(
+    fn list_objects_between<'a>(
         &'a self,
         directory: &'a str,
         _after: &'a str,
         _until: Option<&'a str>,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.listing(directory)
+        self.list_objects(directory)
     }
 }
 
@@ -65,11 +65,11 @@ impl ObjectStorage for Arc<dyn ObjectStore> {
         async move { Ok(self.put(&name.into(), content.into()).await.map(drop)?) }.boxed()
     }
 
-    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+    fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         async move { Ok(self.list(Some(&directory.into())).try_collect().await?) }.boxed()
     }
 
-    fn partial_listing<'a>(
+    fn list_objects_between<'a>(
         &'a self,
         directory: &'a str,
         after: &'a str,
@@ -106,7 +106,8 @@ pub(crate) async fn with_retries<'a, T>(
     loop {
         match attempt().await {
             Err(RepositoryFault::StoreUnavailable(fault))
-                if Guard::Retries.is_enabled() && (attempts < ATTEMPTS_MIN || started.elapsed() < retry_timeout) =>
+                if Safeguard::Retries.is_enabled()
+                    && (attempts < ATTEMPTS_MIN || started.elapsed() < retry_timeout) =>
             {
                 tracing::warn!(fault, attempts, "a request to the repository's storage failed: retrying");
             }

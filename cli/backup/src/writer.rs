@@ -3,7 +3,7 @@
 //! A writer stores a lease object under the next sequence number, and renews the lease by changing the object's
 //! content. Before every write or deletion, the writer checks that its lease still has the highest number. A new writer
 //! watches the highest-numbered lease: it fails if that lease is renewed, and takes over if the lease is released or
-//! unchanged for [`CLAIM_EXPIRY`]. No two clocks are compared, and the storage needs neither conditional writes nor
+//! unchanged for [`LEASE_DURATION`]. No two clocks are compared, and the storage needs neither conditional writes nor
 //! permission to delete.
 //!
 //! Known limitation: a request that was sent before a takeover cannot be cancelled.
@@ -17,12 +17,12 @@ use seams::{OsEntropy, next_u64};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::guards::Guard;
+use crate::guards::Safeguard;
 use crate::lineage::IDENTITIES_DIRECTORY;
 use crate::log::LOG_DIRECTORY;
 use crate::readers::PINS_DIRECTORY;
 use crate::renewal::RenewalTask;
-use crate::repository::{ClaimName, DESCRIPTION_FILE, parse_name_numbers};
+use crate::repository::{LeaseId, METADATA_FILE, parse_name_numbers};
 use crate::reserve::RESERVE_DIRECTORY;
 use crate::retention::EXPIRED_DIRECTORY;
 use crate::snapshots::{CHUNKS_DIRECTORY, SNAPSHOTS_DIRECTORY};
@@ -33,13 +33,13 @@ pub(crate) const WRITERS_DIRECTORY: &str = "writers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a writer's lease stays valid without renewal. This allows several renewals to fail before the writer is
 /// replaced.
-pub(crate) const CLAIM_EXPIRY: Duration = Duration::from_secs(20);
+pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(20);
 /// How often a new writer polls the previous writer's lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-struct ClaimContent {
+struct LeaseContent {
     /// A human-readable description of the writer's process and host.
     process: String,
     /// The boot id of the writer's host, if the writer holds a file lock on the repository's directory. A process on
@@ -51,14 +51,14 @@ struct ClaimContent {
 
 /// The exclusive right to write to a repository. A dropped lease is no longer renewed, and expires.
 #[derive(Debug)]
-pub struct WriterClaim {
+pub struct WriterLease {
     repository: Repository,
-    name: ClaimName,
+    id: LeaseId,
     renewal: RenewalTask,
     _lock: Option<File>,
 }
 
-fn claim_path((number, writer): ClaimName) -> String {
+fn lease_path((number, writer): LeaseId) -> String {
     format!("{WRITERS_DIRECTORY}/{number:020}-{writer}")
 }
 
@@ -66,7 +66,7 @@ fn read_kernel_parameter(name: &str) -> Option<String> {
     fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok().map(|value| value.trim().to_owned())
 }
 
-impl WriterClaim {
+impl WriterLease {
     /// Acquires the writer lease, and removes the leases and unfinished uploads of earlier writers.
     ///
     /// # Errors
@@ -75,30 +75,30 @@ impl WriterClaim {
         let mut repository = Repository { retry_timeout: WRITER_RETRY_TIMEOUT, ..repository };
         let lock = repository.lock_directory().await?;
         let machine = read_kernel_parameter("hostname").unwrap_or_else(|| "an unknown machine".to_owned());
-        let content = ClaimContent {
+        let content = LeaseContent {
             process: format!("process {} on {machine}", std::process::id()),
             locked_by: lock.as_ref().and_then(|_| read_kernel_parameter("random/boot_id")),
-            ..ClaimContent::default()
+            ..LeaseContent::default()
         };
-        let name = (repository.wait_for_last_claim(&content).await?.saturating_add(1), next_u64(&OsEntropy));
-        with_retries(repository.retry_timeout, || repository.store_claim(name, &content).boxed()).await?;
-        repository.claim = Some(name);
-        let renewal = RenewalTask::spawn(repository.clone().renew(name, content));
-        let earlier_claims: Vec<_> =
-            repository.list_numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|claim| *claim < name).collect();
-        if earlier_claims.iter().any(|(number, _)| *number == name.0) {
+        let id = (repository.wait_for_previous_lease(&content).await?.saturating_add(1), next_u64(&OsEntropy));
+        with_retries(repository.retry_timeout, || repository.store_lease(id, &content).boxed()).await?;
+        repository.lease_id = Some(id);
+        let renewal = RenewalTask::spawn(repository.clone().run_lease_renewal(id, content));
+        let earlier_leases: Vec<_> =
+            repository.list_numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|lease| *lease < id).collect();
+        if earlier_leases.iter().any(|(number, _)| *number == id.0) {
             // Wait for one lease duration, because a competing writer that started at the same time may have a request
             // in flight.
-            sleep(CLAIM_EXPIRY).await;
+            sleep(LEASE_DURATION).await;
         }
         repository.require_present().await?;
         // Delete the earlier writers' leases. Ignore errors, because the storage may forbid deletion and superseded
         // leases are harmless.
-        drop(repository.objects.remove(&earlier_claims.into_iter().map(claim_path).collect::<Vec<_>>()).await);
+        drop(repository.storage.remove(&earlier_leases.into_iter().map(lease_path).collect::<Vec<_>>()).await);
         if let Some(directory) = &repository.directory {
             remove_unfinished_uploads(directory);
         }
-        Ok(Self { repository, name, renewal, _lock: lock })
+        Ok(Self { repository, id, renewal, _lock: lock })
     }
 
     /// Returns a repository handle whose writes and deletions fail once another writer has taken over.
@@ -110,8 +110,8 @@ impl WriterClaim {
     /// because an older lease would then become valid again. If the release fails, the lease expires.
     pub async fn release(self) {
         drop(self.renewal);
-        let released = ClaimContent { released: true, ..ClaimContent::default() };
-        drop(timeout(RENEWAL_INTERVAL, self.repository.renew_once(self.name, &released)).await);
+        let released_lease = LeaseContent { released: true, ..LeaseContent::default() };
+        drop(timeout(RENEWAL_INTERVAL, self.repository.renew_lease(self.id, &released_lease)).await);
     }
 }
 
@@ -139,7 +139,7 @@ fn remove_unfinished_uploads(directory: &Path) {
         for entry in fs::read_dir(directory.join(subdirectory)).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let Some((object, number)) = name.to_str().and_then(|name| name.split_once('#')) else { continue };
-            if number.parse::<u64>().is_ok() && (!subdirectory.is_empty() || object == DESCRIPTION_FILE) {
+            if number.parse::<u64>().is_ok() && (!subdirectory.is_empty() || object == METADATA_FILE) {
                 let file = entry.path();
                 match fs::remove_file(&file) {
                     Ok(()) => tracing::info!(file = %file.display(), "removed an unfinished upload"),
@@ -155,28 +155,28 @@ fn remove_unfinished_uploads(directory: &Path) {
 impl Repository {
     /// Checks that no other process has taken over this handle's writer lease, if it has one. The request is not
     /// retried.
-    pub(crate) async fn require_claim(&self) -> Result<(), RepositoryFault> {
-        let Some(own_claim) = self.claim.filter(|_| Guard::WriterFencing.is_enabled()) else { return Ok(()) };
-        let claims = self.objects.listing(WRITERS_DIRECTORY).await?;
-        match claims.iter().filter_map(parse_name_numbers::<2>).map(ClaimName::from).max() {
-            Some(highest) if highest == own_claim => Ok(()),
-            Some(highest) if highest > own_claim => Err(RepositoryFault::SecondWriter(format!(
+    pub(crate) async fn check_lease(&self) -> Result<(), RepositoryFault> {
+        let Some(own_lease) = self.lease_id.filter(|_| Safeguard::WriterFencing.is_enabled()) else { return Ok(()) };
+        let leases = self.storage.list_objects(WRITERS_DIRECTORY).await?;
+        match leases.iter().filter_map(parse_name_numbers::<2>).map(LeaseId::from).max() {
+            Some(highest) if highest == own_lease => Ok(()),
+            Some(highest) if highest > own_lease => Err(RepositoryFault::SecondWriter(format!(
                 "{}, which has taken over",
-                self.claim_holder(highest).await
+                self.describe_lease_holder(highest).await
             ))),
             // Treat a missing lease as a retryable error, because the next renewal stores it again unless the whole
             // repository has disappeared.
-            _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", claim_path(own_claim)))),
+            _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", lease_path(own_lease)))),
         }
     }
 
     /// Approximates the storage's clock by the modification time of this writer's lease object, in milliseconds of Unix
     /// time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
-        let claims = self.list(WRITERS_DIRECTORY).await?;
-        let own_claim = claims.iter().find(|claim| parse_name_numbers::<2>(claim).map(ClaimName::from) == self.claim);
-        let missing_claim = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
-        Ok(own_claim.ok_or_else(missing_claim)?.last_modified.timestamp_millis())
+        let leases = self.list(WRITERS_DIRECTORY).await?;
+        let own_lease = leases.iter().find(|lease| parse_name_numbers::<2>(lease).map(LeaseId::from) == self.lease_id);
+        let missing_lease = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
+        Ok(own_lease.ok_or_else(missing_lease)?.last_modified.timestamp_millis())
     }
 
     /// Locks the repository's directory. Returns `None` for object storage and for file systems without locks.
@@ -193,72 +193,74 @@ impl Repository {
             }
         }
         let highest = self.list_numbered(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
-        Err(RepositoryFault::SecondWriter(self.claim_holder(highest).await))
+        Err(RepositoryFault::SecondWriter(self.describe_lease_holder(highest).await))
     }
 
-    async fn claim_holder(&self, claim: ClaimName) -> String {
-        let process = self.claim_content(claim).await.map(|content| content.process).unwrap_or_default();
+    async fn describe_lease_holder(&self, lease: LeaseId) -> String {
+        let process = self.read_lease(lease).await.map(|content| content.process).unwrap_or_default();
         if process.is_empty() { "an unknown process".to_owned() } else { process }
     }
 
     /// Reads a writer's lease. A missing or corrupt lease is treated as empty.
-    async fn claim_content(&self, claim: ClaimName) -> Result<ClaimContent, RepositoryFault> {
-        let content =
-            self.fetch(&claim_path(claim)).await?.and_then(|object| self.protection.open(&claim_path(claim), object));
+    async fn read_lease(&self, lease: LeaseId) -> Result<LeaseContent, RepositoryFault> {
+        let content = self
+            .fetch_raw(&lease_path(lease))
+            .await?
+            .and_then(|object| self.protection.open(&lease_path(lease), object));
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
     }
 
     /// Waits until the previous writer's lease is released or has expired, and returns its sequence number. Fails if
     /// that writer is still running.
-    async fn wait_for_last_claim(&self, own_claim: &ClaimContent) -> Result<u64, RepositoryFault> {
-        let mut watched = None;
+    async fn wait_for_previous_lease(&self, own_lease: &LeaseContent) -> Result<u64, RepositoryFault> {
+        let mut observed_lease = None;
         loop {
             let Some(highest) = self.list_numbered(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
-            let content = self.claim_content(highest).await?;
-            let is_unlocked = own_claim.locked_by.is_some() && own_claim.locked_by == content.locked_by;
-            if content.released || is_unlocked || !Guard::WriterClaim.is_enabled() {
+            let content = self.read_lease(highest).await?;
+            let is_unlocked = own_lease.locked_by.is_some() && own_lease.locked_by == content.locked_by;
+            if content.released || is_unlocked || !Safeguard::WriterLease.is_enabled() {
                 return Ok(highest.0);
             }
-            let (seen, since) = watched.get_or_insert_with(|| {
+            let (seen, since) = observed_lease.get_or_insert_with(|| {
                 tracing::info!(
                     writer = content.process,
-                    "waiting up to {CLAIM_EXPIRY:?} to see whether the previous writer is still running"
+                    "waiting up to {LEASE_DURATION:?} to see whether the previous writer is still running"
                 );
                 ((highest, content.clone()), Instant::now())
             });
             if *seen != (highest, content) {
-                return Err(RepositoryFault::SecondWriter(self.claim_holder(highest).await));
+                return Err(RepositoryFault::SecondWriter(self.describe_lease_holder(highest).await));
             }
-            if since.elapsed() >= CLAIM_EXPIRY {
+            if since.elapsed() >= LEASE_DURATION {
                 return Ok(highest.0);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn store_claim(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
-        let object = self.protection.protect(&claim_path(name), serde_json::json!(content).to_string().into_bytes());
-        self.objects.store(&claim_path(name), object.into()).await
+    async fn store_lease(&self, id: LeaseId, content: &LeaseContent) -> Result<(), RepositoryFault> {
+        let object = self.protection.protect(&lease_path(id), serde_json::json!(content).to_string().into_bytes());
+        self.storage.store(&lease_path(id), object.into()).await
     }
 
-    async fn renew_once(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
+    async fn renew_lease(&self, id: LeaseId, content: &LeaseContent) -> Result<(), RepositoryFault> {
         // Avoid writing into the mount point of an unmounted disk.
-        if self.directory.is_some() && self.objects.fetch(DESCRIPTION_FILE).await?.is_none() {
+        if self.directory.is_some() && self.storage.fetch(METADATA_FILE).await?.is_none() {
             return Ok(());
         }
-        self.store_claim(name, content).await
+        self.store_lease(id, content).await
     }
 
-    async fn renew(self, name: ClaimName, mut content: ClaimContent) {
+    async fn run_lease_renewal(self, id: LeaseId, mut content: LeaseContent) {
         let mut pause = RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
             content.renewals += 1;
             // Time out each renewal, so that one hanging request cannot let the lease expire.
-            let renewed = timeout(RENEWAL_INTERVAL, self.renew_once(name, &content)).await;
-            pause = if renewed.is_err() { Duration::ZERO } else { RENEWAL_INTERVAL };
-            if !matches!(renewed, Ok(Ok(()))) {
-                tracing::debug!(?renewed, "the writer's claim was not renewed");
+            let renewal_result = timeout(RENEWAL_INTERVAL, self.renew_lease(id, &content)).await;
+            pause = if renewal_result.is_err() { Duration::ZERO } else { RENEWAL_INTERVAL };
+            if !matches!(renewal_result, Ok(Ok(()))) {
+                tracing::debug!(renewed = ?renewal_result, "the writer's claim was not renewed");
             }
         }
     }

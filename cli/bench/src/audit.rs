@@ -30,7 +30,7 @@ const RECEIPT_SAMPLE_SIZE: usize = 50;
 #[derive(Debug, Clone)]
 pub struct ExpectedState<'a> {
     /// The transactions that were acknowledged as committed.
-    pub acknowledged: &'a [TransactionId],
+    pub acknowledged_transactions: &'a [TransactionId],
     /// The supply of each asset. Entries for the same asset are added up.
     pub supply: &'a [(AssetType, Quantity)],
 }
@@ -66,7 +66,7 @@ pub async fn audit(
             }
         }
     }
-    report.receipts_verified = verify_receipts(nodes, expected.acknowledged, report).await;
+    report.receipts_verified = verify_receipts(nodes, expected.acknowledged_transactions, report).await;
 }
 
 /// Waits until all nodes report the same head. The reads are linearizable, because a local read returns the last signed
@@ -97,8 +97,8 @@ async fn wait_for_common_head(nodes: &[Client]) -> Result<Head, String> {
 struct RecomputedHistory {
     frontier: MerkleFrontier,
     unspent_outputs: HashMap<OutputId, Contract>,
-    committed: HashMap<TransactionId, bool>,
-    duplicate_transactions: u64,
+    is_committed_by_id: HashMap<TransactionId, bool>,
+    duplicate_transaction_count: u64,
 }
 
 async fn read_history(
@@ -109,8 +109,8 @@ async fn read_history(
     let mut history = RecomputedHistory {
         frontier: MerkleFrontier::new(),
         unspent_outputs: HashMap::new(),
-        committed: HashMap::new(),
-        duplicate_transactions: 0,
+        is_committed_by_id: HashMap::new(),
+        duplicate_transaction_count: 0,
     };
     let mut next_batch = 1;
     while next_batch <= target.batch {
@@ -121,7 +121,7 @@ async fn read_history(
             match timeout(STREAM_TIMEOUT, updates.next()).await {
                 Ok(Some(Ok(update))) => {
                     next_batch = update.head.batch + 1;
-                    history.add(update);
+                    history.apply_update(update);
                     progress(history.frontier.size());
                 }
                 Ok(Some(Err(problem))) => return Err(problem),
@@ -136,11 +136,11 @@ async fn read_history(
 }
 
 impl RecomputedHistory {
-    fn add(&mut self, update: Update) {
+    fn apply_update(&mut self, update: Update) {
         for record in &update.records {
             self.frontier.append(record.leaf());
-            if self.committed.insert(record.transaction, record.outcome.is_committed()).is_some() {
-                self.duplicate_transactions += 1;
+            if self.is_committed_by_id.insert(record.transaction, record.outcome.is_committed()).is_some() {
+                self.duplicate_transaction_count += 1;
             }
         }
         self.unspent_outputs.extend(update.created.iter().map(|output| (output.id, output.contract)));
@@ -158,7 +158,7 @@ impl RecomputedHistory {
         digest
     }
 
-    fn totals(&self) -> BTreeMap<AssetType, Total> {
+    fn totals_by_asset(&self) -> BTreeMap<AssetType, Total> {
         let mut totals: BTreeMap<AssetType, Total> = BTreeMap::new();
         for (asset, quantity) in self.unspent_outputs.values().filter_map(Contract::value) {
             totals.entry(asset).or_default().add(quantity);
@@ -191,20 +191,24 @@ fn check_history(
         problem("its unspent outputs do not match its digest".to_owned());
         report.heads_agree = false;
     }
-    if history.duplicate_transactions > 0 {
-        problem(format!("{} transactions appear twice in the log", history.duplicate_transactions));
+    if history.duplicate_transaction_count > 0 {
+        problem(format!("{} transactions appear twice in the log", history.duplicate_transaction_count));
     }
-    let missing = expected.acknowledged.iter().filter(|id| history.committed.get(id) != Some(&true)).count();
+    let missing = expected
+        .acknowledged_transactions
+        .iter()
+        .filter(|id| history.is_committed_by_id.get(id) != Some(&true))
+        .count();
     if missing > 0 {
         problem(format!("{missing} acknowledged transactions are not committed there"));
         report.lost += saturating::to_u64(missing);
     }
-    let locked = count_locked_allocations(history, expected.supply);
-    if locked > 0 {
-        problem(format!("{locked} allocations are still locked"));
-        report.locked += saturating::to_u64(locked);
+    let locked_allocation_count = count_locked_allocations(history, expected.supply);
+    if locked_allocation_count > 0 {
+        problem(format!("{locked_allocation_count} allocations are still locked"));
+        report.locked += saturating::to_u64(locked_allocation_count);
     }
-    let totals = history.totals();
+    let totals = history.totals_by_asset();
     let mut supplies: BTreeMap<AssetType, Total> = BTreeMap::new();
     expected.supply.iter().for_each(|(asset, issued)| supplies.entry(*asset).or_default().add(*issued));
     for (asset, supply) in &supplies {
@@ -227,9 +231,9 @@ async fn verify_receipts(nodes: &[Client], acknowledged: &[TransactionId], repor
     };
     let keys: Vec<Party> =
         cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
-    let required = keys.len() / 2 + 1;
+    let required_signatures = keys.len() / 2 + 1;
     let step = (acknowledged.len() / RECEIPT_SAMPLE_SIZE).max(1);
-    let mut verified = 0;
+    let mut verified_count = 0;
     for (index, id) in acknowledged.iter().step_by(step).take(RECEIPT_SAMPLE_SIZE).enumerate() {
         let Some(node) = nodes.get(index % nodes.len()) else { continue };
         let receipt = match node.receipt(id).await {
@@ -239,11 +243,11 @@ async fn verify_receipts(nodes: &[Client], acknowledged: &[TransactionId], repor
                 continue;
             }
         };
-        match receipt.verify(&cluster.identity.cluster, &keys, required) {
-            Ok(()) if receipt.record.transaction == *id => verified += 1,
+        match receipt.verify(&cluster.identity.cluster, &keys, required_signatures) {
+            Ok(()) if receipt.record.transaction == *id => verified_count += 1,
             Ok(()) => report.problems.push(format!("the receipt returned for {id} is for a different transaction")),
             Err(fault) => report.problems.push(format!("the receipt of {id} is invalid: {fault}")),
         }
     }
-    verified
+    verified_count
 }

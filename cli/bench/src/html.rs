@@ -24,11 +24,11 @@ svg { width: 100%; height: auto; display: block; }
 
 /// A builder for an HTML report page.
 #[derive(Debug)]
-pub struct Page {
+pub struct HtmlPage {
     body: String,
 }
 
-impl Page {
+impl HtmlPage {
     /// Creates an HTML page that starts with a title and a subtitle.
     #[must_use]
     pub fn new(title: &str, subtitle: &str) -> Self {
@@ -119,11 +119,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_escapes_text_and_loads_nothing_from_elsewhere() {
-        let mut page = Page::new("a <b>", "c & d");
+    fn an_html_page_escapes_text_and_loads_no_external_resources() {
+        let mut page = HtmlPage::new("a <b>", "c & d");
         page.add_summary_table(&[("name", "<script>".to_owned())]);
         let line = chart::ChartLine::new("e > f", vec![(0.0, 1.0), (1.0, 20.0)]);
-        page.add_charts(&[Chart::new("nothing", "time, s", "rate, 1/s"), Chart::new("one", "x", "y").line(line)]);
+        page.add_charts(&[Chart::new("nothing", "time, s", "rate, 1/s"), Chart::new("one", "x", "y").with_line(line)]);
         let text = page.finish("t");
         assert!(text.contains("a &lt;b&gt;") && text.contains("&lt;script&gt;") && text.contains("e &gt; f"));
         assert!(!text.contains("<script") && !text.contains("src=") && !text.contains("href="));

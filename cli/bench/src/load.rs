@@ -12,35 +12,35 @@ use crate::meter::Meter;
 use crate::preload::preload;
 use crate::processes::{self, MonitoredProcess};
 use crate::report::Report;
-use crate::schedule::Schedule;
+use crate::schedule::ArrivalSchedule;
 use crate::signers::{Algorithm, PartyKeys, set_policies};
 use crate::sustained::SustainedThroughput;
-use crate::trade::{Market, TradeFault, TradeOptions};
+use crate::trade::{TradeFault, TradeOptions, TradingWorkload};
 
 /// The arrival model, which decides when settlements start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Arrivals {
+pub enum ArrivalModel {
     /// Each pair of trading parties starts its next settlement as soon as its previous settlement has finished.
     ClosedLoop,
     /// Settlements start at a fixed rate, and each is assigned to an idle pair of trading parties.
-    OpenLoop(Schedule),
+    OpenLoop(ArrivalSchedule),
 }
 
 /// The options of a benchmark run.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     /// Whether settlements arrive in a closed loop or at a fixed rate.
-    pub arrivals: Arrivals,
+    pub arrival_model: ArrivalModel,
     /// The trading parties, and the number of settlements per transaction.
     pub trade: TradeOptions,
     /// The number of client connections over which the trading pairs are spread.
-    pub connections: usize,
+    pub connection_count: usize,
     /// Whether the clients use [`client::ClientBuilder::sign_observed_head`].
     pub signs_observed_head: bool,
     /// The number of unspent outputs to create before the run.
-    pub unspent_outputs: u64,
+    pub preloaded_output_count: u64,
     /// The number of signing policies to create before the run, for additional parties that do not trade.
-    pub idle_policies: u64,
+    pub preloaded_policy_count: u64,
     /// How long the load runs before the measurement starts. The warm-up is excluded from the results.
     pub warm_up: Duration,
     /// The length of the measured period, which follows the warm-up.
@@ -65,7 +65,7 @@ pub enum LoadFault {
 #[derive(Debug, Default)]
 pub struct LoadSummary {
     /// The transactions that were acknowledged as committed.
-    pub acknowledged: Vec<TransactionId>,
+    pub acknowledged_transactions: Vec<TransactionId>,
     /// The supply of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
 }
@@ -94,39 +94,42 @@ impl LoadOptions {
         report: &mut Report,
     ) -> Result<LoadSummary, LoadFault> {
         let connect = || nodes.client().sign_observed_head(self.signs_observed_head).connect();
-        let connections: Vec<Client> = (0..self.connections.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
+        let connections: Vec<Client> =
+            (0..self.connection_count.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
         // Use a setup client that does not sign the observed head into its transactions. On an idle ledger, the first
         // setup batch can prune that head, which would invalidate the remaining setup transactions.
         let setup_client = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
         let mut summary = LoadSummary::default();
-        if self.unspent_outputs > 0 {
-            let progress = |issued| observer.on_preload_progress("outputs", issued, self.unspent_outputs);
-            let mut preloaded = preload(&setup_client, self.trade.run_id, self.unspent_outputs, &progress).await?;
-            summary.acknowledged.append(&mut preloaded.acknowledged);
-            summary.supply.push(preloaded.supply);
+        if self.preloaded_output_count > 0 {
+            let progress = |issued| observer.on_preload_progress("outputs", issued, self.preloaded_output_count);
+            let mut preload_summary =
+                preload(&setup_client, self.trade.run_id, self.preloaded_output_count, &progress).await?;
+            summary.acknowledged_transactions.append(&mut preload_summary.acknowledged_transactions);
+            summary.supply.push(preload_summary.supply);
         }
-        if self.idle_policies > 0 {
+        if self.preloaded_policy_count > 0 {
             let keys = |number| PartyKeys::new(self.trade.run_id, &format!("idle {number}"), Some(Algorithm::Ed25519));
-            let progress = |set| observer.on_preload_progress("policies", set, self.idle_policies);
-            set_policies(&setup_client, (0..self.idle_policies).map(keys), &progress).await?;
+            let progress = |set| observer.on_preload_progress("policies", set, self.preloaded_policy_count);
+            set_policies(&setup_client, (0..self.preloaded_policy_count).map(keys), &progress).await?;
         }
-        observer.on_funding_started(self.trade.pairs);
-        let market = Market::open(&setup_client, self.trade).await?;
+        observer.on_funding_started(self.trade.pair_count);
+        let market = TradingWorkload::set_up(&setup_client, self.trade).await?;
         observer.on_load_started();
         let begin = Instant::now();
         let measured_from = begin + self.warm_up;
         let duration = self.warm_up + self.duration;
         meter.set_window(measured_from, self.duration);
-        let trading = tokio::spawn(run_trading(market, connections, Arc::clone(meter), self.arrivals, begin, duration));
+        let trading_task =
+            tokio::spawn(run_trading(market, connections, Arc::clone(meter), self.arrival_model, begin, duration));
         let metrics = processes::sample(monitored, measured_from, self.duration).await;
-        let mut trading_summary = trading.await?;
+        let mut trading_summary = trading_task.await?;
         meter.fill_report(report, self.duration.as_secs_f64());
         report.timeline = meter.timeline();
         processes::fill_report(report, monitored, metrics);
         report.sustained = SustainedThroughput::from_report(report);
-        report.unknown = trading_summary.unknown_outcomes;
+        report.unknown = trading_summary.unknown_outcome_count;
         report.problems.append(&mut trading_summary.problems);
-        summary.acknowledged.append(&mut trading_summary.acknowledged);
+        summary.acknowledged_transactions.append(&mut trading_summary.acknowledged_transactions);
         summary.supply.append(&mut trading_summary.supply);
         Ok(summary)
     }
@@ -134,23 +137,23 @@ impl LoadOptions {
 
 /// Runs settlements from `begin` for `duration`, then waits for the settlements in flight.
 pub async fn run_trading(
-    market: Market,
+    market: TradingWorkload,
     connections: Vec<Client>,
     meter: Arc<Meter>,
-    arrivals: Arrivals,
+    arrivals: ArrivalModel,
     begin: Instant,
     duration: Duration,
 ) -> crate::trade::TradingSummary {
     match arrivals {
-        Arrivals::OpenLoop(schedule) => market.run_open_loop(&connections, meter, schedule, begin, duration).await,
-        Arrivals::ClosedLoop => {
+        ArrivalModel::OpenLoop(schedule) => market.run_open_loop(&connections, meter, schedule, begin, duration).await,
+        ArrivalModel::ClosedLoop => {
             let stop = Arc::new(AtomicBool::new(false));
-            let trading = market.run_closed_loop(&connections, meter, Arc::clone(&stop));
-            let stopping = async {
+            let trading_loop = market.run_closed_loop(&connections, meter, Arc::clone(&stop));
+            let stop_timer = async {
                 sleep_until(begin + duration).await;
                 stop.store(true, Ordering::Relaxed);
             };
-            tokio::join!(trading, stopping).0
+            tokio::join!(trading_loop, stop_timer).0
         }
     }
 }

@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, u64_to_f64};
+use crate::report::{Latency, OfferedLoad, PerSecondMetrics, Report, u64_to_f64};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
@@ -30,44 +30,47 @@ pub struct Meter {
     window: OnceLock<MeasuredInterval>,
     created_at: Instant,
     /// The number of committed settlements, including those outside the measurement window.
-    pub settlements: AtomicU64,
+    pub settlement_count: AtomicU64,
     state: Mutex<MeterState>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct MeasuredInterval {
-    begin: Instant,
+    starts_at: Instant,
     length: Duration,
 }
 
 #[derive(Debug)]
 struct MeterState {
-    total: Counts,
-    per_second: Vec<Counts>,
-    rejected: BTreeMap<String, u64>,
+    total: PeriodStatistics,
+    per_second: Vec<PeriodStatistics>,
+    rejections_by_reason: BTreeMap<String, u64>,
 }
 
 /// The counters and latency histograms of a whole run, or of one second of a run.
 #[derive(Debug)]
-struct Counts {
-    settlements: u64,
-    transactions: u64,
-    refused: u64,
-    offered: u64,
-    pushed_back: u64,
+struct PeriodStatistics {
+    settlement_count: u64,
+    transaction_count: u64,
+    refused_count: u64,
+    offered_count: u64,
+    pushed_back_count: u64,
     settlement_latency: Histogram<u64>,
     transaction_latency: Histogram<u64>,
 }
 
 impl Default for Meter {
     fn default() -> Self {
-        let state =
-            MeterState { total: Counts::new(SIGNIFICANT_DIGITS.0), per_second: Vec::new(), rejected: BTreeMap::new() };
+        let state = MeterState {
+            total: PeriodStatistics::new(SIGNIFICANT_DIGITS.0),
+            per_second: Vec::new(),
+            rejections_by_reason: BTreeMap::new(),
+        };
         Self {
             parent: None,
             window: OnceLock::new(),
             created_at: Instant::now(),
-            settlements: AtomicU64::new(0),
+            settlement_count: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
@@ -83,21 +86,21 @@ impl Meter {
     /// Sets the measurement window, which starts at `begin` and lasts for `length`. Later calls have no effect. Without
     /// a window, all events are measured.
     pub fn set_window(&self, begin: Instant, length: Duration) {
-        self.window.get_or_init(|| MeasuredInterval { begin, length });
+        self.window.get_or_init(|| MeasuredInterval { starts_at: begin, length });
     }
 
     /// Counts a committed transaction that was submitted at `started_at`.
     pub fn record_transaction(&self, started_at: Instant) {
         self.parent.iter().for_each(|parent| parent.record_transaction(started_at));
-        self.update_counts(Instant::now(), |counts| counts.transactions += 1);
+        self.update_counts(Instant::now(), |counts| counts.transaction_count += 1);
         self.record_latency(started_at, |counts| &mut counts.transaction_latency);
     }
 
     /// Counts the settlements that one transaction committed. `started_at` is their actual or scheduled start.
     pub fn record_settlements(&self, count: u64, started_at: Instant) {
         self.parent.iter().for_each(|parent| parent.record_settlements(count, started_at));
-        self.settlements.fetch_add(count, Ordering::Relaxed);
-        self.update_counts(Instant::now(), |counts| counts.settlements += count);
+        self.settlement_count.fetch_add(count, Ordering::Relaxed);
+        self.update_counts(Instant::now(), |counts| counts.settlement_count += count);
         self.record_latency(started_at, |counts| &mut counts.settlement_latency);
     }
 
@@ -105,23 +108,23 @@ impl Meter {
     pub fn record_rejection(&self, rejection: &ledger::Rejection) {
         self.parent.iter().for_each(|parent| parent.record_rejection(rejection));
         let name = format!("{} {}", rejection.code(), rejection.name());
-        *self.state.lock().rejected.entry(name).or_default() += 1;
+        *self.state.lock().rejections_by_reason.entry(name).or_default() += 1;
     }
 
     /// Counts a transaction that no node accepted.
     pub fn record_refusal(&self) {
         self.parent.iter().for_each(|parent| parent.record_refusal());
-        self.update_counts(Instant::now(), |counts| counts.refused += 1);
+        self.update_counts(Instant::now(), |counts| counts.refused_count += 1);
     }
 
     /// Counts settlements that were scheduled to start at `due`.
     pub fn record_offered(&self, count: u64, due: Instant) {
-        self.update_counts(due, |counts| counts.offered += count);
+        self.update_counts(due, |counts| counts.offered_count += count);
     }
 
     /// Counts settlements that were scheduled for `due` but could not start.
     pub fn record_pushed_back(&self, count: u64, due: Instant) {
-        self.update_counts(due, |counts| counts.pushed_back += count);
+        self.update_counts(due, |counts| counts.pushed_back_count += count);
     }
 
     /// Returns the latency percentiles of the settlements recorded so far.
@@ -132,12 +135,12 @@ impl Meter {
     /// Returns the settlement latencies for each period of `period_seconds`, grouped by completion time.
     #[must_use]
     pub fn settlement_latencies(&self, period_seconds: usize) -> Vec<Latency> {
-        let merged = |seconds: &[Counts]| {
-            let mut all = Counts::new(SIGNIFICANT_DIGITS.1).settlement_latency;
-            seconds.iter().for_each(|second| all += &second.settlement_latency);
-            percentiles(&all)
+        let merged_percentiles = |seconds: &[PeriodStatistics]| {
+            let mut merged_histogram = PeriodStatistics::new(SIGNIFICANT_DIGITS.1).settlement_latency;
+            seconds.iter().for_each(|second| merged_histogram += &second.settlement_latency);
+            percentiles(&merged_histogram)
         };
-        self.state.lock().per_second.chunks(period_seconds.max(1)).map(merged).collect()
+        self.state.lock().per_second.chunks(period_seconds.max(1)).map(merged_percentiles).collect()
     }
 
     /// Writes the measurements into `report`. `seconds` is the measured duration, from which rates are computed.
@@ -146,18 +149,18 @@ impl Meter {
         let counts = &state.total;
         let per_second = |count: u64| if seconds > 0.0 { u64_to_f64(count) / seconds } else { 0.0 };
         report.seconds = seconds;
-        report.settlements_committed = counts.settlements;
-        report.transactions_committed = counts.transactions;
-        report.settlements_per_second = per_second(counts.settlements);
-        report.transactions_per_second = per_second(counts.transactions);
+        report.settlements_committed = counts.settlement_count;
+        report.transactions_committed = counts.transaction_count;
+        report.settlements_per_second = per_second(counts.settlement_count);
+        report.transactions_per_second = per_second(counts.transaction_count);
         report.settlement_latency_ms = percentiles(&counts.settlement_latency);
         report.transaction_latency_ms = percentiles(&counts.transaction_latency);
-        report.rejected = state.rejected.clone();
-        report.refused = counts.refused;
-        report.offered = (counts.offered > 0).then(|| OfferedLoad {
-            settlements: counts.offered,
-            settlements_per_second: per_second(counts.offered),
-            pushed_back: counts.pushed_back,
+        report.rejected = state.rejections_by_reason.clone();
+        report.refused = counts.refused_count;
+        report.offered = (counts.offered_count > 0).then(|| OfferedLoad {
+            settlements: counts.offered_count,
+            settlements_per_second: per_second(counts.offered_count),
+            pushed_back: counts.pushed_back_count,
         });
     }
 
@@ -187,76 +190,79 @@ impl Meter {
     }
 
     /// Returns the metrics for each second of the measurement.
-    pub fn timeline(&self) -> Vec<SecondMetrics> {
-        self.state.lock().per_second.iter().map(Counts::metrics).collect()
+    pub fn timeline(&self) -> Vec<PerSecondMetrics> {
+        self.state.lock().per_second.iter().map(PeriodStatistics::metrics).collect()
     }
 
     /// Returns the number of whole seconds from the start of the measurement window to `at`, or `None` if `at` is
     /// outside the window.
-    fn second(&self, at: Instant) -> Option<usize> {
-        let window =
-            self.window.get().copied().unwrap_or(MeasuredInterval { begin: self.created_at, length: Duration::MAX });
-        let offset = at.checked_duration_since(window.begin)?;
+    fn seconds_into_window(&self, at: Instant) -> Option<usize> {
+        let window = self
+            .window
+            .get()
+            .copied()
+            .unwrap_or(MeasuredInterval { starts_at: self.created_at, length: Duration::MAX });
+        let offset = at.checked_duration_since(window.starts_at)?;
         if offset < window.length { usize::try_from(offset.as_secs()).ok() } else { None }
     }
 
     /// Updates the run's total counters, and the counters of the second that contains `at`, by calling `add`. Does
     /// nothing if `at` is outside the measurement window.
-    fn update_counts(&self, at: Instant, add: impl Fn(&mut Counts)) {
-        if let Some(second) = self.second(at) {
+    fn update_counts(&self, at: Instant, add: impl Fn(&mut PeriodStatistics)) {
+        if let Some(second) = self.seconds_into_window(at) {
             let mut state = self.state.lock();
             add(&mut state.total);
-            add(state.second(second));
+            add(state.statistics_for_second(second));
         }
     }
 
     /// Records the latency of an operation from `started_at` until now. The run's histogram includes operations that
     /// started inside the window. A per-second histogram includes operations that completed in that second.
-    fn record_latency(&self, started_at: Instant, histogram: impl Fn(&mut Counts) -> &mut Histogram<u64>) {
+    fn record_latency(&self, started_at: Instant, histogram: impl Fn(&mut PeriodStatistics) -> &mut Histogram<u64>) {
         let now = Instant::now();
         let micros = now.saturating_duration_since(started_at).as_micros();
         let latency = u64::try_from(micros).unwrap_or(LATENCY_MICROS_MAX).min(LATENCY_MICROS_MAX);
         let mut state = self.state.lock();
-        if self.second(started_at).is_some() {
+        if self.seconds_into_window(started_at).is_some() {
             histogram(&mut state.total).saturating_record(latency);
         }
-        if let Some(second) = self.second(now) {
-            histogram(state.second(second)).saturating_record(latency);
+        if let Some(second) = self.seconds_into_window(now) {
+            histogram(state.statistics_for_second(second)).saturating_record(latency);
         }
     }
 }
 
 impl MeterState {
-    fn second(&mut self, index: usize) -> &mut Counts {
+    fn statistics_for_second(&mut self, index: usize) -> &mut PeriodStatistics {
         while self.per_second.len() <= index {
-            self.per_second.push(Counts::new(SIGNIFICANT_DIGITS.1));
+            self.per_second.push(PeriodStatistics::new(SIGNIFICANT_DIGITS.1));
         }
         &mut self.per_second[index]
     }
 }
 
-impl Counts {
+impl PeriodStatistics {
     fn new(digits: u8) -> Self {
         let histogram =
             || Histogram::new_with_max(LATENCY_MICROS_MAX, digits).expect("the bounds are constants that are allowed");
         Self {
-            settlements: 0,
-            transactions: 0,
-            refused: 0,
-            offered: 0,
-            pushed_back: 0,
+            settlement_count: 0,
+            transaction_count: 0,
+            refused_count: 0,
+            offered_count: 0,
+            pushed_back_count: 0,
             settlement_latency: histogram(),
             transaction_latency: histogram(),
         }
     }
 
-    fn metrics(&self) -> SecondMetrics {
-        SecondMetrics {
-            settlements: self.settlements,
-            transactions: self.transactions,
-            refused: self.refused,
-            offered: self.offered,
-            pushed_back: self.pushed_back,
+    fn metrics(&self) -> PerSecondMetrics {
+        PerSecondMetrics {
+            settlements: self.settlement_count,
+            transactions: self.transaction_count,
+            refused: self.refused_count,
+            offered: self.offered_count,
+            pushed_back: self.pushed_back_count,
             settlement_latency_ms: percentiles(&self.settlement_latency),
             transaction_latency_ms: percentiles(&self.transaction_latency),
         }
@@ -264,9 +270,9 @@ impl Counts {
 }
 
 fn percentiles(histogram: &Histogram<u64>) -> Latency {
-    let at = |quantile: f64| micros_to_millis(histogram.value_at_quantile(quantile));
+    let quantile_ms = |quantile: f64| micros_to_millis(histogram.value_at_quantile(quantile));
     let max = if histogram.is_empty() { 0.0 } else { micros_to_millis(histogram.max()) };
-    Latency { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
+    Latency { p50: quantile_ms(0.50), p95: quantile_ms(0.95), p99: quantile_ms(0.99), max }
 }
 
 fn micros_to_millis(micros: u64) -> f64 {
@@ -280,7 +286,7 @@ mod tests {
     const WINDOW: Duration = Duration::from_secs(3);
 
     #[tokio::test(start_paused = true)]
-    async fn the_window_selects_counts_by_completion_and_latencies_by_start() {
+    async fn counts_are_attributed_to_completion_time_and_latencies_to_start_time() {
         let meter = Meter::default();
         let begin = Instant::now() + Duration::from_secs(1);
         meter.set_window(begin, WINDOW);
@@ -298,7 +304,7 @@ mod tests {
         assert!((499.0..501.0).contains(&latency.p50) && (3_498.0..3_504.0).contains(&latency.max), "{latency:?}");
         let by_second: Vec<u64> = meter.timeline().iter().map(|second| second.settlements).collect();
         assert_eq!(by_second, [5]);
-        assert_eq!(meter.settlements.load(Ordering::Relaxed), 14, "the progress counter includes all settlements");
+        assert_eq!(meter.settlement_count.load(Ordering::Relaxed), 14, "the progress counter includes all settlements");
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ const IN_FLIGHT_MAX: usize = 64;
 #[derive(Debug)]
 pub struct PreloadSummary {
     /// The ids of the committed issuance transactions.
-    pub acknowledged: Vec<TransactionId>,
+    pub acknowledged_transactions: Vec<TransactionId>,
     /// The asset and its supply.
     pub supply: (AssetType, Quantity),
 }
@@ -47,8 +47,8 @@ pub async fn preload(
         .map(|number| derive_party_key(run, &format!("holder {number}")).party())
         .collect();
     let submitter = Submitter::start(client, SubmitterOptions::default());
-    let mut preloaded =
-        PreloadSummary { acknowledged: Vec::new(), supply: (asset, Quantity::new(i128::from(outputs))) };
+    let mut summary =
+        PreloadSummary { acknowledged_transactions: Vec::new(), supply: (asset, Quantity::new(i128::from(outputs))) };
     let mut holder = holders.iter().cycle();
     let (mut submitted_outputs, mut committed_outputs) = (0, 0);
     let mut in_flight = FuturesUnordered::new();
@@ -65,12 +65,12 @@ pub async fn preload(
         }
         if let Some(issued) = in_flight.next().await {
             let (transaction, count) = issued?;
-            preloaded.acknowledged.push(transaction);
+            summary.acknowledged_transactions.push(transaction);
             committed_outputs += count;
             progress(committed_outputs);
         }
     }
-    Ok(preloaded)
+    Ok(summary)
 }
 
 async fn issue(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use procfs::process::Process;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, u64_to_f64};
+use crate::report::{ProcessMetrics, ProcessSample, Report, ResourceUsage, u64_to_f64};
 
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ pub async fn sample(monitored: &[MonitoredProcess], begin: Instant, duration: Du
         ticks.tick().await;
         let seconds = begin.elapsed().as_secs_f64();
         for ((process, metrics), cpu_baseline) in monitored.iter().zip(&mut metrics).zip(&mut cpu_baseline) {
-            let Some((cpu, rss_bytes)) = usage(process.pid) else { continue };
+            let Some((cpu, rss_bytes)) = cpu_and_memory_usage(process.pid) else { continue };
             let cpu_seconds = cpu - *cpu_baseline.get_or_insert(cpu);
             metrics.samples.push(ProcessSample { seconds, cpu_seconds, rss_bytes });
         }
@@ -74,7 +74,7 @@ pub async fn sample(monitored: &[MonitoredProcess], begin: Instant, duration: Du
 
 /// Returns a process's CPU time in seconds and resident memory in bytes, or `None` if the process has exited.
 #[must_use]
-pub fn usage(pid: u32) -> Option<(f64, u64)> {
+pub fn cpu_and_memory_usage(pid: u32) -> Option<(f64, u64)> {
     let stat = Process::new(pid.try_into().ok()?).ok()?.stat().ok()?;
     Some((
         u64_to_f64(stat.utime + stat.stime) / u64_to_f64(procfs::ticks_per_second()),
@@ -84,7 +84,7 @@ pub fn usage(pid: u32) -> Option<(f64, u64)> {
 
 /// Adds the processes' resources to the report, in total and per committed transaction.
 pub fn fill_report(report: &mut Report, monitored: &[MonitoredProcess], metrics: Vec<ProcessMetrics>) {
-    let mut resources = Resources::default();
+    let mut resources = ResourceUsage::default();
     let mut by_role: BTreeMap<String, f64> = BTreeMap::new();
     for process in &metrics {
         let cpu = process.samples.last().map_or(0.0, |sample| sample.cpu_seconds);

@@ -148,10 +148,10 @@ fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, Log
     // Find the earliest attestation that reaches each batch. Provers choose their batch ranges independently, so an
     // attestation that ends at a later batch may arrive first.
     let mut earliest = BTreeMap::new();
-    let mut first = u64::MAX;
+    let mut earliest_arrival_ms = u64::MAX;
     for (last_batch, arrived) in arrivals.iter().rev() {
-        first = first.min(*arrived);
-        earliest.insert(*last_batch, first);
+        earliest_arrival_ms = earliest_arrival_ms.min(*arrived);
+        earliest.insert(*last_batch, earliest_arrival_ms);
     }
     for (time, batch) in &times {
         let Some((_, arrived)) = earliest.range(batch..).next() else { continue };
@@ -164,9 +164,9 @@ fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, Log
 
 fn percentiles(mut values: Vec<u64>) -> Latency {
     values.sort_unstable();
-    let at =
+    let percentile =
         |percent: usize| values.get(values.len().saturating_sub(1) * percent / 100).map_or(0.0, |it| u64_to_f64(*it));
-    Latency { p50: at(50), p95: at(95), p99: at(99), max: at(100) }
+    Latency { p50: percentile(50), p95: percentile(95), p99: percentile(99), max: percentile(100) }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use seams::saturating;
 use serde::Serialize;
 
-use crate::stages::StageMinute;
+use crate::stages::MinuteBreakdown;
 use crate::sustained::SustainedThroughput;
 
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
@@ -37,7 +37,7 @@ pub struct OfferedLoad {
 /// The metrics of one second of a run. Counts and latencies cover operations that completed in that second, and the
 /// offered load covers settlements that were scheduled in it.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
-pub struct SecondMetrics {
+pub struct PerSecondMetrics {
     /// The number of settlements that committed in this second.
     pub settlements: u64,
     /// The number of transactions that committed in this second.
@@ -56,7 +56,7 @@ pub struct SecondMetrics {
 
 /// The resources that the processes used during the measurement.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
-pub struct Resources {
+pub struct ResourceUsage {
     /// CPU time by process, in seconds.
     pub cpu_seconds: BTreeMap<String, f64>,
     /// CPU time of all processes of a role, in microseconds per committed transaction.
@@ -197,16 +197,16 @@ pub struct Report {
     pub quick_build: bool,
     /// The CPU time, memory and disk space that the local processes used.
     #[serde(flatten)]
-    pub resources: Option<Resources>,
+    pub resources: Option<ResourceUsage>,
     /// A comparison of the throughput at the start and at the end of a long run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sustained: Option<SustainedThroughput>,
     /// For each minute, the time spent in each pipeline stage and the bottleneck.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stages: Vec<StageMinute>,
+    pub stages: Vec<MinuteBreakdown>,
     /// Counts and latencies for each second of the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub timeline: Vec<SecondMetrics>,
+    pub timeline: Vec<PerSecondMetrics>,
     /// The CPU and memory samples of each process, taken once a second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<ProcessMetrics>,

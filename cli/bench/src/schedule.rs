@@ -9,12 +9,12 @@ const NANOS_PER_SECOND: u128 = 1_000_000_000;
 /// The start times of requests (arrivals) at a fixed rate, beginning at time zero. Each time is computed from the start
 /// of the run, so rounding errors do not accumulate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Schedule {
+pub struct ArrivalSchedule {
     settlements_per_second: u32,
     settlements_per_arrival: u16,
 }
 
-impl Schedule {
+impl ArrivalSchedule {
     /// Creates a schedule that starts `settlements_per_arrival` settlements at a time, at the given overall rate.
     /// Returns `None` if either argument is zero.
     #[must_use]
@@ -47,18 +47,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_holds_exactly_over_any_time() {
+    fn the_arrival_count_matches_the_rate_for_any_duration() {
         for (rate, per_arrival, seconds, arrivals) in
             [(1, 1, 10, 10), (3, 1, 1, 3), (1_000, 1, 60, 60_000), (100, 50, 5, 10), (7, 3, 9, 21), (10, 200, 5, 1)]
         {
-            let schedule = Schedule::new(rate, per_arrival).expect("neither is zero");
+            let schedule = ArrivalSchedule::new(rate, per_arrival).expect("neither is zero");
             assert_eq!(schedule.arrivals_before(Duration::from_secs(seconds)), arrivals, "{rate} {per_arrival}");
         }
     }
 
     #[test]
     fn an_arrival_is_counted_once_its_scheduled_time_has_passed() {
-        let schedule = Schedule::new(4_000, 2).expect("neither is zero");
+        let schedule = ArrivalSchedule::new(4_000, 2).expect("neither is zero");
         assert_eq!(schedule.arrival_offset(0), Duration::ZERO);
         assert_eq!(schedule.arrival_offset(2_000), Duration::from_secs(1));
         for arrival in 0..5_000 {
@@ -70,6 +70,6 @@ mod tests {
 
     #[test]
     fn a_rate_of_zero_has_no_schedule() {
-        assert_eq!((Schedule::new(0, 1), Schedule::new(1, 0)), (None, None));
+        assert_eq!((ArrivalSchedule::new(0, 1), ArrivalSchedule::new(1, 0)), (None, None));
     }
 }

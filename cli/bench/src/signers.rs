@@ -24,12 +24,12 @@ pub enum Algorithm {
 }
 
 #[derive(Debug, Clone)]
-enum OfficerKey {
+enum PolicySigningKey {
     Ed25519(Key),
     P256(P256Key),
 }
 
-impl OfficerKey {
+impl PolicySigningKey {
     fn public_key(&self) -> PublicKey {
         match self {
             Self::Ed25519(key) => key.party().into(),
@@ -49,7 +49,7 @@ impl OfficerKey {
 #[derive(Debug, Clone)]
 pub(crate) struct PartyKeys {
     founding_key: Key,
-    policy: Option<(PolicyId, Vec<OfficerKey>)>,
+    policy: Option<(PolicyId, Vec<PolicySigningKey>)>,
 }
 
 impl PartyKeys {
@@ -60,10 +60,10 @@ impl PartyKeys {
         let policy = algorithm.map(|algorithm| {
             let keys = (1..=3).map(|number| derive_party_key(run, &format!("officer {number} of {name}")));
             let officers = Vec::from_iter(keys.map(|key| match algorithm {
-                Algorithm::Ed25519 => OfficerKey::Ed25519(key),
-                Algorithm::P256 => OfficerKey::P256(P256Key::from_seed(key.signing_key().seed())),
+                Algorithm::Ed25519 => PolicySigningKey::Ed25519(key),
+                Algorithm::P256 => PolicySigningKey::P256(P256Key::from_seed(key.signing_key().seed())),
             }));
-            (PolicyId::of(&founding_key.party(), None, &policy_of(&officers)), officers)
+            (PolicyId::of(&founding_key.party(), None, &policy_from_keys(&officers)), officers)
         });
         Self { founding_key, policy }
     }
@@ -73,23 +73,23 @@ impl PartyKeys {
     }
 
     pub(crate) fn sign(&self, prepared: Prepared) -> Result<Prepared, SignatureFault> {
-        let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding_key) };
+        let Some((id, policy_keys)) = &self.policy else { return prepared.sign(&self.founding_key) };
         let message = prepared.policy_message(&self.party(), id);
         // Skip verifying these signatures, which would cost the load generator as much CPU time as all validators use.
-        let signatures = officers
+        let signatures = policy_keys
             .iter()
             .take(SIGNATURE_THRESHOLD.into())
             .map(|key| (key.public_key(), key.sign(&message)))
             .collect();
-        Ok(prepared.with_verified(self.party(), Authorization::Policy { id: *id, signatures }))
+        Ok(prepared.with_verified_authorization(self.party(), Authorization::Policy { id: *id, signatures }))
     }
 
     /// Builds the signed change that installs the party's first signing policy. Returns `None` if the party signs with
     /// its founding key.
     fn initial_policy_change(&self, cluster: ClusterId) -> Option<SignedPolicyChange> {
         let (_, officers) = self.policy.as_ref()?;
-        let change = PolicyChange::new(cluster, self.party(), None, PolicyAction::Set(policy_of(officers)));
-        let (message, founding_key) = (change.message(), OfficerKey::Ed25519(self.founding_key.clone()));
+        let change = PolicyChange::new(cluster, self.party(), None, PolicyAction::Set(policy_from_keys(officers)));
+        let (message, founding_key) = (change.message(), PolicySigningKey::Ed25519(self.founding_key.clone()));
         let mut signed = SignedPolicyChange::from(change);
         signed
             .signatures
@@ -98,8 +98,8 @@ impl PartyKeys {
     }
 }
 
-fn policy_of(officers: &[OfficerKey]) -> Policy {
-    let quorum = Quorum::new(SIGNATURE_THRESHOLD, officers.iter().map(OfficerKey::public_key));
+fn policy_from_keys(policy_keys: &[PolicySigningKey]) -> Policy {
+    let quorum = Quorum::new(SIGNATURE_THRESHOLD, policy_keys.iter().map(PolicySigningKey::public_key));
     Policy::new(quorum.clone(), quorum)
 }
 

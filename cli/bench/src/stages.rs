@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::report::{Report, SecondMetrics, u64_to_f64, usize_to_f64};
+use crate::report::{PerSecondMetrics, Report, u64_to_f64, usize_to_f64};
 
 /// The length of each period for which stage times are reported, in seconds.
 pub const PERIOD_SECONDS: usize = 60;
@@ -27,11 +27,11 @@ pub struct StageTimes {
 }
 
 /// CPU and wait times, keyed by process name (such as `node 1`) and then by pipeline stage.
-pub type StageSample = BTreeMap<String, BTreeMap<String, StageTimes>>;
+pub type StageTimesByProcess = BTreeMap<String, BTreeMap<String, StageTimes>>;
 
 /// The pipeline stage times for one minute of a run. The last period may be shorter.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct StageMinute {
+pub struct MinuteBreakdown {
     /// The length of the period, in seconds.
     pub seconds: f64,
     /// The number of transactions that committed in the period.
@@ -40,7 +40,7 @@ pub struct StageMinute {
     pub bottleneck: String,
     /// The CPU and wait times of each process, by pipeline stage. A process is omitted if its metrics were unavailable
     /// at the start or the end of the period.
-    pub processes: StageSample,
+    pub processes: StageTimesByProcess,
 }
 
 /// Parses the cumulative stage times from a process's Prometheus metrics. Returns `None` if the process does not export
@@ -62,7 +62,7 @@ pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
 /// Computes the stage times and the bottleneck of each minute from samples taken at minute boundaries. `cores` is the
 /// machine's CPU count.
 #[must_use]
-pub fn summarise_minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<StageMinute> {
+pub fn summarise_minutes(report: &Report, samples: &[StageTimesByProcess], cores: usize) -> Vec<MinuteBreakdown> {
     let local_cpu_at = |second: usize| -> f64 {
         let latest = report
             .processes
@@ -74,11 +74,11 @@ pub fn summarise_minutes(report: &Report, samples: &[StageSample], cores: usize)
     for ((boundaries, timeline), first_second) in
         samples.windows(2).zip(report.timeline.chunks(PERIOD_SECONDS)).zip((0..).step_by(PERIOD_SECONDS))
     {
-        let (seconds, processes) = (usize_to_f64(timeline.len()), difference(&boundaries[0], &boundaries[1]));
+        let (seconds, processes) = (usize_to_f64(timeline.len()), stage_time_deltas(&boundaries[0], &boundaries[1]));
         let machine_load =
             (local_cpu_at(first_second + timeline.len()) - local_cpu_at(first_second)) / seconds / usize_to_f64(cores);
         let transactions = timeline.iter().map(|second| second.transactions).sum();
-        minutes.push(StageMinute {
+        minutes.push(MinuteBreakdown {
             seconds,
             transactions,
             bottleneck: describe_stall(timeline).unwrap_or_default()
@@ -89,9 +89,9 @@ pub fn summarise_minutes(report: &Report, samples: &[StageSample], cores: usize)
     minutes
 }
 
-fn difference(before: &StageSample, after: &StageSample) -> StageSample {
-    let mut deltas = StageSample::new();
-    for (process, stage, now) in flattened(after) {
+fn stage_time_deltas(before: &StageTimesByProcess, after: &StageTimesByProcess) -> StageTimesByProcess {
+    let mut deltas = StageTimesByProcess::new();
+    for (process, stage, now) in iter_stage_times(after) {
         let Some(earlier) = before.get(process).and_then(|stages| stages.get(stage)) else { continue };
         // Clamp the differences at zero, because the counters reset when a process restarts.
         let times = StageTimes {
@@ -105,21 +105,21 @@ fn difference(before: &StageSample, after: &StageSample) -> StageSample {
     deltas
 }
 
-fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTimes)> {
+fn iter_stage_times(sample: &StageTimesByProcess) -> impl Iterator<Item = (&str, &str, StageTimes)> {
     sample.iter().flat_map(|(name, stages)| stages.iter().map(|(stage, times)| (name.as_str(), stage.as_str(), *times)))
 }
 
 /// Describes the longest period in which no transaction committed, because the per-stage timings do not reveal stalls.
 /// A one-second stall is ignored, because a low rate can cause it.
-fn describe_stall(timeline: &[SecondMetrics]) -> Option<String> {
+fn describe_stall(timeline: &[PerSecondMetrics]) -> Option<String> {
     let is_closed_loop = timeline.iter().all(|second| second.offered == 0);
     let runs = timeline.split(|second| second.transactions > 0 || (second.offered == 0 && !is_closed_loop));
-    let longest = runs.map(<[SecondMetrics]>::len).max().filter(|seconds| *seconds > 1)?;
+    let longest = runs.map(<[PerSecondMetrics]>::len).max().filter(|seconds| *seconds > 1)?;
     Some(format!("nothing committed for {longest} s (see the nodes' logs); otherwise "))
 }
 
-fn describe_bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
-    let serial = flattened(processes).filter(|(_, stage, _)| SERIAL_STAGES.contains(stage));
+fn describe_bottleneck(processes: &StageTimesByProcess, seconds: f64, machine_load: f64) -> String {
+    let serial = iter_stage_times(processes).filter(|(_, stage, _)| SERIAL_STAGES.contains(stage));
     let busy =
         serial.map(|(process, stage, times)| (process, stage, (times.cpu_seconds + times.wait_seconds) / seconds));
     let Some((process, stage, share)) = busy.max_by(|one, other| one.2.total_cmp(&other.2)) else {
@@ -135,7 +135,7 @@ fn describe_bottleneck(processes: &StageSample, seconds: f64, machine_load: f64)
     }
 }
 
-impl StageMinute {
+impl MinuteBreakdown {
     /// Returns the CPU time and wait time of each stage, in pipeline order. The times are in microseconds per
     /// transaction, averaged over the processes of `role`.
     #[must_use]
@@ -158,7 +158,7 @@ impl StageMinute {
 mod tests {
     use super::*;
 
-    fn sample(apply_cpu: f64, log_wait: f64) -> StageSample {
+    fn sample_stage_times(apply_cpu: f64, log_wait: f64) -> StageTimesByProcess {
         let stages = [("apply", apply_cpu, 0.0), ("log_write", 0.0, log_wait), ("admission", 0.0, 99.0 * log_wait)];
         let stages =
             stages.map(|(name, cpu_seconds, wait_seconds)| (name.to_owned(), StageTimes { cpu_seconds, wait_seconds }));
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn only_seconds_with_pending_work_count_as_a_pause() {
         let stall_for = |seconds: [(u64, u64); 4]| {
-            describe_stall(&seconds.map(|(offered, transactions)| SecondMetrics {
+            describe_stall(&seconds.map(|(offered, transactions)| PerSecondMetrics {
                 transactions,
                 offered,
                 ..Default::default()
@@ -180,9 +180,15 @@ mod tests {
     }
 
     #[test]
-    fn each_minute_names_its_own_bottleneck() {
-        let timeline = vec![SecondMetrics { transactions: 10_000, ..Default::default() }; 190];
-        let samples = [sample(1.0, 1.0), sample(55.0, 7.0), sample(61.0, 64.0), sample(73.0, 65.0), StageSample::new()];
+    fn the_bottleneck_is_identified_separately_for_each_minute() {
+        let timeline = vec![PerSecondMetrics { transactions: 10_000, ..Default::default() }; 190];
+        let samples = [
+            sample_stage_times(1.0, 1.0),
+            sample_stage_times(55.0, 7.0),
+            sample_stage_times(61.0, 64.0),
+            sample_stage_times(73.0, 65.0),
+            StageTimesByProcess::new(),
+        ];
         let minutes = summarise_minutes(&Report { timeline, ..Report::default() }, &samples, 2);
         assert_eq!(
             Vec::from_iter(minutes.iter().map(|minute| minute.bottleneck.as_str())),

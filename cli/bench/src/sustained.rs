@@ -8,7 +8,7 @@ use std::ops::Range;
 use serde::Serialize;
 
 use crate::processes::LOAD_GENERATOR;
-use crate::report::{ProcessSample, Report, SecondMetrics, u64_to_f64, usize_to_f64};
+use crate::report::{PerSecondMetrics, ProcessSample, Report, u64_to_f64, usize_to_f64};
 
 /// The length of the baseline period at the start of the run, in seconds.
 const BASELINE_PERIOD_SECONDS: usize = 60;
@@ -38,16 +38,18 @@ impl SustainedThroughput {
         let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
         let seconds = report.timeline.len();
         let last_from = seconds.checked_sub(FINAL_PERIOD_SECONDS).filter(|from| *from >= BASELINE_PERIOD_SECONDS)?;
-        let first = PeriodThroughput::from_timeline(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
-        let last = PeriodThroughput::from_timeline(&report.timeline, samples, last_from..seconds)?;
-        let share =
-            |it: &PeriodThroughput| (it.rate * it.cpu_per_transaction) / (first.rate * first.cpu_per_transaction);
+        let baseline_period = PeriodThroughput::from_timeline(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
+        let final_period = PeriodThroughput::from_timeline(&report.timeline, samples, last_from..seconds)?;
+        let share = |it: &PeriodThroughput| {
+            (it.settlements_per_second * it.cpu_seconds_per_transaction)
+                / (baseline_period.settlements_per_second * baseline_period.cpu_seconds_per_transaction)
+        };
         let minutes = (0..seconds / 60)
             .map(|minute| PeriodThroughput::from_timeline(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
         Some(Self {
-            first_settlements_per_second: first.rate,
-            last_settlements_per_second: last.rate,
-            corrected_share: share(&last),
+            first_settlements_per_second: baseline_period.settlements_per_second,
+            last_settlements_per_second: final_period.settlements_per_second,
+            corrected_share: share(&final_period),
             lowest_minute_share: minutes.map(|minute| minute.as_ref().map_or(0.0, share)).fold(1.0, f64::min),
         })
     }
@@ -55,13 +57,13 @@ impl SustainedThroughput {
 
 struct PeriodThroughput {
     /// Settlements per second.
-    rate: f64,
+    settlements_per_second: f64,
     /// The load generator's CPU time per transaction, in seconds.
-    cpu_per_transaction: f64,
+    cpu_seconds_per_transaction: f64,
 }
 
 impl PeriodThroughput {
-    fn from_timeline(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
+    fn from_timeline(timeline: &[PerSecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
         // Allow half a second of slack, because each sample is taken slightly after a whole second.
         let cpu_at =
             |second: usize| Some(samples.iter().rfind(|it| it.seconds < usize_to_f64(second) + 0.5)?.cpu_seconds);
@@ -69,7 +71,8 @@ impl PeriodThroughput {
         let timeline = timeline.get(seconds)?;
         let transactions: u64 = timeline.iter().map(|second| second.transactions).sum();
         let rate = u64_to_f64(timeline.iter().map(|second| second.settlements).sum()) / usize_to_f64(timeline.len());
-        (cpu > 0.0 && rate > 0.0).then(|| Self { rate, cpu_per_transaction: cpu / u64_to_f64(transactions) })
+        (cpu > 0.0 && rate > 0.0)
+            .then(|| Self { settlements_per_second: rate, cpu_seconds_per_transaction: cpu / u64_to_f64(transactions) })
     }
 }
 
@@ -85,7 +88,7 @@ mod tests {
         let mut samples = vec![ProcessSample { seconds: 0.01, cpu_seconds, rss_bytes: 0 }];
         for second in 1..=seconds {
             let (settlements, millis) = if second <= 60 { (100, 1.0) } else { (later_rate, later_millis) };
-            report.timeline.push(SecondMetrics { settlements, transactions: 2 * settlements, ..Default::default() });
+            report.timeline.push(PerSecondMetrics { settlements, transactions: 2 * settlements, ..Default::default() });
             cpu_seconds += u64_to_f64(settlements) * millis / 1_000.0;
             samples.push(ProcessSample { seconds: usize_to_f64(second) + 0.01, cpu_seconds, rss_bytes: 0 });
         }
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slower_ledger_lowers_the_share_and_a_slower_machine_does_not() {
+    fn a_slower_ledger_lowers_the_throughput_ratio_and_a_slower_machine_does_not() {
         let percent = |report| {
             SustainedThroughput::from_report(&report).map(|it| truncate_to_u64(it.corrected_share * 100.0 + 0.5))
         };

@@ -21,7 +21,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::meter::Meter;
 use crate::party::{created_outputs, derive_party_key};
-use crate::schedule::Schedule;
+use crate::schedule::ArrivalSchedule;
 use crate::signers::{Algorithm, set_policies};
 
 use trade_context::{RETRY_TIMEOUT, TradeContext, TradingPair};
@@ -38,16 +38,16 @@ const PROBLEMS_MAX: usize = 20;
 pub enum SettlementSteps {
     /// A settlement takes one transaction, which both parties sign. Exchanging the signatures takes no time, because
     /// both parties run in one process.
-    One,
+    OneTransaction,
     /// The proposer locks its payment in one transaction, and the counterparty settles in a second.
-    Two,
+    TwoTransactions,
 }
 
 /// The options of the trading workload, in which pairs of parties swap two assets.
 #[derive(Debug, Clone)]
 pub struct TradeOptions {
     /// The number of pairs of parties that trade concurrently, which limits the number of settlements in flight.
-    pub pairs: usize,
+    pub pair_count: usize,
     /// Whether each settlement takes one transaction or two.
     pub steps: SettlementSteps,
     /// The number of settlements that are combined in one transaction.
@@ -82,7 +82,7 @@ pub enum TradeFault {
 
 /// The funded pairs of parties that trade during a benchmark run.
 #[derive(Debug)]
-pub struct Market {
+pub struct TradingWorkload {
     options: TradeOptions,
     pairs: Vec<TradingPair>,
     assets: Vec<(AssetType, Quantity)>,
@@ -92,11 +92,11 @@ pub struct Market {
 #[derive(Debug)]
 pub struct TradingSummary {
     /// All transactions that were acknowledged as committed, including those that issued assets.
-    pub acknowledged: Vec<TransactionId>,
+    pub acknowledged_transactions: Vec<TransactionId>,
     /// The supply of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
     /// The number of transactions whose outcome is still unknown.
-    pub unknown_outcomes: u64,
+    pub unknown_outcome_count: u64,
     /// The errors that made individual pairs of parties stop trading.
     pub problems: Vec<String>,
     /// How long the run took.
@@ -114,7 +114,7 @@ impl TradeFault {
     }
 }
 
-impl Market {
+impl TradingWorkload {
     /// Creates the pairs of trading parties, and issues their initial cash and bonds.
     ///
     /// # Errors
@@ -122,7 +122,7 @@ impl Market {
     ///
     /// # Panics
     /// Does not panic, because the number of pairs always fits in an `i128`.
-    pub async fn open(client: &Client, options: TradeOptions) -> Result<Self, TradeFault> {
+    pub async fn set_up(client: &Client, options: TradeOptions) -> Result<Self, TradeFault> {
         let issuers =
             [derive_party_key(options.run_id, "issuer of cash"), derive_party_key(options.run_id, "issuer of bonds")];
         let symbols = ["CASH", "BOND"];
@@ -130,8 +130,9 @@ impl Market {
             issuer: issuers[side].party(),
             symbol: symbols[side].parse().expect("letters"),
         });
-        let mut pairs: Vec<TradingPair> = (0..options.pairs).map(|pair| TradingPair::new(&options, pair)).collect();
-        let mut acknowledged = Vec::new();
+        let mut pairs: Vec<TradingPair> =
+            (0..options.pair_count).map(|pair| TradingPair::new(&options, pair)).collect();
+        let mut acknowledged_ids = Vec::new();
         if options.policy_algorithm.is_some() {
             let parties: BTreeMap<_, _> =
                 pairs.iter().flat_map(|pair| &pair.sides).map(|side| (side.key.party(), side.key.clone())).collect();
@@ -148,16 +149,16 @@ impl Market {
                 let Outcome::Committed { record, .. } = outcome else {
                     return Err(TradeFault::NotCommitted("an issuance", format!("{outcome:?}")));
                 };
-                acknowledged.push(transaction.id());
+                acknowledged_ids.push(transaction.id());
                 for (pair, output) in chunk.iter_mut().zip(created_outputs(&transaction, &record)) {
                     pair.sides[side].positions[side].push(output);
                 }
             }
         }
         if let Some(first) = pairs.first_mut() {
-            first.acknowledged.append(&mut acknowledged);
+            first.acknowledged_transactions.append(&mut acknowledged_ids);
         }
-        let count = i128::try_from(options.pairs).expect("pairs fit in memory");
+        let count = i128::try_from(options.pair_count).expect("pairs fit in memory");
         let supply = Quantity::new(INITIAL_BALANCE * count);
         Ok(Self { options, pairs, assets: assets.map(|asset| (asset, supply)).to_vec() })
     }
@@ -190,7 +191,7 @@ impl Market {
         for worker in join_all(workers).await {
             match worker {
                 Ok((mut pair, fault)) => {
-                    summary.acknowledged.append(&mut pair.acknowledged);
+                    summary.acknowledged_transactions.append(&mut pair.acknowledged_transactions);
                     fault.into_iter().for_each(|fault| summary.record_problem(&fault));
                 }
                 Err(panic) => summary.record_problem(&panic),
@@ -206,7 +207,7 @@ impl Market {
         self,
         connections: &[Client],
         meter: Arc<Meter>,
-        schedule: Schedule,
+        schedule: ArrivalSchedule,
         begin: Instant,
         duration: Duration,
     ) -> TradingSummary {
@@ -226,14 +227,14 @@ impl Market {
                 assets: [self.assets[0].0, self.assets[1].0],
                 steps: self.options.steps,
                 settlements_per_transaction: self.options.settlements_per_transaction,
-                unknown_outcomes: Arc::clone(&unknown_outcomes),
+                unknown_outcome_count: Arc::clone(&unknown_outcomes),
             })
         };
         let supply = self.assets.clone();
         let summary = TradingSummary {
-            acknowledged: Vec::new(),
+            acknowledged_transactions: Vec::new(),
             supply,
-            unknown_outcomes: 0,
+            unknown_outcome_count: 0,
             problems: Vec::new(),
             elapsed: Duration::ZERO,
         };
@@ -250,8 +251,9 @@ impl TradingSummary {
 
     fn finish(mut self, started_at: Instant, trade_contexts: &[Arc<TradeContext>]) -> Self {
         self.elapsed = started_at.elapsed();
-        self.unknown_outcomes =
-            trade_contexts.first().map_or(0, |trade_context| trade_context.unknown_outcomes.load(Ordering::Relaxed));
+        self.unknown_outcome_count = trade_contexts
+            .first()
+            .map_or(0, |trade_context| trade_context.unknown_outcome_count.load(Ordering::Relaxed));
         self
     }
 }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 /// The file name of the test harness binary.
 pub const HARNESS_BINARY: &str = "seriatim-lab";
 /// The file name of the main binary.
-pub const PRODUCT_BINARY: &str = "seriatim";
+pub const SERIATIM_BINARY: &str = "seriatim";
 /// The environment variable that names the `seriatim` binary under test. It defaults to the binary that started the
 /// test harness.
-pub const PRODUCT_BINARY_VARIABLE: &str = "SERIATIM_PROGRAM";
+pub const SERIATIM_BINARY_VARIABLE: &str = "SERIATIM_PROGRAM";
 
 /// Finds a binary in the current executable's directory or on the `PATH`.
 #[must_use]
@@ -27,16 +27,16 @@ pub fn find(name: &str) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If this process is the test harness and cannot find the `seriatim` binary.
-pub fn product_path() -> io::Result<PathBuf> {
+pub fn seriatim_binary_path() -> io::Result<PathBuf> {
     let executable = env::current_exe()?;
     if executable.file_name() != Some(OsStr::new(HARNESS_BINARY)) {
         return Ok(executable);
     }
-    let configured = env::var_os(PRODUCT_BINARY_VARIABLE).map(PathBuf::from);
+    let configured_path = env::var_os(SERIATIM_BINARY_VARIABLE).map(PathBuf::from);
     let missing = || {
         io::Error::other(format!(
-            "{PRODUCT_BINARY} was not found in the same directory as {HARNESS_BINARY} or on the PATH"
+            "{SERIATIM_BINARY} was not found in the same directory as {HARNESS_BINARY} or on the PATH"
         ))
     };
-    configured.or_else(|| find(PRODUCT_BINARY)).ok_or_else(missing)
+    configured_path.or_else(|| find(SERIATIM_BINARY)).ok_or_else(missing)
 }

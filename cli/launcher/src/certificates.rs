@@ -6,13 +6,13 @@ use std::time::Duration;
 use client::TlsIdentity;
 use tls::{Authority, Files, IssuedCertificate, Role};
 
-use crate::fault::LocalFault;
+use crate::fault::LocalClusterFault;
 
 /// The CA of a local cluster, and the operator's certificate that this process uses.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     authority: Authority,
-    pub(crate) operator: IssuedCertificate,
+    pub(crate) operator_certificate: IssuedCertificate,
     pub(crate) identity: TlsIdentity,
 }
 
@@ -22,22 +22,22 @@ const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 const SUBDIRECTORY: &str = "tls";
 
 impl Certificates {
-    pub(crate) fn create(directory: &Path) -> Result<Self, LocalFault> {
+    pub(crate) fn create(directory: &Path) -> Result<Self, LocalClusterFault> {
         let directory = directory.join(SUBDIRECTORY);
         let authority = Authority::open_or_create(&directory)?;
         let operator = authority.issue(Role::Operator, &[], VALIDITY, &directory, "operator")?;
         // Issue a certificate for the user's client applications.
         authority.issue(Role::Client, &[], VALIDITY, &directory, "client")?;
         let identity = TlsIdentity::calling(operator.files.clone())?;
-        Ok(Self { authority, operator, identity })
+        Ok(Self { authority, operator_certificate: operator, identity })
     }
 
     /// Issues a certificate for a process, and returns the TLS flags that the process needs to use it.
-    pub(crate) fn issue_for_process(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
+    pub(crate) fn issue_for_process(&self, role: Role, name: &str) -> Result<Vec<String>, LocalClusterFault> {
         let directory = self.authority.certificate_path();
         let directory = directory.parent().unwrap_or(Path::new("."));
-        let issued = self.authority.issue(role, &[], VALIDITY, directory, name)?;
-        Ok(tls_flags(&issued.files))
+        let issued_certificate = self.authority.issue(role, &[], VALIDITY, directory, name)?;
+        Ok(tls_flags(&issued_certificate.files))
     }
 }
 

@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::binaries;
 use crate::certificates::{Certificates, tls_flags};
-use crate::fault::{LocalFault, io_fault};
-use crate::options::{ExtraArguments, LocalOptions};
+use crate::fault::{LocalClusterFault, io_fault};
+use crate::options::{ExtraArguments, LocalClusterOptions};
 use crate::ports::ReservedPorts;
 use crate::process::{LocalProcess, spawn, stop_all};
 use crate::quota::CpuQuota;
-use crate::status::{NodeView, fetch_statuses};
+use crate::status::{PolledNodeStatus, fetch_statuses};
 
 pub use desk::LocalDesk;
 
@@ -48,7 +48,7 @@ pub struct LocalCluster {
     /// The proxy that emulates a wide-area network between the cluster's sites. `None` if the cluster has only one
     /// site.
     relay: Option<Relay>,
-    quotas: Vec<CpuQuota>,
+    cpu_quotas: Vec<CpuQuota>,
 }
 
 impl LocalCluster {
@@ -56,7 +56,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If a process fails to start or exits, or the cluster is not ready in time.
-    pub async fn start(options: &LocalOptions) -> Result<Self, LocalFault> {
+    pub async fn start(options: &LocalClusterOptions) -> Result<Self, LocalClusterFault> {
         Self::start_with(options, &ExtraArguments::default()).await
     }
 
@@ -64,7 +64,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::start`].
-    pub async fn start_with(options: &LocalOptions, extra: &ExtraArguments) -> Result<Self, LocalFault> {
+    pub async fn start_with(options: &LocalClusterOptions, extra: &ExtraArguments) -> Result<Self, LocalClusterFault> {
         Self::launch(options, extra, None).await
     }
 
@@ -73,7 +73,10 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::start`].
-    pub async fn start_across_sites(options: &LocalOptions, topology: &Topology) -> Result<Self, LocalFault> {
+    pub async fn start_across_sites(
+        options: &LocalClusterOptions,
+        topology: &Topology,
+    ) -> Result<Self, LocalClusterFault> {
         if !topology.is_emulated() {
             return Self::start(options).await;
         }
@@ -84,7 +87,7 @@ impl LocalCluster {
             (Self::launch(options, &extra, Some(Relay::new(topology.clone()))).await?, Instant::now());
         while cluster.leader().await != Some(0) {
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Timeout(
+                return Err(LocalClusterFault::Timeout(
                     "the election of node 1",
                     START_TIMEOUT,
                     cluster.directory.display().to_string(),
@@ -95,14 +98,18 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    async fn launch(options: &LocalOptions, extra: &ExtraArguments, relay: Option<Relay>) -> Result<Self, LocalFault> {
+    async fn launch(
+        options: &LocalClusterOptions,
+        extra: &ExtraArguments,
+        relay: Option<Relay>,
+    ) -> Result<Self, LocalClusterFault> {
         let is_temporary = options.directory.is_none();
         let directory = match &options.directory {
             Some(directory) => directory.clone(),
             None => std::env::temp_dir().join(format!("seriatim-{}", std::process::id())),
         };
         std::fs::create_dir_all(&directory).map_err(io_fault("creating the cluster's directory"))?;
-        let binary = binaries::product_path().map_err(io_fault("finding the binary to start"))?;
+        let binary = binaries::seriatim_binary_path().map_err(io_fault("finding the binary to start"))?;
         let mut cluster = Self::empty(directory, is_temporary, binary);
         cluster.relay = relay;
         if options.tls {
@@ -141,11 +148,11 @@ impl LocalCluster {
             certificates: None,
             ports: ReservedPorts::new(),
             relay: None,
-            quotas: Vec::new(),
+            cpu_quotas: Vec::new(),
         }
     }
 
-    fn spawn_node(&mut self, position: usize) -> Result<(), LocalFault> {
+    fn spawn_node(&mut self, position: usize) -> Result<(), LocalClusterFault> {
         match self.nodes.get_mut(position) {
             Some(node) => spawn_at_site(&self.binary, node, self.relay.as_ref(), position),
             None => Ok(()),
@@ -162,9 +169,9 @@ impl LocalCluster {
     /// not use TLS.
     pub fn tls_flags(&self) -> Option<(String, String)> {
         let certificates = self.certificates.as_ref()?;
-        let trust_only = Files { own: None, ..certificates.operator.files.clone() };
+        let trust_only = Files { own: None, ..certificates.operator_certificate.files.clone() };
         Some((
-            seams::shell::quote_all(&tls_flags(&certificates.operator.files)),
+            seams::shell::quote_all(&tls_flags(&certificates.operator_certificate.files)),
             seams::shell::quote_all(&tls_flags(&trust_only)),
         ))
     }
@@ -211,13 +218,15 @@ impl LocalCluster {
 
     /// The running processes, with the data directories of nodes and provers.
     pub fn monitored_processes(&self) -> Vec<MonitoredProcess> {
-        let monitored = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
+        let to_monitored_process = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
             let pid = process.child.as_ref()?.id();
             Some(MonitoredProcess { name: process.name.clone(), role, pid, data_directory: data })
         };
-        let nodes = self.nodes.iter().map(|node| monitored(NODE_ROLE, node, Some(self.directory.join(&node.name))));
-        let validators = self.validators.iter().map(|validator| monitored(VALIDATOR_ROLE, validator, None));
-        let provers = self.provers.iter().map(|it| monitored(PROVER_ROLE, it, Some(self.directory.join(&it.name))));
+        let nodes =
+            self.nodes.iter().map(|node| to_monitored_process(NODE_ROLE, node, Some(self.directory.join(&node.name))));
+        let validators = self.validators.iter().map(|validator| to_monitored_process(VALIDATOR_ROLE, validator, None));
+        let provers =
+            self.provers.iter().map(|it| to_monitored_process(PROVER_ROLE, it, Some(self.directory.join(&it.name))));
         nodes.chain(validators).chain(provers).flatten().collect()
     }
 
@@ -225,9 +234,9 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If this process may not create cgroups.
-    pub fn limit_cpu(&mut self, percent: u16) -> Result<(), LocalFault> {
+    pub fn limit_cpu(&mut self, percent: u16) -> Result<(), LocalClusterFault> {
         for process in self.monitored_processes() {
-            self.quotas.push(CpuQuota::apply(process.pid, percent)?);
+            self.cpu_quotas.push(CpuQuota::apply(process.pid, percent)?);
         }
         Ok(())
     }
@@ -236,19 +245,19 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If an address is invalid, which does not happen for a local cluster.
-    pub fn client(&self) -> Result<Client, LocalFault> {
+    pub fn client(&self) -> Result<Client, LocalClusterFault> {
         Ok(self.access().client().connect()?)
     }
 
     /// The status of every node.
-    pub async fn status(&self) -> Vec<NodeView> {
+    pub async fn status(&self) -> Vec<PolledNodeStatus> {
         fetch_statuses(&self.access()).await
     }
 
     /// The leader's position in the list of nodes, if there is a leader.
     pub async fn leader(&self) -> Option<usize> {
         let views = self.status().await;
-        let is_leader = |view: &NodeView| view.status.as_ref().is_some_and(|status| status.role == "leader");
+        let is_leader = |view: &PolledNodeStatus| view.status.as_ref().is_some_and(|status| status.role == "leader");
         views.iter().position(is_leader)
     }
 
@@ -263,7 +272,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn restart_node(&mut self, position: usize) -> Result<(), LocalFault> {
+    pub fn restart_node(&mut self, position: usize) -> Result<(), LocalClusterFault> {
         self.spawn_node(position)
     }
 
@@ -273,13 +282,14 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the data cannot be moved, or the process cannot be started.
-    pub fn replace_node(&mut self, position: usize, node_id: u64) -> Result<(), LocalFault> {
-        let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != position);
+    pub fn replace_node(&mut self, position: usize, node_id: u64) -> Result<(), LocalClusterFault> {
+        let other_nodes = self.nodes.iter().enumerate().filter(|(other, _)| *other != position);
         let members =
-            others.map(|(other, node)| format!("{}={}", other + 1, node.address)).collect::<Vec<_>>().join(",");
+            other_nodes.map(|(other, node)| format!("{}={}", other + 1, node.address)).collect::<Vec<_>>().join(",");
         let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
-        let retired = self.directory.join(format!("replaced-by-{node_id}"));
-        std::fs::rename(self.directory.join(&node.name), retired).map_err(io_fault("moving a node's data"))?;
+        let old_data_directory = self.directory.join(format!("replaced-by-{node_id}"));
+        std::fs::rename(self.directory.join(&node.name), old_data_directory)
+            .map_err(io_fault("moving a node's data"))?;
         node.arguments.retain(|argument| argument != "--initialize");
         for (flag, value) in [("--id", node_id.to_string()), ("--members", members)] {
             if let Some(flag_value) = node.arguments.iter_mut().skip_while(|argument| *argument != flag).nth(1) {
@@ -294,7 +304,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If a process cannot be started.
-    pub async fn restart_provers(&mut self) -> Result<(), LocalFault> {
+    pub async fn restart_provers(&mut self) -> Result<(), LocalClusterFault> {
         for prover in &mut self.provers {
             if let Some(child) = prover.child.take() {
                 child.kill().await;
@@ -308,15 +318,15 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the directory cannot be removed.
-    pub async fn stop(mut self) -> Result<(), LocalFault> {
+    pub async fn stop(mut self) -> Result<(), LocalClusterFault> {
         // Stop the provers and the desk first, because they need running nodes to shut down. Provers still submit their
         // last attestations.
         stop_all(self.provers.iter_mut().chain(&mut self.desk)).await;
         stop_all(self.nodes.iter_mut().chain(&mut self.validators)).await;
-        self.remove_temporary().map_err(io_fault("removing the temporary directory"))
+        self.remove_temporary_directory().map_err(io_fault("removing the temporary directory"))
     }
 
-    fn remove_temporary(&self) -> std::io::Result<()> {
+    fn remove_temporary_directory(&self) -> std::io::Result<()> {
         if !self.is_temporary {
             return Ok(());
         }
@@ -332,10 +342,10 @@ fn spawn_at_site(
     process: &mut LocalProcess,
     relay: Option<&Relay>,
     position: usize,
-) -> Result<(), LocalFault> {
+) -> Result<(), LocalClusterFault> {
     spawn(binary, process)?;
     if let Some((relay, child)) = relay.zip(process.child.as_ref()) {
-        relay.register(child.id(), position);
+        relay.register_process(child.id(), position);
     }
     Ok(())
 }
@@ -347,7 +357,7 @@ impl Drop for LocalCluster {
             // Kill the child process by dropping its handle.
             drop(process.child.take());
         }
-        if let Err(fault) = self.remove_temporary() {
+        if let Err(fault) = self.remove_temporary_directory() {
             tracing::warn!(%fault, "the temporary directory cannot be removed");
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Why an operation on a local cluster failed.
 #[derive(Debug, thiserror::Error)]
-pub enum LocalFault {
+pub enum LocalClusterFault {
     /// A file or process could not be created.
     #[error("{operation}: {source}")]
     Io {
@@ -14,14 +14,14 @@ pub enum LocalFault {
         source: std::io::Error,
     },
     /// A process exited unexpectedly.
-    #[error("{name} exited ({status}); last lines of its log {log}:\n{log_tail}")]
+    #[error("{name} exited ({status}); last lines of its log {log_path}:\n{log_tail}")]
     Exited {
         /// The name of the process.
         name: String,
         /// The process's exit status.
         status: String,
         /// The path of the process's log file.
-        log: String,
+        log_path: String,
         /// The last lines of the process's log.
         log_tail: String,
     },
@@ -45,6 +45,6 @@ pub enum LocalFault {
     Tls(#[from] client::TlsFault),
 }
 
-pub(crate) fn io_fault(operation: &'static str) -> impl Fn(std::io::Error) -> LocalFault {
-    move |source| LocalFault::Io { operation, source }
+pub(crate) fn io_fault(operation: &'static str) -> impl Fn(std::io::Error) -> LocalClusterFault {
+    move |source| LocalClusterFault::Io { operation, source }
 }

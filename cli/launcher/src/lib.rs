@@ -15,7 +15,7 @@ mod fault;
 
 pub use certificates::tls_flags;
 pub use cluster::{LocalCluster, LocalDesk};
-pub use fault::LocalFault;
-pub use options::{ExtraArguments, LocalOptions};
+pub use fault::LocalClusterFault;
+pub use options::{ExtraArguments, LocalClusterOptions};
 pub use relay::{Relay, Topology};
-pub use status::{NodeView, fetch_statuses, healthy_validators};
+pub use status::{PolledNodeStatus, count_healthy_validators, fetch_statuses};

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 /// The size and the settings of a local cluster.
 #[derive(Debug, Clone)]
-pub struct LocalOptions {
+pub struct LocalClusterOptions {
     /// Number of voting nodes.
-    pub nodes: usize,
+    pub node_count: usize,
     /// Number of validator processes.
-    pub validators: usize,
+    pub validator_count: usize,
     /// The number of prover processes. Every prover proves every batch, and a batch counts as attested once any prover
     /// has proved it.
-    pub provers: usize,
+    pub prover_count: usize,
     /// The ledger's name.
     pub name: String,
     /// Whether to secure all connections with TLS, using a CA that is generated for the cluster.

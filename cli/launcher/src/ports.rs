@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use seams::{OsEntropy, next_u64};
 
-use crate::fault::{LocalFault, io_fault};
-use crate::options::LocalOptions;
+use crate::fault::{LocalClusterFault, io_fault};
+use crate::options::LocalClusterOptions;
 
 /// The range from which random ports are chosen. It is below the ephemeral port range, so that no outgoing connection
 /// takes the port of a stopped process.
@@ -37,7 +37,7 @@ impl ReservedPorts {
     }
 
     /// Reserves a random free port.
-    pub(crate) fn reserve_any(&mut self) -> Result<u16, LocalFault> {
+    pub(crate) fn reserve_any(&mut self) -> Result<u16, LocalClusterFault> {
         for _ in 0..PORT_TRIES_MAX {
             let offset = next_u64(&OsEntropy) % u64::from(RANDOM_PORT_RANGE.end - RANDOM_PORT_RANGE.start);
             let port = RANDOM_PORT_RANGE.start + u16::try_from(offset).expect("within the range");
@@ -56,14 +56,14 @@ impl ReservedPorts {
 
 /// Returns the default ports, which match the Docker Compose files: 7401 and 7481 for the first node, 7501 and 7581 for
 /// the first validator, and 7681 for the first prover.
-pub(crate) fn default_ports(options: &LocalOptions) -> Option<Vec<u16>> {
+pub(crate) fn default_ports(options: &LocalClusterOptions) -> Option<Vec<u16>> {
     let ports_for_role = |count: usize, first: &'static [u16]| {
         (0..count).flat_map(move |index| first.iter().map(move |port| (index, *port)))
     };
-    let nodes = ports_for_role(options.nodes, &[7_401, 7_481]);
+    let nodes = ports_for_role(options.node_count, &[7_401, 7_481]);
     let processes = nodes
-        .chain(ports_for_role(options.validators, &[7_501, 7_581]))
-        .chain(ports_for_role(options.provers, &[7_681]));
+        .chain(ports_for_role(options.validator_count, &[7_501, 7_581]))
+        .chain(ports_for_role(options.prover_count, &[7_681]));
     processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect()
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::fault::LocalFault;
+use crate::fault::LocalClusterFault;
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The cgroup CPU period, in microseconds. A process that exhausts its quota pauses for the rest of the period, so the
@@ -17,9 +17,9 @@ pub(crate) struct CpuQuota(PathBuf);
 
 impl CpuQuota {
     /// Limits a running process to this percentage of one core.
-    pub(crate) fn apply(pid: u32, percent: u16) -> Result<Self, LocalFault> {
+    pub(crate) fn apply(pid: u32, percent: u16) -> Result<Self, LocalClusterFault> {
         Self::create(Path::new(CGROUP_MOUNT), pid, percent).map_err(|error| {
-            LocalFault::Refused(format!(
+            LocalClusterFault::Refused(format!(
                 "cannot set a CPU quota under {CGROUP_MOUNT}: {error}. Run as root on a host with the cgroup CPU controller \
                  enabled, or omit --cpu-quota"
             ))

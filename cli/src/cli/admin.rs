@@ -27,13 +27,15 @@ use service::settings::MemberList;
 use tokio::time::{Instant, sleep};
 
 use super::backups;
-use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, command_error};
+use super::endpoints::{AdminConnection, Endpoints, EndpointsWithLedgerName, command_error};
 use super::governor_key::{GovernorKey, GovernorKeys};
 use super::text::CommandOutput;
 use governors::{PrepareOptions, SettingsEdit};
 use status::{members, status};
 
-pub(super) use governors::{AppointmentStatus, appoint, count_available_validators, membership_commands};
+pub(super) use governors::{
+    AppointmentStatus, appoint_first_governors, count_available_validators, membership_commands,
+};
 pub(super) use status::status_json;
 
 /// Inspect and administer a cluster.
@@ -61,7 +63,7 @@ You can send commands to any node, which forwards them to the leader if necessar
 node at a time. Never reuse a node id, even if the node has lost its disk.")]
 pub(crate) struct AdminArguments {
     #[command(flatten)]
-    endpoints: NamedEndpoints,
+    endpoints: EndpointsWithLedgerName,
     /// Print JSON instead of text
     #[arg(long, global = true)]
     json: bool,
@@ -116,7 +118,7 @@ enum AdminCommand {
             long,
             visible_alias = "timeout",
             value_name = "TIME",
-            value_parser = super::parsers::duration,
+            value_parser = super::parsers::parse_duration,
             default_value = "10min"
         )]
         patience: Duration,
@@ -409,8 +411,8 @@ struct KeyList {
 
 impl KeyList {
     fn parties(&self) -> Result<Vec<Party>, Problem> {
-        let unreadable = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
-        let public_key_from_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(unreadable);
+        let key_file_error = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
+        let public_key_from_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(key_file_error);
         self.keys.iter().copied().map(Ok).chain(self.key_file.iter().map(public_key_from_file)).collect()
     }
 }
@@ -424,7 +426,7 @@ struct PublicKeys {
         long,
         visible_alias = "timeout",
         value_name = "TIME",
-        value_parser = super::parsers::duration,
+        value_parser = super::parsers::parse_duration,
         default_value = "0s"
     )]
     patience: Duration,
@@ -433,7 +435,7 @@ struct PublicKeys {
 }
 
 impl PublicKeys {
-    fn bytes(&self) -> Result<Vec<Bytes>, Problem> {
+    fn encoded_keys(&self) -> Result<Vec<Bytes>, Problem> {
         Ok(self.list.parties()?.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect())
     }
 }
@@ -447,7 +449,7 @@ impl AdminCommand {
             node: *node,
             address: Some(address.clone()),
             key: *key,
-            replaces,
+            replaced_node: replaces,
         };
         Ok(Some(match self {
             Self::AddLearner { node, address, node_key, preparation }
@@ -458,7 +460,7 @@ impl AdminCommand {
                 (preparation, admit(node, address, node_key, Some(*old)))
             }
             Self::Promote(MemberArguments { node, preparation }) => {
-                (preparation, Edit::AdmitNode { node: *node, address: None, key: None, replaces: None })
+                (preparation, Edit::AdmitNode { node: *node, address: None, key: None, replaced_node: None })
             }
             Self::Remove(MemberArguments { node, preparation }) => (preparation, Edit::RemoveNode(*node)),
             Self::AddValidator(keys) => (&keys.preparation, Edit::AddValidators(keys.list.parties()?)),
@@ -468,10 +470,11 @@ impl AdminCommand {
             Self::RemoveProver(keys) => (&keys.preparation, Edit::RemoveProvers(keys.list.parties()?)),
             Self::RequireProvers { count, preparation } => (preparation, Edit::RequireProvers(*count)),
             Self::RaiseProtocol { preparation } => (preparation, Edit::RaiseProtocol),
-            Self::KeepHistory { time, preparation } => (preparation, Edit::KeepHistory(time.millis())),
-            Self::KeepReferences { time, allow_repeats, preparation } => {
-                (preparation, Edit::KeepReferences { keep_ms: time.millis(), allow_repeats: *allow_repeats })
-            }
+            Self::KeepHistory { time, preparation } => (preparation, Edit::SetHistoryRetention(time.millis())),
+            Self::KeepReferences { time, allow_repeats, preparation } => (
+                preparation,
+                Edit::SetReferenceRetention { retention_ms: time.millis(), allow_repeats: *allow_repeats },
+            ),
             Self::PruneUnattested { policy, preparation } => {
                 (preparation, Edit::PruneUnattested(*policy == PruningPolicy::Allow))
             }
@@ -483,7 +486,8 @@ impl AdminCommand {
             }
             Self::MakePrivate { preparation, .. } => (preparation, Edit::MakePrivate),
             Self::AppointGovernors { keys, key_file, required, preparation } => {
-                let keys = keys.iter().flat_map(|list| &list.0).map(GovernorKey::party_with_warning).collect();
+                let keys =
+                    keys.iter().flat_map(|list| &list.0).map(GovernorKey::public_key_with_possession_warning).collect();
                 let keys = KeyList { keys, key_file: key_file.clone() }.parties()?;
                 let governors = Quorum::new(*required, keys.iter().copied());
                 if governors.keys.len() < keys.len() {
@@ -494,13 +498,14 @@ impl AdminCommand {
                 }
                 (preparation, Edit::AppointGovernors(governors))
             }
-            Self::ReplaceGovernor { old, new, preparation } => {
-                (preparation, Edit::ReplaceGovernor { old: old.party, new: new.party_with_warning() })
-            }
+            Self::ReplaceGovernor { old, new, preparation } => (
+                preparation,
+                Edit::ReplaceGovernor { old_key: old.party, new_key: new.public_key_with_possession_warning() },
+            ),
             Self::ApproveRestore { join, preparation } => {
                 (preparation, Edit::ApproveRestore(join.clone().unwrap_or_default()))
             }
-            Self::VoidChanges { preparation } => (preparation, Edit::VoidChanges),
+            Self::VoidChanges { preparation } => (preparation, Edit::InvalidatePreparedChanges),
             Self::Status { .. }
             | Self::Members
             | Self::Init { .. }
@@ -614,7 +619,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::Members => return Ok(members(endpoints).await?),
         AdminCommand::LogLevel(arguments) => return Ok(log_level::run(endpoints, arguments).await?),
         AdminCommand::Backup(arguments) => {
-            return backup::take(endpoints, &arguments).await.map_err(AdminFailure::Backup);
+            return backup::take_backup(endpoints, &arguments).await.map_err(AdminFailure::Backup);
         }
         AdminCommand::Init { members } => {
             let member = |(node, address): (u64, &seams::Address)| wire::Member {
@@ -634,9 +639,9 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::Join { node, address, patience, .. } => {
             // Retry only while there is no leader. Other errors, such as a wrong address, are reported immediately.
             let is_electing = |problem: &Problem| problem.kind == ProblemKind::NoLeader;
-            let added =
+            let add_learner_response =
                 with_retries(patience, is_electing, async || add_learner(endpoints, node, &address).await).await?;
-            eprintln!("{}", added.message);
+            eprintln!("{}", add_learner_response.message);
             with_retries(patience, is_promotion_retryable, async || promote(endpoints, node).await).await
         }
         AdminCommand::Remove(MemberArguments { node, .. }) => {
@@ -662,12 +667,12 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 .await
         }
         AdminCommand::AddValidator(keys) => {
-            let request = wire::ConfigureValidatorsRequest { add: keys.bytes()?, ..Default::default() };
+            let request = wire::ConfigureValidatorsRequest { add: keys.encoded_keys()?, ..Default::default() };
             with_retries(keys.patience, is_retryable, async || configure_validators(endpoints, request.clone()).await)
                 .await
         }
         AdminCommand::RemoveValidator(keys) => {
-            let request = wire::ConfigureValidatorsRequest { remove: keys.bytes()?, ..Default::default() };
+            let request = wire::ConfigureValidatorsRequest { remove: keys.encoded_keys()?, ..Default::default() };
             with_retries(keys.patience, is_retryable, async || configure_validators(endpoints, request.clone()).await)
                 .await
         }
@@ -677,12 +682,12 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             configure_validators(endpoints, wire::ConfigureValidatorsRequest { required, ..Default::default() }).await
         }
         AdminCommand::AddProver(keys) => {
-            let request = wire::ConfigureProversRequest { add: keys.bytes()?, ..Default::default() };
+            let request = wire::ConfigureProversRequest { add: keys.encoded_keys()?, ..Default::default() };
             with_retries(keys.patience, is_retryable, async || configure_provers(endpoints, request.clone()).await)
                 .await
         }
         AdminCommand::RemoveProver(keys) => {
-            let request = wire::ConfigureProversRequest { remove: keys.bytes()?, ..Default::default() };
+            let request = wire::ConfigureProversRequest { remove: keys.encoded_keys()?, ..Default::default() };
             with_retries(keys.patience, is_retryable, async || configure_provers(endpoints, request.clone()).await)
                 .await
         }

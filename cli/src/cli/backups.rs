@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
-    ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
-    RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable_ranges,
+    ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, LossDetectionOptions, PreviousRepository,
+    RecoveryTarget, Repository, RepositoryFault, SnapshotPin, WriterLease, recover, restorable_ranges,
 };
 use ::node::backup::{Backup, BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 use anyhow::anyhow;
@@ -34,7 +34,7 @@ use super::endpoints::Endpoints;
 use super::text::{format_columns, format_size};
 use super::{parsers, progress};
 use remote::RemoteNode;
-use reporting::Reporter;
+use reporting::BackupStatusReporter;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupsCommand {
@@ -123,7 +123,7 @@ pub(super) struct BackupsRunArguments {
 /// Parses a duration of at least one second. A unit is required, so that `--keep 30` is not read as seconds when days
 /// were meant.
 fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = parsers::duration(text)?;
+    let period = parsers::parse_duration(text)?;
     if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
         return Err("expected at least one second, with a unit, such as 10s, 6h or 30days".to_owned());
     }
@@ -167,7 +167,7 @@ impl ArchiveSource {
 
 /// Converts an archive read error to a plain message, so that the CLI does not print the error code's standard advice,
 /// which applies only to nodes.
-pub(super) fn archive_error(fault: anyhow::Error) -> anyhow::Error {
+pub(super) fn simplify_archive_error(fault: anyhow::Error) -> anyhow::Error {
     let is_archive_problem =
         |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
     match fault.downcast_ref::<Problem>().filter(is_archive_problem) {
@@ -224,7 +224,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
             service::telemetry::init(LogFormat::Text);
             Box::pin(arguments.run())
                 .await
-                .map_err(archive_error)
+                .map_err(simplify_archive_error)
                 .inspect_err(|fault| super::trust::print_fault(fault, arguments.place.json))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -249,7 +249,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
 
 /// Runs the backup job. Stores the repository's writer lease in `lease_slot`, so that the caller can release the lease
 /// even after an error or cancellation.
-async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) -> anyhow::Result<ExitCode> {
+async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLease>) -> anyhow::Result<ExitCode> {
     let BackupsRunArguments {
         place: repository_arguments,
         every,
@@ -270,7 +270,7 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
     let access = endpoints.access()?;
     let nodes: Vec<_> =
         access.addresses.iter().map(|address| RemoteNode::connect(&access, address)).collect::<Result<_, _>>()?;
-    let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
+    let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
     let repository = record
         .open_or_create(&repository_arguments.repository, repository_arguments.key_file.as_deref())
         .await
@@ -291,20 +291,25 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
     let plan =
         BackupPlan { snapshot_interval: every, log_interval: log_every, retention: keep, log_retention: keep_log };
     let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
-    let mut acquired = WriterClaim::acquire(repository.clone()).await;
+    let mut acquired_lease = WriterLease::acquire(repository.clone()).await;
     // If the storage is too full to store the writer lease, free some space and retry. This is safe because `acquire`
     // has already checked that no other writer is running.
-    if acquired.as_ref().is_err_and(RepositoryFault::is_full) {
+    if acquired_lease.as_ref().is_err_and(RepositoryFault::is_storage_full) {
         job.free_space().await.map_err(to_error)?;
-        acquired = WriterClaim::acquire(repository.clone()).await;
+        acquired_lease = WriterLease::acquire(repository.clone()).await;
     }
-    let acquired = acquired.map_err(to_error)?;
-    let job = job.with_claim(claim.get_or_init(|| acquired)).with_previous_repository(previous);
+    let acquired_lease = acquired_lease.map_err(to_error)?;
+    let job = job.with_lease(lease_slot.get_or_init(|| acquired_lease)).with_previous_repository(previous);
     if !once {
         let (health, routes) = start_health_monitor(&repository, job.metrics(), access.tls.clone())?;
         let server = HttpServer::serve(http_listen, routes, None).await?;
         tracing::info!(repository = repository_arguments.repository, encrypted = repository_arguments.key_file.is_some(), http = %server.address(), "backing up");
-        let reporter = Reporter { access, metrics: job.metrics(), contents: job.contents(), health: Some(health) };
+        let reporter = BackupStatusReporter {
+            access,
+            metrics: job.metrics(),
+            repository_report: job.watch_contents(),
+            health: Some(health),
+        };
         // Run the backup job and its status reporter until the job fails. Both futures are cancel-safe.
         let Err(fault) = tokio::select! {
             result = job.run() => result,
@@ -312,8 +317,10 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         };
         return Err(to_error(fault));
     }
-    let summary = job.run_once(&progress::backup("Taking a backup")).await.map_err(to_error)?;
-    Reporter { access, metrics: job.metrics(), contents: job.contents(), health: None }.report().await;
+    let summary = job.run_once(&progress::backup_callback("Taking a backup")).await.map_err(to_error)?;
+    BackupStatusReporter { access, metrics: job.metrics(), repository_report: job.watch_contents(), health: None }
+        .report()
+        .await;
     if repository_arguments.json {
         println!("{:#}", json!(summary));
     } else {
@@ -364,7 +371,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
     for snapshot in repository.snapshots().await? {
         let Some(manifest) = repository.intact_manifest(&snapshot).await? else { continue };
-        let (origin, bytes) = (manifest.origin(), manifest.snapshot().total_bytes());
+        let (origin, bytes) = (manifest.origin(), manifest.snapshot_manifest().total_bytes());
         rows.push(vec![
             origin.taken_at.clone(),
             manifest.cluster().to_owned(),
@@ -377,7 +384,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
     }
     let ranges = restorable_ranges(&repository).await?;
     let (contents, restores) = (repository.inspect().await?, repository.restores().await?);
-    let log = proto::convert::batch_set(&contents.log);
+    let log = proto::convert::batch_set_from_wire(&contents.log);
     let missing = BatchSet::from(1..=log.last().max(contents.snapshot_batch).unwrap_or(0)).difference(&log);
     if repository_arguments.json {
         let recovery_point = |head: &Head| json!({ "batch": head.batch, "time": format_log_time(head) });
@@ -390,7 +397,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             "missing": batch_ranges(&missing),
             "archive": contents.is_archive,
             "keep_ms": contents.keep_log_ms,
-            "restores": restores.iter().map(restore_view).collect::<Vec<_>>(),
+            "restores": restores.iter().map(archived_restore_json).collect::<Vec<_>>(),
         });
         println!("{:#}", json!({ "snapshots": snapshots, "restorable": ranges, "log": log }));
     } else if snapshots.is_empty() {
@@ -415,7 +422,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         } else {
             eprintln!("{line}")
         }
-        restores.iter().for_each(|restore| println!("{}", restore_line(restore)));
+        restores.iter().for_each(|restore| println!("{}", format_archived_restore(restore)));
         for (first, last) in &ranges {
             println!(
                 "restorable: from batch {} ({}) to batch {} ({})",
@@ -429,14 +436,14 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
     Ok(())
 }
 
-pub(super) fn restore_view(restore: &ArchivedRestore) -> serde_json::Value {
-    json!({ "restored_batch": restore.restored_batch, "discarded": batch_ranges(&restore.discarded()) })
+pub(super) fn archived_restore_json(restore: &ArchivedRestore) -> serde_json::Value {
+    json!({ "restored_batch": restore.restored_batch, "discarded": batch_ranges(&restore.discarded_batches()) })
 }
 
-pub(super) fn restore_line(restore: &ArchivedRestore) -> String {
-    let (batch, discarded) = (restore.restored_batch, restore.discarded());
-    let archived = if discarded.is_empty() { String::new() } else { format!("{discarded} and ") };
-    format!("restored: to batch {batch}, which discarded {archived}any batches that had not been archived")
+pub(super) fn format_archived_restore(restore: &ArchivedRestore) -> String {
+    let (batch, discarded) = (restore.restored_batch, restore.discarded_batches());
+    let discarded_text = if discarded.is_empty() { String::new() } else { format!("{discarded} and ") };
+    format!("restored: to batch {batch}, which discarded {discarded_text}any batches that had not been archived")
 }
 
 /// Converts a backup error into a CLI error. With `--json`, also prints the error as JSON to standard output.

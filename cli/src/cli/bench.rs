@@ -69,7 +69,7 @@ pub(crate) enum BenchCommand {
 }
 
 /// Warns on standard error if this binary is a debug build, which is too slow for benchmarks.
-pub fn warn_of_quick_build() {
+pub fn warn_if_quick_build() {
     if bench::IS_QUICK_BUILD {
         eprintln!("{}", bench::QUICK_BUILD_NOTE);
     }
@@ -78,7 +78,7 @@ pub fn warn_of_quick_build() {
 pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
     match command {
         BenchCommand::Load(arguments) => {
-            warn_of_quick_build();
+            warn_if_quick_build();
             load::run(*arguments).await
         }
         BenchCommand::Relay(arguments) => relay::run(arguments).await,

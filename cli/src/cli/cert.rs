@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
-use tls::{Authority, LOCAL_NAMES, Role, default_subject};
+use tls::{Authority, LOOPBACK_NAMES, Role, default_subject};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -93,13 +93,14 @@ fn issue(arguments: &IssueArguments) -> anyhow::Result<()> {
     let file_name = file.as_ref().unwrap_or(&default_name);
     let authority = Authority::open(authority)?;
     let subject = subject.clone().unwrap_or_else(|| default_subject(*role));
-    let mut issued = authority.issue_with_subject(&subject, *role, name, DAY * *days, directory, file_name)?;
+    let mut issued_certificate =
+        authority.issue_with_subject(&subject, *role, name, DAY * *days, directory, file_name)?;
     if out.is_some() {
-        issued.files.authority = authority.copy_to(directory)?;
+        issued_certificate.files.authority = authority.copy_certificate_to(directory)?;
     }
-    println!("{}", launcher::tls_flags(&issued.files).join(" "));
+    println!("{}", launcher::tls_flags(&issued_certificate.files).join(" "));
     if role.serves() {
-        let names: Vec<&str> = name.iter().map(String::as_str).chain(LOCAL_NAMES).collect();
+        let names: Vec<&str> = name.iter().map(String::as_str).chain(LOOPBACK_NAMES).collect();
         eprintln!("issued a certificate for {role}, valid for {days} days, for connections to {}", names.join(", "));
     } else {
         eprintln!("issued a certificate for {role}, valid for {days} days");

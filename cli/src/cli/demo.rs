@@ -13,10 +13,10 @@ use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
+use ::bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
 use client::trust::{Acceptance, TrustFile};
 use client::{Access, Client};
-use launcher::{LocalCluster, LocalOptions, healthy_validators};
+use launcher::{LocalCluster, LocalClusterOptions, count_healthy_validators};
 use tokio::time::sleep;
 
 use super::{output, parsers, progress, random_run_id, view};
@@ -42,7 +42,7 @@ pub(crate) struct DemoArguments {
     #[command(subcommand)]
     other: Option<DemoCommand>,
     /// How long to run settlements, in seconds
-    #[arg(long, default_value_t = 20, value_parser = parsers::seconds(4..=86_400))]
+    #[arg(long, default_value_t = 20, value_parser = parsers::seconds_parser(4..=86_400))]
     seconds: u64,
     /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
@@ -81,14 +81,14 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     }
     let mut stop_signal = std::pin::pin!(super::signals::stop_requested(false));
     let (cluster, trust, report) = tokio::select! {
-        finished = Box::pin(demonstrate(&arguments)) => finished?,
+        finished = Box::pin(run_demo(&arguments)) => finished?,
         // Cancelling the demo stops and removes its cluster.
         () = &mut stop_signal => return Ok(super::signals::report_interrupted()),
     };
     output::emit_report(&report, arguments.report.as_deref(), arguments.json)?;
     if arguments.keep {
         super::dev::print_addresses(&cluster);
-        super::dev::print_verification(&cluster, &trust, None);
+        super::dev::print_verification_hint(&cluster, &trust, None);
         stop_signal.await;
     }
     cluster.stop().await?;
@@ -98,15 +98,15 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, TrustFile, Report)> {
+async fn run_demo(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, TrustFile, Report)> {
     eprintln!(
         "Starting a cluster (nodes: {}, validators: {}, provers: {})",
         arguments.nodes, arguments.validators, arguments.provers
     );
-    let options = LocalOptions {
-        nodes: usize::from(arguments.nodes),
-        validators: usize::from(arguments.validators),
-        provers: usize::from(arguments.provers),
+    let options = LocalClusterOptions {
+        node_count: usize::from(arguments.nodes),
+        validator_count: usize::from(arguments.validators),
+        prover_count: usize::from(arguments.provers),
         name: "demo".to_owned(),
         prefers_default_ports: false,
         directory: None,
@@ -115,8 +115,8 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let mut cluster = LocalCluster::start(&options).await?;
     let meter = Arc::new(Meter::default());
     let trade = TradeOptions {
-        pairs: arguments.pairs,
-        steps: SettlementSteps::Two,
+        pair_count: arguments.pairs,
+        steps: SettlementSteps::TwoTransactions,
         settlements_per_transaction: arguments.settlements_per_tx,
         has_hot_party: false,
         policy_algorithm: None,
@@ -126,27 +126,35 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let arrivals = AttestationTimes::default();
     let attestation_watcher = tokio::spawn(arrivals.clone().watch(cluster.client()?));
     eprintln!("Issuing cash and bonds to {} parties", 2 * arguments.pairs);
-    let market = Market::open(&client, trade).await?;
-    let mut trust = super::dev::write_trust(&cluster).await?;
+    let market = TradingWorkload::set_up(&client, trade).await?;
+    let mut trust = super::dev::write_trust_file(&cluster).await?;
     let duration = Duration::from_secs(arguments.seconds);
-    let drawing = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(duration)));
+    let view_task = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(duration)));
     let stop = Arc::new(AtomicBool::new(false));
-    let trading = trade_through_crash(&mut cluster, market, Arc::clone(&meter), duration, &stop);
-    let racing = async { Ok(races::run(&client, &stop).await) };
-    let ((mut summary, faults), races) = tokio::try_join!(trading, racing)?;
-    drawing.abort();
+    let trading_future = trade_through_crash(&mut cluster, market, Arc::clone(&meter), duration, &stop);
+    let double_spend_future = async { Ok(races::run(&client, &stop).await) };
+    let ((mut summary, faults), races) = tokio::try_join!(trading_future, double_spend_future)?;
+    view_task.abort();
     match races {
-        Ok(races) => races.add_to(&mut summary),
+        Ok(races) => races.add_to_summary(&mut summary),
         Err(fault) => summary.problems.push(format!("{fault:#}")),
     }
 
     let mut report =
         Report { workload: "demo".to_owned(), faults, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
-    report.validators = healthy_validators(&cluster.access()).await;
+    report.validators = count_healthy_validators(&cluster.access()).await;
     meter.fill_report(&mut report, summary.elapsed.as_secs_f64());
     audit_end_state(&cluster, &summary, &mut report).await?;
     if !cluster.prover_keys().is_empty() {
-        audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), &mut report).await;
+        audit_proofs(
+            &client,
+            cluster.prover_keys(),
+            None,
+            &arrivals,
+            progress::proof_verification_callback(),
+            &mut report,
+        )
+        .await;
     }
     attestation_watcher.abort();
     match trust.update(&client, Acceptance::default()).await {
@@ -161,8 +169,8 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
 
 /// Prints commands that the user can try after the demo, using the path with which this binary was invoked.
 fn print_next_steps() {
-    let binary = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT_BINARY.to_owned());
-    super::bench::warn_of_quick_build();
+    let binary = std::env::args().next().unwrap_or_else(|| launcher::binaries::SERIATIM_BINARY.to_owned());
+    super::bench::warn_if_quick_build();
     println!("\nTry next:");
     for (command, description) in [
         ("dev", "run a local cluster for the quickstart"),
@@ -178,14 +186,14 @@ fn print_next_steps() {
 /// Trades for `duration`. Kills the leader halfway through, and restarts it after three quarters of the time.
 async fn trade_through_crash(
     cluster: &mut LocalCluster,
-    market: Market,
+    market: TradingWorkload,
     meter: Arc<Meter>,
     duration: Duration,
     stop: &Arc<AtomicBool>,
 ) -> anyhow::Result<(TradingSummary, Vec<String>)> {
     let connections: Vec<Client> =
         (0..cluster.endpoints().len()).map(|_| trading_client(cluster)).collect::<Result<_, _>>()?;
-    let trading = tokio::spawn({
+    let trading_task = tokio::spawn({
         let stop = Arc::clone(stop);
         async move { market.run_closed_loop(&connections, meter, stop).await }
     });
@@ -203,19 +211,20 @@ async fn trade_through_crash(
     }
     sleep(duration / 4).await;
     stop.store(true, Ordering::Relaxed);
-    Ok((trading.await?, faults))
+    Ok((trading_task.await?, faults))
 }
 
 /// Audits the ledger's final state against every node's history, and adds the results to `report`.
 async fn audit_end_state(cluster: &LocalCluster, summary: &TradingSummary, report: &mut Report) -> anyhow::Result<()> {
-    report.unknown = summary.unknown_outcomes;
+    report.unknown = summary.unknown_outcome_count;
     report.problems.extend(summary.problems.iter().cloned());
     if report.faults.len() < 2 && report.workload == "demo" {
         report.problems.push("no leader was found to kill".to_owned());
     }
     let nodes = per_node_clients(&cluster.access())?;
-    let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
-    audit(&nodes, &expected, &progress::audit(), report).await;
+    let expected =
+        ExpectedState { acknowledged_transactions: &summary.acknowledged_transactions, supply: &summary.supply };
+    audit(&nodes, &expected, &progress::audit_callback(), report).await;
     Ok(())
 }
 

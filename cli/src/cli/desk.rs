@@ -107,14 +107,14 @@ service::settings! {
         /// Start even though this state was lost: any of `keys`, `instructions` and `tokens`. Set it for one start only
         /// [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE,…")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         accept_lost: String,
         /// The contention strategy of each party [default: shards:4:200]
         #[arg(long, env = "SERIATIM_STRATEGY", value_name = "STRATEGY")]
         strategy: String,
         /// Per-asset overrides of the contention strategy, such as USD@bank=shards:16:50,BOND=serial
         #[arg(long, env = "SERIATIM_ASSET_STRATEGIES", value_name = "ASSET=STRATEGY,…")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         asset_strategies: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on every connection. If none of the three is set, connections are unencrypted
@@ -155,7 +155,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
         let configured_endpoints: Vec<String> = configured_endpoints.collect();
         let parse_asset_strategy = |text: &str| {
             let syntax =
-                || ConfigFault::Settings(format!("--asset-strategies: expected ASSET=STRATEGY, found {text:?}"));
+                || ConfigFault::InvalidSettings(format!("--asset-strategies: expected ASSET=STRATEGY, found {text:?}"));
             let (asset, strategy_name) = text.split_once('=').ok_or_else(syntax)?;
             Ok((asset.trim().to_owned(), parse_strategy(strategy_name)?))
         };
@@ -180,7 +180,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             log_format: settings.log_format.unwrap_or_default(),
             locations: DeskLocations {
-                keys: settings.keys.clone(),
+                key_directory: settings.keys.clone(),
                 address_book: settings.address_book.clone(),
                 token_file: settings.token_file.clone(),
             },
@@ -208,7 +208,7 @@ fn split_asset_strategies(list: &str) -> Vec<&str> {
 }
 
 fn parse_strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
-    text.trim().parse().map_err(|fault| ConfigFault::Settings(format!("{fault}")))
+    text.trim().parse().map_err(|fault| ConfigFault::InvalidSettings(format!("{fault}")))
 }
 
 impl DeskArgs {
@@ -269,10 +269,10 @@ impl DeskArgs {
             std::future::pending::<anyhow::Result<()>>().await
         };
         // Run the desk in a separate task, so that requests in flight at shutdown still get their responses.
-        let mut running = tokio::spawn(Arc::clone(&desk).run());
+        let mut desk_task = tokio::spawn(Arc::clone(&desk).run());
         let result = tokio::select! {
             biased;
-            fault = &mut running => Err(fault?.into()),
+            fault = &mut desk_task => Err(fault?.into()),
             failed = announce_ready => failed,
             () = stop_signal => Ok(()),
         };
@@ -288,7 +288,7 @@ impl DeskArgs {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_issuer_of_an_asset_with_a_strategy_may_have_a_comma() {
+    fn asset_strategies_allow_a_comma_in_the_issuer_name() {
         let items = super::split_asset_strategies("USD@Brown, Smith & Co.=shards:16:50,BOND=serial,");
         assert_eq!(items, ["USD@Brown, Smith & Co.=shards:16:50", "BOND=serial"]);
     }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, SettlementSteps, TradeOptions};
+use ::bench::trade::{SettlementSteps, TradeOptions, TradingWorkload};
 use anyhow::Context as _;
 use checker::{Replay, ReplayCheckpoint};
 use client::Client;
 use client::trust::{Trust, TrustFile};
-use launcher::{LocalCluster, LocalDesk, LocalOptions, Topology};
+use launcher::{LocalCluster, LocalClusterOptions, LocalDesk, Topology};
 use ledger::Party;
 use proto::ProblemKind;
 use seams::shell;
@@ -101,10 +101,10 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
          more"
     );
     let is_temporary = arguments.data_dir.is_none();
-    let options = LocalOptions {
-        nodes: usize::from(arguments.nodes),
-        validators: usize::from(arguments.validators),
-        provers: usize::from(arguments.provers),
+    let options = LocalClusterOptions {
+        node_count: usize::from(arguments.nodes),
+        validator_count: usize::from(arguments.validators),
+        prover_count: usize::from(arguments.provers),
         name: arguments.cluster,
         prefers_default_ports: true,
         directory: arguments.data_dir,
@@ -134,7 +134,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         }
     }
     let node_keys = node_keys(&cluster).await?;
-    let trust = write_trust(&cluster).await?;
+    let trust = write_trust_file(&cluster).await?;
     let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
     // A desk that fails to start is not fatal, because the cluster is useful without a desk.
     let desk = cluster.start_desk_with(keys.as_deref()).await;
@@ -170,7 +170,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         println!("to see a failover, run `seriatim status --watch` and kill the leader: {}", kill_commands.join(", "));
         println!("each node serves its API documentation at /docs/");
         print_endpoint_advice(&cluster);
-        print_verification(&cluster, &trust, auditor);
+        print_verification_hint(&cluster, &trust, auditor);
         if let Some(desk) = &desk {
             footer = format!("open {}\n", desk.web_ui_url);
         }
@@ -182,18 +182,18 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     }
     let meter = Arc::new(Meter::default());
     let stop = Arc::new(AtomicBool::new(false));
-    let trading = if arguments.pairs > 0 {
+    let trading_task = if arguments.pairs > 0 {
         let client = cluster.client()?;
         let trade = TradeOptions {
-            pairs: arguments.pairs,
-            steps: SettlementSteps::Two,
+            pair_count: arguments.pairs,
+            steps: SettlementSteps::TwoTransactions,
             settlements_per_transaction: 1,
             has_hot_party: false,
             policy_algorithm: None,
             run_id: random_run_id(),
         };
         let market = tokio::select! {
-            market = Market::open(&client, trade) => market?,
+            market = TradingWorkload::set_up(&client, trade) => market?,
             _signal = &mut stop_signal => {
                 eprintln!("Stopping");
                 cluster.stop().await?;
@@ -205,13 +205,13 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     } else {
         None
     };
-    let drawing = tokio::spawn(view::draw_with_footer(footer, cluster.access(), meter, None));
+    let view_task = tokio::spawn(view::draw_with_footer(footer, cluster.access(), meter, None));
     stop_signal.await?;
-    drawing.abort();
+    view_task.abort();
     eprintln!("Stopping");
     stop.store(true, Ordering::Relaxed);
-    if let Some(trading) = trading {
-        let summary = trading.await?;
+    if let Some(trading_task) = trading_task {
+        let summary = trading_task.await?;
         summary.problems.iter().for_each(|problem| eprintln!("{problem}"));
     }
     let verification = verify_proofs(&cluster).await;
@@ -270,14 +270,21 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     read.context("the proofs were not verified, because no majority of the nodes responds")??;
     let start = starting_checkpoint(cluster, &client).await?;
     if let Some(start) = &start {
-        let first = start.frontier().batch + 1;
+        let first_batch = start.frontier().batch + 1;
         eprintln!(
-            "The ledger has pruned its first batches: verifying from batch {first} on, starting from a prover \
+            "The ledger has pruned its first batches: verifying from batch {first_batch} on, starting from a prover \
              checkpoint"
         );
     }
-    audit_proofs(&client, cluster.prover_keys(), start, &AttestationTimes::default(), progress::proofs(), &mut report)
-        .await;
+    audit_proofs(
+        &client,
+        cluster.prover_keys(),
+        start,
+        &AttestationTimes::default(),
+        progress::proof_verification_callback(),
+        &mut report,
+    )
+    .await;
     if let Some(proofs) = &report.proofs {
         eprintln!(
             "{} batches with {} transactions are attested; verified from their evidence, without a solver",
@@ -306,8 +313,8 @@ async fn starting_checkpoint(cluster: &LocalCluster, client: &Client) -> anyhow:
             newest = newest.filter(|newest| newest.frontier().batch >= replay.frontier().batch).or(Some(replay));
         }
     }
-    let usable = newest.filter(|newest| newest.frontier().batch + 1 >= earliest);
-    usable.map(Some).context(
+    let usable_checkpoint = newest.filter(|newest| newest.frontier().batch + 1 >= earliest);
+    usable_checkpoint.map(Some).context(
         "nothing was verified, because the ledger has pruned its first batches and no prover has a recent enough \
          checkpoint",
     )
@@ -333,7 +340,7 @@ fn print_endpoint_advice(cluster: &LocalCluster) {
 
 /// Writes a new trust file into the cluster's directory. Replacing an existing file is safe, because this process
 /// started the nodes and can trust their keys.
-pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustFile> {
+pub(super) async fn write_trust_file(cluster: &LocalCluster) -> anyhow::Result<TrustFile> {
     let trust = Trust::fetch(&cluster.client()?, None).await.context("creating the trust file")?;
     let path = cluster.directory().join(TRUST_FILE);
     seams::files::remove(&path).with_context(|| path.display().to_string())?;
@@ -342,7 +349,7 @@ pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustF
 
 /// Prints the trust file's path and a sample `verify` command. On a private ledger, `auditor` holds the TLS flags of an
 /// auditor's certificate.
-pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
+pub(super) fn print_verification_hint(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
     let path = shell::quote_path(file.path());
     println!(
         "trust file with fingerprint {}. To use it with `verify`: export SERIATIM_TRUST={path}",
@@ -422,7 +429,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failed_connection_does_not_end_the_wait_for_a_process_that_still_listens() -> anyhow::Result<()> {
+    async fn readiness_polling_retries_failed_connections_while_the_process_is_listening() -> anyhow::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let server = async move {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::endpoints::{Endpoints, command_error};
 use super::init::DeploymentDirectory;
-use checks::{Evidence, Outcome};
+use checks::{CheckInputs, CheckResult};
 use repository::RepositoryReader;
 
 pub(super) use checks::{Check, RENEWAL_PERIOD};
@@ -57,7 +57,7 @@ pub(super) struct DoctorArguments {
     #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
     accept: Vec<Check>,
     /// Repeat the checks until they pass, for at most this long
-    #[arg(long, value_name = "TIME", value_parser = super::parsers::duration, default_value = "0s")]
+    #[arg(long, value_name = "TIME", value_parser = super::parsers::parse_duration, default_value = "0s")]
     timeout: Duration,
     /// Print JSON instead of text
     #[arg(long)]
@@ -73,7 +73,7 @@ pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> 
         endpoints = directory.endpoints(endpoints);
     }
     let offline_key = offline.map(|path| if path.is_dir() { path.join("backup.key") } else { path });
-    run_checks_with_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
+    run_checks_with_offline_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
 }
 
 /// Repeats the production readiness checks until they pass or `timeout` expires, then prints the results.
@@ -84,10 +84,10 @@ pub(super) async fn run_checks(
     timeout: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    run_checks_with_key(endpoints, directory, None, accept, timeout, as_json).await
+    run_checks_with_offline_key(endpoints, directory, None, accept, timeout, as_json).await
 }
 
-async fn run_checks_with_key(
+async fn run_checks_with_offline_key(
     endpoints: &Endpoints,
     directory: Option<&DeploymentDirectory>,
     offline_key: Option<PathBuf>,
@@ -95,8 +95,8 @@ async fn run_checks_with_key(
     timeout: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut accepted = accept.to_vec();
-    accepted.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted_checks()));
+    let mut accepted_checks = accept.to_vec();
+    accepted_checks.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted_checks()));
     let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
     let operator_expiry = endpoints.tls.identity()?.and_then(|identity| identity.expires());
     certificates.extend(operator_expiry.map(|expiry| ("this command".to_owned(), Some(expiry))));
@@ -110,16 +110,16 @@ async fn run_checks_with_key(
         let state = ClusterState::read(endpoints).await;
         let repository = reader.read().await;
         let checklist = state.map(|state| {
-            let evidence = Evidence {
+            let evidence = CheckInputs {
                 state: &state,
                 certificates: &certificates,
-                planned_voters: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
+                planned_voter_count: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
                 deployment: directory.map(|directory| &directory.deployment),
                 repository: &repository,
                 offline_key: offline_key.as_deref(),
                 now: SystemTime::now(),
             };
-            Checklist::evaluate(&evidence, &accepted)
+            Checklist::evaluate(&evidence, &accepted_checks)
         });
         let reason = match &checklist {
             Ok(checklist) if checklist.failed_checks().is_empty() => String::new(),
@@ -149,7 +149,7 @@ async fn run_checks_with_key(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Passed,
-    Accepted,
+    RiskAccepted,
     Failed,
 }
 
@@ -157,21 +157,21 @@ impl Verdict {
     const fn name(self) -> &'static str {
         match self {
             Self::Passed => "passed",
-            Self::Accepted => "accepted",
+            Self::RiskAccepted => "accepted",
             Self::Failed => "failed",
         }
     }
 }
 
-struct Checklist(Vec<(Check, Verdict, Outcome)>);
+struct Checklist(Vec<(Check, Verdict, CheckResult)>);
 
 impl Checklist {
-    fn evaluate(evidence: &Evidence<'_>, accepted: &[Check]) -> Self {
+    fn evaluate(inputs: &CheckInputs<'_>, accepted: &[Check]) -> Self {
         let run_check = |check: &Check| {
-            let outcome = check.run(evidence);
+            let outcome = check.run(inputs);
             let verdict = match (outcome.findings.is_empty(), accepted.iter().any(|it| check.is_accepted_by(*it))) {
                 (true, _) => Verdict::Passed,
-                (false, true) => Verdict::Accepted,
+                (false, true) => Verdict::RiskAccepted,
                 (false, false) => Verdict::Failed,
             };
             (*check, verdict, outcome)
@@ -185,13 +185,13 @@ impl Checklist {
     }
 
     fn json(&self) -> serde_json::Value {
-        let entry = |(check, verdict, outcome): &(Check, Verdict, Outcome)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings });
+        let entry = |(check, verdict, outcome): &(Check, Verdict, CheckResult)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings });
         json!({ "ready": self.failed_checks().is_empty(), "checks": self.0.iter().map(entry).collect::<Vec<_>>() })
     }
 
     fn text(&self) -> String {
         let mut lines = Vec::new();
-        for (check, verdict, Outcome { summary, findings }) in &self.0 {
+        for (check, verdict, CheckResult { summary, findings }) in &self.0 {
             let label = if *verdict == Verdict::Passed { "ok".to_owned() } else { verdict.name().to_uppercase() };
             lines.push(format!("{label:<9} {:<16} {summary}", check.name()));
             for finding in findings {
@@ -199,7 +199,7 @@ impl Checklist {
                 lines.push(format!("            What to do: {}", finding.remedy));
             }
         }
-        let has_accepted = self.0.iter().any(|(_, verdict, _)| *verdict == Verdict::Accepted);
+        let has_accepted = self.0.iter().any(|(_, verdict, _)| *verdict == Verdict::RiskAccepted);
         lines.push(match self.failed_checks().as_slice() {
             [] if has_accepted => "\nThe cluster is ready for production, with the accepted findings.".to_owned(),
             [] => "\nThe cluster is ready for production.".to_owned(),

@@ -36,19 +36,19 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
     for (position, node) in graph.nodes.iter().enumerate() {
         components.entry(node.component).or_default().push(position);
     }
-    let isolated = components.values().filter(|members| members.len() == 1).count();
-    let mut connected: Vec<&Vec<usize>> = components.values().filter(|members| members.len() > 1).collect();
-    connected.sort_by_key(|members| std::cmp::Reverse(members.len()));
-    let omitted = connected.len().saturating_sub(COMPONENTS_MAX);
-    connected.truncate(COMPONENTS_MAX);
+    let isolated_count = components.values().filter(|members| members.len() == 1).count();
+    let mut drawn_components: Vec<&Vec<usize>> = components.values().filter(|members| members.len() > 1).collect();
+    drawn_components.sort_by_key(|members| std::cmp::Reverse(members.len()));
+    let omitted_count = drawn_components.len().saturating_sub(COMPONENTS_MAX);
+    drawn_components.truncate(COMPONENTS_MAX);
     let mut positions: BTreeMap<usize, Coordinates> = BTreeMap::new();
     let (mut x, mut y, mut tallest, mut width) = (MARGIN, HEADER_HEIGHT, 0, LEGEND_WIDTH);
-    for members in connected {
-        let (columns, rows) = extent(graph, members);
+    for members in drawn_components {
+        let (columns, rows) = component_grid_size(graph, members);
         if x > MARGIN && x + columns * COLUMN_WIDTH > WRAP_WIDTH {
             (x, y, tallest) = (MARGIN, y + tallest * ROW_HEIGHT + ROW_HEIGHT / 2, 0);
         }
-        lay_out(graph, members, (x, y), &mut positions);
+        lay_out_component(graph, members, (x, y), &mut positions);
         x += columns * COLUMN_WIDTH;
         tallest = tallest.max(rows);
         width = width.max(x);
@@ -60,10 +60,10 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
          font-family=\"system-ui, sans-serif\" font-size=\"11\" fill=\"{TEXT_COLOR}\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{MARGIN}\" y=\"28\" font-size=\"16\" font-weight=\"600\">{name}: transactions {}, levels {}</text>\n\
-         <text x=\"{MARGIN}\" y=\"47\">{isolated} transactions without conflicts are not drawn{}</text>\n",
+         <text x=\"{MARGIN}\" y=\"47\">{isolated_count} transactions without conflicts are not drawn{}</text>\n",
         graph.nodes.len(),
-        graph.levels,
-        if omitted > 0 { format!(", nor are {omitted} smaller components") } else { String::new() }
+        graph.level_count,
+        if omitted_count > 0 { format!(", nor are {omitted_count} smaller components") } else { String::new() }
     );
     draw_legend(&mut text);
     for conflict in &graph.conflicts {
@@ -79,7 +79,7 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
 }
 
 /// Returns the number of columns and rows that a connected component occupies in the drawing.
-fn extent(graph: &Graph, members: &[usize]) -> (usize, usize) {
+fn component_grid_size(graph: &Graph, members: &[usize]) -> (usize, usize) {
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for node in members.iter().filter_map(|index| graph.nodes.get(*index)) {
         *rows.entry(node.level).or_default() += 1;
@@ -88,15 +88,20 @@ fn extent(graph: &Graph, members: &[usize]) -> (usize, usize) {
     (last - first + 1, rows.values().copied().max().unwrap_or(1))
 }
 
-fn lay_out(graph: &Graph, members: &[usize], (x, y): (usize, usize), positions: &mut BTreeMap<usize, Coordinates>) {
-    let first =
+fn lay_out_component(
+    graph: &Graph,
+    members: &[usize],
+    (x, y): (usize, usize),
+    positions: &mut BTreeMap<usize, Coordinates>,
+) {
+    let first_level =
         members.iter().filter_map(|position| graph.nodes.get(*position)).map(|node| node.level).min().unwrap_or(0);
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for number in members {
         let Some(node) = graph.nodes.get(*number) else { continue };
         let row = rows.entry(node.level).or_default();
         let position = Coordinates {
-            x: x + (node.level - first) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
+            x: x + (node.level - first_level) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
             y: y + *row * ROW_HEIGHT + ROW_HEIGHT / 2,
         };
         *row += 1;
@@ -111,13 +116,13 @@ fn draw_legend(text: &mut String) {
         (MARGIN + 270, edge_style(ConflictKind::WriteAfterRead), "write after read"),
     ];
     for (x, style, name) in entries {
-        push(
+        append_formatted(
             text,
             format_args!("<path d=\"M{x} 66h22\" {style}/><text x=\"{}\" y=\"70\">{name}</text>\n", x + 28),
         );
     }
     let x = MARGIN + 400;
-    push(
+    append_formatted(
         text,
         format_args!(
             "<circle cx=\"{x}\" cy=\"66\" r=\"6\" fill=\"#fff\" stroke=\"{REJECTED_COLOR}\" stroke-width=\"2\"/>\
@@ -151,25 +156,25 @@ fn draw_edge(text: &mut String, graph: &Graph, conflict: &Conflict, positions: &
     let middle = usize::midpoint(start, end);
     let path_data = format!("M{start} {}C{middle} {} {middle} {} {end} {}", from.y, from.y, to.y, to.y);
     if on_path {
-        push(
+        append_formatted(
             text,
             format_args!(
                 "<path d=\"{path_data}\" stroke=\"{CRITICAL_PATH_COLOR}\" stroke-width=\"4\" opacity=\"0.35\" fill=\"none\"/>\n"
             ),
         );
     }
-    push(text, format_args!("<path d=\"{path_data}\" {}/>\n", edge_style(conflict.kind)));
+    append_formatted(text, format_args!("<path d=\"{path_data}\" {}/>\n", edge_style(conflict.kind)));
 }
 
 fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates, on_path: bool) {
     let Coordinates { x, y } = position;
-    let (fill, stroke, text_color) = match node.rejected {
+    let (fill, stroke, text_color) = match node.rejection_name {
         Some(_) => ("#fff", REJECTED_COLOR, REJECTED_COLOR),
         None => (COMMITTED_COLOR, COMMITTED_COLOR, "#fff"),
     };
-    let stroke = if on_path && node.rejected.is_none() { CRITICAL_PATH_COLOR } else { stroke };
+    let stroke = if on_path && node.rejection_name.is_none() { CRITICAL_PATH_COLOR } else { stroke };
     let width = if on_path { 3 } else { 2 };
-    let title = match (node.rejected, node.lost_to) {
+    let title = match (node.rejection_name, node.conflict_winner) {
         (Some(reason), Some(winner)) => format!("{}: {reason}, lost to {winner}", node.transaction),
         (Some(reason), None) => format!("{}: {reason}", node.transaction),
         (None, _) => node.transaction.to_string(),
@@ -177,7 +182,7 @@ fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates,
     // Label the transaction with the last four digits of its log position, which are enough to identify it within a
     // batch.
     let label = node.sequence.get() % 10_000;
-    push(
+    append_formatted(
         text,
         format_args!(
             "<g><title>{title}</title><circle cx=\"{x}\" cy=\"{y}\" r=\"{NODE_RADIUS}\" fill=\"{fill}\" stroke=\"{stroke}\" \
@@ -186,8 +191,8 @@ fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates,
             y + 3
         ),
     );
-    if let Some(reason) = node.rejected {
-        push(
+    if let Some(reason) = node.rejection_name {
+        append_formatted(
             text,
             format_args!(
                 "<text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8\" fill=\"{MUTED_TEXT_COLOR}\">{reason}</text>\n",
@@ -197,7 +202,7 @@ fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates,
     }
 }
 
-fn push(text: &mut String, fragment: std::fmt::Arguments<'_>) {
+fn append_formatted(text: &mut String, fragment: std::fmt::Arguments<'_>) {
     text.write_fmt(fragment).expect("writing to memory cannot fail");
 }
 
@@ -208,7 +213,7 @@ mod tests {
     use super::*;
     use ledger::{OutputId, Sequence, TransactionId};
 
-    fn id(number: usize) -> TransactionId {
+    fn transaction_id(number: usize) -> TransactionId {
         TransactionId::from_bytes([u8::try_from(number).unwrap(); 32])
     }
 
@@ -218,10 +223,10 @@ mod tests {
         let levels = [0, 1, 2, 0, 1, 3, 1, 1, 0, 0, 1, 0, 0];
         let components = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3];
         let node = |(index, (level, component)): (usize, (usize, usize))| GraphNode {
-            transaction: id(index),
+            transaction: transaction_id(index),
             sequence: Sequence::new(40_210 + u64::try_from(index).unwrap()),
-            rejected: [6, 7].contains(&index).then_some("InputSpent"),
-            lost_to: [6, 7].contains(&index).then(|| id(1)),
+            rejection_name: [6, 7].contains(&index).then_some("InputSpent"),
+            conflict_winner: [6, 7].contains(&index).then(|| transaction_id(1)),
             level,
             component,
         };
@@ -246,8 +251,8 @@ mod tests {
             conflicts: conflicts.map(conflict).to_vec(),
             critical_path: vec![0, 1, 2, 5],
             width: 6,
-            levels: 4,
-            components: 4,
+            level_count: 4,
+            component_count: 4,
         }
     }
 

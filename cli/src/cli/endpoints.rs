@@ -35,10 +35,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// The HTTP/2 flow control window, which allows about 900 MB/s at a round-trip time of 70 ms.
 const WINDOW_BYTES: u32 = 64 * 1024 * 1024;
-/// The HTTP/2 flow control window for downloads that are limited to `SLOW_BYTES_PER_SECOND` or less. The default window
-/// would saturate such a slow link for many seconds.
-const SLOW_WINDOW_BYTES: u32 = 256 * 1024;
-const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
+/// The HTTP/2 flow control window for downloads that are limited to `SLOW_LINK_BYTES_PER_SECOND_MAX` or less. The
+/// default window would saturate such a slow link for many seconds.
+const SLOW_LINK_WINDOW_BYTES: u32 = 256 * 1024;
+const SLOW_LINK_BYTES_PER_SECOND_MAX: u64 = 2_500_000;
 
 /// The default endpoints: a single local node, then the nodes of `seriatim dev` and Compose.
 pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
@@ -90,7 +90,7 @@ impl Interceptor for LedgerInterceptor {
 /// The command line options for node endpoints, plus `--cluster`, which restricts a command to the nodes of the named
 /// ledger.
 #[derive(Debug, clap::Args)]
-pub(crate) struct NamedEndpoints {
+pub(crate) struct EndpointsWithLedgerName {
     #[command(flatten)]
     endpoints: Endpoints,
     /// The ledger's name. Nodes of other ledgers are ignored [default: the name that all nodes report]
@@ -98,8 +98,8 @@ pub(crate) struct NamedEndpoints {
     cluster: Option<String>,
 }
 
-impl From<NamedEndpoints> for Endpoints {
-    fn from(named: NamedEndpoints) -> Self {
+impl From<EndpointsWithLedgerName> for Endpoints {
+    fn from(named: EndpointsWithLedgerName) -> Self {
         Self {
             ledger: named.cluster.map(|name| ClusterId::of_name(service::settings::trim_padding(&name))),
             ..named.endpoints
@@ -115,7 +115,7 @@ pub(crate) struct Endpoints {
     #[arg(
         long = "endpoint",
         alias = "endpoints",
-        value_parser = parsers::address,
+        value_parser = parsers::parse_address,
         env = "SERIATIM_ENDPOINTS",
         value_name = "HOST:PORT",
         value_delimiter = ',',
@@ -186,7 +186,7 @@ impl TlsArgs {
     ///
     /// # Errors
     /// If the CA certificate file is invalid.
-    pub(crate) fn trust_only(&self) -> Result<Option<TlsIdentity>, TlsFault> {
+    pub(crate) fn anonymous_identity(&self) -> Result<Option<TlsIdentity>, TlsFault> {
         let files = self.tls_ca.clone().map(|authority| TlsFiles { authority, own: None });
         files.map(TlsIdentity::calling).transpose()
     }
@@ -219,7 +219,7 @@ impl Endpoints {
     /// Returns a copy of these endpoints with the HTTP/2 flow control window sized for a download limited to
     /// `bytes_per_second`.
     pub(crate) fn for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {
-        Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }
+        Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_LINK_BYTES_PER_SECOND_MAX), ..self.clone() }
     }
 
     /// The addresses of the nodes, and the TLS identity for connections to them.
@@ -256,7 +256,7 @@ impl Endpoints {
                     response => return response,
                 }
             }
-            let (time_limit, problem) = (startup_time_limit(&problems), most_informative_problem(problems));
+            let (time_limit, problem) = (retry_time_limit(&problems), most_informative_problem(problems));
             if started.elapsed() >= time_limit {
                 return Err(problem);
             }
@@ -282,7 +282,7 @@ impl Endpoints {
 }
 
 /// Returns how long to retry a request that failed at every node. Returns zero if the request may have taken effect.
-fn startup_time_limit(problems: &[Problem]) -> Duration {
+fn retry_time_limit(problems: &[Problem]) -> Duration {
     let is_starting = |problem: &Problem| problem.kind == ProblemKind::Starting;
     let is_down = |problem: &Problem| problem.kind == ProblemKind::Unreachable && LedgerMismatch::of(problem).is_none();
     if problems.iter().any(|problem| problem.effect() == Effect::Unknown) {
@@ -348,11 +348,12 @@ async fn connect<C: ServiceConnection>(
     interceptor: LedgerInterceptor,
     is_slow: bool,
 ) -> Result<C, Problem> {
-    let configure = if is_slow { with_window::<SLOW_WINDOW_BYTES> } else { with_window::<WINDOW_BYTES> };
+    let configure =
+        if is_slow { with_http2_window::<SLOW_LINK_WINDOW_BYTES> } else { with_http2_window::<WINDOW_BYTES> };
     Ok(C::from_channel(access.channel(address, CONNECT_TIMEOUT, configure).await?, interceptor))
 }
 
-fn with_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
+fn with_http2_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
     endpoint
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
@@ -395,7 +396,7 @@ mod tests {
             ([NoLeader, Unreachable], Duration::ZERO),
             ([CertificateRefused, Unreachable], Duration::ZERO),
         ] {
-            assert_eq!(startup_time_limit(&kinds.map(|kind| Problem::new(kind, ""))), expected, "{kinds:?}");
+            assert_eq!(retry_time_limit(&kinds.map(|kind| Problem::new(kind, ""))), expected, "{kinds:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use checker::archive::RECENT_ROWS;
+use checker::archive::ARCHIVE_THRESHOLD_ROWS;
 use checker::{Replay, checkpoint};
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
@@ -16,9 +16,9 @@ const MAGIC: &[u8; 20] = b"seriatim evidence 1\n";
 
 /// A reader for an evidence file, which holds the batch records saved by `seriatim verify ledger --save-evidence`.
 #[derive(Debug)]
-pub struct EvidenceFile(BufReader<File>);
+pub struct EvidenceReader(BufReader<File>);
 
-impl EvidenceFile {
+impl EvidenceReader {
     /// Opens a file written by `seriatim verify ledger --save-evidence`.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl EvidenceFile {
     }
 
     /// Reads and decodes the next record.
-    pub(crate) fn next(&mut self) -> anyhow::Result<Option<BatchRecord>> {
+    pub(crate) fn next_record(&mut self) -> anyhow::Result<Option<BatchRecord>> {
         let bytes = self.next_bytes()?;
         bytes
             .map(|bytes| borsh::from_slice(&bytes).context("a record in the evidence file cannot be decoded"))
@@ -48,13 +48,14 @@ impl EvidenceFile {
         if self.0.fill_buf()?.is_empty() {
             return Ok(None);
         }
-        let truncated = "the evidence file is truncated: it ends in the middle of a record";
+        let truncation_message = "the evidence file is truncated: it ends in the middle of a record";
         let mut length = [0; 4];
-        self.0.read_exact(&mut length).context(truncated)?;
+        self.0.read_exact(&mut length).context(truncation_message)?;
         let length = u64::from(u32::from_le_bytes(length));
         let mut record = Vec::new();
-        if self.0.by_ref().take(length).read_to_end(&mut record).context(truncated)? < usize::try_from(length)? {
-            bail!(truncated);
+        if self.0.by_ref().take(length).read_to_end(&mut record).context(truncation_message)? < usize::try_from(length)?
+        {
+            bail!(truncation_message);
         }
         Ok(Some(record))
     }
@@ -65,7 +66,7 @@ pub(crate) struct EvidenceWriter(BufWriter<File>);
 
 impl EvidenceWriter {
     pub(crate) fn create(path: &Path) -> anyhow::Result<Self> {
-        super::output::refuse_key_file(path)?;
+        super::output::ensure_not_key_file(path)?;
         let mut file = BufWriter::new(File::create(path).with_context(|| path.display().to_string())?);
         file.write_all(MAGIC)?;
         Ok(Self(file))
@@ -88,7 +89,7 @@ impl EvidenceWriter {
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
     let Some(file) = file else {
         let (archive, seed) = temporary_replay_storage()?;
-        return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS));
+        return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, ARCHIVE_THRESHOLD_ROWS));
     };
     let context = || format!("reading the checkpoint {}", file.display());
     read_checkpoint(File::open(file).with_context(context)?, cluster).with_context(context)
@@ -97,7 +98,7 @@ pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::R
 /// Restores a replay from a serialised prover checkpoint.
 pub(crate) fn read_checkpoint(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
     let (archive, seed) = temporary_replay_storage()?;
-    Ok(checkpoint::read(checkpoint, &*archive)?.restore(cluster, seed, archive, RECENT_ROWS)?)
+    Ok(checkpoint::read(checkpoint, &*archive)?.restore(cluster, seed, archive, ARCHIVE_THRESHOLD_ROWS)?)
 }
 
 /// Creates temporary on-disk storage and a random hash seed for a new replay.
@@ -107,15 +108,15 @@ fn temporary_replay_storage() -> std::io::Result<(std::sync::Arc<dyn checker::ar
 
 /// Saves a checkpoint of a replay, from which a later verification can resume.
 pub(crate) fn save_checkpoint(file: &Path, replay: &Replay) -> anyhow::Result<()> {
-    super::output::refuse_key_file(file)?;
+    super::output::ensure_not_key_file(file)?;
     // Replace a regular file atomically, so that the old checkpoint survives a failure. Write directly to a pipe or a
     // symbolic link.
-    let saved = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+    let save_result = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         File::create(file).and_then(|out| checkpoint::write(replay, out))
     } else {
         seams::files::replace_by(file, 0o666, |out| checkpoint::write(replay, out))
     };
-    saved.with_context(|| file.display().to_string())
+    save_result.with_context(|| file.display().to_string())
 }
 
 #[cfg(test)]
@@ -131,7 +132,7 @@ mod tests {
         let complete = [MAGIC.as_slice(), &3_u32.to_le_bytes(), b"abc"].concat();
         let records = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
-            let mut file = EvidenceFile::open(&path).unwrap();
+            let mut file = EvidenceReader::open(&path).unwrap();
             std::iter::from_fn(|| file.next_bytes().transpose()).collect::<anyhow::Result<Vec<_>>>()
         };
         assert_eq!(records(&complete).unwrap(), [b"abc"]);

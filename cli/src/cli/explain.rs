@@ -7,7 +7,9 @@ use clap::Args;
 use client::{AccountFault, Shortage};
 use ledger::Rejection;
 use proto::Problem;
-use proto::problem::{CatalogueEntry, Effect, Family, REPORT_BYTES_MAX, Retry, abridged, catalogue, explain};
+use proto::problem::{
+    CatalogueEntry, Effect, ErrorFamily, REPORT_BYTES_MAX, Retry, catalogue, find_catalogue_entry, shorten_message,
+};
 use serde_json::Value;
 
 use super::{limits, settings};
@@ -73,7 +75,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
         (true, ..) => print!("{}", markdown(&entries)),
         (false, true, [only]) => println!("{:#}", json::catalogue_entry(only)),
         (false, true, all) => println!("{:#}", all.iter().map(json::catalogue_entry).collect::<Value>()),
-        (false, false, [only]) => println!("{}", text(only)),
+        (false, false, [only]) => println!("{}", format_catalogue_entry(only)),
         (false, false, all) => {
             all.iter().for_each(|entry| println!("{}  {:<22} {}", entry.code, entry.name, entry.meaning))
         }
@@ -90,7 +92,7 @@ pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntr
         let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
         problem.or_else(|| cause.downcast_ref::<Rejection>().map(Rejection::code))
     });
-    code.and_then(explain)
+    code.and_then(find_catalogue_entry)
 }
 
 /// Formats an error followed by its causes, omitting causes that the message already contains.
@@ -98,47 +100,49 @@ pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
     let messages = error.chain().map(ToString::to_string);
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
-        .map(|text| abridged(text, REPORT_BYTES_MAX))
+        .map(|text| shorten_message(text, REPORT_BYTES_MAX))
         .unwrap_or_default()
 }
 
-fn text(entry: &CatalogueEntry) -> String {
+fn format_catalogue_entry(entry: &CatalogueEntry) -> String {
     format!(
         "{} {}\n  {}\n  What to do: {}\n  {}\n  gRPC {:?}, HTTP {}",
         entry.code,
         entry.name,
         entry.meaning,
         entry.advice,
-        consequence(entry),
-        entry.grpc,
-        entry.http
+        describe_consequence(entry),
+        entry.grpc_code,
+        entry.http_status
     )
 }
 
 /// Describes whether a request that failed with this error took effect, and whether it can be retried.
-fn consequence(entry: &CatalogueEntry) -> &'static str {
+fn describe_consequence(entry: &CatalogueEntry) -> &'static str {
     match (entry.family, entry.effect, entry.retry) {
-        (Family::Stateless, _, Retry::Later) => {
+        (ErrorFamily::StatelessRejection, _, Retry::Later) => {
             "The transaction did not enter the log and had no effect. The same bytes may be accepted later."
         }
-        (Family::Stateless, ..) => "The transaction did not enter the log and had no effect.",
-        (Family::Stateful, ..) => {
+        (ErrorFamily::StatelessRejection, ..) => "The transaction did not enter the log and had no effect.",
+        (ErrorFamily::StatefulRejection, ..) => {
             "The transaction entered the log and was rejected. This is final: it can never commit."
         }
-        (Family::Problem, Effect::None, Retry::Never) => {
+        (ErrorFamily::NodeOrNetwork, Effect::None, Retry::Never) => {
             "The request had no effect. Retrying it unchanged will fail again."
         }
-        (Family::Problem, Effect::None, Retry::Later) => "The request had no effect. A retry may succeed later.",
-        (Family::Problem, Effect::None, Retry::Elsewhere) => {
+        (ErrorFamily::NodeOrNetwork, Effect::None, Retry::Later) => {
+            "The request had no effect. A retry may succeed later."
+        }
+        (ErrorFamily::NodeOrNetwork, Effect::None, Retry::Elsewhere) => {
             "The request had no effect. A retry may succeed on another node, or later."
         }
-        (Family::Problem, Effect::Unknown, Retry::Never) => "It is unknown whether the request took effect.",
-        (Family::Problem, Effect::Unknown, Retry::Later | Retry::Elsewhere) => {
+        (ErrorFamily::NodeOrNetwork, Effect::Unknown, Retry::Never) => "It is unknown whether the request took effect.",
+        (ErrorFamily::NodeOrNetwork, Effect::Unknown, Retry::Later | Retry::Elsewhere) => {
             "It is unknown whether the request took effect. It is safe to resend the same bytes, to another node \
              or later."
         }
-        (Family::Wallet, _, Retry::Never) => "No transaction was submitted.",
-        (Family::Wallet, _, Retry::Later | Retry::Elsewhere) => {
+        (ErrorFamily::WalletRefusal, _, Retry::Never) => "No transaction was submitted.",
+        (ErrorFamily::WalletRefusal, _, Retry::Later | Retry::Elsewhere) => {
             "No transaction was submitted. A retry may succeed later."
         }
     }
@@ -160,20 +164,20 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
          This page is generated by `seriatim explain --all --markdown`.\n",
     );
     let families = [
-        (Family::Stateless, "Rejected by stateless validation"),
-        (Family::Stateful, "Rejected by stateful validation"),
-        (Family::Problem, "Node and network errors"),
-        (Family::Wallet, "SDK, wallet and desk errors"),
+        (ErrorFamily::StatelessRejection, "Rejected by stateless validation"),
+        (ErrorFamily::StatefulRejection, "Rejected by stateful validation"),
+        (ErrorFamily::NodeOrNetwork, "Node and network errors"),
+        (ErrorFamily::WalletRefusal, "SDK, wallet and desk errors"),
     ];
     for (family, title) in families {
         page += &format!("\n## {title}\n");
         let mut tables: Vec<(&str, String)> = Vec::new();
         for entry in entries.iter().filter(|entry| entry.family == family) {
-            let CatalogueEntry { code, name, meaning, advice, http, grpc, .. } = entry;
+            let CatalogueEntry { code, name, meaning, advice, http_status: http, grpc_code: grpc, .. } = entry;
             let row = format!("| {code} `{name}` | {meaning} | {advice} | {http} `{grpc:?}` |\n");
-            match tables.iter_mut().find(|(shared, _)| *shared == consequence(entry)) {
+            match tables.iter_mut().find(|(shared, _)| *shared == describe_consequence(entry)) {
                 Some((_, rows)) => *rows += &row,
-                None => tables.push((consequence(entry), row)),
+                None => tables.push((describe_consequence(entry), row)),
             }
         }
         for (consequence, rows) in tables {

@@ -33,7 +33,7 @@ impl GovernorKey {
     }
 
     /// Returns the governor's public key, and prints a warning if it came without a proof of possession.
-    pub(super) fn party_with_warning(&self) -> Party {
+    pub(super) fn public_key_with_possession_warning(&self) -> Party {
         if self.possession_proof.is_none() {
             eprintln!(
                 "warning: nothing proves that a governor holds {}, so it may be mistyped, or be a key file's secret content. \
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_typing_error_and_another_keys_proof_are_refused() {
+    fn a_mistyped_key_or_a_mismatched_possession_proof_is_refused() {
         let [key, other] = [1, 2].map(|seed| GovernorKey::from_key(&Key::from_seed([seed; 32])));
         let text = key.to_string();
         assert_eq!(format!("{text}\r\n{other}; ").parse().map(|GovernorKeys(keys)| keys), Ok(vec![key, other]));

@@ -39,7 +39,7 @@ pub(crate) struct HealthArguments {
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
-    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::parsers::duration, default_value = "0s")]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::parsers::parse_duration, default_value = "0s")]
     within: Duration,
     #[command(flatten)]
     tls: TlsArgs,
@@ -64,7 +64,7 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
         HealthProbe::Ready => "/health/ready",
     };
 
-    let identity = arguments.tls.trust_only()?;
+    let identity = arguments.tls.anonymous_identity()?;
     // Skip TLS host name verification, because the process is on this machine.
     let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let deadline = Instant::now() + arguments.within;

@@ -57,8 +57,8 @@ pub(crate) fn with_headings(root_command: Command) -> Command {
 /// Returns the visible subcommands that are not listed in any group.
 fn ungrouped_subcommands(command: &Command, groups: CommandGroups) -> Vec<&str> {
     let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.split(' ').any(|listed| listed == name));
-    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-    visible.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
+    let visible_subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    visible_subcommands.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
 }
 
 /// Sets a help template that lists subcommands under group headings. The last group also lists `help` and any ungrouped

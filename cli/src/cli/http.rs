@@ -61,9 +61,9 @@ pub(super) async fn send_streaming(
     let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let (identity, checks_host_name) = match trust {
         ServerTrust::Plaintext => {
-            let connected = tls::connect_plain(host, port).await;
+            let connect_result = tls::connect_plain(host, port).await;
             return send_over_stream(
-                connected.with_context(|| format!("no HTTP server responds at {address}"))?,
+                connect_result.with_context(|| format!("no HTTP server responds at {address}"))?,
                 address,
                 request,
             )
@@ -72,8 +72,8 @@ pub(super) async fn send_streaming(
         ServerTrust::AnyClusterServer(identity) | ServerTrust::Prover(identity) => (identity, false),
         ServerTrust::MatchingHostName(identity) => (identity, true),
     };
-    let connected = identity.connect_http(host, port, checks_host_name).await;
-    let stream = connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?;
+    let connect_result = identity.connect_http(host, port, checks_host_name).await;
+    let stream = connect_result.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?;
     if matches!(trust, ServerTrust::Prover(_)) {
         let role = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(Role::of_certificate);
         ensure!(role == Some(Role::Prover), "the TLS certificate of {address} is not a prover's");

@@ -70,7 +70,7 @@ pub(super) struct InitArguments {
     #[arg(long, conflicts_with = "DeploymentOptions")]
     finish: bool,
     /// With --finish: how long to wait for the cluster [default: 5min]
-    #[arg(long, value_name = "TIME", value_parser = super::parsers::duration, requires = "finish")]
+    #[arg(long, value_name = "TIME", value_parser = super::parsers::parse_duration, requires = "finish")]
     timeout: Option<Duration>,
     /// Rebuild a lost directory from DIRECTORY/offline and the running cluster
     #[arg(long, conflicts_with = "finish")]
@@ -98,11 +98,11 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     }
     let now = SystemTime::now();
     let summary = if rebuild && Deployment::read(&directory)?.is_none() {
-        let mut rebuilt = rebuild::from_offline(&directory, &options, now)?;
+        let mut rebuilt = rebuild::rebuild_from_offline(&directory, &options, now)?;
         let warnings = if cluster_lost {
             vec!["no node has the ledger: restore a backup first, as described under \"Restore\" in your platform's guide".to_owned()]
         } else {
-            rebuild::adopt_cluster(&mut rebuilt, endpoints).await?
+            rebuild::sync_from_cluster(&mut rebuilt, endpoints).await?
         };
         let mut summary =
             write_deployment(&directory, Some((rebuilt.deployment.clone(), rebuilt.deployment)), &options, now)?;
@@ -149,7 +149,7 @@ fn write_deployment(
     let deployment = options.apply(edited, now)?;
     let previous_keys = previous.as_ref().map(Deployment::governor_keys).transpose()?.unwrap_or_default();
     for key in deployment.governor_keys()?.iter().filter(|key| previous_keys.iter().all(|it| it.party != key.party)) {
-        key.party_with_warning();
+        key.public_key_with_possession_warning();
     }
     let storage = DeploymentStorage::read(path, options.backup_env.as_deref(), &deployment)?;
     let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
@@ -226,14 +226,15 @@ impl InitSummary {
     }
 
     fn json(&self) -> serde_json::Value {
-        let retained = |(data, location, period)| json!({ "data": data, "place": location, "period": period });
+        let retention_row_json =
+            |(data, location, period)| json!({ "data": data, "place": location, "period": period });
         json!({
             "ledger": self.directory.deployment.ledger,
             "directory": self.directory.path(""),
             "created": self.is_new,
             "issued_certificates": self.issued_certificates,
             "take_offline": self.directory.offline_files(),
-            "retention": self.retention_rows().into_iter().map(retained).collect::<Vec<_>>(),
+            "retention": self.retention_rows().into_iter().map(retention_row_json).collect::<Vec<_>>(),
             "warnings": self.warnings,
             "next": self.next_commands(),
         })

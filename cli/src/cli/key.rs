@@ -72,11 +72,11 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     );
     let is_party = is_party_file(path) || path.extension().is_some_and(|name| name == "party") && !path.exists();
     let (text, json) = if arguments.governor {
-        governor_key(arguments)?
+        governor_key_output(arguments)?
     } else if is_party {
-        party_file_keys(arguments)?
+        party_file_keys_output(arguments)?
     } else {
-        single_key(arguments).await?
+        open_or_create_key(arguments).await?
     };
     // Print only the public key for an ordinary key file, even with `--json`. Releases up to 0.3.0 did so, and scripts
     // may depend on it.
@@ -85,7 +85,7 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn governor_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+fn governor_key_output(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
     let path = &arguments.file;
     ensure!(
         !path.to_str().is_some_and(pkcs11::Uri::has_scheme),
@@ -99,7 +99,7 @@ fn governor_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
     ))
 }
 
-fn party_file_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+fn party_file_keys_output(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
     ensure!(
         !arguments.policy && arguments.algorithm.is_none() && arguments.party_file.is_none(),
         "{} is a party file: name a key file or a PKCS#11 URI",
@@ -112,7 +112,7 @@ fn party_file_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> 
     Ok((keys.join("\n"), json!({ "party": file.party.to_string(), "keys": entries })))
 }
 
-async fn single_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+async fn open_or_create_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
     let path = &arguments.file;
     let source = path.to_str().map_or_else(|| Ok(KeySource::File(path.clone())), str::parse)?;
     let (key, mut party) = if let KeySource::Pkcs11(uri) = &source {
@@ -132,7 +132,7 @@ async fn single_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)>
 
 fn open_hsm_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<PublicKey> {
     if arguments.retry_pin {
-        pkcs11::permit_login(uri)?;
+        pkcs11::clear_rejected_pins(uri)?;
     }
     let generate = |algorithm| pkcs11::TokenKey::open_or_generate(uri, algorithm);
     let key = match arguments.algorithm {
@@ -140,7 +140,7 @@ fn open_hsm_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<P
         Some(Algorithm::P256) => generate(pkcs11::Algorithm::P256),
         Some(Algorithm::Ed25519) => generate(pkcs11::Algorithm::Ed25519),
         None => match pkcs11::TokenKey::open(uri) {
-            Err(pkcs11::Fault::NoKey) if arguments.policy => generate(pkcs11::Algorithm::Ed25519),
+            Err(pkcs11::Fault::KeyNotFound) if arguments.policy => generate(pkcs11::Algorithm::Ed25519),
             opened => opened,
         },
     };
@@ -164,9 +164,9 @@ fn open_file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result
     let file = KeyFile {
         path,
         accept_lost: arguments.accept_lost.as_deref(),
-        consequence: "The file will contain a new key, which you must register with the ledger",
+        loss_consequence: "The file will contain a new key, which you must register with the ledger",
     };
-    Ok(file.open(|| file.is_recorded())?.party().into())
+    Ok(file.open(|| file.is_in_inventory())?.party().into())
 }
 
 async fn create_party_file(source: &KeySource, target: &Path) -> anyhow::Result<Party> {

@@ -13,7 +13,7 @@ fn all_limits() -> impl Iterator<Item = Limit> {
 fn workbook_limits() -> Vec<Limit> {
     let limits = desk_engine::workbook_limits().into_iter().map(|it| {
         let value = if it.name.contains("_bytes") { LimitValue::Bytes(it.value) } else { LimitValue::Count(it.value) };
-        Limit { name: it.name, meaning: it.description, value }
+        Limit { name: it.name, description: it.description, value }
     });
     limits.collect()
 }
@@ -28,7 +28,7 @@ fn format_with_unit(value: LimitValue) -> String {
 }
 
 pub(super) fn text() -> String {
-    all_limits().map(|limit| format!("{:>8}  {}\n", format_with_unit(limit.value), limit.meaning)).collect()
+    all_limits().map(|limit| format!("{:>8}  {}\n", format_with_unit(limit.value), limit.description)).collect()
 }
 
 pub(super) fn json() -> Value {
@@ -42,7 +42,8 @@ pub(super) fn json() -> Value {
 /// Renders the limits as Markdown, for docs/reference/limits.md.
 pub(super) fn markdown() -> String {
     let table = |limits: Vec<Limit>| {
-        let rows = limits.iter().map(|limit| format!("| {} | {} |\n", limit.meaning, format_with_unit(limit.value)));
+        let rows =
+            limits.iter().map(|limit| format!("| {} | {} |\n", limit.description, format_with_unit(limit.value)));
         format!("| Limit | Maximum |\n|---|---|\n{}", rows.collect::<String>())
     };
     format!(

@@ -11,7 +11,7 @@ use proto::Problem;
 /// Formats parties and amounts. Falls back to public keys and minor units where no name or asset description is known.
 #[derive(Debug, Default)]
 pub(crate) struct NameFormatter {
-    book: AddressBook,
+    address_book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
     /// Whether a party that is not in the address book is shown as a `party1…` address instead of a hexadecimal key.
     uses_addresses: bool,
@@ -19,8 +19,8 @@ pub(crate) struct NameFormatter {
 
 impl NameFormatter {
     /// Creates a formatter that shows each party by its address book name, or else by its address.
-    pub(super) fn with_book(book: &AddressBook) -> Self {
-        Self { book: book.clone(), uses_addresses: true, ..Self::default() }
+    pub(super) fn with_address_book(book: &AddressBook) -> Self {
+        Self { address_book: book.clone(), uses_addresses: true, ..Self::default() }
     }
 
     pub(super) fn with_descriptions(self, descriptions: impl Iterator<Item = AssetDescription>) -> Self {
@@ -33,7 +33,7 @@ impl NameFormatter {
         assets: impl IntoIterator<Item = AssetType>,
     ) -> Result<Self, Problem> {
         let descriptions = holdings::descriptions(client, assets.into_iter().collect()).await?;
-        Ok(Self { book: book.clone(), descriptions, uses_addresses: false })
+        Ok(Self { address_book: book.clone(), descriptions, uses_addresses: false })
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Option<&AssetDescription> {
@@ -41,13 +41,17 @@ impl NameFormatter {
     }
 
     pub(super) fn format_party(&self, party: &Party) -> String {
-        let unnamed = || if self.uses_addresses { party.address() } else { party.to_string() };
-        self.book.name_of(party).map_or_else(unnamed, isolate_right_to_left)
+        let format_unnamed_party = || if self.uses_addresses { party.address() } else { party.to_string() };
+        self.address_book.name_of(party).map_or_else(format_unnamed_party, isolate_right_to_left)
     }
 
     pub(super) fn format_asset(&self, asset: &AssetType) -> String {
-        let named = self.book.asset_text(asset);
-        if named.contains('@') { format!("{}@{}", asset.symbol, self.format_party(&asset.issuer)) } else { named }
+        let asset_name = self.address_book.asset_text(asset);
+        if asset_name.contains('@') {
+            format!("{}@{}", asset.symbol, self.format_party(&asset.issuer))
+        } else {
+            asset_name
+        }
     }
 
     pub(super) fn format_quantity(&self, asset: &AssetType, minor_units: &dyn Display) -> String {
@@ -88,6 +92,9 @@ fn isolate_right_to_left(name: &str) -> String {
     }
 }
 
-pub(super) async fn description(client: &Client, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
+pub(super) async fn fetch_asset_description(
+    client: &Client,
+    asset: &AssetType,
+) -> Result<Option<AssetDescription>, Problem> {
     Ok(holdings::descriptions(client, [*asset].into()).await?.remove(asset))
 }

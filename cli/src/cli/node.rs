@@ -70,21 +70,21 @@ impl NodeArgs {
     ) -> anyhow::Result<ExitCode> {
         role::init_telemetry("node", config.log_format);
         let mut stop_signal = std::pin::pin!(super::signals::stop_requested(self.role.attached));
-        let starting = RunningNode::start_with_delays(config, delays);
+        let start_up = RunningNode::start_with_delays(config, delays);
         let mut node = tokio::select! {
             // Poll the start-up first, so that a wrong key or certificate is reported even if a stop signal is already
             // pending.
             biased;
-            started = starting => started?,
+            started = start_up => started?,
             () = &mut stop_signal => return Ok(ExitCode::SUCCESS),
         };
-        role::print_ready(node.ready(), self.role.ready_json)?;
+        role::print_ready(node.ready_info(), self.role.ready_json)?;
         let failure = loop {
             let failure = tokio::select! {
                 () = &mut stop_signal => return Ok(stop(node).await),
                 failure = node.wait_for_failure() => failure,
             };
-            if !node.replica().integrity().restarts_for_repair(&failure) {
+            if !node.replica().integrity().try_schedule_repair(&failure) {
                 break failure;
             }
             // Restart the node to repair its storage. A stop signal can safely cancel the repair at any point.

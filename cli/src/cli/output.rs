@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ::bench::report::ProofMetrics;
-use ::bench::report::{Latency, Report, Resources};
+use ::bench::report::{Latency, Report, ResourceUsage};
 use ::bench::sustained::SustainedThroughput;
 use anyhow::Context as _;
 use client::party_file::{is_party_file, is_policy_key};
@@ -24,7 +24,7 @@ pub(crate) fn emit_report(report: &Report, file: Option<&Path>, json: bool) -> a
 
 /// Prints the text report for one of several benchmark runs. With `json`, prints nothing, because the final summary
 /// includes every run.
-pub fn print_run(report: &Report, json: bool) {
+pub fn print_run_report(report: &Report, json: bool) {
     if !json {
         print(report);
     }
@@ -54,12 +54,12 @@ pub fn write_html(file: &Path, html: &str) -> anyhow::Result<()> {
 /// # Errors
 /// If the file contains a private key, or cannot be written.
 pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
-    refuse_key_file(file)?;
+    ensure_not_key_file(file)?;
     std::fs::write(file, format!("{text}\n")).with_context(|| format!("writing the report to {}", file.display()))
 }
 
 /// Fails if writing this file would destroy a private key.
-pub(crate) fn refuse_key_file(file: &Path) -> anyhow::Result<()> {
+pub(crate) fn ensure_not_key_file(file: &Path) -> anyhow::Result<()> {
     const KEY_BYTES_MAX: u64 = 64 * 1024;
     let is_small = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() <= KEY_BYTES_MAX);
     let content = is_small.then(|| seams::files::read_text(file).ok()).flatten().unwrap_or_default();
@@ -134,8 +134,12 @@ fn print(report: &Report) {
     for fault in &report.faults {
         print_row("fault", fault.clone());
     }
-    let rejected: Vec<String> = report.rejected.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
-    print_row("rejected", if rejected.is_empty() { "none".to_owned() } else { rejected.join(", ") });
+    let rejection_counts: Vec<String> =
+        report.rejected.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
+    print_row(
+        "rejected",
+        if rejection_counts.is_empty() { "none".to_owned() } else { rejection_counts.join(", ") },
+    );
     print_row("unknown outcomes", report.unknown.to_string());
     if report.audit_skipped {
         print_row("end state", "not audited".to_owned());
@@ -195,7 +199,7 @@ fn print_proofs(proofs: &ProofMetrics) {
     print_row("proved per prover second", format!("{:.0} transactions", proofs.proved_transactions_per_second));
 }
 
-fn print_resources(resources: &Resources) {
+fn print_resources(resources: &ResourceUsage) {
     let role = |(role, micros): (&String, &f64)| format!("{role} {micros:.0} us");
     let cpu: Vec<String> = resources.cpu_micros_per_transaction.iter().map(role).collect();
     print_row("cpu per transaction", cpu.join("   "));

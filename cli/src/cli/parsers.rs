@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Parses a duration such as `90s`, `2min` or `1h 30min`. A number without a unit means seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if let Ok(seconds) = text.parse() {
         return check_duration_limit(Duration::from_secs(seconds));
@@ -24,17 +24,21 @@ pub(super) fn check_duration_limit(time: Duration) -> Result<Duration, String> {
 ///
 /// # Errors
 /// Fails if the text is not a duration, or is ambiguous.
-pub fn expiry(text: &str) -> Result<Duration, String> {
+pub fn parse_expiry(text: &str) -> Result<Duration, String> {
     let seconds = text.trim().parse().map(Duration::from_secs);
     seconds
-        .or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|reason| format!("the duration {reason}")))
+        .or_else(|_no_number| {
+            desk_engine::parse_expiry_duration(text).map_err(|reason| format!("the duration {reason}"))
+        })
         .and_then(check_duration_limit)
 }
 
 /// Returns a parser for a duration in whole seconds, which refuses values outside `range`.
-pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
+pub fn seconds_parser(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| {
-        let time = duration(text)?;
+        let time = parse_duration(text)?;
         match time.as_secs() {
             _ if time.subsec_nanos() != 0 => Err("expected a whole number of seconds".to_owned()),
             seconds if range.contains(&seconds) => Ok(seconds),
@@ -44,7 +48,7 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
 }
 
 /// Parses the address of a node, given as `host:port` or as a URI.
-pub fn address(text: &str) -> Result<String, String> {
+pub fn parse_address(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("an address is missing".to_owned()),
         address if address.contains(|character: char| character.is_whitespace() || character == ';') => {
@@ -69,20 +73,20 @@ mod tests {
     #[test]
     fn durations_are_parsed_with_and_without_a_unit() {
         for (text, expected) in [("10", 10), ("10s", 10), (" 2min ", 120), ("1h 30min", 5_400), ("0", 0)] {
-            assert_eq!(seconds(0..=86_400)(text), Ok(expected), "{text}");
+            assert_eq!(seconds_parser(0..=86_400)(text), Ok(expected), "{text}");
         }
         for text in ["", "soon", "10x", "-5", "1500ms", "2d"] {
-            assert!(seconds(0..=86_400)(text).is_err(), "{text}");
+            assert!(seconds_parser(0..=86_400)(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn an_address_needs_a_port_unless_it_is_a_uri() {
         for text in ["a:1", " 127.0.0.1:7400", "[::1]:7400", "https://a"] {
-            assert_eq!(address(text).as_deref(), Ok(text.trim()), "{text}");
+            assert_eq!(parse_address(text).as_deref(), Ok(text.trim()), "{text}");
         }
         for text in ["", "127.0.0.1", "a:", "a:port", ":7400", "a:0", "a:1 b:2", "a:1;b:2"] {
-            assert!(address(text).is_err(), "{text}");
+            assert!(parse_address(text).is_err(), "{text}");
         }
     }
 }

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 ///
 /// # Panics
 /// Does not panic, because the template is valid.
-pub fn bar(message: &'static str, unit: &'static str) -> ProgressBar {
+pub fn new_bar(message: &'static str, unit: &'static str) -> ProgressBar {
     let template = format!("{{msg}}  {{wide_bar}}  {{human_pos}} of {{human_len}} {unit}, {{eta}} left");
     let style = ProgressStyle::with_template(&template).expect("the template is a constant");
     let bar = ProgressBar::no_length().with_style(style).with_message(message);
@@ -19,8 +19,8 @@ pub fn bar(message: &'static str, unit: &'static str) -> ProgressBar {
 }
 
 /// Returns a progress callback for proof verification, which takes the replayed and the total number of batches.
-pub fn proofs() -> impl Fn(u64, u64) + Sync {
-    let bar = bar("Replaying the evidence and verifying attestations", "batches");
+pub fn proof_verification_callback() -> impl Fn(u64, u64) + Sync {
+    let bar = new_bar("Replaying the evidence and verifying attestations", "batches");
     let last_logged_interval = AtomicU64::new(0);
     move |completed, total| {
         bar.set_length(total);
@@ -34,8 +34,8 @@ pub fn proofs() -> impl Fn(u64, u64) + Sync {
 }
 
 /// Returns a progress callback for a backup task, which takes the processed and the total number of bytes.
-pub fn backup(message: &'static str) -> impl Fn(u64, u64) + Send + Sync {
-    let bar = bar(message, "bytes");
+pub fn backup_callback(message: &'static str) -> impl Fn(u64, u64) + Send + Sync {
+    let bar = new_bar(message, "bytes");
     move |completed, total| {
         bar.set_length(total);
         bar.set_position(completed);
@@ -43,8 +43,8 @@ pub fn backup(message: &'static str) -> impl Fn(u64, u64) + Send + Sync {
 }
 
 /// Returns a progress callback for an audit, which takes the number of outcomes read and the total.
-pub fn audit() -> impl Fn(u64, u64) + Sync {
-    let bar = bar("Auditing the final state against every node's history", "outcomes");
+pub fn audit_callback() -> impl Fn(u64, u64) + Sync {
+    let bar = new_bar("Auditing the final state against every node's history", "outcomes");
     move |completed, total| {
         bar.set_length(total);
         bar.set_position(completed);

@@ -92,10 +92,10 @@ struct ProvedBatch {
     graph: Graph,
     verdict: Verdict,
     statistics: ProofStatistics,
-    patterns: usize,
+    pattern_count: usize,
     solver_results: Vec<TimedQuery>,
     scope: ProofScope,
-    lemmas: usize,
+    lemma_count: usize,
     chunks: Vec<Chunk>,
     attestations: Vec<Numbered>,
 }
@@ -108,7 +108,7 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
     let batch = match arguments.batch {
         Some(batch) => batch,
-        None => latest_with_transactions(&client).await?,
+        None => find_latest_batch_with_transactions(&client).await?,
     };
     let (record, replay) = replay_until_batch(&client, start, batch).await?;
     let attestations = client.attestations_of(batch).await?;
@@ -130,7 +130,7 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
 
 /// Finds the latest batch that contains transactions. A binary search locates the first batch at which the ledger
 /// reached its current transaction count.
-async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
+async fn find_latest_batch_with_transactions(client: &Client) -> anyhow::Result<u64> {
     let newest = client.position(client::Consistency::Linearizable).await?;
     anyhow::ensure!(
         newest.size.get() > 0,
@@ -157,34 +157,37 @@ async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
 
 async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {
     let newest = client.position(client::Consistency::Linearizable).await?.batch;
-    let first = replay.frontier().batch + 1;
+    let first_batch = replay.frontier().batch + 1;
     anyhow::ensure!(
-        first <= newest,
+        first_batch <= newest,
         "the checkpoint already includes the newest batch: repeat this command after the next transaction"
     );
-    if !(first..=newest).contains(&batch) {
-        bail!("batch {batch} cannot be shown: choose one from {first} to {newest}");
+    if !(first_batch..=newest).contains(&batch) {
+        bail!("batch {batch} cannot be shown: choose one from {first_batch} to {newest}");
     }
-    let progress = progress::proofs();
-    let earlier = client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await;
-    if let Err(client::AuditFault::Problem(pruned @ proto::Problem { earliest_batch: Some(_), .. })) = &earlier {
+    let progress = progress::proof_verification_callback();
+    let earlier_batches_result =
+        client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await;
+    if let Err(client::AuditFault::Problem(pruned @ proto::Problem { earliest_batch: Some(_), .. })) =
+        &earlier_batches_result
+    {
         bail!(
-            "{pruned}, so the replay cannot start at batch {first}. Download a recent \
+            "{pruned}, so the replay cannot start at batch {first_batch}. Download a recent \
              checkpoint with `curl -o checkpoint http://PROVER:7680/v1/replay-copy`, and pass `--replay-copy checkpoint` to \
              show any later batch. To verify earlier batches, see `seriatim verify ledger --help`"
         );
     }
-    let earlier = earlier?;
-    let (record, discrepancies) = client.compared_next_batch(&replay).await?;
+    let earlier_batches_result = earlier_batches_result?;
+    let (record, discrepancies) = client.cross_check_next_batch(&replay).await?;
     progress(batch, batch);
-    earlier.iter().chain(&discrepancies).for_each(|discrepancy| eprintln!("warning: {discrepancy}"));
+    earlier_batches_result.iter().chain(&discrepancies).for_each(|discrepancy| eprintln!("warning: {discrepancy}"));
     Ok((record, replay))
 }
 
 fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory)
         .with_context(|| format!("cannot create the directory {}", directory.display()))?;
-    let bar = progress::bar("Exporting the batch", "obligations");
+    let bar = progress::new_bar("Exporting the batch", "obligations");
     let progress = |_, total: usize| {
         bar.set_length(total.try_into().unwrap_or(u64::MAX));
         bar.inc(1);
@@ -201,15 +204,15 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
 }
 
 fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -> anyhow::Result<ProvedBatch> {
-    let testimony = BatchClaims::from_record(&record)?;
-    let unsplit = collect::chunks_with_limit(&testimony, &replay, usize::MAX);
+    let batch_claims = BatchClaims::from_record(&record)?;
+    let unsplit = collect::chunks_with_limit(&batch_claims, &replay, usize::MAX);
     let [unsplit] = unsplit.as_slice() else { bail!("the batch's transactions are not contiguous") };
     let graph = Graph::from_chunk(unsplit)
         .map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
-    let chunks: Vec<Chunk> = collect::chunks(&testimony, &replay);
+    let chunks: Vec<Chunk> = collect::chunks(&batch_claims, &replay);
     let (scope, lemmas) =
         (ProofScope::from_chunks(&[unsplit])?, prover::lemmas::prove_once().map_err(anyhow::Error::msg)?);
-    let ProofReport { verdict, statistics, patterns, queries: solver_results, .. } =
+    let ProofReport { verdict, statistics, pattern_digests: patterns, queries: solver_results, .. } =
         Prover::new(ProverSettings::default()).check_batch(&Vec::from_iter(&chunks), &mut replay);
     let patterns = patterns.len();
     Ok(ProvedBatch {
@@ -217,10 +220,10 @@ fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -
         graph,
         verdict,
         statistics,
-        patterns,
+        pattern_count: patterns,
         solver_results,
         scope,
-        lemmas,
+        lemma_count: lemmas,
         chunks,
         attestations,
     })
@@ -228,7 +231,14 @@ fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -
 
 /// Describes each property that Z3 has proved about the batch.
 fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) -> Vec<String> {
-    let ProofScope { outputs, shared_outputs, terms_and_notes, groups, signed_heads, commands } = *scope;
+    let ProofScope {
+        output_count: outputs,
+        shared_output_count: shared_outputs,
+        terms_and_note_count: terms_and_notes,
+        group_count: groups,
+        signed_head_count: signed_heads,
+        command_count: commands,
+    } = *scope;
     let transactions = graph.nodes.len();
     let statements = [
         (
@@ -274,23 +284,25 @@ fn component_sizes(graph: &Graph) -> BTreeMap<usize, usize> {
 }
 
 fn to_json(proved_batch: &ProvedBatch) -> Value {
-    let ProvedBatch { record, graph, verdict, statistics, patterns, solver_results, attestations, .. } = proved_batch;
+    let ProvedBatch {
+        record, graph, verdict, statistics, pattern_count: patterns, solver_results, attestations, ..
+    } = proved_batch;
     let sequence = |index: &usize| graph.nodes.get(*index).map(|node| node.sequence.get());
     json!({
         "batch": record.head.batch,
         "head": json::head(&record.head),
-        "configuration": record.change.as_ref().map(describe),
+        "configuration": record.change.as_ref().map(describe_configuration_change),
         "transactions": graph.nodes.len(),
-        "rejected": graph.nodes.iter().filter(|node| node.rejected.is_some()).count(),
+        "rejected": graph.nodes.iter().filter(|node| node.rejection_name.is_some()).count(),
         "conflicts": {
-            "read_after_write": graph.count(ConflictKind::ReadAfterWrite),
-            "write_after_write": graph.count(ConflictKind::WriteAfterWrite),
-            "write_after_read": graph.count(ConflictKind::WriteAfterRead),
+            "read_after_write": graph.conflict_count(ConflictKind::ReadAfterWrite),
+            "write_after_write": graph.conflict_count(ConflictKind::WriteAfterWrite),
+            "write_after_read": graph.conflict_count(ConflictKind::WriteAfterRead),
         },
-        "levels": graph.levels,
+        "levels": graph.level_count,
         "width": graph.width,
         "critical_path": graph.critical_path.iter().filter_map(sequence).collect::<Vec<_>>(),
-        "components": graph.components,
+        "components": graph.component_count,
         "component_sizes": component_sizes(graph).iter().map(|(size, count)| json!({ "transactions": size, "count": count })).collect::<Vec<_>>(),
         "windows": statistics.windows,
         "patterns": patterns,
@@ -301,7 +313,7 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
         "total_us": statistics.total_us,
         "answers": solver_results.iter().map(solver_result_json).collect::<Vec<_>>(),
         "encoder": ENCODER_VERSION,
-        "lemmas": proved_batch.lemmas,
+        "lemmas": proved_batch.lemma_count,
         "proved": proved_statements(proved_batch),
         "verdict": verdict_name(verdict),
         "why": (!verdict.is_proved()).then(|| verdict.to_string()),
@@ -311,15 +323,15 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
 
 fn solver_result_json(result: &TimedQuery) -> Value {
     json!({
-        "pattern": result.pattern.to_string(),
-        "transactions": result.transactions,
-        "audit": result.audit,
-        "proved": result.proved,
-        "us": micros(result),
+        "pattern": result.pattern_digest.to_string(),
+        "transactions": result.transaction_count,
+        "audit": result.is_audit,
+        "proved": result.is_proved,
+        "us": query_duration_micros(result),
     })
 }
 
-fn micros(result: &TimedQuery) -> u64 {
+fn query_duration_micros(result: &TimedQuery) -> u64 {
     saturating::micros(result.duration)
 }
 
@@ -331,38 +343,40 @@ fn solver_time_summary(solver_results: &[TimedQuery]) -> Option<String> {
     Some(format!(
         "{} by Z3, median {} us; the slowest took {} us, for pattern {} of {} transactions",
         solver_results.len(),
-        micros(middle),
-        micros(slowest),
-        slowest.pattern,
-        slowest.transactions
+        query_duration_micros(middle),
+        query_duration_micros(slowest),
+        slowest.pattern_digest,
+        slowest.transaction_count
     ))
 }
 
 fn print(proved_batch: &ProvedBatch) {
-    let ProvedBatch { record, graph, verdict, statistics, patterns, solver_results, attestations, .. } = proved_batch;
+    let ProvedBatch {
+        record, graph, verdict, statistics, pattern_count: patterns, solver_results, attestations, ..
+    } = proved_batch;
     let line = |name: &str, value: String| println!("  {name:<22} {value}");
     println!("batch {}  {}", record.head.batch, verdict_name(verdict));
-    let rejected: Vec<_> = graph.nodes.iter().filter(|node| node.rejected.is_some()).collect();
-    line("transactions", format!("{}, {} of them rejected", graph.nodes.len(), rejected.len()));
+    let rejected_transactions: Vec<_> = graph.nodes.iter().filter(|node| node.rejection_name.is_some()).collect();
+    line("transactions", format!("{}, {} of them rejected", graph.nodes.len(), rejected_transactions.len()));
     if let Some(change) = &record.change {
-        line("configuration", describe(change));
+        line("configuration", describe_configuration_change(change));
     }
     line(
         "conflicts",
         format!(
             "{} read after write, {} write after write, {} write after read",
-            graph.count(ConflictKind::ReadAfterWrite),
-            graph.count(ConflictKind::WriteAfterWrite),
-            graph.count(ConflictKind::WriteAfterRead)
+            graph.conflict_count(ConflictKind::ReadAfterWrite),
+            graph.conflict_count(ConflictKind::WriteAfterWrite),
+            graph.conflict_count(ConflictKind::WriteAfterRead)
         ),
     );
-    line("parallel", format!("{} levels, the largest has {} transactions", graph.levels, graph.width));
+    line("parallel", format!("{} levels, the largest has {} transactions", graph.level_count, graph.width));
     let path = graph.critical_path.iter().filter_map(|index| graph.nodes.get(*index)).take(PRINTED_TRANSACTIONS_MAX);
     let path: Vec<String> = path.map(|node| node.sequence.to_string()).collect();
     let ellipsis = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
     line("critical path", format!("{} long: {}{ellipsis}", graph.critical_path.len(), path.join(" ▸ ")));
     let sizes: Vec<String> = component_sizes(graph).iter().map(|(size, count)| format!("{count} of {size}")).collect();
-    line("components", format!("{} (transactions: {})", graph.components, sizes.join(", ")));
+    line("components", format!("{} (transactions: {})", graph.component_count, sizes.join(", ")));
     line(
         "patterns",
         format!(
@@ -380,18 +394,18 @@ fn print(proved_batch: &ProvedBatch) {
     if let Some(times) = solver_time_summary(solver_results) {
         line("answers", times);
     }
-    for node in rejected.iter().take(PRINTED_TRANSACTIONS_MAX) {
-        let winner = node.lost_to.map_or_else(String::new, |winner| format!(", lost to {winner}"));
+    for node in rejected_transactions.iter().take(PRINTED_TRANSACTIONS_MAX) {
+        let winner = node.conflict_winner.map_or_else(String::new, |winner| format!(", lost to {winner}"));
         line(
             "rejected",
-            format!("{} {} ({}{winner})", node.sequence, node.transaction, node.rejected.unwrap_or("")),
+            format!("{} {} ({}{winner})", node.sequence, node.transaction, node.rejection_name.unwrap_or("")),
         );
     }
     for (number, statement) in proved_statements(proved_batch).into_iter().enumerate() {
         line(if number == 0 { "Z3 proved" } else { "" }, statement);
     }
     if verdict.is_proved() {
-        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", proved_batch.lemmas));
+        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", proved_batch.lemma_count));
         line(
             "replay checked",
             "every rule, including signatures, the state before the batch and the Merkle root".to_owned(),
@@ -419,9 +433,9 @@ fn print(proved_batch: &ProvedBatch) {
     }
 }
 
-fn describe(change: &ConfigurationChange) -> String {
+fn describe_configuration_change(change: &ConfigurationChange) -> String {
     let decoded = DecodedChange::decode_with_newest_protocol(change);
-    if let DecodedChange::Signed(signed) = &decoded {
+    if let DecodedChange::GovernorSigned(signed) = &decoded {
         let signers: Vec<String> = signed.signatures.keys().map(ToString::to_string).collect();
         return format!(
             "{}; signed by {}",

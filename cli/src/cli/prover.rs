@@ -12,11 +12,11 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use checker::archive::RECENT_ROWS;
+use checker::archive::ARCHIVE_THRESHOLD_ROWS;
 use clap::Args;
 use client::Access;
 use ledger::ClusterId;
-use prover::attester::{Archiving, Attester, AttesterDependencies, AttesterOptions};
+use prover::attester::{Attester, AttesterDependencies, AttesterOptions, ReplayArchiveOptions};
 use serde_json::json;
 use service::health::{HealthMonitor, ProcessHealth};
 use service::http::HttpServer;
@@ -27,8 +27,8 @@ use super::role::{self, RoleArgs};
 use archive::{ArchiveAccess, LazyArchive};
 use metrics::ProverMetrics;
 use peer::PeerProver;
+use report::ProverStatusReporter;
 pub(super) use report::REPORT_AGE_MAX;
-use report::Reporter;
 use settings::{ProverConfig, ProverConfigSettings};
 
 /// Run a prover, which proves every batch and submits attestations to the ledger.
@@ -57,14 +57,14 @@ pub(super) struct ProverArgs {
     role: RoleArgs<ProverConfigSettings>,
 }
 
-fn dependencies(
+fn build_attester_dependencies(
     nodes: &Access,
     peers: &[PeerProver],
     archive: Option<&ArchiveAccess>,
 ) -> anyhow::Result<AttesterDependencies> {
     let mut dependencies = AttesterDependencies::for_nodes(nodes)?;
     for peer in peers {
-        dependencies.peers.push(Arc::new(peer.clone()));
+        dependencies.checkpoint_sources.push(Arc::new(peer.clone()));
     }
     if let Some(access) = archive {
         dependencies.archive = Some(Arc::new(LazyArchive::new(access.clone())));
@@ -77,19 +77,20 @@ impl ProverArgs {
         let Some(config) = self.role.config::<ProverConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::init_telemetry("prover", config.log_format);
         let stop_signal = super::signals::stop_requested(self.role.attached);
-        let key = key::prover_key(&config)?;
+        let key = key::load_or_create_prover_key(&config)?;
         let tls = load_tls_identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
         let addresses = config.nodes.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
         let nodes = Access { addresses, tls: tls.clone() };
         let mut options =
             AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir.clone());
-        options.interval = config.attest_interval;
+        options.attestation_interval = config.attest_interval;
         options.initial_checkpoint = config.initial_checkpoint;
-        options.archiving = Some(Archiving { open: state::open_archive, recent_rows: RECENT_ROWS });
-        options.predecessor = config.previous_key;
-        options.workers = config.workers;
+        options.replay_archive_options =
+            Some(ReplayArchiveOptions { open: state::open_archive, recent_row_count: ARCHIVE_THRESHOLD_ROWS });
+        options.previous_key = config.previous_key;
+        options.worker_count = config.worker_count;
         let peers: Vec<_> = config.peers.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
-        let dependencies = dependencies(&nodes, &peers, config.archive.as_ref())?;
+        let dependencies = build_attester_dependencies(&nodes, &peers, config.archive.as_ref())?;
         let lemmas = tokio::task::spawn_blocking(prover::lemmas::prove_once).await?.map_err(anyhow::Error::msg)?;
         tracing::info!(lemmas, encoder = prover::ENCODER_VERSION, "proved the lemmas");
         let prover = Arc::new(Attester::start(options, dependencies.clone())?);
@@ -111,7 +112,7 @@ impl ProverArgs {
         let status = http::status_router(config.cluster.clone(), key.party(), metrics.clone());
         let router = http::router(metrics, checkpoints, ledger.clone(), health.clone(), status);
         let http_server = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
-        let reporter = Reporter {
+        let reporter = ProverStatusReporter {
             cluster: config.cluster.clone(),
             key: key.party(),
             nodes: dependencies.nodes,

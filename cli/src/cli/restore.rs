@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ::node::backup::{Backup, BackupFault, RestoreSummary, Successor, restore};
+use ::node::backup::{Backup, BackupFault, RestoreSummary, RestoreTarget, restore};
 use clap::Args;
 use seams::Address;
 use seams::shell;
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::backups::{RecoveryArguments, backup_error, format_log_time};
 use super::progress;
 
-const NO_HOLD_WARNING: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
+const REVOKED_KEYS_WARNING: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
     start this node: empty its data directory, and restore again with --hold";
 
 /// Restore a ledger from a backup onto the first node of a new cluster
@@ -59,17 +59,21 @@ pub(crate) struct RestoreArguments {
 
 pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
     let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, hold, json: as_json } = arguments;
-    let successor = Successor { node: id, address: Address::new(advertise), data_dir, hold };
+    let successor = RestoreTarget { node: id, address: Address::new(advertise), data_dir, force_restore_hold: hold };
     let (backup, pin) = recovery.open(&directory).await.map_err(|fault| backup_error(fault, as_json))?;
-    let restoring = tokio::task::spawn_blocking(move || {
-        let restoring = restore_ledger(backup, &cluster, &successor);
-        restoring.map(|(backup, restored)| (backup, restored, successor))
+    let restore_attempt = tokio::task::spawn_blocking(move || {
+        let restore_attempt = restore_ledger(backup, &cluster, &successor);
+        restore_attempt.map(|(backup, restored)| (backup, restored, successor))
     });
-    let (backup, restored, successor) = restoring.await?.map_err(|fault| backup_error(fault, as_json))?;
+    let (backup, restored, successor) = restore_attempt.await?.map_err(|fault| backup_error(fault, as_json))?;
     pin.release().await;
     let head = &restored.contents.head;
     let warnings = Vec::from_iter(
-        restored.lost_changes.warning().into_iter().chain((!restored.is_held).then(|| NO_HOLD_WARNING.to_owned())),
+        restored
+            .lost_policy_changes
+            .warning()
+            .into_iter()
+            .chain((!restored.has_restore_hold).then(|| REVOKED_KEYS_WARNING.to_owned())),
     );
     if as_json {
         let view = json!({
@@ -78,11 +82,11 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             "data_dir": successor.data_dir.display().to_string(),
             "cluster": backup.manifest().cluster(),
             "head": json::head(head),
-            "live_outputs": restored.contents.unspent_outputs,
+            "live_outputs": restored.contents.unspent_output_count,
             "state": restored.contents.state_hash.map(|state| state.to_string()),
-            "log_index": restored.index,
-            "held": restored.is_held,
-            "lost_policy_changes": restored.lost_changes.changes.len(),
+            "log_index": restored.last_raft_index,
+            "held": restored.has_restore_hold,
+            "lost_policy_changes": restored.lost_policy_changes.changes.len(),
             "warnings": warnings,
         });
         println!("{view:#}");
@@ -103,7 +107,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         size = head.size,
         batch = head.batch,
         hash = head.hash(),
-        live = restored.contents.unspent_outputs,
+        live = restored.contents.unspent_output_count,
         address = successor.address,
     );
     if let Some(state) = restored.contents.state_hash {
@@ -118,13 +122,13 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             address = successor.address,
         );
     }
-    if restored.is_held {
+    if restored.has_restore_hold {
         println!(
             "the cluster is HELD closed, because a restore can revive revoked keys (later policy changes found: {}). Once \
              it runs, relay the lost changes and open it:\n  \
              seriatim admin reapply [--repository LOCATION] [PARTY-FILE…] --endpoint {address}\n  \
              seriatim admin resume --endpoint {address}",
-            restored.lost_changes.changes.len(),
+            restored.lost_policy_changes.changes.len(),
             address = successor.address,
         );
     }
@@ -135,10 +139,10 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
 fn restore_ledger(
     backup: Backup,
     cluster: &str,
-    successor: &Successor,
+    successor: &RestoreTarget,
 ) -> Result<(Backup, RestoreSummary), BackupFault> {
     backup.require_ledger(cluster)?;
-    let progress = progress::backup("Restoring a backup");
+    let progress = progress::backup_callback("Restoring a backup");
     let restored = restore(&backup, successor, &progress)?;
     Ok((backup, restored))
 }

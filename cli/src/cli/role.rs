@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use ::node::roles::Ready;
+use ::node::roles::ReadyInfo;
 use clap::Args;
 use service::settings::{ConfigFault, LogFormat, Settings, read_file};
 use service::telemetry;
@@ -54,8 +54,8 @@ pub(super) fn init_telemetry(role: &str, log_format: LogFormat) {
 }
 
 /// Logs the process's addresses, and optionally prints them as JSON on standard output for scripts.
-pub(super) fn print_ready(ready: &Ready, as_json: bool) -> anyhow::Result<()> {
-    let Ready { role, grpc, http, advertise, key, .. } = ready;
+pub(super) fn print_ready(ready: &ReadyInfo, as_json: bool) -> anyhow::Result<()> {
+    let ReadyInfo { role, grpc, http, advertise, key, .. } = ready;
     tracing::info!(%role, %grpc, %http, %advertise, %key, "serving");
     if as_json {
         // Flush the log first, because a script that waits for the JSON line may read the log next.

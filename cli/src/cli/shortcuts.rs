@@ -56,11 +56,11 @@ pub(crate) fn expand_shortcut(arguments: &[OsString]) -> Vec<OsString> {
         _ => None,
     };
     let Some((first, last, target)) = shortcut else { return arguments.to_vec() };
-    let mut expanded = arguments[..first].to_vec();
-    expanded.extend(target.iter().map(OsString::from));
-    expanded.extend_from_slice(&arguments[first + 1..last.max(first + 1)]);
-    expanded.extend_from_slice(&arguments[last + 1..]);
-    expanded
+    let mut expanded_arguments = arguments[..first].to_vec();
+    expanded_arguments.extend(target.iter().map(OsString::from));
+    expanded_arguments.extend_from_slice(&arguments[first + 1..last.max(first + 1)]);
+    expanded_arguments.extend_from_slice(&arguments[last + 1..]);
+    expanded_arguments
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub(crate) struct SupportArguments {
     #[arg(long, value_name = "FILE", default_value = "seriatim-support.tar.gz")]
     out: PathBuf,
     /// HTTP address of a validator or prover, to include its metrics; repeat for several. Nodes are found automatically
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::parsers::address, value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::parsers::parse_address, value_delimiter = ',')]
     http: Vec<String>,
     /// Settings file of a process; repeat for several
     #[arg(long, value_name = "FILE")]
@@ -83,7 +83,7 @@ pub(crate) struct SupportArguments {
 #[derive(Debug, Default)]
 struct SupportFiles {
     contents: BTreeMap<String, String>,
-    missing: BTreeMap<String, String>,
+    errors_by_file_name: BTreeMap<String, String>,
 }
 
 impl SupportFiles {
@@ -94,21 +94,24 @@ impl SupportFiles {
     fn add(&mut self, name: impl Into<String>, content: anyhow::Result<String>) {
         match content {
             Ok(content) => drop(self.contents.insert(name.into(), content)),
-            Err(reason) => drop(self.missing.insert(name.into(), format!("{reason:#}"))),
+            Err(reason) => drop(self.errors_by_file_name.insert(name.into(), format!("{reason:#}"))),
         }
     }
 }
 
 pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode> {
-    let identity = arguments.endpoints.tls.trust_only()?;
+    let identity = arguments.endpoints.tls.anonymous_identity()?;
     let status = admin::status_json(&arguments.endpoints).await.map_err(|problem| anyhow!("{problem}"));
-    let parts = gather(&arguments, status, identity.as_ref()).await;
+    let parts = collect_support_files(&arguments, status, identity.as_ref()).await;
     let (out, files) = (arguments.out.display(), parts.contents.len());
     write_archive(&arguments.out, &parts.contents).with_context(|| format!("{out} cannot be written"))?;
     let message = if arguments.json {
-        format!("{:#}", json!({ "file": arguments.out, "files": parts.names(), "missing": parts.missing }))
+        format!(
+            "{:#}",
+            json!({ "file": arguments.out, "files": parts.names(), "missing": parts.errors_by_file_name })
+        )
     } else {
-        let missing = parts.missing.iter().map(|(name, reason)| format!("\n  missing: {name}: {reason}"));
+        let missing = parts.errors_by_file_name.iter().map(|(name, reason)| format!("\n  missing: {name}: {reason}"));
         format!("{out}: {files} files{}", missing.collect::<String>())
     };
     if arguments.out == Path::new(STANDARD_OUTPUT) {
@@ -120,16 +123,17 @@ pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode>
 }
 
 /// Collects the files of the support bundle, with all secrets redacted.
-async fn gather(
+async fn collect_support_files(
     arguments: &SupportArguments,
     status: anyhow::Result<Value>,
     identity: Option<&TlsIdentity>,
 ) -> SupportFiles {
     let settings: Vec<anyhow::Result<String>> = arguments.config.iter().map(|file| read(file)).collect();
-    let named = settings.iter().filter_map(|text| text.as_deref().ok()).flat_map(key_files);
+    let configured_key_files = settings.iter().filter_map(|text| text.as_deref().ok()).flat_map(key_files);
     let explicit_key_files = arguments.key_file.iter().map(PathBuf::as_path).chain(arguments.endpoints.tls.key_file());
-    let secrets =
-        Secrets::from_files(explicit_key_files.map(Path::to_owned).chain(named).chain(environment_key_files()));
+    let secrets = Secrets::from_files(
+        explicit_key_files.map(Path::to_owned).chain(configured_key_files).chain(environment_key_files()),
+    );
 
     let mut parts = SupportFiles::default();
     let nodes = status.as_ref().map(http_addresses).unwrap_or_default();
@@ -137,8 +141,9 @@ async fn gather(
     // Skip TLS host name verification for validators and provers, because they may run at any address.
     let by_role = identity.map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let targets = nodes.iter().map(|address| (address, by_name)).chain(arguments.http.iter().map(|it| (it, by_role)));
-    let fetched = targets.map(|(address, trust)| async move { (address, fetch_metrics(trust, address).await) });
-    for (address, text) in join_all(fetched).await {
+    let metrics_requests =
+        targets.map(|(address, trust)| async move { (address, fetch_metrics(trust, address).await) });
+    for (address, text) in join_all(metrics_requests).await {
         parts.add(format!("metrics/{}.txt", safe_file_name(address)), text.map(|text| secrets.redact(&text)));
     }
     parts.add("status.json", status.map(|status| secrets.redact(&format!("{status:#}"))));
@@ -149,9 +154,9 @@ async fn gather(
         );
     }
     for (position, file) in arguments.log.iter().enumerate() {
-        parts.add(numbered_file_name("logs", position, file), tail(file).map(|text| secrets.redact(&text)));
+        parts.add(numbered_file_name("logs", position, file), read_log_tail(file).map(|text| secrets.redact(&text)));
     }
-    parts.add("environment.txt", Ok(secrets.redact(&redact_settings(&environment()))));
+    parts.add("environment.txt", Ok(secrets.redact(&redact_settings(&format_environment_variables()))));
     let about = bundle_metadata(&parts);
     parts.add("about.json", Ok(secrets.redact(&format!("{about:#}"))));
     parts
@@ -162,7 +167,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 /// Reads at most the last `LOG_BYTES_MAX` bytes of a log file, starting at a line boundary.
-fn tail(file: &Path) -> anyhow::Result<String> {
+fn read_log_tail(file: &Path) -> anyhow::Result<String> {
     let read = || -> io::Result<Vec<u8>> {
         let mut log = File::open(file)?;
         let from = log.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
@@ -197,7 +202,7 @@ async fn fetch_metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-fn environment() -> String {
+fn format_environment_variables() -> String {
     let is_included = |name: &str| ENVIRONMENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().replace('\n', " ")));
@@ -217,7 +222,7 @@ fn bundle_metadata(parts: &SupportFiles) -> Value {
         "processor": std::env::consts::ARCH,
         "kernel": system("/proc/sys/kernel/osrelease"),
         "files": parts.names(),
-        "missing": parts.missing,
+        "missing": parts.errors_by_file_name,
     })
 }
 
@@ -229,8 +234,8 @@ fn numbered_file_name(directory: &str, position: usize, file: &Path) -> String {
 }
 
 fn safe_file_name(name: &str) -> String {
-    let allowed = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
-    name.chars().map(|letter| if allowed(letter) { letter } else { '_' }).collect()
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
+    name.chars().map(|letter| if is_allowed(letter) { letter } else { '_' }).collect()
 }
 
 /// Writes the support bundle to a new file that only this user can read, or to standard output.
@@ -258,8 +263,8 @@ fn write_archive_to<W: Write>(out: W, parts: &BTreeMap<String, String>) -> io::R
 fn key_files(settings: &str) -> Vec<PathBuf> {
     let Ok(settings) = settings.parse::<toml::Table>() else { return Vec::new() };
     let paths = |ending: &'static str| {
-        let named = settings.iter().filter(move |(name, _)| name.replace('-', "_").ends_with(ending));
-        named.filter_map(|(_, value)| value.as_str().map(PathBuf::from)).collect::<Vec<_>>()
+        let matching_settings = settings.iter().filter(move |(name, _)| name.replace('-', "_").ends_with(ending));
+        matching_settings.filter_map(|(_, value)| value.as_str().map(PathBuf::from)).collect::<Vec<_>>()
     };
     let defaults = paths("data_dir").into_iter().flat_map(|directory| default_key_files(&directory));
     paths("key_file").into_iter().chain(paths("tls_key")).chain(defaults).collect()
@@ -297,13 +302,13 @@ impl Secrets {
 
     /// Redacts the known secrets, and lines that look like a private key.
     fn redact(&self, text: &str) -> String {
-        let known = self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED));
+        let without_known_secrets = self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED));
         let mut within_key = false;
-        let mut redacted = String::with_capacity(known.len());
-        for line in known.lines() {
+        let mut redacted = String::with_capacity(without_known_secrets.len());
+        for line in without_known_secrets.lines() {
             let begins = line.contains("-----BEGIN") && line.contains("PRIVATE KEY");
             let ends = line.contains("-----END");
-            let is_secret = within_key || begins || is_key(line.trim());
+            let is_secret = within_key || begins || looks_like_private_key(line.trim());
             within_key = (within_key || begins) && !ends;
             redacted.push_str(if is_secret { REDACTED } else { line });
             redacted.push('\n');
@@ -313,7 +318,7 @@ impl Secrets {
 }
 
 /// Whether a line looks like a private key.
-fn is_key(line: &str) -> bool {
+fn looks_like_private_key(line: &str) -> bool {
     line.len() == KEY_DIGITS && line.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -13,7 +13,7 @@ use ledger::{Head, SignedHead};
 use serde_json::{Value, json};
 
 use super::backups::{ArchiveSource, format_log_time};
-use super::endpoints::{Endpoints, NamedEndpoints};
+use super::endpoints::{Endpoints, EndpointsWithLedgerName};
 
 /// The default name of a trust file.
 pub(super) const TRUST_FILE: &str = "trust.toml";
@@ -44,7 +44,7 @@ enum TrustCommand {
     /// Create a trust file from the keys that the nodes report
     Init {
         #[command(flatten)]
-        endpoints: NamedEndpoints,
+        endpoints: EndpointsWithLedgerName,
         /// Fail unless the ledger has this fingerprint. An earlier fingerprint is accepted if the governors have signed
         /// every change since
         #[arg(long, value_name = "DIGITS")]
@@ -121,7 +121,7 @@ pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
         (view["differences"], view["found_fingerprint"]) = (json!(differences), json!(found.to_string()));
     }
     if let Some(TrustFault::Conflict(conflict)) = fault.downcast_ref() {
-        view["conflict"] = conflict_view(conflict);
+        view["conflict"] = head_conflict_json(conflict);
     }
     println!("{view:#}");
 }
@@ -135,7 +135,7 @@ async fn init(
     let trust = with_waiting_notice(Trust::fetch(&endpoints.client()?.connect()?, expected)).await?;
     let file = TrustFile::create(path, trust)?;
     if as_json {
-        let mut view = trust_file_view(&file);
+        let mut view = trust_file_json(&file);
         view["fingerprint_checked"] = json!(expected.is_some());
         println!("{view:#}");
         return Ok(());
@@ -163,14 +163,14 @@ fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::
     let trust = file.trust();
     let conflict = trust.conflict().map(|conflict| TrustFault::Conflict(Box::new(conflict.clone())).to_string());
     let fault = conflict.or_else(|| {
-        let other = expected.filter(|expected| *expected != trust.fingerprint())?;
+        let mismatched_fingerprint = expected.filter(|expected| *expected != trust.fingerprint())?;
         Some(format!(
-            "the fingerprint is not {other}. Run `seriatim trust update` on both trust files. If the \
+            "the fingerprint is not {mismatched_fingerprint}. Run `seriatim trust update` on both trust files. If the \
              fingerprints still differ, the files trust different keys"
         ))
     });
     if as_json {
-        let mut view = trust_file_view(&file);
+        let mut view = trust_file_json(&file);
         (view["valid"], view["fault"]) = (json!(fault.is_none()), json!(fault));
         println!("{view:#}");
     } else {
@@ -192,13 +192,13 @@ async fn update(
     let update = with_waiting_notice(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));
     if as_json {
-        let mut view = trust_file_view(&file);
-        view["update"] = update_view(&update);
+        let mut view = trust_file_json(&file);
+        view["update"] = trust_update_json(&update);
         println!("{view:#}");
         return Ok(());
     }
     let trust = file.trust();
-    update_lines(&update, trust).iter().for_each(|line| println!("{line}"));
+    format_trust_update(&update, trust).iter().for_each(|line| println!("{line}"));
     println!(
         "fingerprint: {}{}",
         trust.fingerprint(),
@@ -211,7 +211,7 @@ async fn update(
 }
 
 /// Formats the result of a trust file update as lines of text.
-pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
+pub(super) fn format_trust_update(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
     let (previous, newest) = (update.previous.batch, trust.newest().head.batch);
     let mut lines = vec![match update.continuity {
         Continuity::Proved => {
@@ -251,7 +251,7 @@ pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
     lines
 }
 
-pub(super) fn update_view(update: &TrustUpdate) -> Value {
+pub(super) fn trust_update_json(update: &TrustUpdate) -> Value {
     let (continuity, restored_to) = match update.continuity {
         Continuity::Proved => ("proved", None),
         Continuity::Restored(batch) => ("restored", Some(batch)),
@@ -332,10 +332,10 @@ fn describe_trust(trust: &Trust) -> String {
     rows.iter().map(|(name, text)| format!("{name:<12} {text}")).collect::<Vec<_>>().join("\n")
 }
 
-fn trust_file_view(file: &TrustFile) -> Value {
+fn trust_file_json(file: &TrustFile) -> Value {
     let trust = file.trust();
     let quorum = |it: &Quorum| json!({ "required": it.required, "keys": it.keys.iter().map(ToString::to_string).collect::<Value>() });
-    let retired =
+    let retired_keys_json =
         |(nodes, provers, epoch)| json!({ "last_epoch": epoch, "nodes": quorum(nodes), "provers": quorum(provers) });
     json!({
         "valid": true,
@@ -347,19 +347,19 @@ fn trust_file_view(file: &TrustFile) -> Value {
         "nodes": quorum(&trust.keys().nodes),
         "provers": quorum(&trust.keys().provers),
         "changes": trust.changes(),
-        "retired": trust.retired().map(retired).collect::<Value>(),
-        "newest_head": head_view(trust.newest()),
-        "uncompared_heads": trust.uncompared().iter().map(head_view).collect::<Value>(),
-        "conflict": trust.conflict().map(conflict_view),
-        "past_conflicts": trust.past_conflicts().iter().map(conflict_view).collect::<Value>(),
+        "retired": trust.retired().map(retired_keys_json).collect::<Value>(),
+        "newest_head": signed_head_json(trust.newest()),
+        "uncompared_heads": trust.uncompared().iter().map(signed_head_json).collect::<Value>(),
+        "conflict": trust.conflict().map(head_conflict_json),
+        "past_conflicts": trust.past_conflicts().iter().map(head_conflict_json).collect::<Value>(),
     })
 }
 
-fn head_view(signed: &SignedHead) -> Value {
+fn signed_head_json(signed: &SignedHead) -> Value {
     let signers: Value = signed.signatures.iter().map(|signature| signature.node.to_string()).collect();
     json!({ "head": json::head(&signed.head), "signers": signers, "canonical": hex::encode(canonical_bytes(signed)) })
 }
 
-fn conflict_view(conflict: &HeadConflict) -> Value {
-    json!({ "summary": conflict.to_string(), "known": head_view(&conflict.known), "found": head_view(&conflict.found) })
+fn head_conflict_json(conflict: &HeadConflict) -> Value {
+    json!({ "summary": conflict.to_string(), "known": signed_head_json(&conflict.known), "found": signed_head_json(&conflict.found) })
 }

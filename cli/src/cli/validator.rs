@@ -32,7 +32,7 @@ impl ValidatorArgs {
         role::init_telemetry("validator", config.log_format);
         let stop_signal = super::signals::stop_requested(self.role.attached);
         let validator = RunningValidator::start(config).await?;
-        role::print_ready(validator.ready(), self.role.ready_json)?;
+        role::print_ready(validator.ready_info(), self.role.ready_json)?;
         stop_signal.await;
         validator.stop().await;
         tracing::info!("stopped");

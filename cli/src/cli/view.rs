@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use ::bench::meter::Meter;
 use borsh::BorshDeserialize;
 use client::Access;
-use launcher::{NodeView, fetch_statuses};
+use launcher::{PolledNodeStatus, fetch_statuses};
 use ledger::Head;
 use seams::saturating;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
@@ -35,11 +35,12 @@ pub(super) async fn draw_with_footer(footer: String, nodes: Access, meter: Arc<M
     loop {
         ticks.tick().await;
         let views = fetch_statuses(&nodes).await;
-        let size = views.iter().filter_map(head_of).map(|head| head.size.get()).max().unwrap_or_default();
-        let settled = meter.settlements.load(Ordering::Relaxed);
+        let size = views.iter().filter_map(decode_node_head).map(|head| head.size.get()).max().unwrap_or_default();
+        let settlement_count = meter.settlement_count.load(Ordering::Relaxed);
         let seconds = previous.0.elapsed().as_secs_f64().max(0.001);
-        let rates = (rate(size, previous.1, seconds), rate(settled, previous.2, seconds));
-        previous = (Instant::now(), size, settled);
+        let rates =
+            (rate_per_second(size, previous.1, seconds), rate_per_second(settlement_count, previous.2, seconds));
+        previous = (Instant::now(), size, settlement_count);
         let frame = render_frame(&views, size, rates, &meter, started.elapsed(), run_duration) + &footer;
         let cursor_up = if lines_drawn > 0 { format!("\x1b[{lines_drawn}A") } else { String::new() };
         lines_drawn = frame.lines().count();
@@ -56,16 +57,16 @@ pub(super) async fn draw_with_footer(footer: String, nodes: Access, meter: Arc<M
     }
 }
 
-fn rate(now: u64, previous: u64, seconds: f64) -> f64 {
+fn rate_per_second(now: u64, previous: u64, seconds: f64) -> f64 {
     f64::from(saturating::to_u32(now.saturating_sub(previous))) / seconds
 }
 
-fn head_of(view: &NodeView) -> Option<Head> {
+fn decode_node_head(view: &PolledNodeStatus) -> Option<Head> {
     Head::try_from_slice(&view.status.as_ref()?.head).ok()
 }
 
 fn render_frame(
-    views: &[NodeView],
+    views: &[PolledNodeStatus],
     size: u64,
     (transactions, settlements): (f64, f64),
     meter: &Meter,
@@ -76,7 +77,7 @@ fn render_frame(
     let duration_suffix =
         run_duration.map(|run_duration| format!(" of {} s", run_duration.as_secs())).unwrap_or_default();
     let latency = meter.settlement_latency();
-    let settlement_statistics = if meter.settlements.load(Ordering::Relaxed) > 0 {
+    let settlement_statistics = if meter.settlement_count.load(Ordering::Relaxed) > 0 {
         format!("   {settlements:.0} settlements/s   p50 {:.1} ms   p99 {:.1} ms", latency.p50, latency.p99)
     } else {
         String::new()
@@ -91,7 +92,7 @@ fn render_frame(
         "node", "role", "term", "applied", "batch", "head"
     ));
     for view in views {
-        let head = head_of(view);
+        let head = decode_node_head(view);
         let batch = head.map_or_else(String::new, |head| head.batch.to_string());
         let hash = head.map_or_else(String::new, |head| head.hash().to_string().chars().take(16).collect());
         match &view.status {

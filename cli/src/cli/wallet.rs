@@ -118,16 +118,16 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     };
     let session = async |party: Option<Party>| {
         let (book, (client, keys)) = (book()?, open(party, Consistency::Linearizable).await?);
-        if party.is_none() && keys.stored_path().is_none() {
+        if party.is_none() && keys.stored_party_file_path().is_none() {
             warn_of_name_conflict(&key, keys.party(), &book);
         }
-        check_validity(&client, submit_within).await?;
+        check_validity_period(&client, submit_within).await?;
         anyhow::Ok(WalletSession {
-            recorder: RecordingSigner::new(keys.signer()),
+            recording_signer: RecordingSigner::new(keys.signer()),
             keys,
             client,
-            book,
-            book_file: book_file.clone(),
+            address_book: book,
+            address_book_file: book_file.clone(),
             json,
             request_file: prepare.clone(),
             progress: progress.clone(),
@@ -180,7 +180,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
         WalletCommand::Policy(PolicyCommand::Read(query)) => {
-            policy::query(&connect()?, &book()?, files(), &query, json).await
+            policy::run_query(&connect()?, &book()?, files(), &query, json).await
         }
         WalletCommand::Policy(PolicyCommand::Change(edit)) => {
             let mut session = session(resolve_party(edit.party())?).await?;
@@ -225,11 +225,11 @@ async fn open_for_lookup(
         Err(fault) => return Ok((client, Err(fault))),
     };
     let keys = Keyring::open(&client, files, None, Consistency::Local).await?;
-    keys.check_reader()?;
+    keys.check_read_access()?;
     Ok((client, Ok(keys.party())))
 }
 
-async fn check_validity(client: &Client, requested: Option<Duration>) -> anyhow::Result<()> {
+async fn check_validity_period(client: &Client, requested: Option<Duration>) -> anyhow::Result<()> {
     let validity_max = Duration::from_millis(client.cluster().await?.limits.validity_ms_max / 2);
     ensure!(
         requested.is_none_or(|requested| !requested.is_zero() && requested <= validity_max),
@@ -245,9 +245,9 @@ async fn print_read_credential(
     validity: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    keys.require_reader()?;
+    keys.require_read_key()?;
     let credential = keys.signer().sign_read_credential(client.prepare_pass(keys.party(), validity).await?).await?;
-    let (party, valid_until) = (keys.party().to_string(), desk_engine::time_text(credential.content.valid_until));
+    let (party, valid_until) = (keys.party().to_string(), desk_engine::format_rfc3339(credential.content.valid_until));
     match as_json {
         true => println!("{}", json!({ "pass": credential.to_string(), "party": party, "valid_until": valid_until })),
         false => println!("{credential}"),
@@ -262,17 +262,17 @@ fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
         keyring::pkcs11_source(file).is_none(),
         "`keygen` writes a file: create a key in an HSM with `seriatim key`"
     );
-    let created = Key::generate(&OsEntropy);
-    let existed = file.symlink_metadata().is_ok();
-    if let Some((party_file, _)) = (!existed).then(|| keyring::load_party_file(file)).transpose()?.flatten() {
+    let new_key = Key::generate(&OsEntropy);
+    let file_existed = file.symlink_metadata().is_ok();
+    if let Some((party_file, _)) = (!file_existed).then(|| keyring::load_party_file(file)).transpose()?.flatten() {
         anyhow::bail!("this name stands for the party in {}: choose another file with --key", party_file.display());
     }
-    created.save(file).with_context(|| match existed {
+    new_key.save(file).with_context(|| match file_existed {
         true => "an existing key is never replaced, because its funds would be lost: choose another file with --key",
         false => "the key cannot be saved",
     })?;
-    warn_of_name_conflict(file, created.party(), &AddressBook::load(book).unwrap_or_default());
-    Ok(created)
+    warn_of_name_conflict(file, new_key.party(), &AddressBook::load(book).unwrap_or_default());
+    Ok(new_key)
 }
 
 /// Warns if the address book maps the key file's name to a different party.

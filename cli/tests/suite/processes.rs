@@ -4,11 +4,11 @@ use std::process::{Command, Output};
 
 use crate::fixtures::process::TestProcess;
 
-fn seriatim(arguments: &[&str]) -> Output {
+fn run_seriatim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap()
 }
 
-fn report(output: &Output) -> serde_json::Value {
+fn parse_report(output: &Output) -> serde_json::Value {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{errors}", String::from_utf8_lossy(&output.stdout));
     serde_json::from_slice(&output.stdout).unwrap()
@@ -16,8 +16,8 @@ fn report(output: &Output) -> serde_json::Value {
 
 #[test]
 fn the_demo_kills_the_leader_and_loses_nothing() {
-    let output = seriatim(&["demo", "--seconds", "6", "--pairs", "16", "--json"]);
-    let report = report(&output);
+    let output = run_seriatim(&["demo", "--seconds", "6", "--pairs", "16", "--json"]);
+    let report = parse_report(&output);
     assert!(String::from_utf8_lossy(&output.stderr).contains("double spends, and exactly one spend won each race"));
     assert!(report["settlements_committed"].as_u64().unwrap() > 0);
     assert_eq!(report["faults"].as_array().unwrap().len(), 2);
@@ -38,8 +38,8 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
 
 #[test]
 #[ignore = "long"]
-fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
-    let report = report(&seriatim(&["demo", "day", "--exit", "--json"]));
+fn the_trading_day_demo_reconciles_after_killing_the_desk_and_the_leader() {
+    let report = parse_report(&run_seriatim(&["demo", "day", "--exit", "--json"]));
     let instructions = |state: usize| report["evening"]["states"][state]["instructions"].as_u64().unwrap();
     // Check the instruction counts of states 0 to 3: awaiting approval, on hold, not due, and unmatched. An instruction
     // is unmatched if the two sides' cash amounts differ, or if it is the seller's side of an unapproved trade.
@@ -53,7 +53,7 @@ fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
 fn a_hot_party_in_every_settlement_causes_no_rejections() {
     let arguments =
         ["bench", "load", "--duration", "3s", "--in-flight", "16", "--hot", "--settlements-per-tx", "5", "--json"];
-    let report = report(&seriatim(&arguments));
+    let report = parse_report(&run_seriatim(&arguments));
     assert!(report["settlements_committed"].as_u64().unwrap() > 0);
     assert_eq!(report["rejected"].as_object().unwrap().len(), 0);
     assert_eq!(report["conserved"].as_bool(), Some(true));
@@ -61,7 +61,7 @@ fn a_hot_party_in_every_settlement_causes_no_rejections() {
 
 #[test]
 fn an_open_loop_offers_the_requested_rate_and_accounts_for_every_settlement() {
-    let report = report(&seriatim(
+    let report = parse_report(&run_seriatim(
         &[
             &["bench", "load", "--rate", "40", "--duration", "3", "--warm-up", "1", "--json"][..],
             &["--nodes", "1", "--validators", "1", "--live-outputs", "2500", "--settlements-per-tx", "2"],
@@ -94,7 +94,7 @@ fn an_open_loop_offers_the_requested_rate_and_accounts_for_every_settlement() {
 #[ignore = "needs cpu-cgroup"]
 fn a_cpu_quota_limits_every_process_of_the_cluster() {
     let command = "bench load --nodes 1 --policies p256 --in-flight 64 --duration 3 --warm-up 0 --cpu-quota 10% --no-audit --json";
-    let report = report(&seriatim(&Vec::from_iter(command.split(' '))));
+    let report = parse_report(&run_seriatim(&Vec::from_iter(command.split(' '))));
     assert_eq!(report["settings"]["cpu-quota"], "10%");
     assert_eq!(report["rejected"].as_object().unwrap().len(), 0);
     for process in &report["processes"].as_array().unwrap()[..2] {
@@ -109,7 +109,7 @@ fn a_prover_runs_at_a_lower_priority_than_a_node() {
     let start = |role: &str, options: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args([role, "--attached", "--ready-json", "--http-listen", "127.0.0.1:0"]).args(options);
-        TestProcess::announced(command.arg("--data-dir").arg(directory.path().join(role)), None).unwrap()
+        TestProcess::spawn_and_read_addresses(command.arg("--data-dir").arg(directory.path().join(role)), None).unwrap()
     };
     let nice = |process: procfs::process::Process| process.stat().unwrap().nice;
     let node = start("node", &["--id", "1", "--initialize", "--listen", "127.0.0.1:0"]);
@@ -129,7 +129,7 @@ fn invalid_load_options_are_refused_with_advice() {
         (&["--duration", "soon"], "such as 90s, 2min or 1h"),
         (&["--endpoints", "127.0.0.1:1", "--nodes", "3"], "cannot be used with"),
     ] {
-        let output = seriatim(&[&["bench", "load"], arguments].concat());
+        let output = run_seriatim(&[&["bench", "load"], arguments].concat());
         let message = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && message.contains(advice), "{arguments:?}: {message}");
     }

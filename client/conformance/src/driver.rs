@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::policies::{self, status_json};
 use crate::protocol::{
-    Failure, Fields, Response, asset_json, balance_json, event_json, settlement_json, swap_step_json,
+    Failure, RequestFields, Response, asset_json, balance_json, event_json, settlement_json, swap_step_json,
 };
 use crate::signer::ExternalSigner;
 
@@ -48,7 +48,7 @@ impl Driver {
     /// # Errors
     /// If the SDK returns an error, the call is cancelled, or the request is malformed.
     pub async fn call(&self, request: Value) -> Response {
-        let request = Fields(&request);
+        let request = RequestFields(&request);
         let call = self.execute(request).boxed();
         match request.millis("cancel_after_ms")? {
             Some(delay) => timeout(delay, call).await.unwrap_or_else(|_elapsed| Err(Failure::cancelled())),
@@ -56,7 +56,7 @@ impl Driver {
         }
     }
 
-    async fn execute(&self, request: Fields<'_>) -> Response {
+    async fn execute(&self, request: RequestFields<'_>) -> Response {
         match request.text("op")? {
             "connect" => {
                 let connection = Connection::new(connect(request).boxed().await?);
@@ -66,7 +66,8 @@ impl Driver {
             "verify_proof" => verify_proof(request),
             operation => {
                 let connection = self.connection.lock().clone();
-                let connection = connection.ok_or_else(|| Failure::driver("send `connect` first".to_owned()))?;
+                let connection =
+                    connection.ok_or_else(|| Failure::invalid_request("send `connect` first".to_owned()))?;
                 connection.call_ledger(operation, request).boxed().await
             }
         }
@@ -78,7 +79,7 @@ impl Connection {
         Arc::new(Self { ledger, accounts: Mutex::default(), assets: Mutex::default() })
     }
 
-    async fn call_ledger(&self, operation: &str, request: Fields<'_>) -> Response {
+    async fn call_ledger(&self, operation: &str, request: RequestFields<'_>) -> Response {
         Ok(match operation {
             "account" => self.open_account(request).await?.party().to_string().into(),
             "asset" => asset_json(&self.load_asset(request.text("asset")?).await?),
@@ -91,14 +92,14 @@ impl Connection {
                 .to_string()
                 .into(),
             "address" => {
-                let party: ledger::Party = request.parsed("message")?;
+                let party: ledger::Party = request.parse("message")?;
                 json!({ "address": party.address(), "party": party.to_string() })
             }
-            "policy" => status_json(&self.ledger.policy(request.parsed("party")?).await?),
-            "prepare_change" => policies::prepare(&self.ledger.policy(request.parsed("party")?).await?, request)?,
+            "policy" => status_json(&self.ledger.policy(request.parse("party")?).await?),
+            "prepare_change" => policies::prepare_change(&self.ledger.policy(request.parse("party")?).await?, request)?,
             "sign_change" => policies::change_json(&policies::sign(request).await?),
             "change_policy" => status_json(&self.ledger.change_policy(&policies::sign(request).await?).await?),
-            "complete_recovery" => status_json(&self.ledger.complete_recovery(request.parsed("party")?).await?),
+            "complete_recovery" => status_json(&self.ledger.complete_recovery(request.parse("party")?).await?),
             "close" => {
                 self.ledger.close().await;
                 Value::Null
@@ -107,32 +108,32 @@ impl Connection {
         })
     }
 
-    async fn call_account(&self, operation: &str, request: Fields<'_>) -> Response {
+    async fn call_account(&self, operation: &str, request: RequestFields<'_>) -> Response {
         let account = self.account(request)?;
         let reference = || request.text("reference");
-        let amount = || self.amount(request.object("amount"));
-        let trade = || self.trade(request);
+        let amount = || self.parse_amount(request.object("amount"));
+        let trade = || self.parse_trade(request);
         let message = || request.bytes::<Vec<u8>>("message");
         Ok(match operation {
             "define_asset" => {
                 let (symbol, name) = (request.text("symbol")?, request.text("name")?);
                 asset_json(&account.define_asset(symbol, name, request.get("decimals")?).await?)
             }
-            "issue" => settlement_json(&account.issue(reference()?, request.parsed("to")?, amount().await?).await?),
-            "pay" => settlement_json(&account.pay(reference()?, request.parsed("to")?, amount().await?).await?),
-            "pay_many" => settlement_json(&account.pay_many(reference()?, &self.payments(request).await?).await?),
+            "issue" => settlement_json(&account.issue(reference()?, request.parse("to")?, amount().await?).await?),
+            "pay" => settlement_json(&account.pay(reference()?, request.parse("to")?, amount().await?).await?),
+            "pay_many" => settlement_json(&account.pay_many(reference()?, &self.parse_payments(request).await?).await?),
             "redeem" => settlement_json(&account.redeem(reference()?, amount().await?).await?),
             "hold" => {
                 let expires_in = Duration::from_millis(request.get("expires_in_ms")?);
-                settlement_json(&account.hold(reference()?, request.parsed("to")?, amount().await?, expires_in).await?)
+                settlement_json(&account.hold(reference()?, request.parse("to")?, amount().await?, expires_in).await?)
             }
             "capture" => {
                 let their_reference = request.0["their_reference"].as_str();
-                settlement_json(&account.capture(reference()?, request.parsed("counterparty")?, their_reference).await?)
+                settlement_json(&account.capture(reference()?, request.parse("counterparty")?, their_reference).await?)
             }
             "propose" => settlement_json(&account.propose(reference()?, &trade().await?).await?),
             "accept" => settlement_json(&account.accept(reference()?, &trade().await?).await?),
-            "reject" => settlement_json(&account.reject(reference()?, request.parsed("counterparty")?).await?),
+            "reject" => settlement_json(&account.reject(reference()?, request.parse("counterparty")?).await?),
             "withdraw" => settlement_json(&account.withdraw(reference()?).await?),
             "offer" => swap_step_json(&account.offer(reference()?, &trade().await?).await?),
             "countersign" => swap_step_json(&account.countersign(reference()?, &trade().await?, &message()?).await?),
@@ -143,14 +144,14 @@ impl Connection {
                 Value::Null
             }
             "lookup" if request.0["payer"].is_string() => {
-                account.lookup_from(reference()?, request.parsed("payer")?).await?.as_ref().map(settlement_json).into()
+                account.lookup_from(reference()?, request.parse("payer")?).await?.as_ref().map(settlement_json).into()
             }
             "proof" if request.0["payer"].is_string() => {
-                account.proof_from(reference()?, request.parsed("payer")?).await?.into()
+                account.proof_from(reference()?, request.parse("payer")?).await?.into()
             }
             "lookup" => account.lookup(reference()?).await?.as_ref().map(settlement_json).into(),
             "proof" => account.proof(reference()?).await?.into(),
-            "balance" => balance_json(&account.balance(&self.asset(request.text("asset")?).await?).await?),
+            "balance" => balance_json(&account.balance(&self.get_or_load_asset(request.text("asset")?).await?).await?),
             "balances" => match request.cursor("at")? {
                 Some(at) => account.balances_at(&at).await?.iter().map(balance_json).collect(),
                 None => account.balances().await?.iter().map(balance_json).collect(),
@@ -159,19 +160,19 @@ impl Connection {
             "funded_proposals" => account.funded_proposals().await?.iter().map(settlement_json).collect(),
             "rotate_key" => {
                 let new = Arc::new(Key::from_seed(request.bytes("new")?));
-                status_json(&account.rotate_key(request.parsed("old")?, new).await?.status)
+                status_json(&account.rotate_key(request.parse("old")?, new).await?.status)
             }
             "wait_for_recovery" => account.wait_for_recovery().await?.attempt.into(),
             "veto_recovery" => status_json(&account.veto_recovery().await?),
             "events" => self.read_events(account, request).await?,
-            unknown => return Err(Failure::driver(format!("unknown op {unknown}"))),
+            unknown => return Err(Failure::invalid_request(format!("unknown op {unknown}"))),
         })
     }
 
-    async fn open_account(&self, request: Fields<'_>) -> Result<Account, Failure> {
+    async fn open_account(&self, request: RequestFields<'_>) -> Result<Account, Failure> {
         let key = || request.bytes("seed").map(Key::from_seed);
         let account = if request.0["keys"].is_array() {
-            self.ledger.account_with_keys(request.parsed("party")?, policies::keys(request)?).await?
+            self.ledger.account_with_keys(request.parse("party")?, policies::parse_keys(request)?).await?
         } else if request.get::<Option<bool>>("external")?.unwrap_or_default() {
             let signer = ExternalSigner { key: key()?, fault: request.get("signer_fault")? };
             self.ledger.account_for(signer.key.party(), Arc::new(signer)).await?
@@ -183,10 +184,10 @@ impl Connection {
     }
 
     /// Returns the account that the request names, configured with the request's time limits.
-    fn account(&self, request: Fields<'_>) -> Result<Account, Failure> {
+    fn account(&self, request: RequestFields<'_>) -> Result<Account, Failure> {
         let name = request.text("account")?;
         let account = self.accounts.lock().get(name).cloned();
-        let mut account = account.ok_or_else(|| Failure::driver(format!("open the account {name} first")))?;
+        let mut account = account.ok_or_else(|| Failure::invalid_request(format!("open the account {name} first")))?;
         if let Some(since_epoch) = request.millis("not_after_ms")? {
             account = account.not_after(UNIX_EPOCH + since_epoch);
         }
@@ -204,38 +205,41 @@ impl Connection {
         Ok(asset)
     }
 
-    async fn asset(&self, id: &str) -> Result<Asset, Failure> {
-        let loaded = self.assets.lock().get(id).cloned();
-        match loaded {
+    async fn get_or_load_asset(&self, id: &str) -> Result<Asset, Failure> {
+        let cached_asset = self.assets.lock().get(id).cloned();
+        match cached_asset {
             Some(asset) => Ok(asset),
             None => self.load_asset(id).await,
         }
     }
 
-    async fn amount(&self, amount: Fields<'_>) -> Result<Amount, Failure> {
-        let asset = self.asset(amount.text("asset")?).await?;
+    async fn parse_amount(&self, amount: RequestFields<'_>) -> Result<Amount, Failure> {
+        let asset = self.get_or_load_asset(amount.text("asset")?).await?;
         Ok(match amount.get::<Option<String>>("decimal")? {
             Some(decimal) => asset.amount(&decimal)?,
-            None => asset.minor_units(amount.parsed("minor_units")?)?,
+            None => asset.minor_units(amount.parse("minor_units")?)?,
         })
     }
 
-    async fn payments(&self, request: Fields<'_>) -> Result<Vec<(ledger::Party, Amount)>, Failure> {
+    async fn parse_payments(&self, request: RequestFields<'_>) -> Result<Vec<(ledger::Party, Amount)>, Failure> {
         let mut payments = Vec::new();
         for payment in &request.get::<Vec<Value>>("payments")? {
-            payments.push((Fields(payment).parsed("to")?, self.amount(Fields(&payment["amount"])).await?));
+            payments.push((
+                RequestFields(payment).parse("to")?,
+                self.parse_amount(RequestFields(&payment["amount"])).await?,
+            ));
         }
         Ok(payments)
     }
 
-    async fn read_events(&self, account: Account, request: Fields<'_>) -> Response {
+    async fn read_events(&self, account: Account, request: RequestFields<'_>) -> Response {
         let (after, until, limit) =
             (request.cursor("after")?, request.cursor("until")?, request.get::<usize>("limit")?);
         let deadline = Instant::now() + Duration::from_millis(request.get("wait_ms")?);
         let stream = match request.get::<Option<Vec<String>>>("also")? {
             Some(names) => {
-                let others = names.iter().map(|name| self.account(Fields(&json!({ "account": name }))));
-                self.ledger.events(&others.chain([Ok(account)]).collect::<Result<Vec<_>, _>>()?, after)?
+                let other_accounts = names.iter().map(|name| self.account(RequestFields(&json!({ "account": name }))));
+                self.ledger.events(&other_accounts.chain([Ok(account)]).collect::<Result<Vec<_>, _>>()?, after)?
             }
             None => account.events(after),
         };
@@ -251,10 +255,10 @@ impl Connection {
         Ok(events.into())
     }
 
-    async fn trade(&self, request: Fields<'_>) -> Result<Trade, Failure> {
-        let deliver = self.amount(request.object("deliver")).await?;
-        let receive = self.amount(request.object("receive")).await?;
-        let mut trade = Trade::new(request.parsed("counterparty")?, deliver, receive);
+    async fn parse_trade(&self, request: RequestFields<'_>) -> Result<Trade, Failure> {
+        let deliver = self.parse_amount(request.object("deliver")).await?;
+        let receive = self.parse_amount(request.object("receive")).await?;
+        let mut trade = Trade::new(request.parse("counterparty")?, deliver, receive);
         if let Some(validity) = request.millis("expires_in_ms")? {
             trade = trade.expires_in(validity);
         }
@@ -265,7 +269,7 @@ impl Connection {
     }
 }
 
-async fn connect(request: Fields<'_>) -> Result<Ledger, Failure> {
+async fn connect(request: RequestFields<'_>) -> Result<Ledger, Failure> {
     let mut builder = Ledger::builder(request.text("ledger")?).endpoints(request.get::<Vec<String>>("endpoints")?);
     if let Some(timeout) = request.millis("timeout_ms")? {
         builder = builder.timeout(timeout);
@@ -280,14 +284,14 @@ async fn connect(request: Fields<'_>) -> Result<Ledger, Failure> {
     Ok(builder.connect().await?)
 }
 
-fn verify_proof(request: Fields<'_>) -> Response {
+fn verify_proof(request: RequestFields<'_>) -> Response {
     let proof = match request.get::<Option<String>>("proof")? {
         Some(text) => text.into_bytes(),
         None => request.bytes("proof_hex")?,
     };
     let provers = request.get::<Option<Vec<String>>>("provers")?.unwrap_or_default();
     let keys = provers.iter().map(|key| key.parse::<ledger::Party>()).collect::<Result<_, _>>();
-    let keys = keys.map_err(|fault| Failure::driver(format!("invalid field provers: {fault}")))?;
-    let mut trusted = FixedKeys::new(request.parsed("trusted")?).with_provers(keys, provers.len());
-    Ok(settlement_json(&settle::verify_proof(&proof, &mut trusted)?))
+    let keys = keys.map_err(|fault| Failure::invalid_request(format!("invalid field provers: {fault}")))?;
+    let mut trusted_keys = FixedKeys::new(request.parse("trusted")?).with_provers(keys, provers.len());
+    Ok(settlement_json(&settle::verify_proof(&proof, &mut trusted_keys)?))
 }

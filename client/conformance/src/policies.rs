@@ -8,7 +8,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::{Policy, PublicKey, Quorum, SignedPolicyChange};
 use serde_json::{Value, json};
 
-use crate::protocol::{Failure, Fields, Response, invalid_field};
+use crate::protocol::{Failure, RequestFields, Response, invalid_field};
 
 pub(crate) fn status_json(status: &PolicyStatus) -> Value {
     let recovery = status.pending_recovery().map(|recovery| recovery.attempt);
@@ -19,17 +19,17 @@ pub(crate) fn change_json(change: &SignedPolicyChange) -> Value {
     hex::encode(canonical_bytes(change)).into()
 }
 
-pub(crate) fn keys(request: Fields<'_>) -> Result<Vec<Arc<dyn KeySigner>>, Failure> {
+pub(crate) fn parse_keys(request: RequestFields<'_>) -> Result<Vec<Arc<dyn KeySigner>>, Failure> {
     let key = |seed: &String| -> Result<Arc<dyn KeySigner>, Failure> {
         Ok(Arc::new(Key::from_seed(<[u8; 32]>::from_hex(seed).map_err(|fault| invalid_field("keys", &fault))?)))
     };
     request.get::<Option<Vec<String>>>("keys")?.iter().flatten().map(key).collect()
 }
 
-pub(crate) fn prepare(status: &PolicyStatus, request: Fields<'_>) -> Response {
+pub(crate) fn prepare_change(status: &PolicyStatus, request: RequestFields<'_>) -> Response {
     let change = match request.text("action")? {
-        "set" => status.set(policy(request)?),
-        "start_recovery" => status.start_recovery(policy(request)?),
+        "set" => status.set(parse_policy(request)?),
+        "start_recovery" => status.start_recovery(parse_policy(request)?),
         "veto" => status.veto(),
         "complete_recovery" => status.complete_recovery(),
         unknown => return Err(invalid_field("action", &unknown)),
@@ -38,16 +38,16 @@ pub(crate) fn prepare(status: &PolicyStatus, request: Fields<'_>) -> Response {
 }
 
 /// Decodes the policy change in the request and signs it with the request's keys.
-pub(crate) async fn sign(request: Fields<'_>) -> Result<SignedPolicyChange, Failure> {
+pub(crate) async fn sign(request: RequestFields<'_>) -> Result<SignedPolicyChange, Failure> {
     let bytes: Vec<u8> = request.bytes("message")?;
     let mut change = borsh::from_slice(&bytes).map_err(|fault| invalid_field("message", &fault))?;
-    for key in keys(request)? {
+    for key in parse_keys(request)? {
         sign_policy_change(&mut change, &*key).await.map_err(settle::Error::from)?;
     }
     Ok(change)
 }
 
-fn policy(request: Fields<'_>) -> Result<Policy, Failure> {
+fn parse_policy(request: RequestFields<'_>) -> Result<Policy, Failure> {
     let quorum = |role: &str| -> Result<Quorum, Failure> {
         let fields = request.object(role);
         let keys: Result<Vec<_>, _> =

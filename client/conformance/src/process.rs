@@ -17,7 +17,7 @@ use crate::protocol::{Response, ResponseLine};
 
 /// The response channel of each pending request, by request id. Becomes an error once the driver process can no longer
 /// respond.
-type Callers = Mutex<Result<BTreeMap<u64, oneshot::Sender<Response>>, NoResponse>>;
+type PendingRequests = Mutex<Result<BTreeMap<u64, oneshot::Sender<Response>>, NoResponse>>;
 
 /// The reason why a request to a conformance driver received no response. The driver may still have executed the
 /// request.
@@ -37,7 +37,7 @@ pub struct DriverProcess {
     child: Child,
     next_id: AtomicU64,
     requests: mpsc::Sender<String>,
-    callers: Arc<Callers>,
+    pending_requests: Arc<PendingRequests>,
 }
 
 impl DriverProcess {
@@ -51,10 +51,10 @@ impl DriverProcess {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let (input, output) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         let (requests, lines) = mpsc::channel(1);
-        let callers = Arc::new(Mutex::new(Ok(BTreeMap::new())));
+        let pending_requests = Arc::new(Mutex::new(Ok(BTreeMap::new())));
         tokio::spawn(write_requests(lines, input));
-        tokio::spawn(read_responses(output, Arc::clone(&callers)));
-        Ok(Self { child, next_id: AtomicU64::new(1), requests, callers })
+        tokio::spawn(read_responses(output, Arc::clone(&pending_requests)));
+        Ok(Self { child, next_id: AtomicU64::new(1), requests, pending_requests })
     }
 
     /// Adds an `id` to a request, sends it and waits for the response, without a time limit. Calls may run concurrently and may
@@ -65,13 +65,15 @@ impl DriverProcess {
     pub fn call(&self, mut request: Value) -> impl Future<Output = Result<Response, NoResponse>> + Send + use<> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         request["id"] = id.into();
-        let (requests, callers) = (self.requests.clone(), Arc::clone(&self.callers));
+        let (requests, pending_requests) = (self.requests.clone(), Arc::clone(&self.pending_requests));
         async move {
             let (caller, response) = oneshot::channel();
-            callers.lock().as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
+            pending_requests.lock().as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
             requests.send(format!("{request}\n")).await.map_err(|_closed| NoResponse::Exited)?;
             drop(requests);
-            response.await.map_err(|_dropped| callers.lock().as_ref().err().cloned().unwrap_or(NoResponse::Exited))
+            response
+                .await
+                .map_err(|_dropped| pending_requests.lock().as_ref().err().cloned().unwrap_or(NoResponse::Exited))
         }
     }
 
@@ -107,7 +109,7 @@ async fn write_requests(mut lines: mpsc::Receiver<String>, mut input: ChildStdin
     Ok(())
 }
 
-async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
+async fn read_responses(output: ChildStdout, pending_requests: Arc<PendingRequests>) {
     let mut output = BufReader::new(output);
     let reason = loop {
         let mut line = Vec::new();
@@ -115,16 +117,16 @@ async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
         if output.read_until(b'\n', &mut line).await.is_err() || !line.ends_with(b"\n") {
             break NoResponse::Exited;
         }
-        if deliver(&line, &callers).is_none() {
+        if deliver_response(&line, &pending_requests).is_none() {
             break NoResponse::InvalidLine(String::from_utf8_lossy(&line).into_owned());
         }
     };
-    *callers.lock() = Err(reason);
+    *pending_requests.lock() = Err(reason);
 }
 
-fn deliver(line: &[u8], callers: &Callers) -> Option<()> {
+fn deliver_response(line: &[u8], pending_requests: &PendingRequests) -> Option<()> {
     let ResponseLine { id, response } = serde_json::from_slice(line).ok()?;
-    let caller = callers.lock().as_mut().ok()?.remove(&id)?;
+    let caller = pending_requests.lock().as_mut().ok()?.remove(&id)?;
     // Ignore a send error, because the caller may have stopped waiting.
     drop(caller.send(response));
     Some(())

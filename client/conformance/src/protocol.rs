@@ -32,12 +32,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn driver(message: String) -> Self {
+    pub(crate) fn invalid_request(message: String) -> Self {
         Self { kind: "driver".to_owned(), code: 0, message, reference: None, original: None }
     }
 
     pub(crate) fn cancelled() -> Self {
-        Self { kind: "cancelled".to_owned(), ..Self::driver("the call was cancelled".to_owned()) }
+        Self { kind: "cancelled".to_owned(), ..Self::invalid_request("the call was cancelled".to_owned()) }
     }
 }
 
@@ -72,9 +72,9 @@ enum ResponseField {
 
 /// The fields of a request, or of an object within it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Fields<'a>(pub(crate) &'a Value);
+pub(crate) struct RequestFields<'a>(pub(crate) &'a Value);
 
-impl<'a> Fields<'a> {
+impl<'a> RequestFields<'a> {
     /// Reads a field. A missing field is null, so `T` must be an `Option` if the field is optional.
     pub(crate) fn get<T: DeserializeOwned>(self, name: &str) -> Result<T, Failure> {
         T::deserialize(&self.0[name]).map_err(|fault| invalid_field(name, &fault))
@@ -88,7 +88,7 @@ impl<'a> Fields<'a> {
         self.0[name].as_str().ok_or_else(|| invalid_field(name, &"expected a string"))
     }
 
-    pub(crate) fn parsed<T: FromStr<Err: Display>>(self, name: &str) -> Result<T, Failure> {
+    pub(crate) fn parse<T: FromStr<Err: Display>>(self, name: &str) -> Result<T, Failure> {
         self.text(name)?.parse().map_err(|fault: T::Err| invalid_field(name, &fault))
     }
 
@@ -106,7 +106,7 @@ impl<'a> Fields<'a> {
 }
 
 pub(crate) fn invalid_field(name: &str, fault: &dyn Display) -> Failure {
-    Failure::driver(format!("invalid field {name}: {fault}"))
+    Failure::invalid_request(format!("invalid field {name}: {fault}"))
 }
 
 pub(crate) fn asset_json(asset: &Asset) -> Value {

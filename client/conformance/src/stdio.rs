@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::driver::Driver;
-use crate::protocol::{Fields, ResponseLine};
+use crate::protocol::{RequestFields, ResponseLine};
 
 /// Runs the Rust driver until standard input ends. Open requests are then abandoned.
 ///
@@ -26,7 +26,7 @@ pub async fn serve_stdio() -> io::Result<()> {
             line = lines.recv() => {
                 let Some(line) = line else { return Ok(()) };
                 let request: Value = serde_json::from_str(&line?)?;
-                let id = Fields(&request).get("id").map_err(io::Error::other)?;
+                let id = RequestFields(&request).get("id").map_err(io::Error::other)?;
                 let driver = driver.clone();
                 calls.spawn(async move { ResponseLine { id, response: driver.call(request).await } });
             }

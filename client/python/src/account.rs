@@ -10,9 +10,9 @@ use pyo3::prelude::*;
 use crate::call::Call;
 use crate::connection::Connection;
 use crate::events::Events;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::keys::KeySigner;
-use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key, recovery_fields};
+use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key_from_text, recovery_fields};
 use crate::runtime::ProcessBound;
 use crate::values::{AmountFields, Party, Settlement, amount_fields, parse_cursor};
 
@@ -34,7 +34,7 @@ struct AccountHandle {
 }
 
 impl AccountHandle {
-    async fn amount(&self, (id, decimals, minor_units): AmountArgument) -> Fallible<settle::Amount> {
+    async fn resolve_amount(&self, (id, decimals, minor_units): AmountArgument) -> BindingResult<settle::Amount> {
         let matches = |asset: &settle::Asset| decimals.is_none() || asset.decimals() == decimals;
         let asset = match self.connection.cached_asset(&id).filter(matches) {
             Some(asset) => asset,
@@ -51,7 +51,7 @@ impl AccountHandle {
 
     /// Fetches the asset for a write operation. If the ledger is unavailable, reports an unknown outcome, because an
     /// earlier attempt with the same reference may have committed.
-    async fn fetch_asset_for_write(&self, id: &str) -> Fallible<settle::Asset> {
+    async fn fetch_asset_for_write(&self, id: &str) -> BindingResult<settle::Asset> {
         match tokio::time::timeout(self.timeout.unwrap_or(Duration::MAX), self.connection.fetch_asset(id)).await {
             Ok(Err(failure)) if failure.kind == ErrorKind::Unavailable => {
                 Err(Failure::outcome_unknown(failure.message))
@@ -61,9 +61,14 @@ impl AccountHandle {
         }
     }
 
-    async fn trade(&self, counterparty: ledger::Party, argument: TradeArgument) -> Fallible<settle::Trade> {
+    async fn resolve_trade(
+        &self,
+        counterparty: ledger::Party,
+        argument: TradeArgument,
+    ) -> BindingResult<settle::Trade> {
         let (deliver, receive, expires_in_ms, their_reference) = argument;
-        let mut trade = settle::Trade::new(counterparty, self.amount(deliver).await?, self.amount(receive).await?);
+        let mut trade =
+            settle::Trade::new(counterparty, self.resolve_amount(deliver).await?, self.resolve_amount(receive).await?);
         if let Some(millis) = expires_in_ms {
             trade = trade.expires_in(Duration::from_millis(millis));
         }
@@ -75,12 +80,12 @@ impl AccountHandle {
 }
 
 #[derive(IntoPyObject)]
-enum Step {
+enum PythonSwapStep {
     Send(Vec<u8>),
     Settled(Settlement),
 }
 
-impl From<SwapStep> for Step {
+impl From<SwapStep> for PythonSwapStep {
     fn from(step: SwapStep) -> Self {
         match step {
             SwapStep::Send(message) => Self::Send(message),
@@ -98,22 +103,22 @@ impl Account {
         Self(ProcessBound::new(Arc::new(AccountHandle { connection, account, timeout: None })))
     }
 
-    pub(crate) fn inner(&self) -> Fallible<&settle::Account> {
+    pub(crate) fn inner(&self) -> BindingResult<&settle::Account> {
         Ok(&self.0.get()?.account)
     }
 
-    fn handle(&self) -> Fallible<Arc<AccountHandle>> {
+    fn handle(&self) -> BindingResult<Arc<AccountHandle>> {
         self.0.get().cloned()
     }
 }
 
 #[pymethods]
 impl Account {
-    fn party(&self) -> Fallible<String> {
+    fn party(&self) -> BindingResult<String> {
         Ok(self.0.get()?.account.party().to_string())
     }
 
-    fn with_limits(&self, timeout_ms: Option<u64>, not_after_ms: Option<u64>) -> Fallible<Self> {
+    fn with_limits(&self, timeout_ms: Option<u64>, not_after_ms: Option<u64>) -> BindingResult<Self> {
         let (handle, timeout) = (self.0.get()?, timeout_ms.map(Duration::from_millis));
         let mut account = handle.account.clone();
         if let Some(timeout) = timeout {
@@ -129,140 +134,158 @@ impl Account {
         }))))
     }
 
-    fn define_asset(&self, symbol: String, name: String, decimals: i64) -> Fallible<Call> {
+    fn define_asset(&self, symbol: String, name: String, decimals: i64) -> BindingResult<Call> {
         // Map out-of-range values to `u8::MAX`, which the SDK refuses with a message that states the valid limit.
         let decimals = u8::try_from(decimals).unwrap_or(u8::MAX);
         let handle = self.handle()?;
-        Ok(Call::write(async move {
+        Ok(Call::uncancellable(async move {
             let asset = handle.account.define_asset(&symbol, &name, decimals).await?;
             Ok(handle.connection.cache_asset(&asset))
         }))
     }
 
-    fn issue(&self, reference: String, to: &Party, amount: AmountArgument) -> Fallible<Call> {
+    fn issue(&self, reference: String, to: &Party, amount: AmountArgument) -> BindingResult<Call> {
         let (handle, to) = (self.handle()?, to.0);
-        Ok(Call::write(async move {
-            let amount = handle.amount(amount).await?;
+        Ok(Call::uncancellable(async move {
+            let amount = handle.resolve_amount(amount).await?;
             Ok(Settlement(handle.account.issue(&reference, to, amount).await?))
         }))
     }
 
-    fn pay(&self, reference: String, to: &Party, amount: AmountArgument) -> Fallible<Call> {
+    fn pay(&self, reference: String, to: &Party, amount: AmountArgument) -> BindingResult<Call> {
         let (handle, to) = (self.handle()?, to.0);
-        Ok(Call::write(async move {
-            let amount = handle.amount(amount).await?;
+        Ok(Call::uncancellable(async move {
+            let amount = handle.resolve_amount(amount).await?;
             Ok(Settlement(handle.account.pay(&reference, to, amount).await?))
         }))
     }
 
-    fn pay_many(&self, reference: String, payments: Vec<(Bound<'_, Party>, AmountArgument)>) -> Fallible<Call> {
+    fn pay_many(&self, reference: String, payments: Vec<(Bound<'_, Party>, AmountArgument)>) -> BindingResult<Call> {
         let handle = self.handle()?;
         let payments: Vec<_> = payments.into_iter().map(|(to, amount)| (to.get().0, amount)).collect();
-        Ok(Call::write(async move {
+        Ok(Call::uncancellable(async move {
             let mut resolved = Vec::new();
             for (to, amount) in payments {
-                resolved.push((to, handle.amount(amount).await?));
+                resolved.push((to, handle.resolve_amount(amount).await?));
             }
             Ok(Settlement(handle.account.pay_many(&reference, &resolved).await?))
         }))
     }
 
-    fn redeem(&self, reference: String, amount: AmountArgument) -> Fallible<Call> {
+    fn redeem(&self, reference: String, amount: AmountArgument) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::write(async move {
-            Ok(Settlement(handle.account.redeem(&reference, handle.amount(amount).await?).await?))
+        Ok(Call::uncancellable(async move {
+            Ok(Settlement(handle.account.redeem(&reference, handle.resolve_amount(amount).await?).await?))
         }))
     }
 
-    fn hold(&self, reference: String, to: &Party, amount: AmountArgument, expires_in_ms: u64) -> Fallible<Call> {
+    fn hold(&self, reference: String, to: &Party, amount: AmountArgument, expires_in_ms: u64) -> BindingResult<Call> {
         let (handle, to, expires_in) = (self.handle()?, to.0, Duration::from_millis(expires_in_ms));
-        Ok(Call::write(async move {
-            Ok(Settlement(handle.account.hold(&reference, to, handle.amount(amount).await?, expires_in).await?))
+        Ok(Call::uncancellable(async move {
+            Ok(Settlement(
+                handle.account.hold(&reference, to, handle.resolve_amount(amount).await?, expires_in).await?,
+            ))
         }))
     }
 
-    fn capture(&self, reference: String, payer: &Party, their_reference: Option<String>) -> Fallible<Call> {
+    fn capture(&self, reference: String, payer: &Party, their_reference: Option<String>) -> BindingResult<Call> {
         let (handle, payer) = (self.handle()?, payer.0);
-        Ok(Call::write(async move {
+        Ok(Call::uncancellable(async move {
             Ok(Settlement(handle.account.capture(&reference, payer, their_reference.as_deref()).await?))
         }))
     }
 
-    fn propose(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+    fn propose(&self, reference: String, party: &Party, trade: TradeArgument) -> BindingResult<Call> {
         let (handle, party) = (self.handle()?, party.0);
-        Ok(Call::write(async move {
-            let trade = handle.trade(party, trade).await?;
+        Ok(Call::uncancellable(async move {
+            let trade = handle.resolve_trade(party, trade).await?;
             Ok(Settlement(handle.account.propose(&reference, &trade).await?))
         }))
     }
 
-    fn accept(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+    fn accept(&self, reference: String, party: &Party, trade: TradeArgument) -> BindingResult<Call> {
         let (handle, party) = (self.handle()?, party.0);
-        Ok(Call::write(async move {
-            let trade = handle.trade(party, trade).await?;
+        Ok(Call::uncancellable(async move {
+            let trade = handle.resolve_trade(party, trade).await?;
             Ok(Settlement(handle.account.accept(&reference, &trade).await?))
         }))
     }
 
-    fn offer(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+    fn offer(&self, reference: String, party: &Party, trade: TradeArgument) -> BindingResult<Call> {
         let (handle, party) = (self.handle()?, party.0);
-        Ok(Call::write(async move {
-            let trade = handle.trade(party, trade).await?;
-            Ok(Step::from(handle.account.offer(&reference, &trade).await?))
+        Ok(Call::uncancellable(async move {
+            let trade = handle.resolve_trade(party, trade).await?;
+            Ok(PythonSwapStep::from(handle.account.offer(&reference, &trade).await?))
         }))
     }
 
-    fn countersign(&self, reference: String, party: &Party, trade: TradeArgument, offer: Vec<u8>) -> Fallible<Call> {
+    fn countersign(
+        &self,
+        reference: String,
+        party: &Party,
+        trade: TradeArgument,
+        offer: Vec<u8>,
+    ) -> BindingResult<Call> {
         let (handle, party) = (self.handle()?, party.0);
-        Ok(Call::write(async move {
-            let trade = handle.trade(party, trade).await?;
-            Ok(Step::from(handle.account.countersign(&reference, &trade, &offer).await?))
+        Ok(Call::uncancellable(async move {
+            let trade = handle.resolve_trade(party, trade).await?;
+            Ok(PythonSwapStep::from(handle.account.countersign(&reference, &trade, &offer).await?))
         }))
     }
 
-    fn complete(&self, reference: String, party: &Party, trade: TradeArgument, acceptance: Vec<u8>) -> Fallible<Call> {
+    fn complete(
+        &self,
+        reference: String,
+        party: &Party,
+        trade: TradeArgument,
+        acceptance: Vec<u8>,
+    ) -> BindingResult<Call> {
         let (handle, party) = (self.handle()?, party.0);
-        Ok(Call::write(async move {
-            let trade = handle.trade(party, trade).await?;
+        Ok(Call::uncancellable(async move {
+            let trade = handle.resolve_trade(party, trade).await?;
             Ok(Settlement(handle.account.complete(&reference, &trade, &acceptance).await?))
         }))
     }
 
-    fn reject(&self, their_reference: String, proposer: &Party) -> Fallible<Call> {
+    fn reject(&self, their_reference: String, proposer: &Party) -> BindingResult<Call> {
         let (handle, proposer) = (self.handle()?, proposer.0);
-        Ok(Call::write(async move { Ok(Settlement(handle.account.reject(&their_reference, proposer).await?)) }))
+        Ok(Call::uncancellable(async move {
+            Ok(Settlement(handle.account.reject(&their_reference, proposer).await?))
+        }))
     }
 
-    fn withdraw(&self, reference: String) -> Fallible<Call> {
+    fn withdraw(&self, reference: String) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::write(async move { Ok(Settlement(handle.account.withdraw(&reference).await?)) }))
+        Ok(Call::uncancellable(async move { Ok(Settlement(handle.account.withdraw(&reference).await?)) }))
     }
 
-    fn wait(&self, reference: String) -> Fallible<Call> {
+    fn wait(&self, reference: String) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::read(async move { Ok(Settlement(handle.account.wait(&reference).await?)) }))
+        Ok(Call::cancellable(async move { Ok(Settlement(handle.account.wait(&reference).await?)) }))
     }
 
-    fn lookup(&self, reference: String, payer: &Party) -> Fallible<Call> {
+    fn lookup(&self, reference: String, payer: &Party) -> BindingResult<Call> {
         let (handle, payer) = (self.handle()?, payer.0);
-        Ok(Call::read(async move { Ok(handle.account.lookup_from(&reference, payer).await?.map(Settlement)) }))
+        Ok(Call::cancellable(async move {
+            Ok(handle.account.lookup_from(&reference, payer).await?.map(Settlement))
+        }))
     }
 
-    fn proof(&self, reference: String, payer: &Party) -> Fallible<Call> {
+    fn proof(&self, reference: String, payer: &Party) -> BindingResult<Call> {
         let (handle, payer) = (self.handle()?, payer.0);
-        Ok(Call::read(async move { Ok(handle.account.proof_from(&reference, payer).await?) }))
+        Ok(Call::cancellable(async move { Ok(handle.account.proof_from(&reference, payer).await?) }))
     }
 
-    fn proposals(&self) -> Fallible<Call> {
+    fn proposals(&self) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             Ok(handle.account.proposals().await?.into_iter().map(Settlement).collect::<Vec<_>>())
         }))
     }
 
-    fn balances(&self, at: Option<&str>) -> Fallible<Call> {
+    fn balances(&self, at: Option<&str>) -> BindingResult<Call> {
         let (handle, at) = (self.handle()?, parse_cursor(at)?);
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let balances = match at {
                 Some(cursor) => handle.account.balances_at(&cursor).await?,
                 None => handle.account.balances().await?,
@@ -271,9 +294,9 @@ impl Account {
         }))
     }
 
-    fn balance(&self, id: String) -> Fallible<Call> {
+    fn balance(&self, id: String) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let asset = match handle.connection.cached_asset(&id).filter(|asset| asset.decimals().is_some()) {
                 Some(asset) => asset,
                 None => handle.connection.fetch_asset(&id).await?,
@@ -283,9 +306,9 @@ impl Account {
     }
 
     /// Replaces the key `old` with `new`. `source` is the new key's location, if the account was opened from a file.
-    fn rotate_key(&self, old: &str, new: &KeySigner, source: Option<String>) -> Fallible<Call> {
-        let (handle, old, new) = (self.handle()?, public_key(old)?, Arc::clone(&new.0));
-        Ok(Call::write(async move {
+    fn rotate_key(&self, old: &str, new: &KeySigner, source: Option<String>) -> BindingResult<Call> {
+        let (handle, old, new) = (self.handle()?, public_key_from_text(old)?, Arc::clone(&new.0));
+        Ok(Call::uncancellable(async move {
             let rotation = match source {
                 Some(source) => handle.account.rotate_key_in_file(old, source.parse()?).await?,
                 None => handle.account.rotate_key(old, new).await?,
@@ -294,27 +317,27 @@ impl Account {
         }))
     }
 
-    fn sign_policy_change(&self, change: &[u8]) -> Fallible<Call> {
+    fn sign_policy_change(&self, change: &[u8]) -> BindingResult<Call> {
         let (handle, mut change) = (self.handle()?, change_from_bytes(change)?);
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             handle.account.sign_policy_change(&mut change).await?;
             Ok(canonical_bytes(&change))
         }))
     }
 
-    fn wait_for_recovery(&self) -> Fallible<Call> {
+    fn wait_for_recovery(&self) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::read(async move { Ok(recovery_fields(handle.account.wait_for_recovery().await?)) }))
+        Ok(Call::cancellable(async move { Ok(recovery_fields(handle.account.wait_for_recovery().await?)) }))
     }
 
-    fn veto_recovery(&self) -> Fallible<Call> {
+    fn veto_recovery(&self) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::write(async move { Ok(PolicyStatus(handle.account.veto_recovery().await?)) }))
+        Ok(Call::uncancellable(async move { Ok(PolicyStatus(handle.account.veto_recovery().await?)) }))
     }
 
-    fn funded_proposals(&self) -> Fallible<Call> {
+    fn funded_proposals(&self) -> BindingResult<Call> {
         let handle = self.handle()?;
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             Ok(handle.account.funded_proposals().await?.into_iter().map(Settlement).collect::<Vec<_>>())
         }))
     }

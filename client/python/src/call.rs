@@ -10,7 +10,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use seams::sync::{Condvar, Mutex};
 
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::runtime::{self, ProcessBound};
 
 /// A closure that converts a finished call's result to a Python object. It runs on the Python thread that receives the
@@ -26,7 +26,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// Creates an operation that continues when its caller stops waiting.
-    pub(crate) fn write<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
+    pub(crate) fn uncancellable<T>(future: impl Future<Output = BindingResult<T>> + Send + 'static) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
@@ -38,16 +38,16 @@ impl Call {
     }
 
     /// Creates an operation that is aborted when its caller stops waiting.
-    pub(crate) fn read<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
+    pub(crate) fn cancellable<T>(future: impl Future<Output = BindingResult<T>> + Send + 'static) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         let (future, abort) = abortable(future);
         let future = future.map(|result| result.unwrap_or_else(|aborted| Err(Failure::invalid(aborted))));
-        Self { abort: Some(ProcessBound::new(abort)), ..Self::write(future) }
+        Self { abort: Some(ProcessBound::new(abort)), ..Self::uncancellable(future) }
     }
 
-    pub(crate) fn take(&self) -> Fallible<BoxFuture<'static, Completion>> {
+    pub(crate) fn take(&self) -> BindingResult<BoxFuture<'static, Completion>> {
         self.future.lock().take().ok_or_else(|| Failure::invalid("the call has already been started"))
     }
 }
@@ -57,9 +57,9 @@ impl Call {
     fn start(&self, py: Python<'_>) -> PyResult<Running> {
         let (future, slot) = (self.take()?, Arc::new(CompletionSlot::default()));
         let running = Running(ProcessBound::new(Arc::clone(&slot)));
-        runtime::current(py)?.spawn(future.map(move |completion| {
+        runtime::current_runtime(py)?.spawn(future.map(move |completion| {
             *slot.completion.lock() = Some(completion);
-            slot.filled.notify_one();
+            slot.completion_ready.notify_one();
         }));
         Ok(running)
     }
@@ -74,7 +74,7 @@ impl Call {
 #[derive(Default)]
 struct CompletionSlot {
     completion: Mutex<Option<Completion>>,
-    filled: Condvar,
+    completion_ready: Condvar,
 }
 
 /// A handle to a running call, on which a Python thread can block until the result is ready.
@@ -86,8 +86,9 @@ impl Running {
     /// Waits without the GIL. Returns the result in a tuple, or `None` if the call has not finished.
     fn wait(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<Option<(Py<PyAny>,)>> {
         let (slot, timeout) = (self.0.get()?, Duration::from_millis(timeout_ms));
-        let completion =
-            py.detach(|| slot.filled.wait_timeout_while(slot.completion.lock(), timeout, |slot| slot.is_none()).take());
+        let completion = py.detach(|| {
+            slot.completion_ready.wait_timeout_while(slot.completion.lock(), timeout, |slot| slot.is_none()).take()
+        });
         completion.map(|completion| Ok((completion(py)?,))).transpose()
     }
 }
@@ -96,5 +97,5 @@ impl Running {
 #[cfg(debug_assertions)]
 #[pyfunction]
 pub(crate) fn panicking_call() -> Call {
-    Call::write::<()>(async { panic!("injected by a test") })
+    Call::uncancellable::<()>(async { panic!("injected by a test") })
 }

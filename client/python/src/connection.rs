@@ -14,15 +14,15 @@ use seams::sync::Mutex;
 use crate::account::Account;
 use crate::call::Call;
 use crate::events::Events;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::keys::KeySigner;
-use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key};
+use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key_from_text};
 use crate::runtime::ProcessBound;
-use crate::signer::{ExternalSigner, Message, SigningQueue};
+use crate::signer::{ExternalSigner, SigningQueue, SigningQueueEntry};
 use crate::values::{AssetFields, Key, Party, Settlement, asset_fields, parse_cursor};
 
 /// The maximum number of cached assets. The cache is cleared when it reaches this size.
-const ASSETS_MAX: usize = 100_000;
+const CACHED_ASSETS_MAX: usize = 100_000;
 
 #[pyfunction]
 pub(crate) fn connect(
@@ -33,7 +33,7 @@ pub(crate) fn connect(
     timeout_ms: u64,
     strategy: Option<&str>,
     conceal_balances: bool,
-) -> Fallible<Call> {
+) -> BindingResult<Call> {
     let mut builder = settle::Ledger::builder(name).endpoints(endpoints).conceal_balances(conceal_balances);
     if let Some(authority) = authority {
         let own = own.map(|(certificate, key)| TlsOwnFiles { certificate, key });
@@ -51,13 +51,13 @@ pub(crate) struct Connection {
     /// A cache of the Rust SDK's assets by id. Python's asset objects contain only plain values, so that they can be
     /// pickled.
     assets: Mutex<HashMap<String, settle::Asset>>,
-    signing_requests: mpsc::UnboundedSender<Message>,
+    signing_requests: mpsc::UnboundedSender<SigningQueueEntry>,
 }
 
 impl Connection {
     pub(crate) fn cache_asset(&self, asset: &settle::Asset) -> AssetFields {
         let mut assets = self.assets.lock();
-        if assets.len() >= ASSETS_MAX {
+        if assets.len() >= CACHED_ASSETS_MAX {
             assets.clear();
         }
         assets.insert(asset.to_string(), asset.clone());
@@ -68,7 +68,7 @@ impl Connection {
         self.assets.lock().get(id).cloned()
     }
 
-    pub(crate) async fn fetch_asset(&self, id: &str) -> Fallible<settle::Asset> {
+    pub(crate) async fn fetch_asset(&self, id: &str) -> BindingResult<settle::Asset> {
         let asset = Box::pin(self.ledger.asset(id)).await?;
         self.cache_asset(&asset);
         Ok(asset)
@@ -80,7 +80,7 @@ pub(crate) struct Ledger(ProcessBound<Arc<Connection>>);
 
 impl Ledger {
     pub(crate) fn open(builder: LedgerBuilder, timeout_ms: u64) -> Call {
-        Call::read(async move {
+        Call::cancellable(async move {
             let ledger = Box::pin(builder.timeout(Duration::from_millis(timeout_ms)).connect()).await?;
             let (signing_requests, queue) = SigningQueue::open();
             let connection = Connection { ledger, assets: Mutex::default(), signing_requests };
@@ -88,13 +88,13 @@ impl Ledger {
         })
     }
 
-    fn connection(&self) -> Fallible<Arc<Connection>> {
+    fn connection(&self) -> BindingResult<Arc<Connection>> {
         self.0.get().cloned()
     }
 
-    fn open_account(&self, party: ledger::Party, signer: Arc<dyn Signer>) -> Fallible<Call> {
+    fn open_account(&self, party: ledger::Party, signer: Arc<dyn Signer>) -> BindingResult<Call> {
         let connection = self.connection()?;
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let account = Box::pin(connection.ledger.account_for(party, signer)).await?;
             Ok(Account::new(connection, account))
         }))
@@ -103,69 +103,73 @@ impl Ledger {
 
 #[pymethods]
 impl Ledger {
-    fn account(&self, party: &Party, key: &Key) -> Fallible<Call> {
+    fn account(&self, party: &Party, key: &Key) -> BindingResult<Call> {
         self.open_account(party.0, Arc::new(key.0.clone()))
     }
 
-    fn external_account(&self, party: &Party, signer_party: &Party, signer_id: u64) -> Fallible<Call> {
+    fn external_account(&self, party: &Party, signer_party: &Party, signer_id: u64) -> BindingResult<Call> {
         let signer = ExternalSigner::new(signer_id, signer_party.0, self.0.get()?.signing_requests.clone());
         self.open_account(party.0, Arc::new(signer))
     }
 
-    fn external_key(&self, key: &str, signer_id: u64) -> Fallible<KeySigner> {
+    fn external_key(&self, key: &str, signer_id: u64) -> BindingResult<KeySigner> {
         Ok(KeySigner(Arc::new(ExternalSigner::new(
             signer_id,
-            public_key(key)?,
+            public_key_from_text(key)?,
             self.0.get()?.signing_requests.clone(),
         ))))
     }
 
-    fn account_with_keys(&self, party: &Party, keys: Vec<Bound<'_, KeySigner>>) -> Fallible<Call> {
+    fn account_with_keys(&self, party: &Party, keys: Vec<Bound<'_, KeySigner>>) -> BindingResult<Call> {
         let (connection, party) = (self.connection()?, party.0);
         let keys = keys.iter().map(|key| Arc::clone(&key.get().0)).collect();
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let account = connection.ledger.account_with_keys(party, keys).await?;
             Ok(Account::new(connection, account))
         }))
     }
 
-    fn account_from_file(&self, path: PathBuf) -> Fallible<Call> {
+    fn account_from_file(&self, path: PathBuf) -> BindingResult<Call> {
         let connection = self.connection()?;
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let account = connection.ledger.account_from_file(path).await?;
             Ok(Account::new(connection, account))
         }))
     }
 
-    fn policy(&self, party: &Party) -> Fallible<Call> {
+    fn policy(&self, party: &Party) -> BindingResult<Call> {
         let (connection, party) = (self.connection()?, party.0);
-        Ok(Call::read(async move { Ok(PolicyStatus(connection.ledger.policy(party).await?)) }))
+        Ok(Call::cancellable(async move { Ok(PolicyStatus(connection.ledger.policy(party).await?)) }))
     }
 
-    fn policy_changes(&self, party: &Party) -> Fallible<Call> {
+    fn policy_changes(&self, party: &Party) -> BindingResult<Call> {
         let (connection, party) = (self.connection()?, party.0);
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             Ok(encode_changes(
                 &connection.ledger.client().policy_changes(&party).await.map_err(settle::Error::from)?,
             ))
         }))
     }
 
-    fn change_policy(&self, change: &[u8]) -> Fallible<Call> {
+    fn change_policy(&self, change: &[u8]) -> BindingResult<Call> {
         let (connection, change) = (self.connection()?, change_from_bytes(change)?);
-        Ok(Call::write(async move { Ok(PolicyStatus(connection.ledger.change_policy(&change).await?)) }))
+        Ok(Call::uncancellable(
+            async move { Ok(PolicyStatus(connection.ledger.change_policy(&change).await?)) },
+        ))
     }
 
     /// Waits for the recovery delay and completes the recovery. The wait can last for days, so the call is aborted when
     /// its caller stops waiting.
-    fn complete_recovery(&self, party: &Party) -> Fallible<Call> {
+    fn complete_recovery(&self, party: &Party) -> BindingResult<Call> {
         let (connection, party) = (self.connection()?, party.0);
-        Ok(Call::read(async move { Ok(PolicyStatus(connection.ledger.complete_recovery(party).await?)) }))
+        Ok(Call::cancellable(
+            async move { Ok(PolicyStatus(connection.ledger.complete_recovery(party).await?)) },
+        ))
     }
 
-    fn marker_secret(&self, party: &Party, founding: &KeySigner) -> Fallible<Call> {
+    fn marker_secret(&self, party: &Party, founding: &KeySigner) -> BindingResult<Call> {
         let (connection, party, key) = (self.connection()?, party.0, Arc::clone(&founding.0));
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             let client = connection.ledger.client();
             Ok(
                 client
@@ -176,28 +180,28 @@ impl Ledger {
         }))
     }
 
-    fn asset(&self, id: String) -> Fallible<Call> {
+    fn asset(&self, id: String) -> BindingResult<Call> {
         let connection = self.connection()?;
-        Ok(Call::read(async move { Ok(asset_fields(&connection.fetch_asset(&id).await?)) }))
+        Ok(Call::cancellable(async move { Ok(asset_fields(&connection.fetch_asset(&id).await?)) }))
     }
 
-    fn now(&self) -> Fallible<u64> {
+    fn now(&self) -> BindingResult<u64> {
         Ok(self.0.get()?.ledger.client().now().unix_millis())
     }
 
-    fn cursor(&self) -> Fallible<Call> {
+    fn cursor(&self) -> BindingResult<Call> {
         let connection = self.connection()?;
-        Ok(Call::read(async move { Ok(connection.ledger.cursor().await?.to_string()) }))
+        Ok(Call::cancellable(async move { Ok(connection.ledger.cursor().await?.to_string()) }))
     }
 
-    fn earliest_cursor(&self) -> Fallible<Call> {
+    fn earliest_cursor(&self) -> BindingResult<Call> {
         let connection = self.connection()?;
-        Ok(Call::read(async move { Ok(connection.ledger.earliest_cursor().await?.to_string()) }))
+        Ok(Call::cancellable(async move { Ok(connection.ledger.earliest_cursor().await?.to_string()) }))
     }
 
-    fn cursor_at_time(&self, unix_ms: u64) -> Fallible<Call> {
+    fn cursor_at_time(&self, unix_ms: u64) -> BindingResult<Call> {
         let (connection, time) = (self.connection()?, UNIX_EPOCH + Duration::from_millis(unix_ms));
-        Ok(Call::read(async move { Ok(connection.ledger.cursor_at_time(time).await?.to_string()) }))
+        Ok(Call::cancellable(async move { Ok(connection.ledger.cursor_at_time(time).await?.to_string()) }))
     }
 
     fn events(
@@ -208,19 +212,19 @@ impl Ledger {
         until: Option<&str>,
     ) -> PyResult<Events> {
         let accounts =
-            accounts.into_iter().map(|account| account.get().inner().cloned()).collect::<Fallible<Vec<_>>>()?;
+            accounts.into_iter().map(|account| account.get().inner().cloned()).collect::<BindingResult<Vec<_>>>()?;
         Events::start(py, self.0.get()?.ledger.events(&accounts, parse_cursor(after)?).map_err(Failure::from)?, until)
     }
 
-    fn wait_for_attestation(&self, settlement: &Settlement) -> Fallible<Call> {
+    fn wait_for_attestation(&self, settlement: &Settlement) -> BindingResult<Call> {
         let (connection, settlement) = (self.connection()?, settlement.0.clone());
-        Ok(Call::read(async move { Ok(connection.ledger.wait_for_attestation(&settlement).await?) }))
+        Ok(Call::cancellable(async move { Ok(connection.ledger.wait_for_attestation(&settlement).await?) }))
     }
 
     /// Closes the connection. Returns `None` in a forked child process, which has nothing to close.
     fn close(&self) -> Option<Call> {
         let connection = self.connection().ok()?;
-        Some(Call::write(async move {
+        Some(Call::uncancellable(async move {
             connection.ledger.close().await;
             connection.signing_requests.close_channel();
             Ok(())

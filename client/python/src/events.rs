@@ -15,36 +15,36 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::call::Call;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::runtime::{self, ProcessBound};
 use crate::values::{AmountFields, Settlement, amount_fields, parse_cursor};
 
 /// The maximum number of buffered events. The reader refills the buffer when it is half empty, which makes the cost of
 /// waking threads negligible.
-const BUFFERED_MAX: usize = 256;
+const BUFFERED_EVENTS_MAX: usize = 256;
 /// How often the cursor of an idle stream is updated.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct Events(ProcessBound<Stream>);
+pub(crate) struct Events(ProcessBound<PrefetchedStream>);
 
 /// An event as a tuple for Python: the settlement, the cursor, the party, and the party's balance changes.
 type EventFields = (Settlement, String, String, Vec<AmountFields>);
 
-struct Stream {
-    buffer: watch::Sender<Buffer>,
-    reader: AbortHandle,
+struct PrefetchedStream {
+    buffer: watch::Sender<EventBuffer>,
+    reader_task: AbortHandle,
 }
 
-impl Drop for Stream {
+impl Drop for PrefetchedStream {
     fn drop(&mut self) {
-        self.reader.abort();
+        self.reader_task.abort();
     }
 }
 
 #[derive(Default)]
-struct Buffer {
-    items: VecDeque<Fallible<Event>>,
+struct EventBuffer {
+    items: VecDeque<BindingResult<Event>>,
     /// The cursor from which to resume. It never passes an event that Python has not consumed.
     cursor: Option<Cursor>,
     /// Whether the reader task should fetch events. False initially and after an error, until Python waits for an
@@ -55,9 +55,9 @@ struct Buffer {
     end_cursor: Option<Cursor>,
 }
 
-async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
+async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<EventBuffer>) {
     let mut changes = buffer.subscribe();
-    while changes.wait_for(|buffer| buffer.should_read && buffer.items.len() < BUFFERED_MAX).await.is_ok() {
+    while changes.wait_for(|buffer| buffer.should_read && buffer.items.len() < BUFFERED_EVENTS_MAX).await.is_ok() {
         let next = timeout(IDLE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
         let item = match next {
             Ok(Ok(Ok(None))) => break,
@@ -87,20 +87,20 @@ async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
 impl Events {
     pub(crate) fn start(py: Python<'_>, events: settle::Events, until: Option<&str>) -> PyResult<Self> {
         let events = parse_cursor(until)?.into_iter().fold(events, settle::Events::until);
-        let buffer = watch::Sender::new(Buffer { cursor: events.cursor(), ..Buffer::default() });
-        let reader = runtime::current(py)?.spawn(read_ahead(events, buffer.clone())).abort_handle();
-        Ok(Self(ProcessBound::new(Stream { buffer, reader })))
+        let buffer = watch::Sender::new(EventBuffer { cursor: events.cursor(), ..EventBuffer::default() });
+        let reader = runtime::current_runtime(py)?.spawn(read_ahead(events, buffer.clone())).abort_handle();
+        Ok(Self(ProcessBound::new(PrefetchedStream { buffer, reader_task: reader })))
     }
 }
 
 #[pymethods]
 impl Events {
     /// Waits for the buffer to receive an event. The call returns false if the timeout elapsed or the stream has ended.
-    fn fill(&self, timeout_ms: Option<u64>) -> Fallible<Call> {
+    fn fill(&self, timeout_ms: Option<u64>) -> BindingResult<Call> {
         let buffer = &self.0.get()?.buffer;
         buffer.send_modify(|buffer| buffer.should_read |= buffer.items.is_empty());
         let (mut changes, limit) = (buffer.subscribe(), timeout_ms.map_or(Duration::MAX, Duration::from_millis));
-        Ok(Call::read(async move {
+        Ok(Call::cancellable(async move {
             // Also wake up if the prefetch task has paused, so that this consumer can restart it. The task pauses after
             // an error, which another consumer may have removed from the buffer.
             let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.should_read);
@@ -109,14 +109,14 @@ impl Events {
         }))
     }
 
-    fn pop(&self) -> Fallible<Option<EventFields>> {
+    fn pop(&self) -> BindingResult<Option<EventFields>> {
         let mut item = None;
         self.0.get()?.buffer.send_if_modified(|buffer| {
             item = buffer.items.pop_front();
             if let Some(Ok(event)) = &item {
                 buffer.cursor = Some(event.cursor().clone());
             }
-            buffer.items.len() == BUFFERED_MAX / 2
+            buffer.items.len() == BUFFERED_EVENTS_MAX / 2
         });
         Ok(item.transpose()?.map(|event| {
             (
@@ -128,7 +128,7 @@ impl Events {
         }))
     }
 
-    fn cursor(&self) -> Fallible<Option<String>> {
+    fn cursor(&self) -> BindingResult<Option<String>> {
         let buffer = self.0.get()?.buffer.borrow();
         Ok(buffer
             .end_cursor
@@ -138,14 +138,14 @@ impl Events {
             .map(Cursor::to_string))
     }
 
-    fn is_closed(&self) -> Fallible<bool> {
+    fn is_closed(&self) -> BindingResult<bool> {
         let buffer = self.0.get()?.buffer.borrow();
         Ok(buffer.has_ended && buffer.items.is_empty())
     }
 
     fn close(&self) {
         let Ok(stream) = self.0.get() else { return };
-        stream.reader.abort();
+        stream.reader_task.abort();
         stream.buffer.send_modify(|buffer| {
             buffer.end_cursor.take_if(|_| !buffer.items.is_empty());
             buffer.items.clear();

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 
 use crate::values::settlement_fields;
 
-pub(crate) type Fallible<T> = Result<T, Failure>;
+pub(crate) type BindingResult<T> = Result<T, Failure>;
 
 /// An error that is raised in Python as a subclass of `seriatim.Error`.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Failure {
     code: u16,
     pub(crate) message: String,
     reference: Option<String>,
-    original: Option<Box<settle::Settlement>>,
+    original_settlement: Option<Box<settle::Settlement>>,
 }
 
 impl Failure {
@@ -38,7 +38,7 @@ impl Failure {
     }
 
     fn new(kind: ErrorKind, problem: ProblemKind, message: String) -> Self {
-        Self { kind, code: problem.code(), message, reference: None, original: None }
+        Self { kind, code: problem.code(), message, reference: None, original_settlement: None }
     }
 
     fn into_exception(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
@@ -47,7 +47,7 @@ impl Failure {
         let exception = class.call1((self.message,))?;
         exception.setattr("code", self.code)?;
         exception.setattr("reference", self.reference)?;
-        if let Some(original) = self.original {
+        if let Some(original) = self.original_settlement {
             exception.setattr("_original", settlement_fields(&original))?;
         }
         Ok(exception)
@@ -63,7 +63,7 @@ impl From<settle::Error> for Failure {
             // method.
             message: error.to_string().replace(" or `ClientBuilder::tls`", "").replace("--tls-ca", "the `ca` argument"),
             reference: error.reference().map(str::to_owned),
-            original: error.original().cloned().map(Box::new),
+            original_settlement: error.original().cloned().map(Box::new),
         }
     }
 }

@@ -8,7 +8,7 @@ use client::{Key, settle};
 use pyo3::prelude::*;
 
 use crate::call::Call;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::policy::{change_from_bytes, encode_changes};
 use crate::values::Party;
 
@@ -28,19 +28,19 @@ impl KeySigner {
 
     fn sign(&self, message: [u8; 48]) -> Call {
         let key = Arc::clone(&self.0);
-        Call::read(async move { Ok(*key.sign_message(message).await.map_err(PartyFileFault::Hsm)?.as_bytes()) })
+        Call::cancellable(async move { Ok(*key.sign_message(message).await.map_err(PartyFileFault::Hsm)?.as_bytes()) })
     }
 }
 
 /// Opens a key file or HSM key, generating a missing key file if `create` is set. The call returns the key and its
 /// absolute path or URI.
 #[pyfunction]
-pub(crate) fn open_key(source: &str, create: bool) -> Fallible<Call> {
+pub(crate) fn open_key(source: &str, create: bool) -> BindingResult<Call> {
     let mut source: KeySource = source.parse()?;
     if let KeySource::File(path) = &mut source {
         *path = std::path::absolute(&*path).map_err(Failure::invalid)?;
     }
-    let open = move || -> Fallible<_> {
+    let open = move || -> BindingResult<_> {
         if let KeySource::File(path) = &source
             && create
             && !path.exists()
@@ -49,7 +49,7 @@ pub(crate) fn open_key(source: &str, create: bool) -> Fallible<Call> {
         }
         Ok((KeySigner(source.open()?), source.to_string()))
     };
-    Ok(Call::read(async { tokio::task::spawn_blocking(open).await.map_err(Failure::invalid)? }))
+    Ok(Call::cancellable(async { tokio::task::spawn_blocking(open).await.map_err(Failure::invalid)? }))
 }
 
 #[pyfunction]
@@ -58,14 +58,14 @@ pub(crate) fn close_hsm_sessions(py: Python<'_>) {
 }
 
 #[pyfunction]
-pub(crate) fn load_party_file(path: PathBuf) -> Fallible<(String, PartyFileFields)> {
+pub(crate) fn load_party_file(path: PathBuf) -> BindingResult<(String, PartyFileFields)> {
     let file = PartyFile::open(&std::path::absolute(path).map_err(Failure::invalid)?)?;
     let (keys, ledger) = (file.keys.iter().map(ToString::to_string).collect(), file.ledger.map(|id| id.to_string()));
     Ok((file.party.to_string(), (keys, ledger, file.marker_secret, encode_changes(&file.changes))))
 }
 
 #[pyfunction]
-pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFields) -> Fallible<()> {
+pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFields) -> BindingResult<()> {
     let (keys, ledger, marker_secret, changes) = fields;
     let _lock = PartyFile::lock(&path).map_err(|source| PartyFileFault::File { path: path.clone(), source })?;
     // Start with empty content if loading fails. This is safe, because `save` refuses to overwrite a file that is
@@ -76,7 +76,7 @@ pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFie
     file.ledger = ledger.map(|id| id.parse()).transpose().map_err(Failure::invalid)?.or(file.ledger);
     file.marker_secret = marker_secret.or(file.marker_secret);
     if !changes.is_empty() {
-        file.changes = changes.iter().map(|change| change_from_bytes(change)).collect::<Fallible<_>>()?;
+        file.changes = changes.iter().map(|change| change_from_bytes(change)).collect::<BindingResult<_>>()?;
     }
     Ok(file.save(&path)?)
 }

@@ -11,13 +11,13 @@ use seams::{Clock, SystemClock};
 
 use crate::call::Call;
 use crate::connection::Ledger;
-use crate::failure::Fallible;
+use crate::failure::BindingResult;
 use crate::runtime::ProcessBound;
 
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct LocalLedger(ProcessBound<LocalState>);
+pub(crate) struct LocalLedger(ProcessBound<LocalLedgerState>);
 
-struct LocalState {
+struct LocalLedgerState {
     name: String,
     ledger: testkit::LocalLedger,
     node: Arc<LocalNode>,
@@ -37,53 +37,53 @@ impl LocalLedger {
         // the system clock.
         let lag_ms = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
         ledger.clock().advance(Duration::from_millis(lag_ms));
-        Self(ProcessBound::new(LocalState { name, node: ledger.node(), ledger }))
+        Self(ProcessBound::new(LocalLedgerState { name, node: ledger.node(), ledger }))
     }
 
-    fn connect(&self, timeout_ms: u64) -> Fallible<Call> {
+    fn connect(&self, timeout_ms: u64) -> BindingResult<Call> {
         let local = self.0.get()?;
         let (node, clock) = (Arc::clone(&local.node), local.ledger.clock());
         let builder = settle::Ledger::builder(&local.name).client(|client| client.node(node).clock(clock));
         Ok(Ledger::open(builder, timeout_ms))
     }
 
-    fn trusted(&self) -> Fallible<String> {
+    fn trusted(&self) -> BindingResult<String> {
         self.0.get().map(|local| local.ledger.trusted().to_string())
     }
 
-    fn now(&self) -> Fallible<u64> {
+    fn now(&self) -> BindingResult<u64> {
         self.0.get().map(|local| local.ledger.clock().unix_millis())
     }
 
-    fn advance(&self, millis: u64) -> Fallible<()> {
+    fn advance(&self, millis: u64) -> BindingResult<()> {
         self.0.get().map(|local| local.ledger.clock().advance(Duration::from_millis(millis)))
     }
 
-    fn lose_responses(&self, count: u16) -> Fallible<()> {
+    fn lose_responses(&self, count: u16) -> BindingResult<()> {
         self.0.get().map(|local| local.node.plan(repeat_n(Mishap::LoseAnswer, count.into())))
     }
 
-    fn lose_requests(&self, count: u16) -> Fallible<()> {
+    fn lose_requests(&self, count: u16) -> BindingResult<()> {
         self.0.get().map(|local| local.node.plan(repeat_n(Mishap::LoseRequest, count.into())))
     }
 
-    fn hold_writes(&self) -> Fallible<()> {
+    fn hold_writes(&self) -> BindingResult<()> {
         self.0.get().map(|local| local.node.hold_submissions())
     }
 
-    fn backup(&self) -> Fallible<Backup> {
+    fn backup(&self) -> BindingResult<Backup> {
         self.0.get().map(|local| Backup(local.ledger.backup()))
     }
 
-    fn restore(&self, backup: &Backup) -> Fallible<()> {
+    fn restore(&self, backup: &Backup) -> BindingResult<()> {
         self.0.get().map(|local| local.ledger.restore(&backup.0))
     }
 
-    fn stop(&self) -> Fallible<()> {
+    fn stop(&self) -> BindingResult<()> {
         self.0.get().map(|local| local.node.stop())
     }
 
-    fn recover(&self) -> Fallible<()> {
+    fn recover(&self) -> BindingResult<()> {
         let node = &self.0.get()?.node;
         node.forget_plans();
         node.release_submissions();
@@ -91,7 +91,7 @@ impl LocalLedger {
         Ok(())
     }
 
-    fn prune(&self, references: bool) -> Fallible<()> {
+    fn prune(&self, references: bool) -> BindingResult<()> {
         self.0.get().map(|local| if references { local.ledger.prune_history() } else { local.ledger.prune_batches() })
     }
 }

@@ -10,7 +10,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::{ChangeRefusal, Policy, PublicKey, Quorum, SignedPolicyChange};
 use pyo3::prelude::*;
 
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::signer::Content;
 
 /// A signing quorum as a tuple for Python: the signature threshold and the public keys.
@@ -40,8 +40,8 @@ pub(crate) fn recovery_fields(recovery: RecoveryStatus) -> RecoveryFields {
     )
 }
 
-fn policy_from_fields((spend, admin, readers, recovery): PolicyFields) -> Fallible<Policy> {
-    let keys = |keys: Vec<String>| keys.iter().map(|key| public_key(key)).collect::<Fallible<Vec<_>>>();
+fn policy_from_fields((spend, admin, readers, recovery): PolicyFields) -> BindingResult<Policy> {
+    let keys = |keys: Vec<String>| keys.iter().map(|key| public_key_from_text(key)).collect::<BindingResult<Vec<_>>>();
     let quorum = |(threshold, texts)| keys(texts).map(|keys| Quorum::new(threshold, keys));
     let policy = Policy::new(quorum(spend)?, quorum(admin)?).with_readers(keys(readers)?);
     Ok(match recovery {
@@ -50,11 +50,11 @@ fn policy_from_fields((spend, admin, readers, recovery): PolicyFields) -> Fallib
     })
 }
 
-pub(crate) fn public_key(text: &str) -> Fallible<PublicKey> {
+pub(crate) fn public_key_from_text(text: &str) -> BindingResult<PublicKey> {
     text.parse().map_err(Failure::invalid)
 }
 
-pub(crate) fn change_from_bytes(bytes: &[u8]) -> Fallible<SignedPolicyChange> {
+pub(crate) fn change_from_bytes(bytes: &[u8]) -> BindingResult<SignedPolicyChange> {
     borsh::from_slice(bytes).map_err(|_malformed| {
         Failure::invalid("this is not a policy change: pass the unchanged result of bytes(change)")
     })
@@ -65,27 +65,28 @@ pub(crate) fn encode_changes(changes: &[SignedPolicyChange]) -> Vec<Vec<u8>> {
 }
 
 #[pyfunction]
-pub(crate) fn parse_public_key(text: &str) -> Fallible<String> {
-    Ok(public_key(text)?.to_string())
+pub(crate) fn parse_public_key(text: &str) -> BindingResult<String> {
+    Ok(public_key_from_text(text)?.to_string())
 }
 
 /// Decodes a signed policy change and verifies its signatures. Returns the change encoded as a signing request, and the
 /// signatures.
 #[pyfunction]
-pub(crate) fn decode_change(bytes: &[u8]) -> Fallible<(Vec<u8>, Signatures)> {
+pub(crate) fn decode_change(bytes: &[u8]) -> BindingResult<(Vec<u8>, Signatures)> {
     let signed = change_from_bytes(bytes)?;
-    if let Some(claim) = signed.claims().find(|claim| !claim.is_valid()) {
+    if let Some(claim) = signed.signatures_to_verify().find(|claim| !claim.is_valid()) {
         return Err(Failure::invalid(ChangeRefusal::FalseSignature(claim.key)));
     }
-    let signatures = signed.claims().map(|claim| (claim.key.to_string(), *claim.signature.as_bytes())).collect();
+    let signatures =
+        signed.signatures_to_verify().map(|claim| (claim.key.to_string(), *claim.signature.as_bytes())).collect();
     Ok((canonical_bytes(&Content::PolicyChange(signed.change.into())), signatures))
 }
 
 #[pyfunction]
-pub(crate) fn add_signatures(change: &[u8], signatures: Signatures) -> Fallible<Vec<u8>> {
+pub(crate) fn add_signatures(change: &[u8], signatures: Signatures) -> BindingResult<Vec<u8>> {
     let mut signed = change_from_bytes(change)?;
     for (key, signature) in signatures {
-        let key = public_key(&key)?;
+        let key = public_key_from_text(&key)?;
         signed.signatures.insert(key, key.normalize(Signature::from_bytes(signature)));
     }
     Ok(canonical_bytes(&signed))
@@ -101,23 +102,23 @@ impl PolicyStatus {
         (self.0.party.to_string(), self.0.id().map(|id| id.to_string()), self.0.revision(), policy, recovery)
     }
 
-    fn set(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
+    fn set(&self, policy: PolicyFields) -> BindingResult<Vec<u8>> {
         Ok(canonical_bytes(&self.0.set(policy_from_fields(policy)?).map_err(settle::Error::from)?))
     }
 
-    fn start_recovery(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
+    fn start_recovery(&self, policy: PolicyFields) -> BindingResult<Vec<u8>> {
         Ok(canonical_bytes(&self.0.start_recovery(policy_from_fields(policy)?).map_err(settle::Error::from)?))
     }
 
-    fn veto(&self) -> Fallible<Vec<u8>> {
+    fn veto(&self) -> BindingResult<Vec<u8>> {
         Ok(canonical_bytes(&self.0.veto().map_err(settle::Error::from)?))
     }
 
-    fn complete_recovery(&self) -> Fallible<Vec<u8>> {
+    fn complete_recovery(&self) -> BindingResult<Vec<u8>> {
         Ok(canonical_bytes(&self.0.complete_recovery().map_err(settle::Error::from)?))
     }
 
-    fn check(&self, change: &[u8]) -> Fallible<()> {
+    fn check(&self, change: &[u8]) -> BindingResult<()> {
         Ok(self.0.check(&change_from_bytes(change)?).map_err(settle::Error::from)?)
     }
 }

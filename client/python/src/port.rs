@@ -23,25 +23,25 @@ use crate::runtime::{self, ProcessBound};
 type FinishedCall = (u64, bool, Py<PyAny>);
 
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct Port(ProcessBound<Arc<Queue>>);
+pub(crate) struct Port(ProcessBound<Arc<CompletionQueue>>);
 
 /// The queue of completed calls. It owns both ends of the wake-up socket, so that a write cannot raise SIGPIPE after
 /// the event loop has closed.
-struct Queue {
-    completed: Mutex<Vec<(u64, Completion)>>,
-    reader: UnixStream,
-    writer: UnixStream,
+struct CompletionQueue {
+    completed_calls: Mutex<Vec<(u64, Completion)>>,
+    wakeup_reader: UnixStream,
+    wakeup_writer: UnixStream,
 }
 
-impl Queue {
+impl CompletionQueue {
     fn push(&self, completions: Vec<(u64, Completion)>) {
-        let mut completed = self.completed.lock();
-        let was_empty = completed.is_empty();
-        completed.extend(completions);
-        drop(completed);
+        let mut completed_calls = self.completed_calls.lock();
+        let was_empty = completed_calls.is_empty();
+        completed_calls.extend(completions);
+        drop(completed_calls);
         if was_empty {
             // Wake the event loop. Ignore a write error, because a full socket means that a wake-up is already pending.
-            drop((&self.writer).write(&[0]));
+            drop((&self.wakeup_writer).write(&[0]));
         }
     }
 }
@@ -53,11 +53,15 @@ impl Port {
         let (reader, writer) = UnixStream::pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        Ok(Self(ProcessBound::new(Arc::new(Queue { completed: Mutex::default(), reader, writer }))))
+        Ok(Self(ProcessBound::new(Arc::new(CompletionQueue {
+            completed_calls: Mutex::default(),
+            wakeup_reader: reader,
+            wakeup_writer: writer,
+        }))))
     }
 
     fn fileno(&self) -> PyResult<RawFd> {
-        Ok(self.0.get()?.reader.as_raw_fd())
+        Ok(self.0.get()?.wakeup_reader.as_raw_fd())
     }
 
     /// Starts a batch of calls. Each call is paired with a numeric token, which is returned with the call's result.
@@ -67,7 +71,7 @@ impl Port {
         for (token, call) in calls {
             running.push(call.get().take()?.map(move |completion| (token, completion)));
         }
-        runtime::current(py)?.spawn(async move {
+        runtime::current_runtime(py)?.spawn(async move {
             let mut chunks = running.ready_chunks(chunk);
             while let Some(completions) = chunks.next().await {
                 queue.push(completions);
@@ -80,8 +84,8 @@ impl Port {
         let queue = self.0.get()?;
         // Drain the wake-up socket before emptying the queue. The opposite order could discard the wake-up for a later
         // result.
-        drop((&queue.reader).read(&mut [0; 64]));
-        let completed = mem::take(&mut *queue.completed.lock());
+        drop((&queue.wakeup_reader).read(&mut [0; 64]));
+        let completed = mem::take(&mut *queue.completed_calls.lock());
         let convert = |(token, completion): (u64, Completion)| match completion(py) {
             Ok(value) => (token, true, value),
             Err(error) => (token, false, error.into_value(py).into_any()),

@@ -8,12 +8,12 @@ use client::verdict::FixedKeys;
 use pyo3::prelude::*;
 
 use crate::call::Call;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::values::{Party, Settlement};
 
 #[pyfunction]
 pub(crate) fn verify_with_file(proof: Vec<u8>, path: PathBuf) -> Call {
-    Call::read(async move {
+    Call::cancellable(async move {
         let mut file = TrustFile::open(path).map_err(Failure::invalid)?;
         Ok(Settlement(verify_proof(&proof, &mut file)?))
     })
@@ -25,10 +25,10 @@ pub(crate) fn verify_with_keys(
     nodes: &str,
     provers: Vec<Bound<'_, Party>>,
     provers_required: usize,
-) -> Fallible<Call> {
+) -> BindingResult<Call> {
     let provers = provers.iter().map(|prover| prover.get().0).collect();
     let mut keys = FixedKeys::new(nodes.parse().map_err(Failure::invalid)?).with_provers(provers, provers_required);
-    Ok(Call::read(async move { Ok(Settlement(verify_proof(&proof, &mut keys)?)) }))
+    Ok(Call::cancellable(async move { Ok(Settlement(verify_proof(&proof, &mut keys)?)) }))
 }
 
 /// The id of the ledger with this name.

@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use seams::sync::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 
 /// The maximum number of worker threads. One interpreter cannot keep more threads busy, and a host often runs one
 /// interpreter per core.
@@ -26,24 +26,29 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 static CURRENT_RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
 struct ProcessRuntime {
-    process: u32,
+    process_id: u32,
     /// The Tokio runtime. It is leaked, because shutting it down would delay the interpreter's exit.
     runtime: &'static Runtime,
     /// The number of forks in progress. Several Python threads can fork concurrently.
-    forks: usize,
+    active_fork_count: usize,
     /// One sender for each paused worker. Dropping a sender resumes its worker.
     paused_workers: Vec<mpsc::Sender<()>>,
 }
 
-pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
-    let (mut current, process) = (CURRENT_RUNTIME.lock(), process::id());
-    if let Some(state) = current.as_ref().filter(|current| current.process == process) {
+pub(crate) fn current_runtime(_py: Python<'_>) -> PyResult<&'static Runtime> {
+    let (mut current, process_id) = (CURRENT_RUNTIME.lock(), process::id());
+    if let Some(state) = current.as_ref().filter(|current| current.process_id == process_id) {
         return Ok(state.runtime);
     }
     let workers = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
     let runtime = Builder::new_multi_thread().worker_threads(workers).thread_name("seriatim").enable_all().build()?;
     let runtime = &*Box::leak(Box::new(runtime));
-    mem::forget(current.replace(ProcessRuntime { process, runtime, forks: 0, paused_workers: Vec::new() }));
+    mem::forget(current.replace(ProcessRuntime {
+        process_id,
+        runtime,
+        active_fork_count: 0,
+        paused_workers: Vec::new(),
+    }));
     Ok(runtime)
 }
 
@@ -51,8 +56,8 @@ pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
 #[pyfunction]
 pub(crate) fn before_fork() {
     let mut current = CURRENT_RUNTIME.lock();
-    let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
-    state.forks += 1;
+    let Some(state) = current.as_mut().filter(|current| current.process_id == process::id()) else { return };
+    state.active_fork_count += 1;
     while state.paused_workers.len() < state.runtime.metrics().num_workers() {
         let ((arrive, arrived), (resume, resumed)) = (mpsc::channel::<()>(), mpsc::channel());
         state.paused_workers.push(resume);
@@ -67,9 +72,9 @@ pub(crate) fn before_fork() {
 #[pyfunction]
 pub(crate) fn after_fork_in_parent() {
     let mut current = CURRENT_RUNTIME.lock();
-    let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
-    state.forks = state.forks.saturating_sub(1);
-    if state.forks == 0 {
+    let Some(state) = current.as_mut().filter(|current| current.process_id == process::id()) else { return };
+    state.active_fork_count = state.active_fork_count.saturating_sub(1);
+    if state.active_fork_count == 0 {
         state.paused_workers.clear();
     }
 }
@@ -77,7 +82,7 @@ pub(crate) fn after_fork_in_parent() {
 /// A value that only the process that created it may use or drop. In a forked child, its destructor could wait for
 /// threads that do not exist, or deregister the parent's sockets.
 pub(crate) struct ProcessBound<T> {
-    process: u32,
+    process_id: u32,
     /// The runtime to enter while dropping the value, because destructors may spawn tasks.
     runtime: Option<Handle>,
     value: Option<T>,
@@ -85,16 +90,16 @@ pub(crate) struct ProcessBound<T> {
 
 impl<T> ProcessBound<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self { process: process::id(), runtime: Handle::try_current().ok(), value: Some(value) }
+        Self { process_id: process::id(), runtime: Handle::try_current().ok(), value: Some(value) }
     }
 
     /// Binds another value to the same process and runtime.
     pub(crate) fn bind_to_same_process<U>(&self, value: U) -> ProcessBound<U> {
-        ProcessBound { process: self.process, runtime: self.runtime.clone(), value: Some(value) }
+        ProcessBound { process_id: self.process_id, runtime: self.runtime.clone(), value: Some(value) }
     }
 
-    pub(crate) fn get(&self) -> Fallible<&T> {
-        self.value.as_ref().filter(|_| self.process == process::id()).ok_or_else(|| {
+    pub(crate) fn get(&self) -> BindingResult<&T> {
+        self.value.as_ref().filter(|_| self.process_id == process::id()).ok_or_else(|| {
             Failure::invalid("this connection was inherited through fork(): connect again in the child process")
         })
     }
@@ -102,7 +107,7 @@ impl<T> ProcessBound<T> {
 
 impl<T> Drop for ProcessBound<T> {
     fn drop(&mut self) {
-        if self.process == process::id() {
+        if self.process_id == process::id() {
             let _context = self.runtime.as_ref().map(Handle::enter);
             drop(self.value.take());
         } else {

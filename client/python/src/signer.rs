@@ -17,19 +17,19 @@ use seams::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::call::Call;
-use crate::failure::Fallible;
+use crate::failure::BindingResult;
 use crate::runtime::ProcessBound;
 
 pub(crate) use content::{Content, decode_request};
 
 /// The maximum number of outstanding requests per signer. This bounds the queue, and the Python threads that a hung
 /// signer can occupy.
-const REQUESTS_MAX: usize = 16;
+const PENDING_REQUESTS_MAX: usize = 16;
 
 /// An entry in the signing queue: a Python signer's id and a request for it. `None` instead of a request means that the
 /// signer was dropped.
-pub(crate) type Message = (u64, Option<SigningRequest>);
-type Response = Result<[u8; 64], Problem>;
+pub(crate) type SigningQueueEntry = (u64, Option<SigningRequest>);
+type SigningResponse = Result<[u8; 64], Problem>;
 
 /// Forwards signing requests to Python. Implements [`Signer`] if its identity is a party, and [`KeySigner`] if its
 /// identity is a public key.
@@ -37,23 +37,23 @@ type Response = Result<[u8; 64], Problem>;
 pub(crate) struct ExternalSigner<I> {
     id: u64,
     identity: I,
-    queue: mpsc::UnboundedSender<Message>,
+    queue: mpsc::UnboundedSender<SigningQueueEntry>,
     permits: Arc<Semaphore>,
 }
 
 impl<I> ExternalSigner<I> {
-    pub(crate) fn new(id: u64, identity: I, queue: mpsc::UnboundedSender<Message>) -> Self {
-        Self { id, identity, queue, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+    pub(crate) fn new(id: u64, identity: I, queue: mpsc::UnboundedSender<SigningQueueEntry>) -> Self {
+        Self { id, identity, queue, permits: Arc::new(Semaphore::new(PENDING_REQUESTS_MAX)) }
     }
 
-    async fn request(&self, content: Content) -> Result<Signature, Problem> {
-        let closed = || failure("the connection is closed");
-        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| closed())?;
+    async fn request_signature(&self, content: Content) -> Result<Signature, Problem> {
+        let closed_error = || signer_error("the connection is closed");
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| closed_error())?;
         let (sender, response) = oneshot::channel();
         let responder = ProcessBound::new(Mutex::new(Some((sender, permit))));
         let request = SigningRequest { content: canonical_bytes(&content), responder };
-        self.queue.unbounded_send((self.id, Some(request))).map_err(|_closed| closed())?;
-        response.await.map_err(|_closed| closed())?.map(Signature::from_bytes)
+        self.queue.unbounded_send((self.id, Some(request))).map_err(|_closed| closed_error())?;
+        response.await.map_err(|_closed| closed_error())?.map(Signature::from_bytes)
     }
 }
 
@@ -64,8 +64,9 @@ impl Signer for ExternalSigner<Party> {
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
         async move {
-            let signature =
-                self.request(Content::Transaction(self.identity, None, prepared.body().clone().into())).await?;
+            let signature = self
+                .request_signature(Content::Transaction(self.identity, None, prepared.body().clone().into()))
+                .await?;
             prepared.add_signature(self.identity, signature).map_err(|_invalid| invalid_signature())
         }
         .boxed()
@@ -73,7 +74,7 @@ impl Signer for ExternalSigner<Party> {
 
     fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         async move {
-            let signature = self.request(Content::ReadCredential(None, credential)).await?;
+            let signature = self.request_signature(Content::ReadCredential(None, credential)).await?;
             Some(credential.with_signature(signature))
                 .filter(|credential| credential.claim().holds())
                 .ok_or_else(invalid_signature)
@@ -88,7 +89,7 @@ impl KeySigner for ExternalSigner<PublicKey> {
     }
 
     fn sign_message(&self, _: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
-        async { Err(failure("a Python key signs only content that it can review")) }.boxed()
+        async { Err(signer_error("a Python key signs only content that it can review")) }.boxed()
     }
 
     fn sign_content<'a>(
@@ -97,7 +98,7 @@ impl KeySigner for ExternalSigner<PublicKey> {
         message: [u8; 48],
     ) -> BoxFuture<'a, Result<Signature, Problem>> {
         Content::from_signing_content(content)
-            .map_or_else(|| self.sign_message(message), |content| self.request(content).boxed())
+            .map_or_else(|| self.sign_message(message), |content| self.request_signature(content).boxed())
     }
 }
 
@@ -107,12 +108,12 @@ impl<I> Drop for ExternalSigner<I> {
     }
 }
 
-fn failure(reason: impl Into<String>) -> Problem {
+fn signer_error(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::Forbidden, reason.into())
 }
 
 fn invalid_signature() -> Problem {
-    failure("the signer returned an invalid signature: sign request.message with the party's Ed25519 key")
+    signer_error("the signer returned an invalid signature: sign request.message with the party's Ed25519 key")
 }
 
 #[pyclass(frozen, module = "seriatim._native")]
@@ -123,10 +124,10 @@ pub(crate) struct SigningRequest {
     responder: ProcessBound<Mutex<Option<Responder>>>,
 }
 
-type Responder = (oneshot::Sender<Response>, OwnedSemaphorePermit);
+type Responder = (oneshot::Sender<SigningResponse>, OwnedSemaphorePermit);
 
 impl SigningRequest {
-    fn send(&self, response: Response) -> Fallible<()> {
+    fn send(&self, response: SigningResponse) -> BindingResult<()> {
         if let Some((sender, _permit)) = self.responder.get()?.lock().take() {
             drop(sender.send(response));
         }
@@ -137,29 +138,29 @@ impl SigningRequest {
 #[pymethods]
 impl SigningRequest {
     /// Whether the SDK is still waiting for the signature. False once the request has timed out.
-    fn is_awaited(&self) -> Fallible<bool> {
+    fn is_awaited(&self) -> BindingResult<bool> {
         Ok(self.responder.get()?.lock().as_ref().is_some_and(|(sender, _)| !sender.is_canceled()))
     }
 
-    fn respond(&self, signature: [u8; 64]) -> Fallible<()> {
+    fn respond(&self, signature: [u8; 64]) -> BindingResult<()> {
         self.send(Ok(signature))
     }
 
-    fn fail(&self, reason: String) -> Fallible<()> {
-        self.send(Err(failure(reason)))
+    fn fail(&self, reason: String) -> BindingResult<()> {
+        self.send(Err(signer_error(reason)))
     }
 
-    fn refuse(&self, reason: &str) -> Fallible<()> {
+    fn refuse(&self, reason: &str) -> BindingResult<()> {
         self.send(Err(client::settle::signer_refusal(reason)))
     }
 }
 
 /// The receiving end of a connection's queue of signing requests. It does not keep the connection alive.
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct SigningQueue(ProcessBound<Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Message>>>>);
+pub(crate) struct SigningQueue(ProcessBound<Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<SigningQueueEntry>>>>);
 
 impl SigningQueue {
-    pub(crate) fn open() -> (mpsc::UnboundedSender<Message>, Self) {
+    pub(crate) fn open() -> (mpsc::UnboundedSender<SigningQueueEntry>, Self) {
         let (sender, receiver) = mpsc::unbounded();
         (sender, Self(ProcessBound::new(Arc::new(receiver.into()))))
     }
@@ -168,8 +169,8 @@ impl SigningQueue {
 #[pymethods]
 impl SigningQueue {
     /// Waits for the next entry in the signing queue. The call returns `None` once the connection is closed or dropped.
-    fn receive(&self) -> Fallible<Call> {
+    fn receive(&self) -> BindingResult<Call> {
         let receiver = Arc::clone(self.0.get()?);
-        Ok(Call::read(async move { Ok(receiver.lock().await.next().await) }))
+        Ok(Call::cancellable(async move { Ok(receiver.lock().await.next().await) }))
     }
 }

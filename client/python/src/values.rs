@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use client::{DecimalAmount, KeyFault, settle};
 use pyo3::prelude::*;
 
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 use crate::keys::KeySigner;
 
 /// An asset as a tuple for Python: its id, decimals and name.
@@ -58,13 +58,13 @@ pub(crate) fn settlement_fields(settlement: &settle::Settlement) -> SettlementFi
     )
 }
 
-pub(crate) fn parse_cursor(text: Option<&str>) -> Fallible<Option<settle::Cursor>> {
+pub(crate) fn parse_cursor(text: Option<&str>) -> BindingResult<Option<settle::Cursor>> {
     Ok(text.map(str::parse).transpose()?)
 }
 
 /// Converts a decimal text to minor units.
 #[pyfunction]
-pub(crate) fn parse_amount(text: &str, decimals: u8) -> Fallible<String> {
+pub(crate) fn parse_amount(text: &str, decimals: u8) -> BindingResult<String> {
     let quantity = text.parse::<DecimalAmount>().and_then(|amount| amount.quantity(Some(decimals)));
     let quantity = quantity.map_err(|fault| Failure::invalid(format_args!("invalid amount '{text:.60}': {fault}")))?;
     Ok(quantity.minor_units().to_string())
@@ -92,7 +92,7 @@ pub(crate) struct Party(pub(crate) ledger::Party);
 #[pymethods]
 impl Party {
     #[new]
-    fn new(text: &str) -> Fallible<Self> {
+    fn new(text: &str) -> BindingResult<Self> {
         text.parse().map(Self).map_err(|fault| Failure::invalid(format_args!("invalid party: {fault}")))
     }
 
@@ -116,11 +116,11 @@ impl Key {
     }
 
     #[staticmethod]
-    fn load(path: PathBuf) -> Fallible<Self> {
+    fn load(path: PathBuf) -> BindingResult<Self> {
         client::Key::load(&path).map(Self).map_err(key_failure)
     }
 
-    fn save(&self, path: PathBuf) -> Fallible<()> {
+    fn save(&self, path: PathBuf) -> BindingResult<()> {
         self.0.save(&path).map_err(key_failure)
     }
 

@@ -8,7 +8,7 @@ use tls::{Identity, timeout_excluding_lookup};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connection::client::{Client, ClientBuilder};
-use crate::connection::route::{Route, connection_error, unreachable};
+use crate::connection::route::{Route, connection_error, unreachable_error};
 
 /// The addresses of a ledger's nodes (`host:port` or URIs), and the TLS settings for connecting to them.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,7 @@ impl Access {
         match timeout_excluding_lookup(address, connect_timeout * 2, dialler.channel(&endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
             Ok(Err(fault)) => Err(connection_error(address, &fault)),
-            Err(_elapsed) => Err(unreachable(address, "the connection attempt timed out")),
+            Err(_elapsed) => Err(unreachable_error(address, "the connection attempt timed out")),
         }
     }
 }

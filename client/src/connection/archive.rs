@@ -9,7 +9,7 @@ use std::fmt::Debug;
 
 use futures::future::BoxFuture;
 use ledger::batch::BatchRecord;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::merkle::assembly::{ProofPlan, Subtree, SubtreeHashes};
 use ledger::{Hash, Sequence};
 use proto::{Problem, ProblemKind};
@@ -17,19 +17,19 @@ use proto::{Problem, ProblemKind};
 use crate::connection::client::{Client, ConsistencyProof, Numbered};
 
 /// The result of reading from an archive.
-pub type ArchiveRead<'a, T> = BoxFuture<'a, Result<T, Problem>>;
+pub type ArchiveReadFuture<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 /// The stored batches and attestations of a ledger.
 pub trait LogArchive: Debug + Send + Sync {
     /// Summarises the archive's current contents. Later calls of the other methods see at least these contents.
-    fn contents(&self) -> ArchiveRead<'_, ArchiveContents>;
+    fn contents(&self) -> ArchiveReadFuture<'_, ArchiveContents>;
     /// Reads a few megabytes of consecutive batches, starting at `first`. The result is empty if that batch is not
     /// archived.
-    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>>;
+    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>>;
     /// Returns the attestations that cover any batch from `first` to `last`.
-    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>>;
+    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>>;
     /// Returns the root hash of each requested Merkle subtree that the archive can compute.
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes>;
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes>;
 }
 
 /// A summary of an archive.
@@ -58,7 +58,7 @@ pub struct ArchivedRestore {
 impl ArchivedRestore {
     /// The archived batches that the restore discarded.
     #[must_use]
-    pub fn discarded(&self) -> BatchSet {
+    pub fn discarded_batches(&self) -> BatchSet {
         (self.restored_batch.saturating_add(1)..=self.previous_last_batch).into()
     }
 }
@@ -67,7 +67,7 @@ impl ArchiveContents {
     /// Restricts the summary to the batches in `cluster`'s history. An archive written by an earlier incarnation
     /// applies only up to the restore point.
     #[must_use]
-    pub fn in_history_of(mut self, cluster: &Coverage) -> Self {
+    pub fn restrict_to_cluster_history(mut self, cluster: &ProofCoverage) -> Self {
         if self.incarnation.is_empty() || cluster.incarnation.is_empty() || self.incarnation == cluster.incarnation {
             return self;
         }
@@ -88,19 +88,19 @@ pub async fn assemble_proof(
     archive: &dyn LogArchive,
     nodes: Option<&Client>,
 ) -> Result<Vec<Hash>, Problem> {
-    let unavailable = || {
+    let unavailable_error = || {
         let message = "the proof needs batches that are not in the archive. `seriatim backups list` shows which it has";
         Problem::new(ProblemKind::PositionUnavailable, message)
     };
-    let plan = plan.ok_or_else(unavailable)?;
-    let mut missing = plan.subtrees();
+    let plan = plan.ok_or_else(unavailable_error)?;
+    let mut missing = plan.required_subtrees();
     let mut hashes = match nodes {
         Some(nodes) => nodes.subtrees(&missing).await?,
         None => SubtreeHashes::new(),
     };
     missing.retain(|subtree| !hashes.contains_key(subtree));
     hashes.extend(archive.subtrees(missing).await?);
-    plan.assemble(&hashes).ok_or_else(unavailable)
+    plan.assemble(&hashes).ok_or_else(unavailable_error)
 }
 
 /// Builds a Merkle consistency proof between two log sizes. Unlike [`Client::consistency`], it uses the archive for

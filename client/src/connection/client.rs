@@ -57,7 +57,7 @@ pub use probes::NodeProbe;
 pub use proofs::Numbered;
 use read_credentials::ReadCredentials;
 pub use reads::{ConsistencyProof, Watch};
-pub(crate) use repeats::OperationKeys;
+pub(crate) use repeats::IdempotencyKeys;
 pub(crate) use submit::{definite_decisions, single_outcome, timeout_millis};
 
 /// The default deadline of a call.
@@ -77,7 +77,7 @@ const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 pub struct Client {
     shared: Arc<ClientInner>,
     /// The parties whose read credentials this client sends, or `None` to send all credentials.
-    readers: Option<Arc<[Party]>>,
+    credential_parties: Option<Arc<[Party]>>,
     /// The log archive, used to build consistency proofs for history that the nodes have pruned.
     archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
 }
@@ -97,7 +97,7 @@ struct ClientInner {
     current_endpoint: AtomicUsize,
     prefers_leader: bool,
     endpoint_search: Mutex<BackgroundSearch>,
-    policy: RetryPolicy,
+    retry_policy: RetryPolicy,
     retry_budget: RetryBudget,
     deadline: Duration,
     validity: Duration,
@@ -107,7 +107,7 @@ struct ClientInner {
     policies: Arc<PolicyCache>,
     /// The ledger heads that the client has observed, or `None` unless [`ClientBuilder::sign_observed_head`] is
     /// enabled.
-    heads: Option<Arc<ObservedHeads>>,
+    observed_heads: Option<Arc<ObservedHeads>>,
     /// How long calls are retried if no node has ever responded.
     first_contact_timeout: Duration,
     has_received_response: AtomicBool,
@@ -116,7 +116,7 @@ struct ClientInner {
     log_time: AtomicU64,
     /// How far the ledger's clock is known to be ahead of the local clock, in milliseconds.
     clock_skew_ms: AtomicU64,
-    confirms_time: bool,
+    cross_checks_clock_skew: bool,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -127,7 +127,7 @@ pub struct ClientBuilder {
     fallbacks: Vec<String>,
     nodes: Vec<Arc<dyn LedgerApi>>,
     tls: Option<Identity>,
-    policy: RetryPolicy,
+    retry_policy: RetryPolicy,
     deadline: Duration,
     validity: Duration,
     signer_timeout: Option<Duration>,
@@ -136,7 +136,7 @@ pub struct ClientBuilder {
     silence_timeout: Duration,
     prefers_leader: bool,
     signs_observed_head: bool,
-    confirms_time: bool,
+    cross_checks_clock_skew: bool,
     expected_ledger: Option<ClusterId>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -266,7 +266,7 @@ impl ClientBuilder {
     /// Sets the policy for retrying failed calls.
     #[must_use]
     pub const fn retries(mut self, policy: RetryPolicy) -> Self {
-        self.policy = policy;
+        self.retry_policy = policy;
         self
     }
 
@@ -286,8 +286,8 @@ impl ClientBuilder {
     }
 
     /// Makes the client confirm a large clock skew with a second endpoint before it corrects its own time.
-    pub(crate) const fn confirm_time(mut self) -> Self {
-        self.confirms_time = true;
+    pub(crate) const fn cross_check_clock_skew(mut self) -> Self {
+        self.cross_checks_clock_skew = true;
         self
     }
 
@@ -304,9 +304,12 @@ impl ClientBuilder {
     /// # Errors
     /// If there is no endpoint, an address is invalid, or one starts with `https://` without [`Self::tls`].
     pub fn connect(mut self) -> Result<Client, ConfigurationFault> {
-        for wait in
-            [&mut self.deadline, &mut self.ping_interval, &mut self.policy.attempt_max, &mut self.policy.pause_max]
-        {
+        for wait in [
+            &mut self.deadline,
+            &mut self.ping_interval,
+            &mut self.retry_policy.attempt_max,
+            &mut self.retry_policy.pause_max,
+        ] {
             *wait = clamp_wait(*wait);
         }
         let mut endpoints = self.nodes;
@@ -334,10 +337,10 @@ impl ClientBuilder {
             primary_count,
             endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected_ledger, self.silence_timeout)),
             current_endpoint: AtomicUsize::new(start),
-            retry_budget: RetryBudget::new(&self.policy),
+            retry_budget: RetryBudget::new(&self.retry_policy),
             prefers_leader: self.prefers_leader,
             endpoint_search: Mutex::default(),
-            policy: self.policy,
+            retry_policy: self.retry_policy,
             deadline: self.deadline,
             validity: self.validity,
             signer_timeout: self.signer_timeout,
@@ -346,14 +349,14 @@ impl ClientBuilder {
             cluster: Arc::default(),
             credentials: Arc::default(),
             policies: Arc::default(),
-            heads: self.signs_observed_head.then(Arc::default),
+            observed_heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
-            confirms_time: self.confirms_time,
+            cross_checks_clock_skew: self.cross_checks_clock_skew,
             entropy: self.entropy,
         };
-        Ok(Client { shared: Arc::new(shared), readers: None, archive: None })
+        Ok(Client { shared: Arc::new(shared), credential_parties: None, archive: None })
     }
 }
 
@@ -366,7 +369,7 @@ impl Client {
             fallbacks: Vec::new(),
             nodes: Vec::new(),
             tls: None,
-            policy: RetryPolicy::default(),
+            retry_policy: RetryPolicy::default(),
             deadline: DEFAULT_DEADLINE,
             validity: DEFAULT_VALIDITY,
             signer_timeout: None,
@@ -375,7 +378,7 @@ impl Client {
             silence_timeout: SILENCE_TIMEOUT,
             prefers_leader: true,
             signs_observed_head: false,
-            confirms_time: false,
+            cross_checks_clock_skew: false,
             expected_ledger: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
@@ -396,12 +399,12 @@ impl Client {
     pub(crate) fn without_signers(&self) -> Self {
         let shared = ClientInner {
             primary_count: self.shared.primary_count,
-            current_endpoint: AtomicUsize::new(self.endpoint()),
+            current_endpoint: AtomicUsize::new(self.current_endpoint_position()),
             has_received_response: AtomicBool::new(self.shared.has_received_response.load(Ordering::Relaxed)),
             credentials: Arc::default(),
             ..self.derive_inner(self.shared.endpoints.clone(), self.shared.deadline)
         };
-        Self { shared: Arc::new(shared), readers: None, archive: None }
+        Self { shared: Arc::new(shared), credential_parties: None, archive: None }
     }
 
     fn derive_inner(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
@@ -413,21 +416,21 @@ impl Client {
             current_endpoint: AtomicUsize::new(0),
             prefers_leader: false,
             endpoint_search: Mutex::default(),
-            policy: parent.policy,
-            retry_budget: RetryBudget::new(&parent.policy),
+            retry_policy: parent.retry_policy,
+            retry_budget: RetryBudget::new(&parent.retry_policy),
             deadline: clamp_wait(deadline),
             validity: parent.validity,
             signer_timeout: parent.signer_timeout,
             cluster: Arc::default(),
             credentials: Arc::clone(&parent.credentials),
             policies: Arc::clone(&parent.policies),
-            heads: parent.heads.clone(),
+            observed_heads: parent.observed_heads.clone(),
             first_contact_timeout: parent.first_contact_timeout,
             has_received_response: AtomicBool::new(false),
             clock: Arc::clone(&parent.clock),
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
-            confirms_time: false,
+            cross_checks_clock_skew: false,
             entropy: Arc::clone(&parent.entropy),
         }
     }
@@ -486,7 +489,7 @@ impl Client {
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
-        &self.shared.policy
+        &self.shared.retry_policy
     }
 
     /// A fresh random number, for nonces.
@@ -519,7 +522,7 @@ impl Client {
 
     /// Updates the client's estimate of ledger time from an outcome, so that a client whose clock is behind does not
     /// build already expired transactions.
-    pub(crate) fn learn_time(&self, outcome: &Outcome) {
+    pub(crate) fn observe_log_time(&self, outcome: &Outcome) {
         let log_time = match outcome {
             Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
             Outcome::Rejected { rejection: Rejection::Expired { log_time }, .. } => *log_time,
@@ -541,7 +544,7 @@ impl Client {
 
     /// Returns the client's position in its round-robin endpoint rotation, which identifies the endpoint in use. Pass
     /// the position to [`Self::fail_over_from`] if that endpoint fails.
-    pub(crate) fn endpoint(&self) -> usize {
+    pub(crate) fn current_endpoint_position(&self) -> usize {
         self.shared.current_endpoint.load(Ordering::Relaxed)
     }
 
@@ -554,12 +557,12 @@ impl Client {
     /// the client finds a faster endpoint.
     #[must_use]
     pub fn endpoint_in_use(&self) -> usize {
-        self.endpoint() % self.shared.endpoints.len()
+        self.current_endpoint_position() % self.shared.endpoints.len()
     }
 
     /// The name of the endpoint in use, for messages.
     pub(crate) fn endpoint_name(&self) -> String {
-        self.shared.endpoint_table.name(self.table_index(self.endpoint()))
+        self.shared.endpoint_table.name(self.table_index(self.current_endpoint_position()))
     }
 
     /// The number of endpoints.
@@ -582,19 +585,19 @@ impl Client {
     /// Returns the delay before retrying after attempt number `attempt` (from 1) failed with `problem`. Consumes one
     /// retry from the budget.
     pub(crate) fn budgeted_backoff(&self, attempt: u32, problem: &Problem) -> Duration {
-        self.backoff(attempt, problem).max(self.shared.retry_budget.take())
+        self.backoff(attempt, problem).max(self.shared.retry_budget.take_token())
     }
 
     /// Returns the delay before a retry without consuming the retry budget, for callers that limit their own retries.
     pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
         let rounds = attempt.saturating_sub(1).checked_div(self.endpoint_count()).unwrap_or_default();
-        let pause = self.shared.policy.pause(rounds, &*self.shared.entropy);
+        let pause = self.shared.retry_policy.backoff(rounds, &*self.shared.entropy);
         pause.max(clamp_wait(problem.retry_after.unwrap_or_default()))
     }
 
     /// Returns a backoff delay with jitter. The delay grows with `rounds`, the number of retries so far.
-    pub(crate) fn jittered_pause(&self, rounds: u32) -> Duration {
-        self.shared.policy.pause(rounds, &*self.shared.entropy)
+    pub(crate) fn jittered_backoff(&self, rounds: u32) -> Duration {
+        self.shared.retry_policy.backoff(rounds, &*self.shared.entropy)
     }
 
     /// The source of randomness.
@@ -605,13 +608,13 @@ impl Client {
     /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
     pub(crate) fn attempt_time_limit(&self, deadline: Instant) -> Duration {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.shared.policy.attempt_max)
+        (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.shared.retry_policy.attempt_max)
     }
 
     /// How long a node may stay silent while a response is outstanding. The limit leaves time to try other nodes before
     /// the deadline.
-    pub(crate) fn silence_max(&self) -> Duration {
-        (self.shared.deadline / 4).max(ATTEMPT_TIMEOUT_MIN).min(self.shared.policy.attempt_max)
+    pub(crate) fn response_wait_max(&self) -> Duration {
+        (self.shared.deadline / 4).max(ATTEMPT_TIMEOUT_MIN).min(self.shared.retry_policy.attempt_max)
     }
 }
 
@@ -635,7 +638,7 @@ mod tests {
         let local = LocalLedger::new("liar");
         let client = local.client();
         let rejection = Rejection::Expired { log_time: LogTime::from_unix_millis(u64::MAX) };
-        client.learn_time(&Outcome::Rejected { rejection, record: None });
+        client.observe_log_time(&Outcome::Rejected { rejection, record: None });
         let bank = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
         let issued = bank.issue("USD".parse().unwrap(), bank.party(), Quantity::new(5)).await.unwrap();
         assert!(issued.is_committed(), "{issued:?}");

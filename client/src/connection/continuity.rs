@@ -11,7 +11,7 @@ use crate::connection::client::Client;
 ///
 /// # Errors
 /// If no node responds in time.
-pub async fn contains_log(
+pub async fn has_log_prefix(
     client: &Client,
     newest: &Head,
     size: Sequence,

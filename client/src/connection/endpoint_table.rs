@@ -34,10 +34,10 @@ pub(crate) use survey::find_ledger_mismatch;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time after which an endpoint is probed again, because another node may have taken over its address. Applies
 /// only to nodes that do not check the ledger's incarnation on every call.
-const UNCHECKED_IDLE_MAX: Duration = Duration::from_secs(1);
+const REPROBE_IDLE_TIME: Duration = Duration::from_secs(1);
 /// How often an endpoint in use is probed again, so that the client notices when the ledger is first assigned an
 /// incarnation. Applies only to nodes that do not check the incarnation on every call.
-const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
+const REPROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 type ProbeFuture = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
 
@@ -58,17 +58,17 @@ struct EndpointTableState {
     ledger: Option<Addressee>,
     endpoints: Vec<EndpointState>,
     /// The number of failovers from unresponsive nodes since any node last responded to a call.
-    failovers: u32,
+    failover_count: u32,
 }
 
 #[derive(Debug, Default)]
 struct EndpointState {
     probe: Option<WeakShared<ProbeFuture>>,
-    admitted: Option<AdmittedNode>,
+    verified_node: Option<VerifiedNode>,
     last_response_at: Option<Instant>,
     round_trip: ShortestRoundTrip,
     /// When the node was found unresponsive, and which endpoint responded instead. Cleared when the node responds.
-    unresponsive: Option<(Instant, usize)>,
+    unresponsive_since: Option<(Instant, usize)>,
     /// Whether a warning has been logged that this endpoint serves another ledger.
     is_mismatch_logged: bool,
 }
@@ -91,9 +91,9 @@ impl ShortestRoundTrip {
 
 /// A node that has been verified to serve the client's ledger.
 #[derive(Debug)]
-struct AdmittedNode {
+struct VerifiedNode {
     node: Arc<dyn LedgerApi>,
-    admitted_at: Instant,
+    verified_at: Instant,
     /// Whether calls carry the expected incarnation, so that a node of another incarnation refuses them.
     checks_incarnation: bool,
 }
@@ -109,7 +109,7 @@ impl EndpointTable {
             nodes,
             expected_ledger,
             silence_timeout,
-            state: Mutex::new(EndpointTableState { ledger: None, endpoints, failovers: 0 }),
+            state: Mutex::new(EndpointTableState { ledger: None, endpoints, failover_count: 0 }),
         }
     }
 
@@ -119,23 +119,23 @@ impl EndpointTable {
     }
 
     /// Returns the endpoint's node if it can be called without being probed first.
-    pub(crate) fn admitted_node(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
+    pub(crate) fn verified_node(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
         let state = self.state.lock();
-        let EndpointState { admitted, last_response_at, .. } = &state.endpoints[endpoint];
-        let is_recent = |admitted: &AdmittedNode| {
-            admitted.admitted_at.elapsed() < UNCHECKED_AGE_MAX
-                && last_response_at.is_some_and(|at| at.elapsed() < UNCHECKED_IDLE_MAX)
+        let EndpointState { verified_node: admitted, last_response_at, .. } = &state.endpoints[endpoint];
+        let is_recent = |admitted: &VerifiedNode| {
+            admitted.verified_at.elapsed() < REPROBE_INTERVAL
+                && last_response_at.is_some_and(|at| at.elapsed() < REPROBE_IDLE_TIME)
         };
         admitted.as_ref().filter(|it| it.checks_incarnation || is_recent(it)).map(|it| Arc::clone(&it.node))
     }
 
     /// Verifies that the endpoint serves the client's ledger, and returns its node. The first call also selects that
     /// ledger. A failed call is safe to retry, because it sends only read-only probes.
-    pub(crate) async fn admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
+    pub(crate) async fn verify_endpoint(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let has_ledger = self.state.lock().ledger.is_some();
         let found = match has_ledger {
-            true => self.admit_unless_unresponsive(endpoint).await?,
-            false => self.survey().await?.swap_remove(endpoint).map(|(_, node)| node),
+            true => self.verify_unless_unresponsive(endpoint).await?,
+            false => self.verify_all_endpoints().await?.swap_remove(endpoint).map(|(_, node)| node),
         };
         match found {
             // Use the node without verifying it, because a mock or a single-service proxy may not support `GetCluster`.
@@ -170,7 +170,7 @@ impl EndpointTable {
     /// Records that a node has responded to a call or sent a stream message.
     pub(crate) fn record_response(&self, endpoint: usize) {
         let mut state = self.state.lock();
-        state.failovers = 0;
+        state.failover_count = 0;
         state.endpoints[endpoint].mark_responsive();
     }
 
@@ -179,7 +179,7 @@ impl EndpointTable {
     pub(crate) fn record_failure(&self, endpoint: usize, problem: &Problem) {
         if problem.retry() == Retry::Elsewhere {
             let endpoint_state = &mut self.state.lock().endpoints[endpoint];
-            (endpoint_state.admitted, endpoint_state.round_trip) = Default::default();
+            (endpoint_state.verified_node, endpoint_state.round_trip) = Default::default();
         }
     }
 
@@ -188,7 +188,7 @@ impl EndpointTable {
     }
 
     /// Probes an endpoint, and marks its node as verified if it serves the client's ledger.
-    async fn probe_and_admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
+    async fn probe_and_verify(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
         let info = self.shared_probe(endpoint).await?;
         self.verify_ledger(endpoint, &info).map(|(_, node)| node)
     }
@@ -215,14 +215,15 @@ impl EndpointTable {
         let name = self.name(endpoint);
         let with_endpoint_name =
             |problem: Problem| Problem { message: format!("{name}: {}", problem.message), ..problem };
-        let served = Addressee::served_by(info).map_err(|problem| with_endpoint_name(without_effect(problem)))?;
+        let served_ledger =
+            Addressee::served_by(info).map_err(|problem| with_endpoint_name(to_not_sent_error(problem)))?;
         let mut state = self.state.lock();
         let required_ledger =
-            state.ledger.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served.ledger()), None));
+            state.ledger.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served_ledger.ledger()), None));
         let endpoint_state = &mut state.endpoints[endpoint];
         endpoint_state.mark_responsive();
-        if let Err(problem) = served.admit(&info.cluster_name, &required_ledger).map_err(with_endpoint_name) {
-            endpoint_state.admitted = None;
+        if let Err(problem) = served_ledger.admit(&info.cluster_name, &required_ledger).map_err(with_endpoint_name) {
+            endpoint_state.verified_node = None;
             if LedgerMismatch::of(&problem).is_some()
                 && !std::mem::replace(&mut endpoint_state.is_mismatch_logged, true)
             {
@@ -230,19 +231,19 @@ impl EndpointTable {
             }
             return Err(problem);
         }
-        if state.ledger != Some(served) {
+        if state.ledger != Some(served_ledger) {
             // Record the ledger's newly assigned incarnation id. The other endpoints must be verified again against it.
-            state.ledger = Some(served);
-            state.endpoints.iter_mut().for_each(|endpoint_state| endpoint_state.admitted = None);
+            state.ledger = Some(served_ledger);
+            state.endpoints.iter_mut().for_each(|endpoint_state| endpoint_state.verified_node = None);
         }
-        let addressed = self.nodes[endpoint].addressed(served);
-        let checks_incarnation = addressed.is_some() && served.incarnation().is_some();
-        let node = addressed.unwrap_or_else(|| Arc::clone(&self.nodes[endpoint]));
+        let ledger_bound_node = self.nodes[endpoint].addressed(served_ledger);
+        let checks_incarnation = ledger_bound_node.is_some() && served_ledger.incarnation().is_some();
+        let node = ledger_bound_node.unwrap_or_else(|| Arc::clone(&self.nodes[endpoint]));
         let endpoint_state = &mut state.endpoints[endpoint];
-        endpoint_state.admitted =
-            Some(AdmittedNode { node: Arc::clone(&node), admitted_at: Instant::now(), checks_incarnation });
+        endpoint_state.verified_node =
+            Some(VerifiedNode { node: Arc::clone(&node), verified_at: Instant::now(), checks_incarnation });
         endpoint_state.is_mismatch_logged = false;
-        Ok((served, node))
+        Ok((served_ledger, node))
     }
 
     /// Returns the name by which log and error messages refer to an endpoint.
@@ -258,7 +259,7 @@ impl EndpointTable {
 
 impl EndpointState {
     fn mark_responsive(&mut self) {
-        (self.last_response_at, self.unresponsive) = (Some(Instant::now()), None);
+        (self.last_response_at, self.unresponsive_since) = (Some(Instant::now()), None);
     }
 }
 
@@ -270,7 +271,7 @@ async fn send_probe(
     let started_at = Instant::now();
     match timeout_excluding_lookup(&name, PROBE_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
         Ok(response) => {
-            response.inspect(|_| round_trip.record(started_at.elapsed())).map(Arc::new).map_err(without_effect)
+            response.inspect(|_| round_trip.record(started_at.elapsed())).map(Arc::new).map_err(to_not_sent_error)
         }
         Err(_elapsed) => Err(no_response_error(&name)),
     }
@@ -282,7 +283,7 @@ fn no_response_error(name: &str) -> Problem {
 
 /// Replaces a probe error that implies an unknown outcome with `Unreachable`. The call that waited for the probe was
 /// never sent, so it cannot have changed the ledger.
-fn without_effect(problem: Problem) -> Problem {
+fn to_not_sent_error(problem: Problem) -> Problem {
     match problem.effect() {
         Effect::None => problem,
         Effect::Unknown => Problem::new(ProblemKind::Unreachable, problem.message),

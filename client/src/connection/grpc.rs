@@ -41,17 +41,17 @@ const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// The number of messages that a submission stream buffers before the sender must wait. A few are enough, because each
 /// message can contain many submissions.
-const PIPELINE_MESSAGES: usize = 4;
+const BUFFERED_MESSAGES_MAX: usize = 4;
 
 /// A gRPC client for one node.
 #[derive(Debug, Clone)]
 pub(crate) struct GrpcNode {
     /// The node's address, as `host:port`.
     address: Arc<str>,
-    is_secured: bool,
+    uses_tls: bool,
     connection: Arc<MonitoredConnection>,
     /// The expected ledger, which is sent in the metadata of each call.
-    addressee: Option<Addressee>,
+    expected_ledger: Option<Addressee>,
 }
 
 impl GrpcNode {
@@ -73,32 +73,32 @@ impl GrpcNode {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let is_secured = route.connector.is_some();
         let connection = MonitoredConnection::new(route, silence_timeout);
-        Ok(Self { address: authority, is_secured, connection, addressee: None })
+        Ok(Self { address: authority, uses_tls: is_secured, connection, expected_ledger: None })
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
+    fn build_request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(addressee) = &self.addressee {
+        if let Some(addressee) = &self.expected_ledger {
             addressee.name_in(request.metadata_mut());
         }
         request
     }
 }
 
-fn proofs(call: &OpenCall) -> ProofsClient<Channel> {
+fn proofs_client(call: &OpenCall) -> ProofsClient<Channel> {
     ProofsClient::new(call.channel())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn stub(call: &OpenCall) -> LedgerClient<Channel> {
+fn ledger_client(call: &OpenCall) -> LedgerClient<Channel> {
     LedgerClient::new(call.channel())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Converts a gRPC status to a `Problem`. A failure to connect means that the request was never sent.
-fn problem(address: &str, status: &Status) -> Problem {
+fn status_to_problem(address: &str, status: &Status) -> Problem {
     let mut source = status.source();
     while let Some(error) = source {
         if error.is::<ConnectError>() {
@@ -114,13 +114,13 @@ fn problem(address: &str, status: &Status) -> Problem {
 }
 
 fn into_message<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Problem> {
-    result.map(Response::into_inner).map_err(|status| problem(address, &status))
+    result.map(Response::into_inner).map_err(|status| status_to_problem(address, &status))
 }
 
 /// Converts the status of a failed read. A read changes nothing, so a broken connection is reported as unreachable
 /// rather than as an unknown outcome.
-fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
-    match problem(address, status) {
+fn read_status_to_problem(address: &str, is_secured: bool, status: &Status) -> Problem {
+    match status_to_problem(address, status) {
         // Report a transport failure as unreachable. A status that has a source error comes from the transport, not
         // from the node.
         broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
@@ -131,25 +131,25 @@ fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
     }
 }
 
-fn failed_write(address: &str, _is_secured: bool, status: &Status) -> Problem {
-    problem(address, status)
+fn write_status_to_problem(address: &str, _is_secured: bool, status: &Status) -> Problem {
+    status_to_problem(address, status)
 }
 
 macro_rules! unary {
     ($name:ident, $request:ident, $response:ident) => {
-        unary!(stub: $name, $request, $response);
+        unary!(ledger_client: $name, $request, $response);
     };
     ($service:ident: $name:ident, $request:ident, $response:ident) => {
-        unary!($service: $name, $request, $response, failed_read);
+        unary!($service: $name, $request, $response, read_status_to_problem);
     };
     ($service:ident: $name:ident, $request:ident, $response:ident, $failed:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<wire::$response, Problem>> {
             let mut call = self.connection.begin_call();
-            let mut request = self.request(request);
+            let mut request = self.build_request(request);
             Parent::current().name_in(request.metadata_mut().as_mut());
-            let (address, is_secured) = (Arc::clone(&self.address), self.is_secured);
+            let (address, is_secured) = (Arc::clone(&self.address), self.uses_tls);
             async move {
-                let response = call.response($service(&call).$name(request)).await;
+                let response = call.await_response($service(&call).$name(request)).await;
                 response.map(Response::into_inner).map_err(|status| $failed(&address, is_secured, &status))
             }
             .boxed()
@@ -162,12 +162,12 @@ macro_rules! streaming {
     ($service:ident: $name:ident, $request:ident, $stream:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$stream, Problem>> {
             let mut call = self.connection.begin_call();
-            let (address, request) = (Arc::clone(&self.address), self.request(request));
+            let (address, request) = (Arc::clone(&self.address), self.build_request(request));
             async move {
-                let messages = into_message(&address, call.response($service(&call).$name(request)).await)?;
+                let messages = into_message(&address, call.await_response($service(&call).$name(request)).await)?;
                 Ok(call
-                    .messages(messages)
-                    .map(move |message| message.map_err(|status| problem(&address, &status)))
+                    .into_message_stream(messages)
+                    .map(move |message| message.map_err(|status| status_to_problem(&address, &status)))
                     .boxed())
             }
             .boxed()
@@ -181,24 +181,24 @@ impl LedgerApi for GrpcNode {
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        self.connection.expect_ledger(ledger);
-        Some(Arc::new(Self { addressee: Some(ledger), ..self.clone() }))
+        self.connection.set_expected_ledger(ledger);
+        Some(Arc::new(Self { expected_ledger: Some(ledger), ..self.clone() }))
     }
 
-    unary!(stub: submit, SubmitRequest, SubmitResponse, failed_write);
+    unary!(ledger_client: submit, SubmitRequest, SubmitResponse, write_status_to_problem);
     unary!(get_transaction, GetTransactionRequest, TransactionStatus);
     unary!(get_receipt, GetReceiptRequest, GetReceiptResponse);
     unary!(get_head, GetHeadRequest, GetHeadResponse);
     unary!(get_consistency, GetConsistencyRequest, GetConsistencyResponse);
     unary!(list_holdings, ListHoldingsRequest, ListHoldingsResponse);
     unary!(list_proposals, ListProposalsRequest, ListProposalsResponse);
-    unary!(proofs: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse, failed_write);
-    unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
-    unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
-    unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
-    unary!(proofs: get_coverage, GetProofStatusRequest, Coverage);
-    unary!(proofs: get_subtrees, GetSubtreesRequest, GetSubtreesResponse);
-    unary!(proofs: report_prover, ProverReport, AdminResponse);
+    unary!(proofs_client: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse, write_status_to_problem);
+    unary!(proofs_client: get_attestation, GetAttestationRequest, GetAttestationResponse);
+    unary!(proofs_client: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
+    unary!(proofs_client: get_proof_status, GetProofStatusRequest, ProofStatus);
+    unary!(proofs_client: get_coverage, GetProofStatusRequest, Coverage);
+    unary!(proofs_client: get_subtrees, GetSubtreesRequest, GetSubtreesResponse);
+    unary!(proofs_client: report_prover, ProverReport, AdminResponse);
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(get_governance, GetGovernanceRequest, GetGovernanceResponse);
@@ -213,27 +213,27 @@ impl LedgerApi for GrpcNode {
     unary!(get_policies, GetPoliciesRequest, GetPoliciesResponse);
     unary!(list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
     unary!(get_policy_statement, GetPolicyStatementRequest, GetPolicyStatementResponse);
-    streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
-    streaming!(stub: watch_events, WatchEventsRequest, EventStream);
-    streaming!(stub: watch_changes, WatchEventsRequest, ChangeStream);
-    streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);
-    streaming!(proofs: watch_attestations, WatchAttestationsRequest, AttestationStream);
+    streaming!(ledger_client: watch_updates, WatchUpdatesRequest, UpdateStream);
+    streaming!(ledger_client: watch_events, WatchEventsRequest, EventStream);
+    streaming!(ledger_client: watch_changes, WatchEventsRequest, ChangeStream);
+    streaming!(proofs_client: watch_evidence, WatchEvidenceRequest, EvidenceStream);
+    streaming!(proofs_client: watch_attestations, WatchAttestationsRequest, AttestationStream);
 
     fn get_cluster(&self, message: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>> {
         let (node, trace) = (self.clone(), Parent::current());
         async move {
             loop {
-                let (mut call, mut request) = (node.connection.begin_call(), node.request(message));
+                let (mut call, mut request) = (node.connection.begin_call(), node.build_request(message));
                 trace.name_in(request.metadata_mut().as_mut());
-                match call.response(stub(&call).get_cluster(request)).await {
+                match call.await_response(ledger_client(&call).get_cluster(request)).await {
                     Ok(response) => {
-                        call.record_node(response.get_ref());
+                        call.record_cluster_info(response.get_ref());
                         return Ok(response.into_inner());
                     }
                     // Retry on the replacement connection. An error from this probe would mark the endpoint as
                     // unreachable, although the client has just reconnected to it.
                     Err(_) if call.is_replaced() => {}
-                    Err(status) => return Err(failed_read(&node.address, node.is_secured, &status)),
+                    Err(status) => return Err(read_status_to_problem(&node.address, node.uses_tls, &status)),
                 }
             }
         }
@@ -242,13 +242,14 @@ impl LedgerApi for GrpcNode {
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
         let (mut call, address) = (self.connection.begin_call(), Arc::clone(&self.address));
-        let (outgoing, requests) = mpsc::channel(PIPELINE_MESSAGES);
-        let requests = self.request(ReceiverStream::new(requests));
+        let (outgoing, requests) = mpsc::channel(BUFFERED_MESSAGES_MAX);
+        let requests = self.build_request(ReceiverStream::new(requests));
         async move {
-            let responses = into_message(&address, call.response(stub(&call).submit_batches(requests)).await)?;
+            let responses =
+                into_message(&address, call.await_response(ledger_client(&call).submit_batches(requests)).await)?;
             let incoming = call
-                .messages(responses)
-                .map(move |message| message.map_err(|status| problem(&address, &status)))
+                .into_message_stream(responses)
+                .map(move |message| message.map_err(|status| status_to_problem(&address, &status)))
                 .boxed();
             Ok(BatchStream { outgoing, incoming })
         }

@@ -20,19 +20,19 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::connection::client::{Client, Watch};
 
 pub(crate) use inputs::skip_overflowing;
-pub use inputs::{Merge, quantity_of, select_inputs};
+pub use inputs::{MergePlan, quantity_of, select_inputs};
 
 /// The number of outputs requested per page of holdings. This is the maximum that a node returns, about 200 KiB.
-pub const PAGE_OUTPUTS: u32 = 1_000;
+pub const OUTPUTS_PER_PAGE: u32 = 1_000;
 /// The maximum number of concurrent lookups while listing a party's holdings. This is about a quarter of the concurrent
 /// calls that a node allows on one connection.
-pub const LOOKUPS_MAX: usize = 250;
+pub const CONCURRENT_LOOKUPS_MAX: usize = 250;
 /// The maximum number of assets for which each lookup uses its own linearizable read. Above this number, the lookups
 /// share one linearizable read, which adds a round trip but reduces load on the leader.
 const LINEARIZABLE_LOOKUPS_MAX: usize = 16;
 
 /// Accumulates an owner's unspent outputs, for callers that do not need to keep all of them in memory.
-pub trait Accumulator: Default + Send {
+pub trait OutputAccumulator: Default + Send {
     /// Adds one page of unspent outputs. Each output appears on at most one page.
     fn add_page(&mut self, outputs: Vec<LiveOutput>);
 
@@ -47,7 +47,7 @@ pub trait Accumulator: Default + Send {
 /// If no node responds in time.
 #[compiled_once]
 pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>, Head), Problem> {
-    let (OutputList { mut listed, changed }, head) = accumulate(client, owner).await?;
+    let (OutputList { page_outputs: mut listed, changes_by_id: changed }, head) = accumulate(client, owner).await?;
     listed.retain(|output| !changed.contains_key(&output.id));
     listed.extend(changed.into_values().flatten());
     Ok((listed, head))
@@ -58,17 +58,19 @@ pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>
 ///
 /// # Errors
 /// If no node responds in time.
-pub async fn accumulate<A: Accumulator>(client: &Client, owner: &Party) -> Result<(A, Head), Problem> {
+pub async fn accumulate<A: OutputAccumulator>(client: &Client, owner: &Party) -> Result<(A, Head), Problem> {
     let deadline = client.deadline();
     loop {
         let mut outputs = A::default();
         let (first, last) =
             read_pages(client, owner, Consistency::Linearizable, &mut |page| outputs.add_page(page)).await?;
         let mut apply = |update: &Update| {
-            let created = update.created.iter().map(|output| (output, true));
+            let created_outputs = update.created.iter().map(|output| (output, true));
             let spent = update.consumed.iter().map(|consumed| (&consumed.output, false));
             // Select the owner's outputs, because an update also reports the allocations of counterparties.
-            for (output, is_unspent) in created.chain(spent).filter(|(output, _)| output.contract.holder() == *owner) {
+            for (output, is_unspent) in
+                created_outputs.chain(spent).filter(|(output, _)| output.contract.holder() == *owner)
+            {
                 outputs.set_unspent(output, is_unspent);
             }
         };
@@ -97,15 +99,15 @@ pub async fn descriptions(
         _ => Consistency::AtLeast(client.position(Consistency::Linearizable).await?.size),
     };
     let look_up = |asset: AssetType| async move { client.description(&asset, consistency).await };
-    let mut lookups = stream::iter(assets).map(look_up).buffer_unordered(LOOKUPS_MAX);
-    let mut described = BTreeMap::new();
+    let mut lookups = stream::iter(assets).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS_MAX);
+    let mut descriptions_by_asset = BTreeMap::new();
     while let Some(result) = lookups.next().await {
         match result {
             Err(problem) if problem.kind == ProblemKind::Unsupported => {}
-            found => described.extend(found?.map(|description| (description.asset, description))),
+            found => descriptions_by_asset.extend(found?.map(|description| (description.asset, description))),
         }
     }
-    Ok(described)
+    Ok(descriptions_by_asset)
 }
 
 /// Reads all pages of an owner's outputs. Returns the ledger heads at which the first and last pages were read.
@@ -115,16 +117,16 @@ pub(crate) async fn read_pages(
     mut consistency: Consistency,
     add_page: &mut (dyn FnMut(Vec<LiveOutput>) + Send),
 ) -> Result<(Head, Head), Problem> {
-    let (mut first, mut after) = (None, None);
+    let (mut first_head, mut after) = (None, None);
     loop {
-        let page = client.holdings(owner, after.as_ref(), PAGE_OUTPUTS, consistency).await?;
+        let page = client.holdings(owner, after.as_ref(), OUTPUTS_PER_PAGE, consistency).await?;
         if matches!(consistency, Consistency::AtLeast(size) if page.head.size < size) {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page is older than requested"));
         }
-        let first = *first.get_or_insert(page.head);
+        let first_head = *first_head.get_or_insert(page.head);
         add_page(page.outputs);
         if page.next.is_none() {
-            return Ok((first, page.head));
+            return Ok((first_head, page.head));
         }
         (after, consistency) = (page.next, Consistency::AtLeast(page.head.size));
     }
@@ -144,7 +146,7 @@ pub(crate) async fn catch_up(
         let watch = Watch { from_batch: head.batch.saturating_add(1), parties: parties.to_vec(), with_records: false };
         let (endpoint, mut updates) = Box::pin(client.updates_with_endpoint(&watch)).await?;
         let problem = loop {
-            let update = match timeout(client.silence_max(), updates.next()).await {
+            let update = match timeout(client.response_wait_max(), updates.next()).await {
                 Ok(Some(Ok(update))) => update,
                 Ok(Some(Err(problem))) => break problem,
                 Ok(None) | Err(_) => break Problem::new(ProblemKind::StaleRead, "the node is not sending updates"),
@@ -170,17 +172,17 @@ pub(crate) async fn catch_up(
 
 #[derive(Default)]
 struct OutputList {
-    listed: Vec<LiveOutput>,
+    page_outputs: Vec<LiveOutput>,
     /// The outputs that were created (`Some`) or spent (`None`) during the read.
-    changed: BTreeMap<OutputId, Option<LiveOutput>>,
+    changes_by_id: BTreeMap<OutputId, Option<LiveOutput>>,
 }
 
-impl Accumulator for OutputList {
+impl OutputAccumulator for OutputList {
     fn add_page(&mut self, outputs: Vec<LiveOutput>) {
-        self.listed.extend(outputs);
+        self.page_outputs.extend(outputs);
     }
 
     fn set_unspent(&mut self, output: &LiveOutput, is_unspent: bool) {
-        self.changed.insert(output.id, is_unspent.then_some(*output));
+        self.changes_by_id.insert(output.id, is_unspent.then_some(*output));
     }
 }

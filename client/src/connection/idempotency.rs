@@ -15,13 +15,17 @@ use crate::transaction::text::ReferenceForms;
 ///
 /// # Errors
 /// If no node responds in time.
-pub async fn find(client: &Client, party: &Party, forms: &ReferenceForms) -> Result<ReferenceStatus, Problem> {
-    find_with(forms, |form| client.reference_status(party, form, Consistency::Linearizable)).await
+pub async fn look_up_reference(
+    client: &Client,
+    party: &Party,
+    forms: &ReferenceForms,
+) -> Result<ReferenceStatus, Problem> {
+    look_up_reference_with(forms, |form| client.reference_status(party, form, Consistency::Linearizable)).await
 }
 
 /// Looks up a settlement reference under each of its spellings, like [`look_up_reference`], but fetches each status
 /// through the `status_of` callback.
-pub(crate) async fn find_with<'a, E, F: Future<Output = Result<ReferenceStatus, E>>>(
+pub(crate) async fn look_up_reference_with<'a, E, F: Future<Output = Result<ReferenceStatus, E>>>(
     forms: &'a ReferenceForms,
     status_of: impl Fn(&'a SettlementReference) -> F,
 ) -> Result<ReferenceStatus, E> {
@@ -37,15 +41,15 @@ pub(crate) async fn find_with<'a, E, F: Future<Output = Result<ReferenceStatus, 
 
 /// Whether an event is of this kind and has these legs. A netted payment counts as a payment.
 #[must_use]
-pub fn has_content(event: &SettlementEvent, kind: EventKind, legs: &[Leg]) -> bool {
-    let netted = as_netted_payment(event);
-    let event = netted.as_ref().unwrap_or(event);
-    event.kind == kind && same_legs(&event.legs, legs)
+pub fn matches_kind_and_legs(event: &SettlementEvent, kind: EventKind, legs: &[Leg]) -> bool {
+    let netted_payment = as_netted_payment(event);
+    let event = netted_payment.as_ref().unwrap_or(event);
+    event.kind == kind && have_same_legs(&event.legs, legs)
 }
 
 /// Whether two lists have the same legs, in any order.
 #[must_use]
-pub fn same_legs(first: &[Leg], second: &[Leg]) -> bool {
+pub fn have_same_legs(first: &[Leg], second: &[Leg]) -> bool {
     let sorted = |legs: &[Leg]| {
         let mut legs = legs.to_vec();
         legs.sort_by_key(|leg| (leg.payer, leg.receiver, leg.asset, leg.quantity));

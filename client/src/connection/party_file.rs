@@ -36,7 +36,7 @@ pub use policy_key::{is_policy_key, read_key, write_policy_key};
 pub use source::KeySource;
 pub use text::is_party_file;
 
-const EXTENSION: &str = "party";
+const PARTY_FILE_EXTENSION: &str = "party";
 
 /// A party, and the keys that sign for it on this machine.
 #[derive(Clone, PartialEq, Eq)]
@@ -89,13 +89,13 @@ impl PartyFile {
     /// The path of the party file that belongs to a key file: `alice.party` for `alice.key`.
     #[must_use]
     pub fn beside(key: &Path) -> PathBuf {
-        if key.extension().is_some_and(|extension| extension == "key" || extension == EXTENSION) {
-            return key.with_extension(EXTENSION);
+        if key.extension().is_some_and(|extension| extension == "key" || extension == PARTY_FILE_EXTENSION) {
+            return key.with_extension(PARTY_FILE_EXTENSION);
         }
         // Append the extension instead of replacing it, so that keys named `bank.eu` and `bank.us` get different party
         // files.
         let mut name = key.as_os_str().to_owned();
-        name.push(format!(".{EXTENSION}"));
+        name.push(format!(".{PARTY_FILE_EXTENSION}"));
         name.into()
     }
 
@@ -105,13 +105,13 @@ impl PartyFile {
     /// If the directory cannot be read, or `path` is another party's founding key, which the party file does not list.
     pub fn locate(path: &Path) -> Result<Option<PathBuf>, PartyFileFault> {
         if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
-            return Err(PartyFileFault::Source(policy_key::URI_ADVICE.to_owned()));
+            return Err(PartyFileFault::Source(policy_key::PKCS11_URI_HINT.to_owned()));
         }
         if is_party_file(path) {
             return Ok(Some(path.to_owned()));
         }
         let beside = Self::beside(path);
-        if !beside.try_exists().map_err(PartyFileFault::file(&beside))? {
+        if !beside.try_exists().map_err(PartyFileFault::io_error_mapper(&beside))? {
             // A symbolic link to a key file shares the party file of its target.
             let target = fs::canonicalize(path).ok().filter(|_| path.is_symlink());
             return target.map_or(Ok(None), |target| Self::locate(&target));
@@ -154,7 +154,7 @@ impl PartyFile {
             }
             other @ tls::KeyFault::Malformed { .. } => other.into(),
         })?;
-        text::parse(&content, &directory_of(path)).map_err(invalid)
+        text::parse(&content, &base_directory(path)).map_err(invalid)
     }
 
     /// Creates the file with mode 0600, or replaces it, atomically and durably. Preserves symbolic links, and all
@@ -163,15 +163,15 @@ impl PartyFile {
     /// # Errors
     /// If the file cannot be written, a URI is invalid, or the path holds anything other than this party's file.
     pub fn save(&self, path: &Path) -> Result<(), PartyFileFault> {
-        let render = |old: &str| text::render(self, old, &directory_of(path)).map_err(io::Error::other);
+        let render = |old: &str| text::render(self, old, &base_directory(path)).map_err(io::Error::other);
         let create = || policy_key::create_private_file(path, render("")?.as_bytes());
         let edit = || files::edit(path, 0o600, |_| Ok(render(&files::read_text(path)?)?.into_bytes()));
-        let saved = match (!path.exists()).then(create) {
+        let save_result = match (!path.exists()).then(create) {
             Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => edit(),
             Some(created) => created,
             None => edit(),
         };
-        saved.map_err(PartyFileFault::file(path))
+        save_result.map_err(PartyFileFault::io_error_mapper(path))
     }
 
     /// Acquires the exclusive lock that must be held while a party file is loaded, changed and saved. Blocks until the
@@ -182,8 +182,8 @@ impl PartyFile {
     #[doc(hidden)]
     pub fn lock(path: &Path) -> io::Result<fs::File> {
         let lock = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_extension("party.lock");
-        let created = fs::File::options().append(true).create(true).open(&lock);
-        let file = created.or_else(|fault| fs::File::open(&lock).or(Err(fault)))?;
+        let create_result = fs::File::options().append(true).create(true).open(&lock);
+        let file = create_result.or_else(|fault| fs::File::open(&lock).or(Err(fault)))?;
         match file.lock() {
             Err(fault) if fault.kind() != io::ErrorKind::Unsupported => Err(fault),
             Ok(()) | Err(_) => Ok(file),
@@ -256,8 +256,8 @@ impl PartyFile {
         // Read linearizably, so that a lagging node catches up first and is not mistaken for a rolled-back ledger.
         let status = client.policy(&self.party, Consistency::Linearizable).await.map_err(PartyFileFault::Ledger)?;
         if status.revision() > 0 {
-            let committed = client.policy_changes(&self.party).await.map_err(PartyFileFault::Ledger)?;
-            if committed.iter().any(|signed| signed.change == last.change) {
+            let committed_changes = client.policy_changes(&self.party).await.map_err(PartyFileFault::Ledger)?;
+            if committed_changes.iter().any(|signed| signed.change == last.change) {
                 return Ok(());
             }
         }
@@ -272,8 +272,9 @@ impl PartyFile {
         self.check(client).await?;
         let keys = if self.keys.iter().any(KeySource::is_in_hsm) {
             let file = self.clone();
-            let opened = tokio::task::spawn_blocking(move || file.available_keys()).await;
-            opened.map_err(|error| PartyFileFault::Source(format!("opening the keys was interrupted: {error}")))??
+            let open_result = tokio::task::spawn_blocking(move || file.available_keys()).await;
+            open_result
+                .map_err(|error| PartyFileFault::Source(format!("opening the keys was interrupted: {error}")))??
         } else {
             self.available_keys()?
         };
@@ -299,7 +300,7 @@ pub fn is_unrelated_file(path: &Path) -> bool {
 }
 
 /// Returns the directory against which a party file's relative key paths are resolved.
-fn directory_of(path: &Path) -> PathBuf {
+fn base_directory(path: &Path) -> PathBuf {
     let directory = |file: &Path| file.parent().unwrap_or(file).to_owned();
     // Do not follow a symbolic link into a directory such as `..2030_01_01`. Kubernetes mounts secrets through such
     // directories, and deletes them on each update.
@@ -310,7 +311,7 @@ fn directory_of(path: &Path) -> PathBuf {
 
 /// Reads a regular file to determine its kind. A pipe is left unread, because it yields its content only once.
 fn read_if_regular_file(path: &Path) -> Option<String> {
-    const BYTES_MAX: u64 = 16 << 20;
-    fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
+    const FILE_BYTES_MAX: u64 = 16 << 20;
+    fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= FILE_BYTES_MAX)?;
     files::read_text(path).ok()
 }

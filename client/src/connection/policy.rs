@@ -11,13 +11,13 @@ use ledger::policy::{
 use ledger::{Head, LogTime, Party};
 use proto::{Problem, ProblemKind};
 
-pub(crate) use signer::is_operating_key;
-pub(crate) use signer::sign_checked;
+pub(crate) use signer::is_spend_or_read_key;
+pub(crate) use signer::sign_and_verify;
 pub use signer::{KeySigner, PolicySigner, SigningContent, sign_policy_change};
 
 /// The `Problem` resource kind that identifies an error caused by retired keys, which the party's signing policy no
 /// longer accepts.
-const RETIRED_RESOURCE: &str = "retired-keys";
+const RETIRED_KEYS_RESOURCE_KIND: &str = "retired-keys";
 
 /// A party's policy at one point in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,12 +29,12 @@ pub struct PolicyStatus {
     pub head: Head,
     pub(crate) state: Option<Arc<PolicyState>>,
     /// The clock that measures key recovery delays, as of `head`.
-    pub(crate) clock: RecoveryClock,
+    pub(crate) recovery_clock: RecoveryClock,
     /// The time of the read according to the client's clock. On an idle ledger, this is later than the log time in
     /// `head`.
     pub(crate) read_at: LogTime,
     /// Whether the node that served the read supports signing policies.
-    pub(crate) is_supported: bool,
+    pub(crate) node_supports_policies: bool,
 }
 
 /// A recovery that will replace a party's policy unless its admin keys veto it.
@@ -88,7 +88,7 @@ impl PolicyStatus {
     #[must_use]
     pub fn pending_recovery(&self) -> Option<RecoveryStatus> {
         let state = self.state()?;
-        let (pending, elapsed_ms) = (state.pending.as_ref()?, self.clock.advanced_to(self.read_at).elapsed_ms);
+        let (pending, elapsed_ms) = (state.pending.as_ref()?, self.recovery_clock.advanced_to(self.read_at).elapsed_ms);
         Some(RecoveryStatus {
             attempt: state.attempts,
             policy: pending.policy.clone(),
@@ -110,7 +110,7 @@ impl PolicyStatus {
     /// If the policy is invalid.
     pub fn set(&self, policy: Policy) -> Result<SignedPolicyChange, ChangeRefusal> {
         policy.check()?;
-        Ok(self.change(PolicyAction::Set(policy)))
+        Ok(self.prepare_change(PolicyAction::Set(policy)))
     }
 
     /// Prepares a change that starts a recovery. The recovery quorum, the new admin quorum and every new key must sign it.
@@ -121,7 +121,7 @@ impl PolicyStatus {
         policy.check()?;
         let state = self.state().filter(|state| state.policy.recovery.is_some());
         let attempt = state.ok_or(ChangeRefusal::NoRecoveryKeys)?.attempts.saturating_add(1);
-        Ok(self.change(PolicyAction::StartRecovery { attempt, policy }))
+        Ok(self.prepare_change(PolicyAction::StartRecovery { attempt, policy }))
     }
 
     /// Prepares a change that cancels the pending recovery. The admin quorum must sign it.
@@ -130,7 +130,7 @@ impl PolicyStatus {
     /// If no recovery is pending.
     pub fn veto(&self) -> Result<SignedPolicyChange, ChangeRefusal> {
         let attempt = self.pending_recovery().ok_or(ChangeRefusal::NotPending)?.attempt;
-        Ok(self.change(PolicyAction::Veto { attempt }))
+        Ok(self.prepare_change(PolicyAction::Veto { attempt }))
     }
 
     /// Prepares a change that completes the pending recovery once its delay has elapsed. It needs no signatures.
@@ -139,7 +139,7 @@ impl PolicyStatus {
     /// If no recovery is pending.
     pub fn complete_recovery(&self) -> Result<SignedPolicyChange, ChangeRefusal> {
         let attempt = self.pending_recovery().ok_or(ChangeRefusal::NotPending)?.attempt;
-        Ok(self.change(PolicyAction::CompleteRecovery { attempt }))
+        Ok(self.prepare_change(PolicyAction::CompleteRecovery { attempt }))
     }
 
     /// Checks a change and its signatures against this state, without submitting it.
@@ -147,27 +147,27 @@ impl PolicyStatus {
     /// # Errors
     /// Returns the first check that fails, such as a missing or invalid signature.
     pub fn check(&self, signed: &SignedPolicyChange) -> Result<(), ChangeRefusal> {
-        self.check_at(signed, self.clock.advanced_to(self.read_at))
+        self.check_at(signed, self.recovery_clock.advanced_to(self.read_at))
     }
 
     pub(crate) fn check_at(&self, signed: &SignedPolicyChange, clock: RecoveryClock) -> Result<(), ChangeRefusal> {
         if signed.change.cluster != self.head.cluster {
             return Err(ChangeRefusal::OtherLedger);
         }
-        if !self.is_supported {
+        if !self.node_supports_policies {
             return Err(ChangeRefusal::NotActive);
         }
         if signed.change.party != self.party {
             return Err(ChangeRefusal::OtherPolicy);
         }
         signed.change.action.policy().map_or(Ok(()), Policy::check)?;
-        if let Some(claim) = signed.claims().find(|claim| !claim.is_valid()) {
+        if let Some(claim) = signed.signatures_to_verify().find(|claim| !claim.is_valid()) {
             return Err(ChangeRefusal::FalseSignature(claim.key));
         }
         PolicyState::after(self.state(), signed, self.head.size, clock).map(drop)
     }
 
-    fn change(&self, action: PolicyAction) -> SignedPolicyChange {
+    fn prepare_change(&self, action: PolicyAction) -> SignedPolicyChange {
         PolicyChange::new(self.head.cluster, self.party, self.id(), action).into()
     }
 }
@@ -180,11 +180,14 @@ pub(crate) fn retired_keys_error(kind: ProblemKind, party: &Party, cause: impl s
          current keys, which `seriatim wallet policy show` lists",
         party.address()
     );
-    Problem { resource: Some((RETIRED_RESOURCE.to_owned(), party.to_string())), ..Problem::new(kind, message) }
+    Problem {
+        resource: Some((RETIRED_KEYS_RESOURCE_KIND.to_owned(), party.to_string())),
+        ..Problem::new(kind, message)
+    }
 }
 
 /// Returns whether the error reports that the signer's keys no longer satisfy the party's policy (see
 /// [`retired_keys_error`]).
 pub(crate) fn is_retired_keys_error(problem: &Problem) -> bool {
-    problem.resource.as_ref().is_some_and(|(kind, _)| kind == RETIRED_RESOURCE)
+    problem.resource.as_ref().is_some_and(|(kind, _)| kind == RETIRED_KEYS_RESOURCE_KIND)
 }

@@ -14,19 +14,19 @@ pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// Counts how often an operation's transaction has been rebuilt with a new expiry and head.
 #[derive(Debug, Default)]
-pub struct Rebuilds {
+pub struct RebuildCounter {
     count: u32,
 }
 
-impl Rebuilds {
+impl RebuildCounter {
     /// Corrects the client's clock from the outcome, and returns whether to build the transaction again. If so, no copy of the old
     /// transaction can commit.
     pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
-        client.learn_time(outcome);
+        client.observe_log_time(outcome);
         // Rebuild only after the first expiry. That rejection corrects the client's clock, so a second expiry must have
         // another cause.
         let is_first_expiry = self.count == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
-        let is_outdated = is_first_expiry || outcome.is_valid_for_too_long() || outcome.has_unknown_head();
+        let is_outdated = is_first_expiry || outcome.is_valid_for_too_long() || outcome.is_rejected_for_unknown_head();
         self.count += u32::from(is_outdated);
         is_outdated && self.count <= REBUILDS_MAX
     }

@@ -48,7 +48,7 @@ impl Default for RetryPolicy {
 
 impl RetryPolicy {
     /// Returns the jittered backoff before a retry. `rounds` is the number of times that all endpoints have been tried.
-    pub(crate) fn pause(&self, rounds: u32, entropy: &dyn Entropy) -> Duration {
+    pub(crate) fn backoff(&self, rounds: u32, entropy: &dyn Entropy) -> Duration {
         let factor = 2_u32.saturating_pow(rounds.min(16));
         let longest = self.pause_first.saturating_mul(factor).min(self.pause_max);
         let micros = saturating::micros(longest);
@@ -60,24 +60,28 @@ impl RetryPolicy {
 /// A token bucket, stored as the time at which it will be full again (the generic cell rate algorithm).
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
-    interval: Duration,
-    burst: Duration,
+    refill_interval: Duration,
+    burst_duration: Duration,
     full_at: Mutex<Option<Instant>>,
 }
 
 impl RetryBudget {
     pub(crate) fn new(policy: &RetryPolicy) -> Self {
         let interval = Duration::from_secs(1) / policy.retries_per_second.max(1);
-        Self { interval, burst: interval * policy.retries_burst.max(1), full_at: Mutex::new(None) }
+        Self {
+            refill_interval: interval,
+            burst_duration: interval * policy.retries_burst.max(1),
+            full_at: Mutex::new(None),
+        }
     }
 
     /// Takes a token, and returns how long to wait before using it.
-    pub(crate) fn take(&self) -> Duration {
+    pub(crate) fn take_token(&self) -> Duration {
         let now = Instant::now();
         let mut full_at = self.full_at.lock();
-        let next = full_at.map_or(now, |at| at.max(now)) + self.interval;
+        let next = full_at.map_or(now, |at| at.max(now)) + self.refill_interval;
         *full_at = Some(next);
-        next.duration_since(now).saturating_sub(self.burst)
+        next.duration_since(now).saturating_sub(self.burst_duration)
     }
 }
 
@@ -89,12 +93,12 @@ mod tests {
     fn pauses_grow_are_jittered_and_stay_bounded() {
         let policy = RetryPolicy::default();
         for round in 0..40 {
-            let pause = policy.pause(round, &seams::OsEntropy);
+            let pause = policy.backoff(round, &seams::OsEntropy);
             assert!(pause >= policy.pause_first / 2, "{pause:?}");
             assert!(pause <= policy.pause_max + Duration::from_micros(1), "{pause:?}");
         }
         let pauses: std::collections::BTreeSet<Duration> =
-            (0..20).map(|_| policy.pause(5, &seams::OsEntropy)).collect();
+            (0..20).map(|_| policy.backoff(5, &seams::OsEntropy)).collect();
         assert!(pauses.len() > 1);
     }
 
@@ -102,9 +106,9 @@ mod tests {
     async fn an_exhausted_budget_delays_retries_and_then_refills() {
         let policy = RetryPolicy { retries_per_second: 10, retries_burst: 2, ..RetryPolicy::default() };
         let budget = RetryBudget::new(&policy);
-        assert_eq!([budget.take(), budget.take()], [Duration::ZERO; 2]);
-        assert_eq!(budget.take(), Duration::from_millis(100));
+        assert_eq!([budget.take_token(), budget.take_token()], [Duration::ZERO; 2]);
+        assert_eq!(budget.take_token(), Duration::from_millis(100));
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(budget.take(), Duration::ZERO);
+        assert_eq!(budget.take_token(), Duration::ZERO);
     }
 }

@@ -61,7 +61,7 @@ impl Route {
     }
 }
 
-pub(crate) fn unreachable(address: &str, reason: &str) -> Problem {
+pub(crate) fn unreachable_error(address: &str, reason: &str) -> Problem {
     Problem::new(ProblemKind::Unreachable, format!("{address}: {reason}"))
 }
 
@@ -78,14 +78,14 @@ pub(crate) fn connection_error(address: &str, fault: &(dyn std::error::Error + '
     };
     match io_error.map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => {
-            unreachable(address, &with_lookup_problem(address, "connection refused"))
+            unreachable_error(address, &with_lookup_problem(address, "connection refused"))
         }
         Some(io::ErrorKind::TimedOut) => {
-            unreachable(address, &with_lookup_problem(address, "no response from that address"))
+            unreachable_error(address, &with_lookup_problem(address, "no response from that address"))
         }
         // Report any other I/O error, such as a failed DNS lookup, with its original message.
-        Some(_) => unreachable(address, &io_error.map(ToString::to_string).unwrap_or_default()),
-        None => unreachable(address, "no connection"),
+        Some(_) => unreachable_error(address, &io_error.map(ToString::to_string).unwrap_or_default()),
+        None => unreachable_error(address, "no connection"),
     }
 }
 

@@ -13,7 +13,7 @@ use proto::Problem;
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use crate::connection::client::{Client, OperationKeys};
+use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
 use crate::funding::legs::{
@@ -55,8 +55,8 @@ pub struct Account {
     wallet: Wallet,
     signer: Arc<dyn Signer>,
     reference: Option<SettlementReference>,
-    observer: Option<SubmitObserver>,
-    queues: Arc<FundsQueues>,
+    submit_observer: Option<SubmitObserver>,
+    funds_queues: Arc<FundsQueues>,
 }
 
 #[derive(Clone)]
@@ -105,7 +105,7 @@ impl Account {
     }
 
     fn new(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
-        Self { client, wallet, signer, reference: None, observer: None, queues: Arc::default() }
+        Self { client, wallet, signer, reference: None, submit_observer: None, funds_queues: Arc::default() }
     }
 
     /// Returns a clone of the account that uses `reference` as the idempotency key of [`Self::issue`],
@@ -126,15 +126,15 @@ impl Account {
     /// payment.
     #[must_use]
     pub fn on_submit(&self, observer: impl Fn(&Unresolved) + Send + Sync + 'static) -> Self {
-        Self { observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
+        Self { submit_observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
     }
 
-    fn own_reference(&self) -> Option<(Party, SettlementReference)> {
+    fn party_and_reference(&self) -> Option<(Party, SettlementReference)> {
         self.reference.clone().map(|reference| (self.party(), reference))
     }
 
     fn prepare_with_reference(&self, transaction: &mut TransactionBuilder) -> Result<Prepared, BuildFault> {
-        if let Some((party, reference)) = self.own_reference() {
+        if let Some((party, reference)) = self.party_and_reference() {
             transaction.reference(party, reference);
         }
         transaction.prepare()
@@ -170,7 +170,7 @@ impl Account {
     /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run(RequiredInputs::NOTHING, &mut |transaction, _| {
+        self.run(RequiredInputs::NONE, &mut |transaction, _| {
             Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
         })
         .await
@@ -183,7 +183,7 @@ impl Account {
     #[compiled_once]
     pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
         let description = AssetDescription { asset: self.asset(symbol), name, decimals };
-        self.run(RequiredInputs::NOTHING, &mut |transaction, _| {
+        self.run(RequiredInputs::NONE, &mut |transaction, _| {
             Ok(vec![transaction.describe(description.clone()).prepare()?])
         })
         .await
@@ -232,8 +232,8 @@ impl Account {
     /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
-        let chosen = self.mergeable_positions(&asset, self.client.cluster().await?.limits.inputs_max);
-        self.run(RequiredInputs::Outputs(&chosen), &mut |transaction, inputs| {
+        let positions_to_merge = self.mergeable_positions(&asset, self.client.cluster().await?.limits.inputs_max);
+        self.run(RequiredInputs::Outputs(&positions_to_merge), &mut |transaction, inputs| {
             Ok(vec![transaction.spend_all(inputs).prepare()?])
         })
         .await
@@ -251,7 +251,8 @@ impl Account {
         let inputs_max = self.client.cluster().await?.limits.inputs_max / 2;
         let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.deadline()).await;
         if matches!(claims, Err(AccountFault::Shortage(_)))
-            && let Some(repeat) = self.client.find_repeat(&OperationKeys::new(self.own_reference(), [])).await?
+            && let Some(repeat) =
+                self.client.find_duplicate_rejection(&IdempotencyKeys::new(self.party_and_reference(), [])).await?
         {
             return Err(BuildFault::from(repeat).into());
         }
@@ -301,23 +302,29 @@ impl Account {
     #[compiled_once]
     pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
         let Proposal { terms, allocations } = proposal;
-        let mut chosen = allocations_to_settle(allocations, &self.party(), self.client.now());
-        let open = unfunded_legs(terms, &chosen);
+        let mut selected_allocations = allocations_to_settle(allocations, &self.party(), self.client.now());
+        let open = unfunded_legs(terms, &selected_allocations);
         if let Some(&(leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
-            return self.check_for_repeat(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
+            return self.check_for_duplicate(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
         }
         let open: Vec<u16> = open.into_iter().map(|(leg, _)| leg).collect();
         let needs = required_funds(terms, &open)?;
-        let mut replacements = if chosen.len() < allocations.len() { REBUILDS_MAX } else { 0 };
+        let mut replacements = if selected_allocations.len() < allocations.len() { REBUILDS_MAX } else { 0 };
         loop {
             let outcome = self
-                .run_idempotent(RequiredInputs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
-                    Ok(vec![self.prepare_with_reference(transaction.spend_all(inputs).settle(terms, &chosen))?])
-                })
+                .run_idempotent(
+                    RequiredInputs::Funds(&needs, selected_allocations.len()),
+                    Some(terms),
+                    &mut |transaction, inputs| {
+                        Ok(vec![self.prepare_with_reference(
+                            transaction.spend_all(inputs).settle(terms, &selected_allocations),
+                        )?])
+                    },
+                )
                 .await?;
-            self.remove_consumed_allocations(&chosen, &outcome);
+            self.remove_consumed_allocations(&selected_allocations, &outcome);
             let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
-            if !replace_allocations(&self.client, terms, &mut chosen, rejection).await {
+            if !replace_allocations(&self.client, terms, &mut selected_allocations, rejection).await {
                 return Ok(outcome);
             }
             replacements -= 1;
@@ -333,7 +340,7 @@ impl Account {
     /// If this party is not a party to the terms, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn reject(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
-        self.refund(&proposal.allocations, Refund::Reject(&proposal.terms)).await
+        self.refund(&proposal.allocations, RefundKind::Reject(&proposal.terms)).await
     }
 
     /// Withdraws allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
@@ -342,7 +349,7 @@ impl Account {
     /// If an allocation is spent or in use, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn withdraw(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.refund(allocations, Refund::Withdraw).await
+        self.refund(allocations, RefundKind::Withdraw).await
     }
 
     /// Refunds this party's expired allocations, in several transactions if necessary, as [`Self::reject`] does.
@@ -351,23 +358,23 @@ impl Account {
     /// If an allocation is spent or in use, or the ledger cannot be read.
     #[compiled_once]
     pub async fn expire(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.refund(allocations, Refund::Expire).await
+        self.refund(allocations, RefundKind::Expire).await
     }
 
-    async fn refund(&self, mut remaining: &[LiveOutput], refund: Refund<'_>) -> Result<Outcome, AccountFault> {
+    async fn refund(&self, mut remaining: &[LiveOutput], refund: RefundKind<'_>) -> Result<Outcome, AccountFault> {
         loop {
             let (batch, rest) = remaining.split_at(refundable_prefix(remaining).len());
-            let needs = if matches!(refund, Refund::Reject(_)) {
-                RequiredInputs::NOTHING
+            let needs = if matches!(refund, RefundKind::Reject(_)) {
+                RequiredInputs::NONE
             } else {
                 RequiredInputs::Outputs(batch)
             };
             let outcome = self
                 .run(needs, &mut |transaction, inputs| {
                     let transaction = match refund {
-                        Refund::Reject(terms) => transaction.reject(terms, batch, self.party()),
-                        Refund::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
-                        Refund::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
+                        RefundKind::Reject(terms) => transaction.reject(terms, batch, self.party()),
+                        RefundKind::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
+                        RefundKind::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
                     };
                     Ok(vec![transaction.prepare()?])
                 })
@@ -394,12 +401,12 @@ impl Account {
 
 /// How allocations are returned to their payers.
 #[derive(Clone, Copy)]
-enum Refund<'a> {
+enum RefundKind<'a> {
     Reject(&'a Terms),
     Withdraw,
     Expire,
 }
 
-fn outputs_of(claims: &[Claim]) -> Vec<LiveOutput> {
+fn claimed_outputs(claims: &[Claim]) -> Vec<LiveOutput> {
     claims.iter().flat_map(Claim::outputs).copied().collect()
 }

@@ -13,7 +13,7 @@ use crate::transaction::outcome::spent_input;
 
 /// The maximum number of allocations that one transaction refunds. Each refund takes up to 315 bytes, and a transaction
 /// is limited to 262,144 bytes.
-const REFUNDS_MAX: usize = 768;
+const REFUNDS_PER_TRANSACTION_MAX: usize = 768;
 
 /// Selects the allocations that `party` should consume to settle terms at time `now`, preserving their order.
 ///
@@ -22,9 +22,10 @@ const REFUNDS_MAX: usize = 768;
 /// party pays that leg directly.
 #[must_use]
 pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: LogTime) -> Vec<LiveOutput> {
-    let mut chosen = latest_allocation_per_leg(allocations);
-    chosen.retain(|output| allocation(output).is_none_or(|locked| locked.payer != *party || locked.expires_at > now));
-    chosen
+    let mut selected_allocations = latest_allocation_per_leg(allocations);
+    selected_allocations
+        .retain(|output| as_allocation(output).is_none_or(|locked| locked.payer != *party || locked.expires_at > now));
+    selected_allocations
 }
 
 /// Selects the allocation that expires last for each leg. Outputs that are not allocations are retained, so that the
@@ -34,7 +35,7 @@ fn latest_allocation_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
         return allocations.to_vec();
     }
     let mut latest = BTreeMap::new();
-    for locked in allocations.iter().filter_map(allocation) {
+    for locked in allocations.iter().filter_map(as_allocation) {
         let expires_at = latest.entry((locked.terms, locked.leg)).or_insert(locked.expires_at);
         *expires_at = locked.expires_at.max(*expires_at);
     }
@@ -42,7 +43,7 @@ fn latest_allocation_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
         let leg = (locked.terms, locked.leg);
         latest.get(&leg) == Some(&locked.expires_at) && latest.remove(&leg).is_some()
     };
-    allocations.iter().filter(|output| allocation(output).is_none_or(&mut take)).copied().collect()
+    allocations.iter().filter(|output| as_allocation(output).is_none_or(&mut take)).copied().collect()
 }
 
 /// If `rejection` shows that a `chosen` allocation is spent or unknown, replaces `chosen` with the ledger's current
@@ -58,7 +59,7 @@ pub(crate) async fn replace_allocations(
     }
     let reader = client.reading_as(terms.parties());
     let Ok(Some(open)) = reader.proposal(&terms.id(), Consistency::Linearizable).await else { return false };
-    let leg = |output: &LiveOutput| allocation(output).map(|locked| locked.leg);
+    let leg = |output: &LiveOutput| as_allocation(output).map(|locked| locked.leg);
     let mut current = latest_allocation_per_leg(&open.allocations);
     current.retain(|output| chosen.iter().any(|earlier| leg(earlier) == leg(output)));
     let is_complete = current.len() == chosen.len();
@@ -77,12 +78,14 @@ pub fn refundable_prefix(allocations: &[LiveOutput]) -> &[LiveOutput] {
         let sum = sums.entry(asset).or_default();
         sum.checked_add(quantity).inspect(|total| *sum = *total).is_some()
     };
-    let fitting =
-        allocations.iter().take(REFUNDS_MAX).take_while(|output| output.contract.value().is_none_or(&mut fits));
-    &allocations[..fitting.count()]
+    let refundable_allocations = allocations
+        .iter()
+        .take(REFUNDS_PER_TRANSACTION_MAX)
+        .take_while(|output| output.contract.value().is_none_or(&mut fits));
+    &allocations[..refundable_allocations.count()]
 }
 
-const fn allocation(output: &LiveOutput) -> Option<&Allocation> {
+const fn as_allocation(output: &LiveOutput) -> Option<&Allocation> {
     match &output.contract {
         Contract::Allocation(locked) => Some(locked),
         Contract::Position(_) | Contract::Grant(_) => None,
@@ -91,8 +94,8 @@ const fn allocation(output: &LiveOutput) -> Option<&Allocation> {
 
 /// Returns the index and payer of each leg that `allocations` do not fund.
 pub(crate) fn unfunded_legs(terms: &Terms, allocations: &[LiveOutput]) -> Vec<(u16, Party)> {
-    let funded = |leg: u16| allocations.iter().filter_map(allocation).any(|locked| locked.leg == leg);
-    let legs = (0_u16..).zip(&terms.legs).filter(|(position, _)| !funded(*position));
+    let is_funded = |leg: u16| allocations.iter().filter_map(as_allocation).any(|locked| locked.leg == leg);
+    let legs = (0_u16..).zip(&terms.legs).filter(|(position, _)| !is_funded(*position));
     legs.map(|(position, leg)| (position, leg.payer)).collect()
 }
 

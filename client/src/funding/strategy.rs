@@ -58,9 +58,9 @@ use crate::transaction::key::Key;
 
 use attempt::TransactionSender;
 use engine::{Engine, EngineOptions, MergePolicy, SharedFunds};
-use intake::RequestIntake;
+use intake::StrategyHandle;
 use metrics::SharedMetrics;
-use selection::{Selector, SizedPool};
+use selection::{InputSelector, SizedPool};
 use sizes::SizeEstimate;
 
 pub(crate) use engine::RefreshMode;
@@ -80,7 +80,7 @@ pub use scope::{AssetScope, StrategyOwner};
 pub use swapper::{OpenOffer, SwapOptions, Swapper};
 
 /// The default limit on in-flight transactions per queue. More transactions would only wait in the node.
-const OPEN_TRANSACTIONS_MAX: usize = 4_096;
+const IN_FLIGHT_TRANSACTIONS_MAX: usize = 4_096;
 
 /// How far the number of free positions may exceed a strategy's target before the strategy sends separate merge
 /// transactions. Positions accumulate because other parties' transactions create them, and not every strategy merges
@@ -89,7 +89,7 @@ const SURPLUS_POSITIONS_MAX: usize = 100;
 
 /// The default limit on requests that are awaiting a result. It is roughly the number that the fastest ledger settles
 /// in ten seconds. Each request uses about a kilobyte of memory.
-const REQUESTS_MAX: usize = 262_144;
+const PENDING_REQUESTS_MAX: usize = 262_144;
 
 /// A contention strategy, which decides how a party's concurrent requests share its positions. After its last handle is
 /// dropped, the strategy still finishes the requests that it has accepted.
@@ -112,7 +112,7 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// even if the first use has consumed the funds or the proposal. The two requests are not compared;
     /// [`Client::find_reference`] returns the first request's event.
     fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
-        let (reply, settlement) = Settlement::pending();
+        let (reply, settlement) = Settlement::channel();
         reply.respond(Err(Unsettled::Unsupported("support references")), None);
         settlement
     }
@@ -120,7 +120,7 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// Submits a request like [`Self::settle_as`], but with two references as idempotency keys, which must both be
     /// unused. Only a trade can have two references; a payment with two references is rejected.
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
-        let (reply, settlement) = Settlement::pending();
+        let (reply, settlement) = Settlement::channel();
         reply.respond(Err(Unsettled::Unsupported("support two references")), None);
         settlement
     }
@@ -175,7 +175,7 @@ impl Default for StrategyOptions {
     /// processes share its key. The 30-second wait for funds matches the client's default deadline.
     fn default() -> Self {
         Self {
-            requests_max: REQUESTS_MAX,
+            requests_max: PENDING_REQUESTS_MAX,
             retries_max: 32,
             patience: Duration::from_secs(30),
             refresh_every: Duration::from_secs(15),
@@ -189,7 +189,7 @@ impl Default for StrategyOptions {
 
 impl StrategyOptions {
     /// Creates a semaphore with one permit for each request that may be open.
-    fn permits(&self) -> Arc<Semaphore> {
+    fn new_request_semaphore(&self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.requests_max.min(Semaphore::MAX_PERMITS)))
     }
 }
@@ -232,10 +232,10 @@ pub async fn open_for(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
-    open_with_refresh(client, owner, config, options, RefreshMode::Always).await
+    open_with_refresh_mode(client, owner, config, options, RefreshMode::Always).await
 }
 
-pub(crate) async fn open_with_refresh(
+pub(crate) async fn open_with_refresh_mode(
     client: &Client,
     owner: StrategyOwner,
     config: &StrategyConfig,
@@ -260,27 +260,27 @@ pub(crate) async fn open_with_refresh(
         metrics: SharedMetrics::default(),
     });
     let merge_down_to =
-        |keep: usize| Some(MergePolicy { threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX), retain_largest: keep });
+        |keep: usize| Some(MergePolicy { threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX), unmerged_count: keep });
     let serial = EngineOptions {
-        batch_max: 1,
+        batch_size_max: 1,
         linger: Duration::ZERO,
-        open_max: 1,
-        queue_per_asset: false,
-        merging: merge_down_to(1),
+        in_flight_max: 1,
+        has_queue_per_asset: false,
+        merge_policy: merge_down_to(1),
         retries_max: options.retries_max,
         funds_timeout: clamp_wait(options.patience),
-        refresh_every: clamp_wait(options.refresh_every),
-        refresh,
+        refresh_interval: clamp_wait(options.refresh_every),
+        refresh_mode: refresh,
     };
-    let batched = |batch: usize, linger: Duration| EngineOptions {
-        batch_max: batch.max(1),
+    let batching_options = |batch: usize, linger: Duration| EngineOptions {
+        batch_size_max: batch.max(1),
         linger: clamp_wait(linger),
         ..serial
     };
     let concurrent = |batch, linger| EngineOptions {
-        open_max: OPEN_TRANSACTIONS_MAX,
-        queue_per_asset: true,
-        ..batched(batch, linger)
+        in_flight_max: IN_FLIGHT_TRANSACTIONS_MAX,
+        has_queue_per_asset: true,
+        ..batching_options(batch, linger)
     };
     let (selector, engine) = match config {
         StrategyConfig::Command => {
@@ -288,39 +288,46 @@ pub(crate) async fn open_with_refresh(
             return Ok(Arc::new(command::CommandStrategy::open(sender, co_signer, options).await?));
         }
         StrategyConfig::Split { plan, gather } => {
-            let planner =
-                split::Planner { plan: plan.clone(), model: options.cost_model, gather_time: clamp_wait(*gather) };
+            let planner = split::BurstPlanner {
+                plan: plan.clone(),
+                cost_model: options.cost_model,
+                collection_window: clamp_wait(*gather),
+            };
             return Ok(Arc::new(split::open(sender, planner, options).await?));
         }
         StrategyConfig::Naive => (
-            Selector::IgnoreClaims,
-            EngineOptions { retries_max: 0, merging: None, ..concurrent(1, Duration::ZERO) },
+            InputSelector::IgnoreClaims,
+            EngineOptions { retries_max: 0, merge_policy: None, ..concurrent(1, Duration::ZERO) },
         ),
-        StrategyConfig::Serial => (Selector::AllPositions, serial),
-        StrategyConfig::Batching { batch, linger } => (Selector::AllPositions, batched(*batch, *linger)),
-        StrategyConfig::PerPosition { batch, linger } => {
-            (Selector::AllPositions, EngineOptions { queue_per_asset: true, ..batched(*batch, *linger) })
-        }
+        StrategyConfig::Serial => (InputSelector::AllPositions, serial),
+        StrategyConfig::Batching { batch, linger } => (InputSelector::AllPositions, batching_options(*batch, *linger)),
+        StrategyConfig::PerPosition { batch, linger } => (
+            InputSelector::AllPositions,
+            EngineOptions { has_queue_per_asset: true, ..batching_options(*batch, *linger) },
+        ),
         StrategyConfig::Bookkeeping { batch, linger, net_at } => {
-            let merging = Some(MergePolicy { threshold: *net_at, retain_largest: 0 });
-            (Selector::Bookkeeping, EngineOptions { merging, ..concurrent(*batch, *linger) })
+            let netting_policy = Some(MergePolicy { threshold: *net_at, unmerged_count: 0 });
+            (
+                InputSelector::Bookkeeping,
+                EngineOptions { merge_policy: netting_policy, ..concurrent(*batch, *linger) },
+            )
         }
         StrategyConfig::Shards { target, batch, linger } => {
-            let engine = EngineOptions { merging: merge_down_to(*target), ..concurrent(*batch, *linger) };
-            (Selector::Shards { target: *target }, engine)
+            let engine = EngineOptions { merge_policy: merge_down_to(*target), ..concurrent(*batch, *linger) };
+            (InputSelector::Shards { target_count: *target }, engine)
         }
         StrategyConfig::P99 { target, batch, linger } => {
-            let pool = SizedPool { target: *target, sizes: SizeEstimate::new() };
+            let pool = SizedPool { target_count: *target, size_estimate: SizeEstimate::new() };
             (
-                Selector::Sized(pool),
-                EngineOptions { merging: merge_down_to(*target), ..concurrent(*batch, *linger) },
+                InputSelector::Sized(pool),
+                EngineOptions { merge_policy: merge_down_to(*target), ..concurrent(*batch, *linger) },
             )
         }
     };
     let funds = SharedFunds::default();
     let engine = Engine::open(Arc::clone(&sender), selector, engine, funds.clone()).await?;
-    let pacing = engine.pacing().ok_or("swap in one transaction: `naive` claims no positions");
-    let (intake, arrivals) = RequestIntake::open(sender, funds, options, pacing);
+    let swap_limits = engine.swap_limits().ok_or("swap in one transaction: `naive` claims no positions");
+    let (intake, arrivals) = StrategyHandle::open(sender, funds, options, swap_limits);
     drop(seams::tasks::spawn(engine.run(arrivals)));
     Ok(Arc::new(intake))
 }

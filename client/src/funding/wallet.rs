@@ -32,7 +32,7 @@ use crate::transaction::faults::Shortage;
 use crate::transaction::outcome::{Outcome, spent_input};
 use crate::transaction::prepared::Prepared;
 
-use index::{Hold, Index};
+use index::{OutputHold, WalletIndex};
 
 pub use index::Balance;
 
@@ -59,7 +59,7 @@ pub struct Wallet {
 struct WalletInner {
     parties: Vec<Party>,
     client: Client,
-    index: Mutex<Index>,
+    index: Mutex<WalletIndex>,
     head: watch::Sender<Head>,
     status: watch::Sender<Result<(), Problem>>,
 }
@@ -74,7 +74,7 @@ impl Drop for UpdateTask {
 }
 
 impl WalletInner {
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn index(&self) -> MutexGuard<'_, WalletIndex> {
         self.index.lock()
     }
 }
@@ -93,8 +93,8 @@ impl Wallet {
         assert!(!parties.is_empty(), "a wallet needs at least one party");
         let snapshot = follow::take_snapshot(client, parties).await?;
         let next_batch = snapshot.first_head.batch.saturating_add(1);
-        let since = options.proposals_since.filter(|_| !snapshot.has_proposals);
-        let from = since.unwrap_or(next_batch).clamp(1, next_batch);
+        let proposals_since = options.proposals_since.filter(|_| !snapshot.has_proposals);
+        let from = proposals_since.unwrap_or(next_batch).clamp(1, next_batch);
         // Start from an older head when replaying old updates, because the index contains already spent outputs until
         // the replay catches up.
         let replay_start = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
@@ -153,7 +153,7 @@ impl Wallet {
 
     async fn wait_until(&self, client: &Client, mut reached: impl FnMut(&Head) -> bool) -> Result<Head, Problem> {
         let (mut heads, mut status) = (self.shared.head.subscribe(), self.shared.status.subscribe());
-        let waiting = async {
+        let wait_for_head = async {
             loop {
                 self.status()?;
                 let head = self.head();
@@ -168,7 +168,7 @@ impl Wallet {
                 }
             }
         };
-        match timeout_at(client.deadline(), waiting).await {
+        match timeout_at(client.deadline(), wait_for_head).await {
             Ok(result) => result,
             Err(elapsed) => {
                 Err(Problem::new(ProblemKind::StaleRead, format!("the wallet has not caught up yet: {elapsed}")))
@@ -233,7 +233,7 @@ impl Wallet {
     pub fn forget(&self, allocations: &[OutputId]) {
         let mut index = self.shared.index();
         for id in allocations {
-            index.set_hold(*id, Hold::Spent);
+            index.set_hold(*id, OutputHold::Spent);
         }
     }
 
@@ -250,8 +250,8 @@ impl Wallet {
             return Err(Shortage::Locked { wanted: quantity, free, claimed, allocated });
         }
         index.release_expired(self.shared.client.now());
-        let chosen = index.select_inputs(owner, asset, quantity)?;
-        Ok(self.create_claim(&mut index, chosen))
+        let selected_inputs = index.select_inputs(owner, asset, quantity)?;
+        Ok(self.create_claim(&mut index, selected_inputs))
     }
 
     /// Prepares a transaction that merges small positions, so that `owner` can pay `quantity` within the input limit.
@@ -286,13 +286,13 @@ impl Wallet {
     #[must_use]
     pub fn claim(&self, outputs: &[OutputId]) -> Option<Claim> {
         let mut index = self.shared.index();
-        let chosen: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free_output(id)).collect();
-        chosen.map(|chosen| self.create_claim(&mut index, chosen))
+        let free_outputs: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free_output(id)).collect();
+        free_outputs.map(|free_outputs| self.create_claim(&mut index, free_outputs))
     }
 
-    fn create_claim(&self, index: &mut Index, outputs: Vec<LiveOutput>) -> Claim {
+    fn create_claim(&self, index: &mut WalletIndex, outputs: Vec<LiveOutput>) -> Claim {
         for output in &outputs {
-            index.set_hold(output.id, Hold::Claimed);
+            index.set_hold(output.id, OutputHold::Claimed);
         }
         Claim { shared: Arc::clone(&self.shared), outputs }
     }
@@ -319,10 +319,10 @@ impl Claim {
     /// until log time reaches `valid_until` or the ledger shows them as spent.
     pub fn conclude(self, outcome: &Outcome) {
         match outcome {
-            Outcome::Committed { .. } => self.finish(|_| Some(Hold::Spent)),
+            Outcome::Committed { .. } => self.finish(|_| Some(OutputHold::Spent)),
             Outcome::Rejected { rejection, .. } => {
-                let lost = spent_input(rejection);
-                self.finish(|id| (Some(*id) == lost).then_some(Hold::Spent));
+                let conflicting_input = spent_input(rejection);
+                self.finish(|id| (Some(*id) == conflicting_input).then_some(OutputHold::Spent));
             }
             // nothing was consumed, so dropping the claim frees the outputs
             Outcome::Refused { .. } => {}
@@ -333,10 +333,10 @@ impl Claim {
     /// Extends the reservation until log time reaches `valid_until`. Use this when another party submits the
     /// transaction.
     pub fn hold_until(self, valid_until: LogTime) {
-        self.finish(|_| Some(Hold::Until(valid_until)));
+        self.finish(|_| Some(OutputHold::PendingUntil(valid_until)));
     }
 
-    fn finish(mut self, hold: impl Fn(&OutputId) -> Option<Hold>) {
+    fn finish(mut self, hold: impl Fn(&OutputId) -> Option<OutputHold>) {
         let mut index = self.shared.index();
         for output in std::mem::take(&mut self.outputs) {
             match hold(&output.id) {

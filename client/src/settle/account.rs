@@ -15,7 +15,7 @@ use seams::sync::Mutex;
 use super::connection::TIMEOUT_MAX;
 use super::lookups::SharedLookups;
 use super::reference_queue::ReferenceQueues;
-use super::signing::CheckedSigner;
+use super::signing::SignerWithTimeout;
 use super::swaps::OpenSwaps;
 use super::{Error, Ledger, to_log_time};
 use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
@@ -39,9 +39,9 @@ pub struct Account {
 pub(super) struct AccountState {
     pub(super) ledger: Ledger,
     party: Party,
-    pub(super) signer: Arc<CheckedSigner>,
+    pub(super) signer: Arc<SignerWithTimeout>,
     /// The party file or key file from which the account was opened.
-    pub(super) file: OnceLock<PathBuf>,
+    pub(super) source_path: OnceLock<PathBuf>,
     /// A client that uses only this party's read credential.
     client: Client,
     /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
@@ -51,7 +51,7 @@ pub(super) struct AccountState {
     pub(super) opened_at: LogTime,
     /// The number of upcoming writes that check the ledger for their reference before submitting. The counter is raised
     /// after a duplicate write, because more duplicates are then likely.
-    pub(super) expected_repeats: AtomicU32,
+    pub(super) remaining_duplicate_checks: AtomicU32,
     pub(super) reference_lookups: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
     pub(super) balance_lookups: SharedLookups<Option<AssetType>, Balances>,
 }
@@ -107,37 +107,32 @@ impl Account {
 
     pub(super) async fn open(ledger: &Ledger, party: Party, signer: Arc<dyn Signer>) -> Result<Self, Error> {
         let (client, timeout) = (ledger.client().reading_as([party]), ledger.0.timeout);
-        let signer = Arc::new(CheckedSigner::new(signer, timeout));
+        let signer = Arc::new(SignerWithTimeout::new(signer, timeout));
         let owner = StrategyOwner { signer: signer.as_dyn_signer(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
-        let strategy = match strategy::open_with_refresh(
-            &client,
-            owner,
-            &ledger.0.strategy,
-            &options,
-            RefreshMode::OnDemand,
-        )
-        .await
-        {
-            Ok(strategy) => {
-                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::from_unsettled)?.with_limited_claims())))
-            }
-            Err(OpenFault::Problem(problem)) => return Err(problem.into()),
-            Err(fault) => return Err(Error::invalid(fault)),
-        };
+        let strategy =
+            match strategy::open_with_refresh_mode(&client, owner, &ledger.0.strategy, &options, RefreshMode::OnDemand)
+                .await
+            {
+                Ok(strategy) => Mutex::new(Some(Arc::new(
+                    strategy.swapper().map_err(Error::from_unsettled)?.with_limited_reservations(),
+                ))),
+                Err(OpenFault::Problem(problem)) => return Err(problem.into()),
+                Err(fault) => return Err(Error::invalid_argument(fault)),
+            };
         let opened_at = client.now();
         let (file, reference_queues, swaps, expected_repeats, reference_lookups, balance_lookups) = Default::default();
         let state = AccountState {
             ledger: ledger.clone(),
             party,
             signer,
-            file,
+            source_path: file,
             client,
             strategy,
             reference_queues,
             swaps,
             opened_at,
-            expected_repeats,
+            remaining_duplicate_checks: expected_repeats,
             reference_lookups,
             balance_lookups,
         };

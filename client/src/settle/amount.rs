@@ -20,12 +20,12 @@ pub struct Asset(Arc<(AssetType, Option<AssetDescription>)>);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Amount {
     asset: Asset,
-    units: Units,
+    units: AmountValue,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Units {
-    Payable(Quantity),
+enum AmountValue {
+    InRange(Quantity),
     /// A balance that is too large for a `Quantity`, stored as a decimal string of minor units.
     Oversized(String),
 }
@@ -80,7 +80,7 @@ impl Asset {
     /// If the text is not a positive decimal number, is too precise or too large, or the asset has no defined decimals.
     pub fn amount(&self, decimal: &str) -> Result<Amount, Error> {
         if self.decimals().is_none() {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "the issuer has not defined the decimals of {self}: check the symbol and the issuer, or use `minor_units`"
             )));
         }
@@ -111,13 +111,14 @@ impl Asset {
     }
 
     pub(super) fn amount_from_quantity(&self, quantity: Quantity) -> Amount {
-        Amount { asset: self.clone(), units: Units::Payable(quantity) }
+        Amount { asset: self.clone(), units: AmountValue::InRange(quantity) }
     }
 
     pub(super) fn amount_from_sum(&self, sum: MinorUnits) -> Amount {
-        let units = sum
-            .to_i128()
-            .map_or_else(|| Units::Oversized(sum.to_string()), |units| Units::Payable(Quantity::new(units)));
+        let units = sum.to_i128().map_or_else(
+            || AmountValue::Oversized(sum.to_string()),
+            |units| AmountValue::InRange(Quantity::new(units)),
+        );
         Amount { asset: self.clone(), units }
     }
 
@@ -143,7 +144,7 @@ impl Asset {
     }
 
     fn invalid_amount_error(&self, fault: AmountFault) -> Error {
-        Error::invalid(format_args!("invalid amount of {}: {fault}", self.id().symbol))
+        Error::invalid_argument(format_args!("invalid amount of {}: {fault}", self.id().symbol))
     }
 }
 
@@ -182,8 +183,8 @@ impl Amount {
     #[must_use]
     pub fn minor_units(&self) -> String {
         match &self.units {
-            Units::Payable(quantity) => quantity.to_string(),
-            Units::Oversized(digits) => digits.clone(),
+            AmountValue::InRange(quantity) => quantity.to_string(),
+            AmountValue::Oversized(digits) => digits.clone(),
         }
     }
 
@@ -191,11 +192,11 @@ impl Amount {
     /// a balance.
     pub(super) fn to_leg(&self, payer: Party, receiver: Party) -> Result<Leg, Error> {
         match self.units {
-            Units::Payable(quantity) if quantity.is_positive() => {
+            AmountValue::InRange(quantity) if quantity.is_positive() => {
                 Ok(Leg { payer, receiver, asset: self.asset.id(), quantity })
             }
-            Units::Payable(_) => Err(self.asset.invalid_amount_error(AmountFault::NotPositive)),
-            Units::Oversized(_) => Err(self.asset.invalid_amount_error(AmountFault::TooLarge)),
+            AmountValue::InRange(_) => Err(self.asset.invalid_amount_error(AmountFault::NotPositive)),
+            AmountValue::Oversized(_) => Err(self.asset.invalid_amount_error(AmountFault::TooLarge)),
         }
     }
 }

@@ -36,7 +36,7 @@ impl Account {
     pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
         let early_cursor =
             if is_injected(InjectedBug::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
-        let Balances { head, mut assets } =
+        let Balances { head, balances_by_asset: mut assets } =
             self.ledger().read(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
         Ok(Balance::new(
             asset,
@@ -61,8 +61,8 @@ impl Account {
     #[compiled_once]
     pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
         let read = || async {
-            let Balances { head, assets } = self.fetch_balances(None).await?;
-            self.to_described_balances(&assets, &self.ledger().cursor_at(&head)).await
+            let Balances { head, balances_by_asset: assets } = self.fetch_balances(None).await?;
+            self.balances_from_sums(&assets, &self.ledger().cursor_at(&head)).await
         };
         self.ledger().read(self.timeout, read).await
     }
@@ -89,15 +89,15 @@ impl Account {
             let cursor_time = client.find_position(Some(After::Batch(cursor.batch()))).await?.log_time;
             Ok((cursor_time, client.balances(self.party(), None, cursor_time).await?))
         };
-        let (cursor_time, Balances { head, mut assets }) = ledger.read(self.timeout, read).await?;
+        let (cursor_time, Balances { head, balances_by_asset: mut assets }) = ledger.read(self.timeout, read).await?;
         let mut feed = ChangeFeed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
-        feed.until = Some(ledger.cursor_at(&head));
+        feed.end_cursor = Some(ledger.cursor_at(&head));
         while let Some(batches) = feed.next().await? {
             let changes = batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.changes);
             changes
                 .for_each(|change| add_to_balance(&mut assets, change.asset, -change.balance_change_at(cursor_time)));
         }
-        ledger.read(self.timeout, || self.to_described_balances(&assets, cursor)).await
+        ledger.read(self.timeout, || self.balances_from_sums(&assets, cursor)).await
     }
 
     async fn fetch_balances(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
@@ -108,7 +108,7 @@ impl Account {
         self.state.balance_lookups.get(asset, read).await
     }
 
-    async fn to_described_balances(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
+    async fn balances_from_sums(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
         let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
         Ok(assets.values().zip(sums.values()).map(|(asset, sum)| Balance::new(asset, *sum, cursor.clone())).collect())
     }

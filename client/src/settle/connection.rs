@@ -70,7 +70,7 @@ pub struct LedgerBuilder {
     tls: Option<TlsFiles>,
     timeout: Duration,
     strategy: StrategyConfig,
-    conceals_balances: bool,
+    should_conceal_balances: bool,
 }
 
 impl LedgerBuilder {
@@ -129,7 +129,7 @@ impl LedgerBuilder {
     /// # });
     /// ```
     pub fn conceal_balances(self, conceal: bool) -> Self {
-        Self { conceals_balances: conceal, ..self }
+        Self { should_conceal_balances: conceal, ..self }
     }
 
     /// Changes the settings of the underlying client. [`ClientBuilder::sign_observed_head`] is on by default.
@@ -168,16 +168,16 @@ impl LedgerBuilder {
     /// If a setting is invalid, or no node of the ledger responds within the timeout.
     #[compiled_once]
     pub async fn connect(self) -> Result<Ledger, Error> {
-        let Self { mut client, tls, timeout, strategy, conceals_balances } = self;
+        let Self { mut client, tls, timeout, strategy, should_conceal_balances: conceals_balances } = self;
         if matches!(strategy, StrategyConfig::Naive | StrategyConfig::Split { .. } | StrategyConfig::Command) {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "accounts do not support the strategy `{strategy}`: use `shards`"
             )));
         }
         if let Some(files) = tls {
-            client = client.tls(TlsIdentity::calling(files).map_err(Error::invalid)?);
+            client = client.tls(TlsIdentity::calling(files).map_err(Error::invalid_argument)?);
         }
-        let client = client.connect().map_err(Error::invalid)?;
+        let client = client.connect().map_err(Error::invalid_argument)?;
         if conceals_balances {
             client.conceal_balances();
         }
@@ -209,13 +209,14 @@ impl Ledger {
     /// # });
     /// ```
     pub fn builder(name: &str) -> LedgerBuilder {
-        let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true).confirm_time();
+        let client =
+            Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true).cross_check_clock_skew();
         LedgerBuilder {
             client,
             tls: None,
             timeout: DEFAULT_TIMEOUT,
             strategy: DEFAULT_STRATEGY,
-            conceals_balances: true,
+            should_conceal_balances: true,
         }
         .timeout(DEFAULT_TIMEOUT)
     }
@@ -269,7 +270,9 @@ impl Ledger {
     pub async fn account_for(&self, party: Party, signer: Arc<dyn Signer>) -> Result<Account, Error> {
         if signer.party() != party {
             let (actual, party) = (signer.party().address(), party.address());
-            return Err(Error::invalid(format_args!("the signer acts for {actual}, not for {party}: check the key")));
+            return Err(Error::invalid_argument(format_args!(
+                "the signer acts for {actual}, not for {party}: check the key"
+            )));
         }
         let account = self.read(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
         let mut accounts = self.0.accounts.lock();
@@ -293,10 +296,12 @@ impl Ledger {
     /// If `id` is not of the form `SYMBOL@ISSUER`, or the cluster is unavailable.
     #[compiled_once]
     pub async fn asset(&self, id: &str) -> Result<Asset, Error> {
-        let unqualified = || Error::invalid("write an asset as SYMBOL@ISSUER, because issuers can share a symbol");
-        let (symbol, issuer) = id.split_once('@').ok_or_else(unqualified)?;
-        let symbol = symbol.trim().parse().map_err(Error::invalid)?;
-        let issuer = issuer.parse().map_err(|fault| Error::invalid(format_args!("invalid issuer: {fault}")))?;
+        let missing_issuer_error =
+            || Error::invalid_argument("write an asset as SYMBOL@ISSUER, because issuers can share a symbol");
+        let (symbol, issuer) = id.split_once('@').ok_or_else(missing_issuer_error)?;
+        let symbol = symbol.trim().parse().map_err(Error::invalid_argument)?;
+        let issuer =
+            issuer.parse().map_err(|fault| Error::invalid_argument(format_args!("invalid issuer: {fault}")))?;
         self.read(self.0.timeout, || self.find_asset(AssetType { issuer, symbol })).await
     }
 
@@ -397,7 +402,7 @@ impl Ledger {
                     }
                     result => return result,
                 }
-                sleep(self.client().jittered_pause(retries)).await;
+                sleep(self.client().jittered_backoff(retries)).await;
             }
         };
         let timed_out = |_elapsed| {
@@ -411,7 +416,7 @@ impl Ledger {
     }
 
     pub(super) async fn find_assets(&self, mut ids: BTreeSet<AssetType>) -> Result<BTreeMap<AssetType, Asset>, Error> {
-        let mut assets = self.take_cached(&mut ids);
+        let mut assets = self.take_cached_assets(&mut ids);
         if !ids.is_empty() {
             let ledger = self.clone();
             let found = self.0.asset_lookups.get_all(ids.clone(), move |ids| ledger.read_assets(ids)).await?;
@@ -422,7 +427,7 @@ impl Ledger {
 
     async fn read_assets(self, ids: Vec<AssetType>) -> Result<Vec<Asset>, Error> {
         let mut ids = BTreeSet::from_iter(ids);
-        let mut assets = self.take_cached(&mut ids);
+        let mut assets = self.take_cached_assets(&mut ids);
         let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
         for id in ids {
             self.cache_asset(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
@@ -430,9 +435,9 @@ impl Ledger {
         Ok(assets.into_values().collect())
     }
 
-    fn take_cached(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
-        let cached = |id: &AssetType| Some((*id, self.0.asset_cache.lock().get(id)?.clone()));
-        let assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
+    fn take_cached_assets(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
+        let find_in_cache = |id: &AssetType| Some((*id, self.0.asset_cache.lock().get(id)?.clone()));
+        let assets: BTreeMap<_, _> = ids.iter().filter_map(find_in_cache).collect();
         ids.retain(|id| !assets.contains_key(id));
         assets
     }

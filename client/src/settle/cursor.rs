@@ -14,11 +14,11 @@ use proto::wire::find_position_request::After;
 use seams::compiled_once;
 
 use super::{Error, ErrorKind, Ledger, to_log_time};
-use crate::connection::continuity::contains_log;
+use crate::connection::continuity::has_log_prefix;
 
-/// The text prefix of a cursor without a party. It is followed by the hexadecimal Borsh encoding of a [`Position`] and
-/// a truncated BLAKE3 checksum.
-const PREFIX: &str = "cursor1-";
+/// The text prefix of a cursor without a party. It is followed by the hexadecimal Borsh encoding of a
+/// [`CursorPosition`] and a truncated BLAKE3 checksum.
+const PREFIX_WITHOUT_PARTY: &str = "cursor1-";
 /// The text prefix of a cursor whose encoding has a [`PartyPrefix`] after the position.
 const PREFIX_WITH_PARTY: &str = "cursor2-";
 const CHECKSUM_BYTES: usize = 4;
@@ -39,22 +39,22 @@ pub(super) type SortKey = (u64, (Sequence, u16), PartyPrefix);
 /// # });
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cursor(pub(super) Position);
+pub struct Cursor(pub(super) CursorPosition);
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Position {
+pub(super) struct CursorPosition {
     cluster: ClusterId,
     incarnation: Option<[u8; 16]>,
     batch: u64,
     /// The number of transactions in the log after the batch.
-    size: Sequence,
+    log_size: Sequence,
     log_root: Hash,
     /// The log position and event number of the last event read, or `None` if the batch has no further events.
     pub(super) last_event: Option<(Sequence, u16)>,
     /// The last party that received `last_event`. It is set only if other accounts in the stream have yet to receive
     /// the same event.
     #[borsh(skip)]
-    party: Option<PartyPrefix>,
+    last_party: Option<PartyPrefix>,
 }
 
 impl Cursor {
@@ -66,7 +66,7 @@ impl Cursor {
         (
             self.0.batch,
             self.0.last_event.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
-            self.0.party.unwrap_or([u8::MAX; _]),
+            self.0.last_party.unwrap_or([u8::MAX; _]),
         )
     }
 
@@ -74,7 +74,7 @@ impl Cursor {
     /// cursor still delivers the event to the parties that sort after `party`.
     pub(super) fn after_event(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
         let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
-        Self(Position { last_event: Some((event.sequence, event.number)), party, ..self.0 })
+        Self(CursorPosition { last_event: Some((event.sequence, event.number)), last_party: party, ..self.0 })
     }
 }
 
@@ -132,14 +132,14 @@ impl Ledger {
     async fn find_cursor_at_time(&self, time: LogTime) -> Result<Cursor, Error> {
         let find = || self.client().find_position(Some(After::TimeMs(time.unix_millis())));
         let (mut found, now) = (find().await?, self.client().now());
-        if time > now.max(found.newest.log_time) {
-            return Err(Error::invalid(
+        if time > now.max(found.newest_head.log_time) {
+            return Err(Error::invalid_argument(
                 "the time is in the future: check its time zone, or use `cursor` for the present",
             ));
         }
         // Advance log time past `time` and search again, because until then further settlements can still commit at or
         // before `time`.
-        if found.newest.log_time <= time && time < now {
+        if found.newest_head.log_time <= time && time < now {
             if !self.has_log_time_reached(time.plus_millis(1)).await? {
                 let message =
                     "the ledger's clock has not passed that time: repeat the call later, or check this machine's clock";
@@ -151,7 +151,10 @@ impl Ledger {
         Ok(self.cursor_from_position(found))
     }
 
-    fn cursor_from_position(&self, LogPosition { batch, size, log_root, newest, .. }: LogPosition) -> Cursor {
+    fn cursor_from_position(
+        &self,
+        LogPosition { batch, log_size: size, log_root, newest_head: newest, .. }: LogPosition,
+    ) -> Cursor {
         self.cursor_at(&Head { batch, size, log_root, ..newest })
     }
 
@@ -168,7 +171,15 @@ impl Ledger {
     pub fn cursor_at(&self, head: &Head) -> Cursor {
         let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
         let Head { cluster, batch, size, log_root, .. } = *head;
-        Cursor(Position { cluster, incarnation, batch, size, log_root, last_event: None, party: None })
+        Cursor(CursorPosition {
+            cluster,
+            incarnation,
+            batch,
+            log_size: size,
+            log_root,
+            last_event: None,
+            last_party: None,
+        })
     }
 
     /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream resumes.
@@ -194,14 +205,14 @@ impl Ledger {
         let newest = self.client().position(Consistency::Linearizable).await?;
         let Cursor(current) = self.cursor_at(&newest);
         if stored.cluster != current.cluster {
-            return Err(Error::invalid("the cursor belongs to another ledger: check the ledger's name"));
+            return Err(Error::invalid_argument("the cursor belongs to another ledger: check the ledger's name"));
         }
         if stored.incarnation.is_some() && stored.incarnation != current.incarnation {
             return Err(Error::ledger_restored("the cursor belongs to another incarnation"));
         }
         // Also check that the log still contains the cursor, because rolling back the disks of all nodes does not
         // change the incarnation.
-        let is_contained = contains_log(self.client(), &newest, stored.size, &stored.log_root).await?;
+        let is_contained = has_log_prefix(self.client(), &newest, stored.log_size, &stored.log_root).await?;
         if stored.batch > newest.batch || is_contained == Some(false) {
             return Err(Error::ledger_restored("the log no longer contains the cursor's position"));
         }
@@ -211,9 +222,11 @@ impl Ledger {
 
 impl Display for Cursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut bytes, prefix) =
-            (canonical_bytes(&self.0), if self.0.party.is_some() { PREFIX_WITH_PARTY } else { PREFIX });
-        bytes.extend(self.0.party.iter().flatten());
+        let (mut bytes, prefix) = (
+            canonical_bytes(&self.0),
+            if self.0.last_party.is_some() { PREFIX_WITH_PARTY } else { PREFIX_WITHOUT_PARTY },
+        );
+        bytes.extend(self.0.last_party.iter().flatten());
         let checksum = hex::encode(&blake3::hash(&bytes).as_bytes()[..CHECKSUM_BYTES]);
         write!(formatter, "{prefix}{}{checksum}", hex::encode(bytes))
     }
@@ -224,20 +237,20 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let decode = || {
-            let (prefix, digits) = text.trim_start_matches('\u{feff}').trim().split_at_checked(PREFIX.len())?;
+            let (prefix, digits) =
+                text.trim_start_matches('\u{feff}').trim().split_at_checked(PREFIX_WITHOUT_PARTY.len())?;
             let bytes = hex::decode(digits).ok()?;
             let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
             let position = match prefix {
-                PREFIX => Position::try_from_slice(content),
-                PREFIX_WITH_PARTY => {
-                    borsh::from_slice(content).map(|(position, party)| Position { party: Some(party), ..position })
-                }
+                PREFIX_WITHOUT_PARTY => CursorPosition::try_from_slice(content),
+                PREFIX_WITH_PARTY => borsh::from_slice(content)
+                    .map(|(position, party)| CursorPosition { last_party: Some(party), ..position }),
                 _ => return None,
             };
             position.ok().filter(|_| blake3::hash(content).as_bytes().starts_with(checksum))
         };
         let corrupt = || {
-            Error::invalid(
+            Error::invalid_argument(
                 "the text is not a cursor, or was altered: store cursors unchanged, with up to 256 characters",
             )
         };

@@ -27,7 +27,7 @@ struct ErrorDetails {
     code: u16,
     message: String,
     reference: Option<String>,
-    original: Option<Settlement>,
+    original_settlement: Option<Settlement>,
     /// Whether the SDK should retry the call automatically.
     is_transient: bool,
 }
@@ -127,7 +127,7 @@ impl Error {
     /// ```
     #[must_use]
     pub fn original(&self) -> Option<&Settlement> {
-        self.0.original.as_ref()
+        self.0.original_settlement.as_ref()
     }
 
     /// Whether the kind is [`ErrorKind::OutcomeUnknown`].
@@ -149,7 +149,14 @@ impl Error {
 
     pub(super) fn new(kind: ErrorKind, code: u16, message: impl Display) -> Self {
         let message = message.to_string();
-        Self(Box::new(ErrorDetails { kind, code, message, reference: None, original: None, is_transient: false }))
+        Self(Box::new(ErrorDetails {
+            kind,
+            code,
+            message,
+            reference: None,
+            original_settlement: None,
+            is_transient: false,
+        }))
     }
 
     /// Creates an error whose message starts with a documented error code and name.
@@ -161,7 +168,7 @@ impl Error {
         Self::with_code(kind, (problem.code(), problem.name()), message)
     }
 
-    pub(super) fn invalid(message: impl Display) -> Self {
+    pub(super) fn invalid_argument(message: impl Display) -> Self {
         Self::from_problem_kind(ErrorKind::Invalid, ProblemKind::BadRequest, message)
     }
 
@@ -191,7 +198,7 @@ impl Error {
             "the reference is already used for another kind of write or for other content ({original}): use a new reference only if that is not the settlement you meant"
         );
         let mut error = Self::with_code(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
-        error.0.original = Some(original);
+        error.0.original_settlement = Some(original);
         error
     }
 
@@ -291,7 +298,7 @@ impl From<Problem> for Error {
 
 impl From<KeyFault> for Error {
     fn from(fault: KeyFault) -> Self {
-        Self::invalid(fault)
+        Self::invalid_argument(fault)
     }
 }
 

@@ -29,16 +29,16 @@ pub struct Events {
     ledger: Ledger,
     accounts: Vec<Account>,
     timeout: Duration,
-    has_end: bool,
+    has_end_cursor: bool,
     /// The stream of event pages. It owns the read in progress, so cancelling [`Self::next`] loses nothing. The mutex
     /// exists only to make the type `Sync`.
-    pages: Mutex<BoxStream<'static, Result<Page, Error>>>,
-    buffered: Page,
+    pages: Mutex<BoxStream<'static, Result<EventPage, Error>>>,
+    buffered_events: EventPage,
     cursor: Option<Cursor>,
 }
 
 /// A page of consecutive events, each with its cursor. An entry without an event only advances the stream's cursor.
-type Page = VecDeque<(Cursor, Option<Event>)>;
+type EventPage = VecDeque<(Cursor, Option<Event>)>;
 
 /// A change in the state of a settlement, as one account sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,12 +94,12 @@ impl Ledger {
     ) -> Result<Events, Error> {
         let accounts: Vec<_> = accounts.into_iter().take(ACCOUNTS_MAX + 1).cloned().collect();
         if !(1..=ACCOUNTS_MAX).contains(&accounts.len()) {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "a stream needs 1 to {ACCOUNTS_MAX} accounts. To exceed that limit, open several streams"
             )));
         }
         if !accounts.iter().all(|account| Arc::ptr_eq(&account.ledger().0, &self.0)) {
-            return Err(Error::invalid("an account belongs to another connection: open it on this one"));
+            return Err(Error::invalid_argument("an account belongs to another connection: open it on this one"));
         }
         Ok(Events::new(self.clone(), accounts, self.0.timeout, after, None))
     }
@@ -142,7 +142,7 @@ impl Events {
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
         let mut is_closed = self.ledger.0.is_closed.subscribe();
         while !*is_closed.borrow_and_update() {
-            while let Some((cursor, event)) = self.buffered.pop_front() {
+            while let Some((cursor, event)) = self.buffered_events.pop_front() {
                 self.cursor = Some(cursor);
                 if event.is_some() {
                     return Ok(event);
@@ -154,12 +154,12 @@ impl Events {
                 biased;
                 _closed = is_closed.changed() => {}
                 page = pages.next() => match page {
-                    Some(page) => self.buffered = page?,
+                    Some(page) => self.buffered_events = page?,
                     None => return Ok(None),
                 },
             }
         }
-        if self.has_end { Err(Error::connection_closed()) } else { Ok(None) }
+        if self.has_end_cursor { Err(Error::connection_closed()) } else { Ok(None) }
     }
 
     /// Returns the cursor after all events returned so far. The cursor also advances while [`Self::next`] waits. If the
@@ -188,7 +188,7 @@ impl Events {
             ChangeFeed::new(&ledger, accounts.iter().map(Account::party).collect(), timeout, after.clone()),
             until.is_some(),
         );
-        feed.until = until;
+        feed.end_cursor = until;
         let pages = stream::unfold(feed, |mut feed| {
             // spawn the read, so that it neither times out nor blocks other reads while the caller is not polling
             let (read, page) = async move { Some((next_page(&mut feed).await.transpose()?, feed)) }.remote_handle();
@@ -199,9 +199,9 @@ impl Events {
             ledger,
             accounts,
             timeout,
-            has_end,
+            has_end_cursor: has_end,
             pages: Mutex::new(pages.fuse().boxed()),
-            buffered: Page::new(),
+            buffered_events: EventPage::new(),
             cursor: after,
         }
     }
@@ -268,7 +268,7 @@ impl fmt::Debug for Events {
     }
 }
 
-async fn next_page(feed: &mut ChangeFeed) -> Result<Option<Page>, Error> {
+async fn next_page(feed: &mut ChangeFeed) -> Result<Option<EventPage>, Error> {
     let (ledger, previous_cursor) = (feed.ledger.clone(), feed.cursor.clone());
     let Some(batches) = feed.next().await? else { return Ok(None) };
     let describe = || async {
@@ -281,12 +281,12 @@ async fn next_page(feed: &mut ChangeFeed) -> Result<Option<Page>, Error> {
         Ok((ledger.find_assets(ids).await?, batches))
     };
     let (assets, batches) = ledger.retry(feed.timeout, describe).await.inspect_err(|_| feed.rewind(previous_cursor))?;
-    let mut page = Page::new();
+    let mut page = EventPage::new();
     for batch in &batches {
         let end = feed.cursor_after(&batch.head);
         let mut events = events_in_batch(batch, &end, &assets);
-        let last = events.pop().map(|last| Event { cursor: end.clone(), ..last });
-        page.extend(events.into_iter().map(|event| (event.cursor.clone(), Some(event))).chain([(end, last)]));
+        let last_event = events.pop().map(|last_event| Event { cursor: end.clone(), ..last_event });
+        page.extend(events.into_iter().map(|event| (event.cursor.clone(), Some(event))).chain([(end, last_event)]));
     }
     Ok(Some(page))
 }

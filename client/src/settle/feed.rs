@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{Cursor, Error, ErrorKind, Ledger};
 
 /// The maximum number of batches that the feed returns at once. Their assets and proposals are looked up together.
-const BATCHES_MAX: usize = 64;
+const BATCHES_PER_READ_MAX: usize = 64;
 
 type BatchChunkStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
 
@@ -22,7 +22,7 @@ pub(super) struct ChangeFeed {
     pub(super) ledger: Ledger,
     parties: Vec<Party>,
     pub(super) timeout: Duration,
-    pub(super) until: Option<Cursor>,
+    pub(super) end_cursor: Option<Cursor>,
     /// The cursor after the last batch that the feed returned.
     pub(super) cursor: Option<Cursor>,
     /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
@@ -31,12 +31,12 @@ pub(super) struct ChangeFeed {
 
 impl ChangeFeed {
     pub(super) fn new(ledger: &Ledger, parties: Vec<Party>, timeout: Duration, after: Option<Cursor>) -> Self {
-        Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, subscription: None }
+        Self { ledger: ledger.clone(), parties, timeout, end_cursor: None, cursor: after, subscription: None }
     }
 
     /// Returns the changes in the next batches, or `None` once the feed has reached its end cursor.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchChanges>>, Error> {
-        let Some(until) = self.until.clone() else { return self.receive().await.map(Some) };
+        let Some(until) = self.end_cursor.clone() else { return self.receive_batches().await.map(Some) };
         let (ledger, limit) = (&self.ledger, self.timeout);
         let is_complete =
             self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.sort_key() >= until.sort_key());
@@ -47,7 +47,9 @@ impl ChangeFeed {
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
                 ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
                 if cursor.sort_key() > until.sort_key() {
-                    return Err(Error::invalid("the stream's end precedes its start: check the order of the cursors"));
+                    return Err(Error::invalid_argument(
+                        "the stream's end precedes its start: check the order of the cursors",
+                    ));
                 }
             }
         }
@@ -59,7 +61,7 @@ impl ChangeFeed {
                 format!("no node has sent the remaining events within {limit:.1?}: check the cluster, and call again");
             Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::Timeout, message)
         };
-        timeout(limit, self.receive()).await.map_err(timed_out)?.map(Some)
+        timeout(limit, self.receive_batches()).await.map_err(timed_out)?.map(Some)
     }
 
     /// Resets the feed to an earlier cursor, and drops its subscription.
@@ -70,10 +72,10 @@ impl ChangeFeed {
     /// Returns the cursor after the batch of `head`, capped at the feed's end cursor.
     pub(super) fn cursor_after(&self, head: &Head) -> Cursor {
         let end = self.ledger.cursor_at(head);
-        self.until.clone().filter(|until| until.sort_key() < end.sort_key()).unwrap_or(end)
+        self.end_cursor.clone().filter(|until| until.sort_key() < end.sort_key()).unwrap_or(end)
     }
 
-    async fn receive(&mut self) -> Result<Vec<BatchChanges>, Error> {
+    async fn receive_batches(&mut self) -> Result<Vec<BatchChanges>, Error> {
         loop {
             let (ledger, parties, after) = (&self.ledger, &self.parties, self.cursor.as_ref());
             let mut stream = match self.subscription.take() {
@@ -81,8 +83,8 @@ impl ChangeFeed {
                 None => ledger.retry(self.timeout, || subscribe(ledger, parties, after)).await?,
             };
             let mut batches = Vec::new();
-            let received = stream.next().await.unwrap_or_default();
-            let failure = received
+            let received_batches = stream.next().await.unwrap_or_default();
+            let failure = received_batches
                 .into_iter()
                 .try_for_each(|batch| batch.map(|batch| batches.push(self.trim_to_range(batch))))
                 .err();
@@ -94,7 +96,7 @@ impl ChangeFeed {
             if let Some(error) = failure.map(Error::from).filter(|error| !error.is_transient()) {
                 return Err(error);
             }
-            sleep(ledger.client().jittered_pause(2)).await;
+            sleep(ledger.client().jittered_backoff(2)).await;
         }
     }
 
@@ -125,5 +127,5 @@ async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -
         }
         None => 1,
     };
-    Ok(ledger.client().changes(from_batch, parties).await?.ready_chunks(BATCHES_MAX).boxed())
+    Ok(ledger.client().watch_holding_changes(from_batch, parties).await?.ready_chunks(BATCHES_PER_READ_MAX).boxed())
 }

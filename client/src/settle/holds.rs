@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use ledger::books::hold::{held_payment, marker_leg};
+use ledger::books::hold::{held_payment, hold_marker_leg};
 use ledger::{Contract, EventKind, Leg, Party};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::proposals::{Propose, map_allocation_expired};
-use super::write::{Call, Write, parse_reference};
+use super::proposals::{CreateProposal, map_allocation_expired};
+use super::write::{WriteCall, WriteOperation, parse_reference};
 use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
 use crate::{ReferenceForms, allocations_to_settle};
 
@@ -36,13 +36,13 @@ impl Account {
         expires_in: Duration,
     ) -> Result<Settlement, Error> {
         if to == self.party() {
-            return Err(Error::invalid("a party cannot hold funds for itself: check the receiver"));
+            return Err(Error::invalid_argument("a party cannot hold funds for itself: check the receiver"));
         }
         if expires_in.as_millis() == 0 {
-            return Err(Error::invalid("the hold would expire at once: increase `expires_in`"));
+            return Err(Error::invalid_argument("the hold would expire at once: increase `expires_in`"));
         }
-        let legs = vec![amount.to_leg(self.party(), to)?, marker_leg(to)];
-        self.write(reference, Propose { legs, amounts: vec![amount], expires_in }).await
+        let legs = vec![amount.to_leg(self.party(), to)?, hold_marker_leg(to)];
+        self.write(reference, CreateProposal { legs, amounts: vec![amount], expires_in }).await
     }
 
     /// Captures a payment hold, which pays its whole amount to this party. The payer chooses that amount, so check the
@@ -66,32 +66,32 @@ impl Account {
         their_reference: Option<&str>,
     ) -> Result<Settlement, Error> {
         if from == self.party() {
-            return Err(Error::invalid("a party cannot capture its own hold: to release it, call `withdraw`"));
+            return Err(Error::invalid_argument("a party cannot capture its own hold: to release it, call `withdraw`"));
         }
         let payer_reference = parse_reference(their_reference.unwrap_or(reference))?;
-        self.write(reference, Capture { payer: from, receiver: self.party(), payer_reference }).await
+        self.write(reference, CaptureHold { payer: from, receiver: self.party(), payer_reference }).await
     }
 }
 
-struct Capture {
+struct CaptureHold {
     payer: Party,
     receiver: Party,
     payer_reference: ReferenceForms,
 }
 
-impl Capture {
+impl CaptureHold {
     fn find_payment_leg(&self, legs: &[Leg]) -> Option<Leg> {
         held_payment(legs).copied().filter(|leg| (leg.payer, leg.receiver) == (self.payer, self.receiver))
     }
 }
 
-impl Write for Capture {
+impl WriteOperation for CaptureHold {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (account, reference) = (&call.account, call.reference()?);
         let Proposal { terms, mut allocations } =
-            account.funded_proposal(self.payer, &self.payer_reference, None).await?;
+            account.fetch_funded_proposal(self.payer, &self.payer_reference, None).await?;
         let Some(payment) = self.find_payment_leg(&terms.legs) else {
             let message = "the proposal is not a hold for this party: accept it as a trade, or reject it";
             return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
@@ -103,16 +103,16 @@ impl Write for Capture {
             transaction
                 .settle(&terms, &funds)
                 .reference(self.receiver, reference)
-                .issue_for(&marker_leg(self.receiver));
+                .issue_for_leg(&hold_marker_leg(self.receiver));
         });
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.settlement(submission.await.map_err(map_allocation_expired)?, vec![transfer])
+            ..call.build_settlement(submission.await.map_err(map_allocation_expired)?, vec![transfer])
         })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        call.original_acceptance(self.payer, &self.payer_reference, |event| {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+        call.find_original_acceptance(self.payer, &self.payer_reference, |event| {
             event.kind == EventKind::Settled && self.find_payment_leg(&event.legs).is_some()
         })
         .await

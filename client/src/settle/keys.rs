@@ -77,7 +77,7 @@ impl Ledger {
     /// [`ErrorKind::Invalid`] if a file is unusable, [`ErrorKind::Restored`] if the ledger has lost a policy change
     /// that the party file records, or any error of [`Self::account_with_keys`].
     pub async fn account_from_file(&self, path: impl AsRef<Path>) -> Result<Account, Error> {
-        self.open_account_file(std::path::absolute(path).map_err(Error::invalid)?).await
+        self.open_account_file(std::path::absolute(path).map_err(Error::invalid_argument)?).await
     }
 
     #[compiled_once]
@@ -94,7 +94,7 @@ impl Ledger {
                 self.account_with_keys(key.party(), vec![Arc::new(key)]).await?
             }
         };
-        account.state.file.get_or_init(|| path);
+        account.state.source_path.get_or_init(|| path);
         Ok(account)
     }
 
@@ -135,7 +135,9 @@ impl Ledger {
     pub async fn change_policy(&self, change: &SignedPolicyChange) -> Result<PolicyStatus, Error> {
         self.ensure_open()?;
         let outcome = timeout(self.0.timeout, self.client().change_policy(change)).await;
-        change_result(outcome.map_err(|_elapsed| change_outcome_unknown(timeout_message(self.0.timeout)))?)
+        policy_outcome_to_result(
+            outcome.map_err(|_elapsed| policy_outcome_unknown_error(timeout_message(self.0.timeout)))?,
+        )
     }
 
     /// Waits until the delay of a party's pending key recovery has elapsed, and then completes the recovery. The call
@@ -166,7 +168,7 @@ impl Ledger {
                 .filter(|last| last.signatures.is_empty())
                 .ok_or(refusal)?,
         };
-        change_result(self.client().change_policy_when_due(&change).await)
+        policy_outcome_to_result(self.client().change_policy_when_due(&change).await)
     }
 }
 
@@ -191,8 +193,10 @@ impl Account {
     /// [`Ledger::change_policy`] is also possible.
     #[compiled_once]
     pub async fn rotate_key(&self, old: PublicKey, new: Arc<dyn KeySigner>) -> Result<Rotation, Error> {
-        if self.state.file.get().is_some() {
-            return Err(Error::invalid("the account's file would not list the new key: use `rotate_key_in_file`"));
+        if self.state.source_path.get().is_some() {
+            return Err(Error::invalid_argument(
+                "the account's file would not list the new key: use `rotate_key_in_file`",
+            ));
         }
         let (change, marker_secret) = self.prepare_rotation(old, &new).await?;
         self.finish_rotation(change, marker_secret, new).await
@@ -218,8 +222,8 @@ impl Account {
     /// If the new key cannot be opened or the party file cannot be written, or any error of [`Self::rotate_key`].
     #[compiled_once]
     pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
-        let no_file = || Error::invalid("the account was not opened from a file: use `rotate_key`");
-        let (path, source) = (self.state.file.get().ok_or_else(no_file)?, new.clone());
+        let no_file = || Error::invalid_argument("the account was not opened from a file: use `rotate_key`");
+        let (path, source) = (self.state.source_path.get().ok_or_else(no_file)?, new.clone());
         let owned_path = path.clone();
         let (key, file) = run_blocking(move || Ok((source.open()?, PartyFile::open(&owned_path)?))).await?;
         let public_key = key.public_key();
@@ -230,16 +234,19 @@ impl Account {
         let (change, marker_secret) = self.prepare_rotation(old, &key).await?;
         let cluster = self.client().cluster().await?.identity.cluster;
         let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
-        let unfinished = change.as_ref().map(|signed| UnfinishedChange { incarnation, change: signed.change.clone() });
+        let pending_change =
+            change.as_ref().map(|signed| UnfinishedChange { incarnation, change: signed.change.clone() });
         edit_party_file(path.clone(), move |file| {
             (file.ledger, file.marker_secret) = (Some(cluster), file.marker_secret.or(marker_secret));
             file.add_key(&new, new.is_in_hsm().then_some(public_key));
-            file.unfinished_change = unfinished.or(file.unfinished_change.take());
+            file.unfinished_change = pending_change.or(file.unfinished_change.take());
         })
         .await?;
         let rotation = self.finish_rotation(change, marker_secret, key).await?;
         let changes = rotation.changes.clone();
-        edit_party_file(path.clone(), move |file| file.record(&changes)).await.map_err(change_outcome_unknown)?;
+        edit_party_file(path.clone(), move |file| file.record_committed_changes(&changes))
+            .await
+            .map_err(policy_outcome_unknown_error)?;
         Ok(rotation)
     }
 
@@ -262,7 +269,9 @@ impl Account {
     pub async fn sign_policy_change(&self, change: &mut SignedPolicyChange) -> Result<(), Error> {
         let status = self.ledger().policy(self.party()).await?;
         if (change.change.party, change.change.cluster) != (status.party, status.head.cluster) {
-            return Err(Error::invalid("the change is for another party or ledger: sign it with that party's account"));
+            return Err(Error::invalid_argument(
+                "the change is for another party or ledger: sign it with that party's account",
+            ));
         }
         let mut policy_keys = effective_policy(&status).keys();
         policy_keys.extend(change.change.action.policy().map(Policy::keys).unwrap_or_default());
@@ -270,7 +279,7 @@ impl Account {
         keys.retain(|key| policy_keys.contains(&key.public_key()));
         let advice =
             "the account has no key that can sign this change: open it with `account_with_keys` and current keys";
-        let mut result = if keys.is_empty() { Err(Error::invalid(advice)) } else { Ok(()) };
+        let mut result = if keys.is_empty() { Err(Error::invalid_argument(advice)) } else { Ok(()) };
         // skip keys whose signatures cannot count towards the change, because signing may require an HSM login
         let (current, new) = (effective_policy(&status), change.change.action.policy().cloned());
         let is_recovery_key =
@@ -385,9 +394,13 @@ impl Account {
             }
             [false, true] if self.has_ever_used_key(old).await? => None,
             [true, true] => {
-                return Err(Error::invalid(format_args!("the party already uses {public_key}: create a new key")));
+                return Err(Error::invalid_argument(format_args!(
+                    "the party already uses {public_key}: create a new key"
+                )));
             }
-            [false, _] => return Err(Error::invalid(format_args!("the party does not use {old}: read its policy"))),
+            [false, _] => {
+                return Err(Error::invalid_argument(format_args!("the party does not use {old}: read its policy")));
+            }
         };
         let signer = &*self.state.signer;
         if old != self.party().into() || !signer.key_signers().iter().any(|key| key.public_key() == old) {
@@ -417,9 +430,9 @@ impl Account {
         self.state.signer.add_key(self.client(), new);
         let status = match change {
             Some(change) => self.ledger().change_policy(&change).await?,
-            None => self.ledger().policy(self.party()).await.map_err(change_outcome_unknown)?,
+            None => self.ledger().policy(self.party()).await.map_err(policy_outcome_unknown_error)?,
         };
-        let changes = self.client().policy_changes(&self.party()).await.map_err(change_outcome_unknown)?;
+        let changes = self.client().policy_changes(&self.party()).await.map_err(policy_outcome_unknown_error)?;
         Ok(Rotation { status, changes, marker_secret })
     }
 }
@@ -430,21 +443,23 @@ fn effective_policy(status: &PolicyStatus) -> Policy {
 }
 
 fn retired_key_error(key: PublicKey) -> Error {
-    Error::invalid(format_args!("{key} is a retired key of this party, and may have been stolen: create a new key"))
+    Error::invalid_argument(format_args!(
+        "{key} is a retired key of this party, and may have been stolen: create a new key"
+    ))
 }
 
-fn change_result(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {
+fn policy_outcome_to_result(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {
     match outcome {
         ChangeOutcome::Applied(status) => Ok(status),
         ChangeOutcome::Refused(refusal) => Err(refusal.into()),
         ChangeOutcome::Unknown(problem) => {
             let error = Error::from(problem);
-            Err(if error.kind() == ErrorKind::Restored { error } else { change_outcome_unknown(error) })
+            Err(if error.kind() == ErrorKind::Restored { error } else { policy_outcome_unknown_error(error) })
         }
     }
 }
 
-fn change_outcome_unknown(cause: impl fmt::Display) -> Error {
+fn policy_outcome_unknown_error(cause: impl fmt::Display) -> Error {
     let message =
         format!("the policy may have changed, so keep the old and the new keys, and repeat the call. Cause: {cause}");
     Error::from_problem_kind(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
@@ -471,7 +486,7 @@ async fn run_blocking<T: Send + 'static>(
 impl From<ChangeRefusal> for Error {
     fn from(refusal: ChangeRefusal) -> Self {
         if matches!(refusal, ChangeRefusal::Invalid(_)) {
-            return Self::invalid(refusal);
+            return Self::invalid_argument(refusal);
         }
         Self::from_problem_kind(ErrorKind::Rejected, ProblemKind::Forbidden, refusal)
     }
@@ -484,7 +499,7 @@ impl From<PartyFileFault> for Error {
         } else if matches!(fault, PartyFileFault::RolledBack { .. }) {
             Self::ledger_restored(fault)
         } else {
-            Self::invalid(fault)
+            Self::invalid_argument(fault)
         }
     }
 }

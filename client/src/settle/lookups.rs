@@ -22,13 +22,16 @@ pub(super) struct SharedLookups<K, V>(Arc<LookupQueue<K, V>>);
 
 #[derive(Debug)]
 struct LookupQueue<K, V> {
-    in_flight: Semaphore,
+    in_flight_permits: Semaphore,
     unsent_read: Mutex<Option<UnsentRead<K, V>>>,
 }
 
 impl<K, V> Default for SharedLookups<K, V> {
     fn default() -> Self {
-        Self(Arc::new(LookupQueue { in_flight: Semaphore::new(IN_FLIGHT_MAX), unsent_read: Mutex::default() }))
+        Self(Arc::new(LookupQueue {
+            in_flight_permits: Semaphore::new(IN_FLIGHT_MAX),
+            unsent_read: Mutex::default(),
+        }))
     }
 }
 
@@ -59,7 +62,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
             let queue = Arc::clone(&self.0);
             // spawn the read, so that no call depends on another call being polled
             let task = seams::tasks::spawn(async move {
-                let _permit = queue.in_flight.acquire().await;
+                let _permit = queue.in_flight_permits.acquire().await;
                 // yield, so that other calls that are ready to run can join this read
                 tokio::task::yield_now().await;
                 let keys: Vec<K> = queue.unsent_read.lock().take().into_iter().flat_map(|(keys, _)| keys).collect();

@@ -7,9 +7,9 @@ use ledger::{AssetDescription, AssetType, EventKind, Leg, Limits, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::write::{Call, CommittedTransaction, Write};
+use super::write::{CommittedTransaction, WriteCall, WriteOperation};
 use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
-use crate::connection::idempotency::has_content;
+use crate::connection::idempotency::matches_kind_and_legs;
 use crate::funding::legs::required_funds;
 use crate::funding::strategy::Request;
 use crate::quoted_text;
@@ -34,14 +34,14 @@ impl Account {
         let (mut slot, mut failure) = (call.join_queue(), None);
         // Make the first attempt without spawning a task, which would cost as much CPU time as funding the payment. The
         // strategy completes the attempt even if the caller stops polling, so a task is needed only after a failure.
-        if !call.must_look_up_first().map_err(add_reference)? && !slot.0.must_wait() {
-            let pending = call.enqueue(payment.request(), Some(Box::new(slot))).map_err(add_reference)?;
-            match self.wait_for(pending, call.deadline).await.map_err(add_reference)? {
-                Ok(settled) => return Ok(payment.settlement(&call, settled.into())),
+        if !call.needs_duplicate_check().map_err(add_reference)? && !slot.0.must_wait() {
+            let pending = call.enqueue(payment.to_request(), Some(Box::new(slot))).map_err(add_reference)?;
+            match self.wait_for_background_work(pending, call.deadline).await.map_err(add_reference)? {
+                Ok(settled) => return Ok(payment.to_settlement(&call, settled.into())),
                 Err(fault) => (slot, failure) = (call.join_queue(), Some(payment.amount.asset().payment_error(fault))),
             }
         }
-        Box::pin(call.spawn(payment, slot, failure)).await.map_err(add_reference)
+        Box::pin(call.spawn_and_wait(payment, slot, failure)).await.map_err(add_reference)
     }
 
     /// Makes up to 64 payments atomically, in any assets. A repeated call may list the payments in any order. Each
@@ -60,19 +60,19 @@ impl Account {
     pub async fn pay_many(&self, reference: &str, payments: &[(Party, Amount)]) -> Result<Settlement, Error> {
         let (count, count_max) = (payments.len(), Limits::V1.legs_max);
         if !(1..=count_max).contains(&count) {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "`pay_many` takes 1 to {count_max} payments, not {count}. To exceed that limit, call `pay` concurrently, with a reference for each"
             )));
         }
         if payments.iter().any(|(to, _)| *to == self.party()) {
-            return Err(Error::invalid("`pay_many` cannot pay the payer itself: remove that payment"));
+            return Err(Error::invalid_argument("`pay_many` cannot pay the payer itself: remove that payment"));
         }
         if let [(to, amount)] = payments {
             return self.pay(reference, *to, amount.clone()).await;
         }
         let legs = payments.iter().map(|(to, amount)| amount.to_leg(self.party(), *to)).collect::<Result<_, _>>()?;
         let assets = payments.iter().map(|(_, amount)| (amount.asset().id(), amount.asset().clone())).collect();
-        self.write(reference, Payments { legs, assets }).await
+        self.write(reference, AtomicPayments { legs, assets }).await
     }
 
     /// Creates new units of this party's own asset, and pays them to `to`.
@@ -89,7 +89,7 @@ impl Account {
     pub async fn issue(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
         let leg = amount.to_leg(self.party(), to)?;
         if leg.asset.issuer != self.party() {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "only its issuer can issue {}: use the issuer's account",
                 leg.asset
             )));
@@ -111,10 +111,10 @@ impl Account {
     /// [`ErrorKind::ReferenceConflict`] if the symbol already has a different definition.
     #[compiled_once]
     pub async fn define_asset(&self, symbol: &str, name: &str, decimals: u8) -> Result<Asset, Error> {
-        let asset = AssetType { issuer: self.party(), symbol: symbol.parse().map_err(Error::invalid)? };
-        let name = name.parse().map_err(|fault| Error::invalid(format_args!("the asset's name {fault}")))?;
+        let asset = AssetType { issuer: self.party(), symbol: symbol.parse().map_err(Error::invalid_argument)? };
+        let name = name.parse().map_err(|fault| Error::invalid_argument(format_args!("the asset's name {fault}")))?;
         if decimals > DECIMALS_MAX {
-            return Err(Error::invalid(format_args!("an asset can have at most {DECIMALS_MAX} decimals")));
+            return Err(Error::invalid_argument(format_args!("an asset can have at most {DECIMALS_MAX} decimals")));
         }
         self.write(symbol, AssetDescription { asset, name, decimals }).await
     }
@@ -127,35 +127,37 @@ struct Payment {
 }
 
 impl Payment {
-    fn request(&self) -> Request {
+    fn to_request(&self) -> Request {
         Request::Settle(Proposal { terms: Terms { legs: vec![self.leg], nonce: 0 }, allocations: Vec::new() })
     }
 
-    fn settlement(&self, call: &Call, committed: CommittedTransaction) -> Settlement {
-        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).with_event_kind(self.kind)
+    fn to_settlement(&self, call: &WriteCall, committed: CommittedTransaction) -> Settlement {
+        call.build_settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).with_event_kind(self.kind)
     }
 }
 
-impl Write for Payment {
+impl WriteOperation for Payment {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (leg, asset) = (&self.leg, self.amount.asset());
-        let committed = if self.kind == EventKind::Issued {
+        let committed_transaction = if self.kind == EventKind::Issued {
             let reference = call.reference()?;
             Box::pin(call.build_and_submit(|transaction| {
                 transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference);
             }))
             .await?
         } else {
-            call.fund_and_submit(self.request(), asset).await?
+            call.fund_and_submit(self.to_request(), asset).await?
         };
-        Ok(self.settlement(call, committed))
+        Ok(self.to_settlement(call, committed_transaction))
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         match call
-            .original_settlement(call.reference_status().await?, |event| has_content(event, self.kind, &[self.leg]))
+            .find_original_settlement(call.reference_status().await?, |event| {
+                matches_kind_and_legs(event, self.kind, &[self.leg])
+            })
             .await?
         {
             Some(other) if other.kind == Kind::Redemption => Err(Error::reference_conflict(other)),
@@ -165,12 +167,12 @@ impl Write for Payment {
 }
 
 /// The operation that implements `pay_many`: several payments that settle atomically as the legs of one set of terms.
-struct Payments {
+struct AtomicPayments {
     legs: Vec<Leg>,
     assets: BTreeMap<AssetType, Asset>,
 }
 
-impl Payments {
+impl AtomicPayments {
     /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
     /// required amount if that is unambiguous.
     fn payment_error(&self, terms: &Terms, fault: Unsettled) -> Error {
@@ -188,42 +190,42 @@ impl Payments {
     }
 }
 
-impl Write for Payments {
+impl WriteOperation for AtomicPayments {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
         let settled = call.enqueue(request, None)?.await.map_err(|fault| self.payment_error(&terms, fault))?;
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets))
+            ..call.build_settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets))
         })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        call.original_settlement(call.reference_status().await?, |event| {
-            has_content(event, EventKind::Settled, &self.legs)
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+        call.find_original_settlement(call.reference_status().await?, |event| {
+            matches_kind_and_legs(event, EventKind::Settled, &self.legs)
         })
         .await
     }
 }
 
-impl Write for AssetDescription {
+impl WriteOperation for AssetDescription {
     type Output = Asset;
 
     // Always check first whether the asset is already defined. After references are pruned, the ledger would commit a
     // second definition but ignore it.
-    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &Call) -> Result<Asset, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Asset, Error> {
         call.build_and_submit(|transaction| _ = transaction.describe(self.clone())).await?;
         Ok(Asset::new(self.asset, Some(self.clone())))
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Asset>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Asset>, Error> {
         let asset = call.account.ledger().find_asset(self.asset).await?;
         let Some((name, decimals)) = asset.name().zip(asset.decimals()) else { return Ok(None) };
         if (name, decimals) == (self.name.as_str(), self.decimals) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use checker::Verdict;
-use ledger::books::hold::without_marker;
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{EventKind, Leg, Party};
 use proto::ProblemKind;
 use proto::convert::Consistency;
@@ -36,17 +36,17 @@ use crate::verification::verdict::{self, KeySource, ProofVerdict};
 /// [`ErrorKind::Invalid`] unless the file is valid and proves that exactly one settlement has settled.
 pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlement, Error> {
     let file = verdict::verify_proof(proof, trusted)
-        .map_err(|fault| Error::invalid(format_args!("the proof is not valid: {fault}")))?;
+        .map_err(|fault| Error::invalid_argument(format_args!("the proof is not valid: {fault}")))?;
     let settlements = file.about();
     let [proved] = settlements[..] else {
-        return Err(Error::invalid(format_args!(
+        return Err(Error::invalid_argument(format_args!(
             "the proof is about {} settlements: ask for the proof of one reference",
             settlements.len()
         )));
     };
     if proved.state != ProofVerdict::Settled {
         let state = proved.state.name();
-        return Err(Error::invalid(format_args!(
+        return Err(Error::invalid_argument(format_args!(
             "the proof shows the state `{state}`, so it proves no payment: do not treat the trade as settled"
         )));
     }
@@ -61,7 +61,7 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
         ..Settlement::new(
             State::Settled,
             proved.transaction,
-            without_marker(&proved.legs).iter().map(transfer).collect(),
+            without_hold_marker_leg(&proved.legs).iter().map(transfer).collect(),
         )
         .with_event_kind(proved.event)
     })
@@ -159,13 +159,13 @@ impl Ledger {
                 "the ledger does not have the transaction: it was pruned, or lost in a restore. Look up the reference";
             return Err(Error::from_problem_kind(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
         };
-        let polling = async {
+        let poll_until_attested = async {
             while !self.read(limit, || self.is_attested(batch)).await? {
                 sleep(next_pause()).await;
             }
             Ok(())
         };
-        timeout(limit, polling).await.unwrap_or_else(|_elapsed| {
+        timeout(limit, poll_until_attested).await.unwrap_or_else(|_elapsed| {
             let message = format!(
                 "batch {batch} was not attested within {limit:?}: repeat the call, or check `seriatim proof status`"
             );

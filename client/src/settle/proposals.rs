@@ -9,9 +9,9 @@ use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 
 use super::trade::TradeSide;
-use super::write::{Call, Write};
+use super::write::{WriteCall, WriteOperation};
 use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, to_millis};
-use crate::connection::idempotency::{has_content, same_legs};
+use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
 use crate::funding::legs::refundable_prefix;
 use crate::funding::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
@@ -33,9 +33,12 @@ impl Account {
     /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
-        let (legs, amounts) =
-            (trade.side_of(self.party(), reference)?.legs, vec![trade.deliver.clone(), trade.receive.clone()]);
-        self.write(reference, Propose { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) }).await
+        let (legs, amounts) = (
+            trade.to_trade_side(self.party(), reference)?.legs,
+            vec![trade.amount_to_deliver.clone(), trade.amount_to_receive.clone()],
+        );
+        self.write(reference, CreateProposal { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) })
+            .await
     }
 
     /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
@@ -54,7 +57,7 @@ impl Account {
     /// accepted under another reference. Any error of [`Self::pay`] is also possible.
     #[compiled_once]
     pub async fn accept(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
-        self.write(reference, Accept(trade.side_of(self.party(), reference)?)).await
+        self.write(reference, AcceptProposal(trade.to_trade_side(self.party(), reference)?)).await
     }
 
     /// Rejects a proposal, named by the proposer's reference or its terms id, and unlocks the proposer's funds. If the proposal
@@ -71,7 +74,7 @@ impl Account {
     /// Code 420 if the proposal does not exist, or 213 if it has settled.
     #[compiled_once]
     pub async fn reject(&self, their_reference: &str, proposer: Party) -> Result<Settlement, Error> {
-        self.write(their_reference, Cancel { proposer }).await
+        self.write(their_reference, CancelProposal { proposer }).await
     }
 
     /// Withdraws this party's proposal and unlocks its funds. If the proposal has already ended without settling, returns that
@@ -88,7 +91,7 @@ impl Account {
     /// Fails for the same reasons as [`Self::reject`].
     #[compiled_once]
     pub async fn withdraw(&self, reference: &str) -> Result<Settlement, Error> {
-        self.write(reference, Cancel { proposer: self.party() }).await
+        self.write(reference, CancelProposal { proposer: self.party() }).await
     }
 
     /// Resolves a proposer's reference to a terms id. If the reference is unused, it is parsed as a terms id instead.
@@ -101,7 +104,7 @@ impl Account {
 
     /// Fetches the proposal that `name` identifies, and fails unless funds are still allocated to it. `expected_terms`
     /// is the likely terms id, whose proposal is prefetched while the name is resolved.
-    pub(super) async fn funded_proposal(
+    pub(super) async fn fetch_funded_proposal(
         &self,
         proposer: Party,
         name: &ReferenceForms,
@@ -150,79 +153,82 @@ pub(super) fn map_allocation_expired(error: Error) -> Error {
 }
 
 /// The operation that creates a proposal or a payment hold. It allocates funds to the first leg, which the caller pays.
-pub(super) struct Propose {
+pub(super) struct CreateProposal {
     pub(super) legs: Vec<Leg>,
     /// The amount of each leg, excluding the placeholder second leg of a payment hold.
     pub(super) amounts: Vec<Amount>,
     pub(super) expires_in: Duration,
 }
 
-impl Write for Propose {
+impl WriteOperation for CreateProposal {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(to_millis(self.expires_in)));
-        let committed = call.fund_and_submit(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
+        let committed_transaction =
+            call.fund_and_submit(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
         let transfers =
             self.legs.iter().zip(&self.amounts).map(|(leg, amount)| Transfer::new(leg, amount.asset())).collect();
         Ok(Settlement {
             state: State::Proposed,
             terms: Some(id),
             expires_at: Some(expires_at),
-            ..call.settlement(committed, transfers)
+            ..call.build_settlement(committed_transaction, transfers)
         })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         // Compare only the legs and not the event kind, because a desk may have settled the same trade without a
         // proposal.
-        call.original_settlement(call.reference_status().await?, |event| same_legs(&event.legs, &self.legs)).await
+        call.find_original_settlement(call.reference_status().await?, |event| have_same_legs(&event.legs, &self.legs))
+            .await
     }
 }
 
-struct Accept(TradeSide);
+struct AcceptProposal(TradeSide);
 
-impl Write for Accept {
+impl WriteOperation for AcceptProposal {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (account, TradeSide { trade, legs, counterparty_reference: proposer_reference }) = (&call.account, &self.0);
         let expected_terms = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, proposer_reference.plain());
         let proposal =
-            account.funded_proposal(trade.counterparty, proposer_reference, Some(expected_terms.id())).await?;
+            account.fetch_funded_proposal(trade.counterparty, proposer_reference, Some(expected_terms.id())).await?;
         let terms = proposal.terms.clone();
-        if !same_legs(&terms.legs, legs) {
+        if !have_same_legs(&terms.legs, legs) {
             let assets = account.ledger().find_assets(terms.legs.iter().map(|leg| leg.asset).collect()).await?;
             let describe =
                 |transfer: &Transfer| format!("{:?} to {}", transfer.amount(), transfer.receiver().address());
-            let proposed: Vec<_> = Transfer::from_legs(&terms.legs, &assets).iter().map(describe).collect();
+            let transfer_descriptions: Vec<_> =
+                Transfer::from_legs(&terms.legs, &assets).iter().map(describe).collect();
             let message = format!(
                 "the counterparty proposed {}: correct the trade, or reject the proposal",
-                proposed.join(" and ")
+                transfer_descriptions.join(" and ")
             );
             return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         }
-        let committed = call
-            .fund_and_submit(Request::Settle(proposal), trade.deliver.asset())
+        let committed_transaction = call
+            .fund_and_submit(Request::Settle(proposal), trade.amount_to_deliver.asset())
             .await
             .map_err(map_allocation_expired)?;
-        Ok(self.0.settlement(call, committed, &terms))
+        Ok(self.0.to_settlement(call, committed_transaction, &terms))
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         let TradeSide { trade, legs, counterparty_reference: proposer_reference } = &self.0;
-        call.original_acceptance(trade.counterparty, proposer_reference, |event| {
-            has_content(event, EventKind::Settled, legs)
+        call.find_original_acceptance(trade.counterparty, proposer_reference, |event| {
+            matches_kind_and_legs(event, EventKind::Settled, legs)
         })
         .await
     }
 }
 
-impl Call {
-    /// Returns the original settlement of a repeated acceptance, like [`Self::original_settlement`], and also checks
-    /// that it settled the proposal that `proposer_reference` identifies.
-    pub(super) async fn original_acceptance(
+impl WriteCall {
+    /// Returns the original settlement of a repeated acceptance, like [`Self::find_original_settlement`], and also
+    /// checks that it settled the proposal that `proposer_reference` identifies.
+    pub(super) async fn find_original_acceptance(
         &self,
         proposer: Party,
         proposer_reference: &ReferenceForms,
@@ -240,35 +246,35 @@ impl Call {
             Some(terms) => event.terms == Some(terms),
             None => event.nonce == Terms::referenced(Vec::new(), &proposer, proposer_reference.plain()).nonce,
         };
-        self.original_settlement(status, |event| is_same_write(event) && is_same_proposal(event)).await
+        self.find_original_settlement(status, |event| is_same_write(event) && is_same_proposal(event)).await
     }
 }
 
 /// The operation that rejects or withdraws a proposal, which is identified by the proposer's reference.
-struct Cancel {
+struct CancelProposal {
     proposer: Party,
 }
 
-impl Write for Cancel {
+impl WriteOperation for CancelProposal {
     type Output = Settlement;
 
-    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (account, party) = (&call.account, call.account.party());
         let Proposal { terms, allocations } =
-            account.funded_proposal(self.proposer, &call.reference_forms, None).await?;
+            account.fetch_funded_proposal(self.proposer, &call.reference_forms, None).await?;
         let is_own =
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
         // Withdraw only if the proposer paid every allocation, and otherwise reject. Any party can allocate funds to
         // the terms, and only a rejection refunds other parties' allocations.
-        let withdraws = self.proposer == party && allocations.iter().all(is_own);
+        let should_withdraw = self.proposer == party && allocations.iter().all(is_own);
         let mut remaining = allocations.as_slice();
         while !remaining.is_empty() {
             let chunk = refundable_prefix(remaining);
-            let submission = call.build_and_submit(|transaction| match withdraws {
+            let submission = call.build_and_submit(|transaction| match should_withdraw {
                 true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
                 false => _ = transaction.reject(&terms, chunk, party),
             });
@@ -283,7 +289,7 @@ impl Write for Cancel {
         Ok(Settlement { is_repeat: false, ..settlement })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         let (account, client) = (&call.account, call.account.client());
         let status = account.reference_status(self.proposer, &call.reference_forms).await?;
         let found = match (&status.found, call.reference_forms.plain().as_str().parse()) {

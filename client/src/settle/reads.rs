@@ -84,7 +84,7 @@ impl Account {
     #[compiled_once]
     pub async fn wait(&self, reference: &str) -> Result<Settlement, Error> {
         let (forms, mut next_pause) = (parse_reference(reference)?, poll_intervals());
-        let polling = async {
+        let poll_until_final = async {
             loop {
                 if let Some(ended) = self.ledger().read(self.timeout, || self.find_final_settlement(&forms)).await? {
                     return Ok(ended);
@@ -98,7 +98,7 @@ impl Account {
                 self.timeout
             )))
         };
-        timeout(self.timeout, polling)
+        timeout(self.timeout, poll_until_final)
             .await
             .unwrap_or_else(timed_out)
             .map_err(|error| error.unknown_if_unavailable().with_reference(reference))
@@ -130,7 +130,7 @@ impl Account {
         party: Party,
         forms: &ReferenceForms,
     ) -> Result<ReferenceStatus, Error> {
-        idempotency::find_with(forms, |form| {
+        idempotency::look_up_reference_with(forms, |form| {
             let client = self.client().clone();
             self.state
                 .reference_lookups
@@ -142,10 +142,10 @@ impl Account {
     async fn find_final_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
         // Check for swap failure and expiry before the lookup. In the opposite order, a settlement that commits in
         // between would be reported as failed.
-        let failure = self.state.swaps.lock().failure(forms.plain());
-        let elapsed_not_after = self.elapsed_not_after().await?;
+        let failure = self.state.swaps.lock().find_failure(forms.plain());
+        let elapsed_not_after = self.elapsed_deadline().await?;
         match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
-            (None, Some(time), _) => Err(self.not_after_error(time).await),
+            (None, Some(time), _) => Err(self.deadline_passed_error(time).await),
             (None, None, Some(failure)) => Err(failure),
             (Some(other), ..) if self.state.swaps.lock().conflicts_with(forms.plain(), &other) => {
                 Err(Error::reference_conflict(other))
@@ -200,8 +200,9 @@ impl Account {
             TermsStatus::Expired(Some(transaction)) => (State::Expired, transaction),
             TermsStatus::Expired(None) | TermsStatus::Open | TermsStatus::Unknown => return Ok(None),
         };
-        let sequenced = self.client().transaction(&transaction, Consistency::Linearizable, false).await?.sequenced;
-        let (time, batch) = sequenced.map(|(record, batch)| (record.log_time, batch)).unzip();
+        let record_and_batch =
+            self.client().transaction(&transaction, Consistency::Linearizable, false).await?.sequenced;
+        let (time, batch) = record_and_batch.map(|(record, batch)| (record.log_time, batch)).unzip();
         Ok(Some(Settlement {
             terms: Some(terms),
             batch,
@@ -211,20 +212,22 @@ impl Account {
     }
 
     pub(super) async fn list_funded_proposals(&self) -> Result<Vec<Settlement>, Error> {
-        let funded = self.client().proposals_funded_by(&self.party()).await?;
-        let ids = funded.iter().flat_map(|proposal| assets_of(&proposal.terms.legs)).collect();
+        let funded_proposals = self.client().proposals_funded_by(&self.party()).await?;
+        let ids = funded_proposals.iter().flat_map(|proposal| assets_of(&proposal.terms.legs)).collect();
         let assets = self.ledger().find_assets(ids).await?;
-        let described: BTreeMap<_, _> = self.list_proposals().await?.into_iter().map(|it| (it.terms, it)).collect();
+        let settlements_by_terms: BTreeMap<_, _> =
+            self.list_proposals().await?.into_iter().map(|it| (it.terms, it)).collect();
         let describe = |proposal: Proposal| {
             let (terms, transfers) = (Some(proposal.terms.id()), Transfer::from_legs(&proposal.terms.legs, &assets));
-            let plain = Settlement::new(State::Proposed, proposal.allocations[0].origin.transaction, transfers);
+            let fallback_settlement =
+                Settlement::new(State::Proposed, proposal.allocations[0].origin.transaction, transfers);
             Settlement {
                 terms,
                 expires_at: latest_expiry(&proposal),
-                ..described.get(&terms).cloned().unwrap_or(plain)
+                ..settlements_by_terms.get(&terms).cloned().unwrap_or(fallback_settlement)
             }
         };
-        Ok(funded.into_iter().map(describe).collect())
+        Ok(funded_proposals.into_iter().map(describe).collect())
     }
 
     async fn list_proposals(&self) -> Result<Vec<Settlement>, Error> {
@@ -261,9 +264,9 @@ impl Account {
                     ..found
                 }))
             };
-            let described: Vec<_> =
+            let page_settlements: Vec<_> =
                 stream::iter(page.proposals).map(describe).buffered(LOOKUPS_MAX).try_collect().await?;
-            settlements.extend(described.into_iter().flatten());
+            settlements.extend(page_settlements.into_iter().flatten());
             after = page.next;
             if after.is_none() {
                 return Ok(settlements);
@@ -297,7 +300,7 @@ pub(super) async fn fetch_body(
     consistency: Consistency,
 ) -> Result<Option<Body>, Problem> {
     let Some(bytes) = client.transaction(&id, consistency, true).await?.body else { return Ok(None) };
-    let received = ReceivedTransaction::decode(&bytes)
+    let decoded_transaction = ReceivedTransaction::decode(&bytes)
         .map_err(|fault| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string()))?;
-    Ok(Some(received.into_transaction().body))
+    Ok(Some(decoded_transaction.into_transaction().body))
 }

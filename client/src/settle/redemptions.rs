@@ -6,9 +6,9 @@ use proto::convert::Consistency;
 use seams::compiled_once;
 
 use super::reads::fetch_body;
-use super::write::{Call, Write};
+use super::write::{WriteCall, WriteOperation};
 use super::{Account, Amount, Asset, Error, Kind, Settlement, Transfer};
-use crate::connection::idempotency::has_content;
+use crate::connection::idempotency::matches_kind_and_legs;
 use crate::transaction::builder::chain_atomically;
 
 impl Account {
@@ -28,7 +28,7 @@ impl Account {
     pub async fn redeem(&self, reference: &str, amount: Amount) -> Result<Settlement, Error> {
         let leg = amount.to_leg(self.party(), self.party())?;
         if leg.asset.issuer != self.party() {
-            return Err(Error::invalid(format_args!(
+            return Err(Error::invalid_argument(format_args!(
                 "only its issuer can redeem {}: pay the amount to the issuer",
                 leg.asset
             )));
@@ -52,14 +52,14 @@ struct Redemption {
     asset: Asset,
 }
 
-impl Write for Redemption {
+impl WriteOperation for Redemption {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (Leg { payer: issuer, asset, quantity, .. }, strategy) = (self.leg, call.account.strategy()?);
         let reservation =
             strategy.reserve_for_payment(self.leg).await.map_err(|fault| self.asset.payment_error(fault))?;
-        let mut redemption = call.begin().await?;
+        let mut redemption = call.begin_transaction().await?;
         let mut payment = redemption.clone();
         reservation.add_to(payment.transfer(issuer, issuer, asset, quantity).reference(issuer, call.reference()?));
         let group = payment
@@ -68,15 +68,16 @@ impl Write for Redemption {
             .map_err(Error::from_unsettled)?;
         let payment = group[0].body().clone();
         let outcome = call.submit(group).await?;
-        reservation.conclude_chain(&strategy, &payment, outcome.clone()).await;
-        let settlement = call.settlement(call.require_committed(outcome)?, vec![Transfer::new(&self.leg, &self.asset)]);
+        reservation.conclude_atomic_pair(&strategy, &payment, outcome.clone()).await;
+        let settlement =
+            call.build_settlement(call.require_committed(outcome)?, vec![Transfer::new(&self.leg, &self.asset)]);
         Ok(Settlement { kind: Kind::Redemption, transaction: payment.id(), ..settlement })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         match call
-            .original_settlement(call.reference_status().await?, |event| {
-                has_content(event, EventKind::Paid, &[self.leg])
+            .find_original_settlement(call.reference_status().await?, |event| {
+                matches_kind_and_legs(event, EventKind::Paid, &[self.leg])
             })
             .await?
         {

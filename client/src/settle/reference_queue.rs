@@ -23,7 +23,7 @@ pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
 struct QueueState {
     /// The queue of waiting writes for each reference hash. An entry exists only while a write with that reference is
     /// in flight.
-    queues: HashMap<u64, WaitingWrites, FixedState>,
+    queues_by_reference: HashMap<u64, WaitingWrites, FixedState>,
     recent_references: HashSet<u64, FixedState>,
     older_references: HashSet<u64, FixedState>,
 }
@@ -33,7 +33,7 @@ type WaitingWrites = VecDeque<oneshot::Sender<()>>;
 /// A write's slot in the queue of its reference. Dropping the slot lets the next write start.
 pub(super) struct QueueSlot {
     reference_queues: ReferenceQueues,
-    key: u64,
+    reference_hash: u64,
     /// Whether a recent write of this account used the same reference.
     pub(super) is_recent_reference: bool,
     start_signal: Option<oneshot::Receiver<()>>,
@@ -41,14 +41,15 @@ pub(super) struct QueueSlot {
 
 impl ReferenceQueues {
     pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
-        let key = FixedState::default().hash_one(reference);
-        let QueueState { queues, recent_references, older_references } = &mut *self.0.lock();
+        let reference_hash = FixedState::default().hash_one(reference);
+        let QueueState { queues_by_reference: queues, recent_references, older_references } = &mut *self.0.lock();
         if recent_references.len() >= RECENT_REFERENCES_MIN {
             std::mem::swap(recent_references, older_references);
             recent_references.clear();
         }
-        let is_recent_reference = !recent_references.insert(key) || older_references.contains(&key);
-        let start_signal = match queues.entry(key) {
+        let is_recent_reference =
+            !recent_references.insert(reference_hash) || older_references.contains(&reference_hash);
+        let start_signal = match queues.entry(reference_hash) {
             Entry::Vacant(vacant) => {
                 vacant.insert(VecDeque::new());
                 None
@@ -59,7 +60,7 @@ impl ReferenceQueues {
                 Some(start_signal)
             }
         };
-        QueueSlot { reference_queues: self.clone(), key, is_recent_reference, start_signal }
+        QueueSlot { reference_queues: self.clone(), reference_hash, is_recent_reference, start_signal }
     }
 }
 
@@ -78,12 +79,12 @@ impl QueueSlot {
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let queues = &mut self.reference_queues.0.lock().queues;
+        let queues = &mut self.reference_queues.0.lock().queues_by_reference;
         // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
         if self.start_signal.take().is_some_and(|mut start_signal| start_signal.try_recv().is_err()) {
             return;
         }
-        if let Entry::Occupied(mut waiting) = queues.entry(self.key)
+        if let Entry::Occupied(mut waiting) = queues.entry(self.reference_hash)
             && !std::iter::from_fn(|| waiting.get_mut().pop_front()).any(|next| next.send(()).is_ok())
         {
             waiting.remove();
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_stops_waiting_neither_blocks_nor_releases_later_writes() {
+    fn cancelling_a_queued_write_does_not_affect_later_writes() {
         let reference_queues = ReferenceQueues::default();
         let [first, cancelled, never_polled, mut last, other] =
             ["A", "A", "A", "A", "B"].map(|text| reference_queues.join(&text.parse().expect("a letter")));
@@ -109,6 +110,6 @@ mod tests {
         }
         assert_eq!(last.wait().now_or_never(), Some(()));
         drop((last, other));
-        assert!(reference_queues.0.lock().queues.is_empty());
+        assert!(reference_queues.0.lock().queues_by_reference.is_empty());
     }
 }

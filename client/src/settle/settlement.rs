@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::time::{Duration, SystemTime};
 
-use ledger::books::hold::without_marker;
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{
     AssetType, EventKind, Head, Leg, LogTime, Party, SettlementEvent, SettlementReference, TermsId, TransactionId,
 };
@@ -256,8 +256,8 @@ impl Settlement {
     }
 
     pub(super) fn from_event(event: &SettlementEvent, head: &Head, assets: &BTreeMap<AssetType, Asset>) -> Self {
-        let netted = as_netted_payment(event);
-        let event = netted.as_ref().unwrap_or(event);
+        let netted_payment = as_netted_payment(event);
+        let event = netted_payment.as_ref().unwrap_or(event);
         let state = match event.kind {
             EventKind::Paid | EventKind::Issued | EventKind::Settled => State::Settled,
             EventKind::Proposed => State::Proposed,
@@ -268,7 +268,7 @@ impl Settlement {
         Self {
             batch: Some(head.batch),
             time: Some(head.log_time),
-            terms: event.terms.filter(|_| netted.is_none()),
+            terms: event.terms.filter(|_| netted_payment.is_none()),
             references: event.references.clone(),
             expires_at: event.allocations.iter().map(|(_, locked)| locked.expires_at).min(),
             ..Self::new(state, event.transaction, Transfer::from_legs(&event.legs, assets)).with_event_kind(event.kind)
@@ -290,7 +290,7 @@ pub(super) fn to_system_time(time: LogTime) -> SystemTime {
 
 /// Returns the asset of each leg, excluding the placeholder second leg of a payment hold.
 pub(super) fn assets_of(legs: &[Leg]) -> impl Iterator<Item = AssetType> {
-    without_marker(legs).iter().map(|leg| leg.asset)
+    without_hold_marker_leg(legs).iter().map(|leg| leg.asset)
 }
 
 impl Kind {
@@ -379,7 +379,7 @@ impl Transfer {
 
     pub(super) fn from_legs(legs: &[Leg], assets: &BTreeMap<AssetType, Asset>) -> Vec<Self> {
         let asset = |id| assets.get(&id).cloned().unwrap_or_else(|| Asset::new(id, None));
-        without_marker(legs).iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
+        without_hold_marker_leg(legs).iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
     }
 }
 

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use crate::connection::policy::is_retired_keys_error;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
-const FAILURE_RESOURCE: &str = "signer";
-const REFUSAL_RESOURCE: &str = "signer-refusal";
+const SIGNER_FAILURE_TAG: &str = "signer";
+const SIGNER_REFUSAL_TAG: &str = "signer-refusal";
 
 /// Creates the error that a [`Signer`] returns to decline a transaction. The write then fails as
 /// [`super::ErrorKind::Rejected`]. Any other signer error becomes [`super::ErrorKind::Unavailable`], which tells the
@@ -29,15 +29,15 @@ const REFUSAL_RESOURCE: &str = "signer-refusal";
 /// ```
 pub fn signer_refusal(reason: impl std::fmt::Display) -> Problem {
     let problem = Problem::new(ProblemKind::Forbidden, format!("the signer refused, so nothing was sent: {reason}"));
-    Problem { resource: Some((REFUSAL_RESOURCE.to_owned(), String::new())), ..problem }
+    Problem { resource: Some((SIGNER_REFUSAL_TAG.to_owned(), String::new())), ..problem }
 }
 
 pub(super) fn is_signer_refusal(problem: &Problem) -> bool {
-    problem.resource.as_ref().is_some_and(|(kind, _)| kind == REFUSAL_RESOURCE)
+    problem.resource.as_ref().is_some_and(|(kind, _)| kind == SIGNER_REFUSAL_TAG)
 }
 
 #[derive(Debug)]
-pub(super) struct CheckedSigner {
+pub(super) struct SignerWithTimeout {
     party: Party,
     /// The underlying signer, which is replaced during key rotation.
     signer: Mutex<Arc<dyn Signer>>,
@@ -47,10 +47,10 @@ pub(super) struct CheckedSigner {
 /// Returns whether `problem` reports a failure of the signer. Such failures are not retried, to avoid sending the
 /// signer repeated requests.
 pub(super) fn is_signer_failure(problem: &Problem) -> bool {
-    problem.resource.as_ref().is_some_and(|(kind, _)| kind == FAILURE_RESOURCE)
+    problem.resource.as_ref().is_some_and(|(kind, _)| kind == SIGNER_FAILURE_TAG)
 }
 
-impl CheckedSigner {
+impl SignerWithTimeout {
     pub(super) fn new(signer: Arc<dyn Signer>, timeout: Duration) -> Self {
         Self { party: signer.party(), signer: Mutex::new(signer), timeout }
     }
@@ -76,8 +76,8 @@ impl CheckedSigner {
         signing: impl Future<Output = Result<T, Problem>>,
     ) -> Result<T, Problem> {
         // Convert a panic in the application's signer to an error, so that it does not stop the account's funding task.
-        let panicked = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
-        let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panicked));
+        let panic_to_error = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
+        let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panic_to_error));
         let timed_out =
             |_elapsed| Err(Problem::new(ProblemKind::Unreachable, format!("no response within {:?}", self.timeout)));
         timeout(self.timeout, signing).await.unwrap_or_else(timed_out).map_err(|problem| {
@@ -88,14 +88,14 @@ impl CheckedSigner {
                 return problem;
             }
             Problem {
-                resource: Some((FAILURE_RESOURCE.to_owned(), self.party().to_string())),
+                resource: Some((SIGNER_FAILURE_TAG.to_owned(), self.party().to_string())),
                 ..Problem::new(problem.kind, format!("the signer failed, so nothing was sent: {}", problem.message))
             }
         })
     }
 }
 
-impl Signer for CheckedSigner {
+impl Signer for SignerWithTimeout {
     fn party(&self) -> Party {
         self.party
     }

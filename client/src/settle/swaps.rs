@@ -11,9 +11,9 @@ use seams::compiled_once;
 use tokio::time::sleep;
 
 use super::trade::TradeSide;
-use super::write::{Call, CommittedTransaction, Write};
+use super::write::{CommittedTransaction, WriteCall, WriteOperation};
 use super::{Account, Error, ErrorKind, Settlement, Trade, to_millis};
-use crate::connection::idempotency::{has_content, same_legs};
+use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
 
@@ -37,7 +37,7 @@ pub(super) struct OpenSwaps {
     offers: BTreeMap<SettlementReference, OpenOffer>,
     /// The swaps that this account has countersigned. A reference can have several, because a counterparty may renew
     /// its offer while an earlier countersignature is still valid.
-    countersigned: BTreeMap<SettlementReference, BTreeMap<TransactionId, CountersignedSwap>>,
+    countersigned_swaps: BTreeMap<SettlementReference, BTreeMap<TransactionId, CountersignedSwap>>,
 }
 
 struct CountersignedSwap {
@@ -54,12 +54,12 @@ impl OpenSwaps {
         let is_other = |signed: &CountersignedSwap| {
             found.terms != Some(signed.offer.terms().id()) && found.time < Some(signed.signed_at)
         };
-        self.countersigned.get(reference).is_some_and(|all| all.values().all(is_other))
+        self.countersigned_swaps.get(reference).is_some_and(|all| all.values().all(is_other))
     }
 
     /// Returns the swap's error if every transaction that this account countersigned with `reference` has failed.
-    pub(super) fn failure(&self, reference: &SettlementReference) -> Option<Error> {
-        let failures = self.countersigned.get(reference)?.values().map(|signed| signed.failure.clone());
+    pub(super) fn find_failure(&self, reference: &SettlementReference) -> Option<Error> {
+        let failures = self.countersigned_swaps.get(reference)?.values().map(|signed| signed.failure.clone());
         failures.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(Error::is_outcome_unknown)
     }
 }
@@ -80,7 +80,7 @@ impl Account {
     /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn offer(&self, reference: &str, trade: &Trade) -> Result<SwapStep, Error> {
-        self.write(reference, Offer(trade.side_of(self.party(), reference)?)).await
+        self.write(reference, MakeOffer(trade.to_trade_side(self.party(), reference)?)).await
     }
 
     /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty can then
@@ -102,7 +102,7 @@ impl Account {
     #[compiled_once]
     pub async fn countersign(&self, reference: &str, trade: &Trade, offer: &[u8]) -> Result<SwapStep, Error> {
         let offer = SwapOffer::decode(offer).map_err(Error::from_swap_fault)?;
-        self.write(reference, Countersign(trade.side_of(self.party(), reference)?, offer)).await
+        self.write(reference, CountersignOffer(trade.to_trade_side(self.party(), reference)?, offer)).await
     }
 
     /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart,
@@ -125,29 +125,29 @@ impl Account {
     #[compiled_once]
     pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
         let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::from_swap_fault)?;
-        self.write(reference, Complete(trade.side_of(self.party(), reference)?, acceptance)).await
+        self.write(reference, CompleteSwap(trade.to_trade_side(self.party(), reference)?, acceptance)).await
     }
 }
 
 impl TradeSide {
-    fn swapper_and_options(&self, call: &Call) -> Result<(Arc<Swapper>, SwapOptions), Error> {
+    fn swapper_and_options(&self, call: &WriteCall) -> Result<(Arc<Swapper>, SwapOptions), Error> {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
-        options.handles_rotation = true;
+        options.caller_handles_key_rotation = true;
         Ok((call.account.strategy()?, options))
     }
 
     fn swap_error(&self, fault: SwapFault) -> Error {
         if let SwapFault::Unsettled(fault) = fault {
-            self.trade.deliver.asset().payment_error(fault)
+            self.trade.amount_to_deliver.asset().payment_error(fault)
         } else {
             Error::from_swap_fault(fault)
         }
     }
 
     /// Looks up the swap that this account offered, and returns its settlement if it has settled.
-    async fn find_settled_offer(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_settled_offer(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         let status = call.reference_status().await?;
         if status.found.is_some() {
             call.account.state.swaps.lock().offers.remove(call.reference_forms.plain());
@@ -155,7 +155,7 @@ impl TradeSide {
         // Also match an accepted proposal, because the same trade may have settled that way instead of as a swap.
         let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
         let kind = if was_accepted { EventKind::Proposed } else { EventKind::Settled };
-        call.original_settlement(status, |event| has_content(event, kind, &self.legs)).await
+        call.find_original_settlement(status, |event| matches_kind_and_legs(event, kind, &self.legs)).await
     }
 }
 
@@ -171,12 +171,12 @@ fn map_to_offer_expired(error: Error) -> Error {
     Error::with_code(ErrorKind::Rejected, (442, "OfferExpired"), message)
 }
 
-fn open_swap_conflict() -> Error {
+fn open_swap_conflict_error() -> Error {
     let message = "the reference belongs to an open swap with different terms: use a new reference";
     Error::with_code(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message)
 }
 
-fn check_validity(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Error> {
+fn check_expiry_within_limit(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Error> {
     match limit {
         Some(latest) if valid_until > latest => {
             Err(Error::from_swap_fault(SwapFault::ValidTooLong { valid_until, latest }))
@@ -185,16 +185,16 @@ fn check_validity(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Er
     }
 }
 
-struct Offer(TradeSide);
+struct MakeOffer(TradeSide);
 
-impl Write for Offer {
+impl WriteOperation for MakeOffer {
     type Output = SwapStep;
 
-    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<SwapStep, Error> {
         let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
         {
             let (offers, now) = (&mut swaps.lock().offers, call.account.client().now());
@@ -202,7 +202,7 @@ impl Write for Offer {
             if let Some(offer) = offers.get(call.reference_forms.plain()).map(OpenOffer::offer) {
                 return (*offer.terms() == terms)
                     .then(|| SwapStep::Send(offer.encode()))
-                    .ok_or_else(open_swap_conflict);
+                    .ok_or_else(open_swap_conflict_error);
             }
         }
         let (swapper, options) = self.0.swapper_and_options(call)?;
@@ -212,41 +212,43 @@ impl Write for Offer {
         Ok(SwapStep::Send(message))
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<SwapStep>, Error> {
         Ok(self.0.find_settled_offer(call).await?.map(SwapStep::Settled))
     }
 }
 
-struct Countersign(TradeSide, SwapOffer);
+struct CountersignOffer(TradeSide, SwapOffer);
 
-impl Write for Countersign {
+impl WriteOperation for CountersignOffer {
     type Output = SwapStep;
 
     /// Returns true if this account may already have countersigned the offer, possibly before a restart. A new offer
     /// needs no duplicate check: the offering party has just checked that the swap is unsettled, and the ledger rejects
     /// a reused reference.
-    fn needs_lookup_first(&self, call: &Call, is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, call: &WriteCall, is_recent_reference: bool) -> bool {
         let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
         is_recent_reference || self.1.valid_until() <= call.account.state.opened_at.plus_millis(to_millis(validity))
     }
 
-    async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<SwapStep, Error> {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
         self.check_offer_matches().map_err(Error::from_swap_fault)?;
-        check_validity(call.account.not_after, offer.valid_until())?;
+        check_expiry_within_limit(call.account.not_after, offer.valid_until())?;
         let mut previous_acceptance = None;
-        for earlier in state.swaps.lock().countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
+        for earlier in state.swaps.lock().countersigned_swaps.get(&reference).into_iter().flat_map(BTreeMap::values) {
             match earlier.failure {
                 None if earlier.offer == *offer => previous_acceptance = Some(earlier.acceptance.clone()),
-                None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(open_swap_conflict()),
+                None if !have_same_legs(&earlier.offer.terms().legs, &side.legs) => {
+                    return Err(open_swap_conflict_error());
+                }
                 None | Some(_) => {}
             }
         }
         if let Some(earlier) = previous_acceptance {
-            let renewed = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
+            let renewed_acceptance = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
             // Report an outage as an unknown outcome, because the counterparty may still use the earlier acceptance.
             return Ok(SwapStep::Send(
-                renewed.map_err(|fault| Error::from_swap_fault(fault).unknown_if_unavailable())?.encode(),
+                renewed_acceptance.map_err(|fault| Error::from_swap_fault(fault).unknown_if_unavailable())?.encode(),
             ));
         }
         let (swapper, options) = side.swapper_and_options(call)?;
@@ -259,17 +261,17 @@ impl Write for Countersign {
             signed_at: call.account.client().now(),
             failure: None,
         };
-        state.swaps.lock().countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
+        state.swaps.lock().countersigned_swaps.entry(reference.clone()).or_default().insert(transaction, signed);
 
         let state = Arc::downgrade(state);
         let record_outcome = move |failure: Option<Error>| {
             let state = state.upgrade()?;
-            let all = &mut state.swaps.lock().countersigned;
-            let signed = all.get_mut(&reference)?;
+            let swaps_by_reference = &mut state.swaps.lock().countersigned_swaps;
+            let signed = swaps_by_reference.get_mut(&reference)?;
             match failure {
                 Some(_) => signed.get_mut(&transaction)?.failure = failure,
                 None if signed.len() > 1 => drop(signed.remove(&transaction)),
-                None => drop(all.remove(&reference)),
+                None => drop(swaps_by_reference.remove(&reference)),
             }
             Some(())
         };
@@ -283,20 +285,20 @@ impl Write for Countersign {
         Ok(SwapStep::Send(acceptance.encode()))
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<SwapStep>, Error> {
         let terms = Some(self.1.terms().id());
-        let found = call.original_settlement(call.reference_status().await?, |event| {
-            event.terms == terms && has_content(event, EventKind::Settled, &self.0.legs)
+        let found = call.find_original_settlement(call.reference_status().await?, |event| {
+            event.terms == terms && matches_kind_and_legs(event, EventKind::Settled, &self.0.legs)
         });
         Ok(found.await?.map(SwapStep::Settled))
     }
 }
 
-impl Countersign {
+impl CountersignOffer {
     fn check_offer_matches(&self) -> Result<(), SwapFault> {
         let Self(TradeSide { trade, legs, counterparty_reference }, offer) = self;
         crate::transaction::swap::require(
-            same_legs(&offer.terms().legs, legs),
+            have_same_legs(&offer.terms().legs, legs),
             "the offer's parties or amounts differ from the trade",
         )?;
         let has_expected_reference =
@@ -309,39 +311,39 @@ impl Countersign {
     }
 }
 
-struct Complete(TradeSide, SwapAcceptance);
+struct CompleteSwap(TradeSide, SwapAcceptance);
 
-impl Complete {
-    async fn check_counterparty_keys(&self, call: &Call) -> Result<(), Error> {
+impl CompleteSwap {
+    async fn check_counterparty_keys(&self, call: &WriteCall) -> Result<(), Error> {
         let Self(side, acceptance) = self;
-        let checked = call
+        let check_result = call
             .account
             .client()
             .check_against_current_policy(&side.trade.counterparty, acceptance.authorization())
             .await?;
-        checked.map_err(|fault| {
+        check_result.map_err(|fault| {
             let error = Error::from_swap_fault(SwapFault::unauthorised(&fault));
             // Report retired keys as an unknown outcome. An earlier call may have sent this party's signature, which
             // the counterparty can still use.
-            if fault == AuthorizationFault::Retired { Error::outcome_unknown(error) } else { error }
+            if fault == AuthorizationFault::RetiredKeys { Error::outcome_unknown(error) } else { error }
         })
     }
 }
 
-impl Write for Complete {
+impl WriteOperation for CompleteSwap {
     type Output = Settlement;
 
     /// Returns true unless this process still has the unsubmitted offer. Without a lookup, a repeated call would look
     /// like a new one, because the ledger returns the original outcome for a resubmitted transaction.
-    fn needs_lookup_first(&self, call: &Call, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, call: &WriteCall, _is_recent_reference: bool) -> bool {
         let is_accepted = |open_offer: &OpenOffer| open_offer.offer().valid_until() == self.1.body().valid_until;
         !call.account.state.swaps.lock().offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
     }
 
-    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
         let (terms, context) = (side.terms(call), account.client().context().await?);
-        check_validity(call.account.not_after, acceptance.body().valid_until)?;
+        check_expiry_within_limit(call.account.not_after, acceptance.body().valid_until)?;
         // Fail without submitting if the transaction has expired, because its outcome may have been pruned. The
         // reference lookup after the failure still shows whether the swap settled.
         let valid_until = acceptance.body().valid_until;
@@ -358,28 +360,29 @@ impl Write for Complete {
                 offer.is_some_and(|offer| *offer.terms() == terms && offer.verify(&context, acceptance).is_ok());
             is_accepted.then(|| offers.remove(&reference)).flatten()
         };
-        let committed = match open_offer {
+        let committed_transaction = match open_offer {
             Some(open_offer) => {
-                let settled = open_offer.settle(acceptance).map_err(Error::from_swap_fault)?.await;
-                settled.map(CommittedTransaction::from).map_err(Error::from_unsettled)
+                let settle_result = open_offer.settle(acceptance).map_err(Error::from_swap_fault)?.await;
+                settle_result.map(CommittedTransaction::from).map_err(Error::from_unsettled)
             }
             None => {
                 let latest = side.swapper_and_options(call)?.1.latest_expiry(account.client().now());
-                check_validity(Some(latest), acceptance.body().valid_until)?;
-                let prepared = acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
-                call.sign_and_submit(prepared.map_err(Error::from_swap_fault)?).await
+                check_expiry_within_limit(Some(latest), acceptance.body().valid_until)?;
+                let prepared_transaction =
+                    acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
+                call.sign_and_submit(prepared_transaction.map_err(Error::from_swap_fault)?).await
             }
         };
-        let committed = committed.map_err(map_to_offer_expired)?;
+        let committed_transaction = committed_transaction.map_err(map_to_offer_expired)?;
         account.state.swaps.lock().offers.remove(&reference);
         let references = acceptance.body().notes.iter().filter_map(|note| match note {
             Note::Reference { party, reference, .. } => Some((*party, reference.clone())),
             Note::Description(_) => None,
         });
-        Ok(Settlement { references: references.collect(), ..side.settlement(call, committed, &terms) })
+        Ok(Settlement { references: references.collect(), ..side.to_settlement(call, committed_transaction, &terms) })
     }
 
-    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
         self.0.find_settled_offer(call).await
     }
 }

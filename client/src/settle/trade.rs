@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ledger::{Leg, Party, Terms};
 
-use super::write::{Call, CommittedTransaction, parse_reference};
+use super::write::{CommittedTransaction, WriteCall, parse_reference};
 use super::{Amount, Error, Settlement, Transfer};
 use crate::ReferenceForms;
 
@@ -14,8 +14,8 @@ use crate::ReferenceForms;
 #[must_use]
 pub struct Trade {
     pub(super) counterparty: Party,
-    pub(super) deliver: Amount,
-    pub(super) receive: Amount,
+    pub(super) amount_to_deliver: Amount,
+    pub(super) amount_to_receive: Amount,
     pub(super) expires_in: Option<Duration>,
     pub(super) their_reference: Option<String>,
 }
@@ -30,7 +30,13 @@ impl Trade {
     /// # });
     /// ```
     pub const fn new(counterparty: Party, deliver: Amount, receive: Amount) -> Self {
-        Self { counterparty, deliver, receive, expires_in: None, their_reference: None }
+        Self {
+            counterparty,
+            amount_to_deliver: deliver,
+            amount_to_receive: receive,
+            expires_in: None,
+            their_reference: None,
+        }
     }
 
     /// Sets how long the caller's funds may be locked. The default is 10 minutes for a proposal and 20 seconds for a
@@ -58,14 +64,17 @@ impl Trade {
         Self { their_reference: Some(reference.to_owned()), ..self }
     }
 
-    pub(super) fn side_of(&self, party: Party, reference: &str) -> Result<TradeSide, Error> {
+    pub(super) fn to_trade_side(&self, party: Party, reference: &str) -> Result<TradeSide, Error> {
         if self.counterparty == party {
-            return Err(Error::invalid("a party cannot trade with itself: check the counterparty"));
+            return Err(Error::invalid_argument("a party cannot trade with itself: check the counterparty"));
         }
         if self.expires_in.is_some_and(|time| time.as_millis() == 0) {
-            return Err(Error::invalid("the trade would expire at once: increase `expires_in`"));
+            return Err(Error::invalid_argument("the trade would expire at once: increase `expires_in`"));
         }
-        let legs = vec![self.deliver.to_leg(party, self.counterparty)?, self.receive.to_leg(self.counterparty, party)?];
+        let legs = vec![
+            self.amount_to_deliver.to_leg(party, self.counterparty)?,
+            self.amount_to_receive.to_leg(self.counterparty, party)?,
+        ];
         let counterparty_reference = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
         Ok(TradeSide { trade: self.clone(), legs, counterparty_reference })
     }
@@ -82,14 +91,17 @@ pub(super) struct TradeSide {
 
 impl TradeSide {
     /// The terms that the caller proposes or offers. Desks and wallets derive the same terms from the reference.
-    pub(super) fn terms(&self, call: &Call) -> Terms {
+    pub(super) fn terms(&self, call: &WriteCall) -> Terms {
         Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain())
     }
 
-    pub(super) fn settlement(&self, call: &Call, committed: CommittedTransaction, terms: &Terms) -> Settlement {
-        let Trade { counterparty, deliver, receive, .. } = &self.trade;
+    pub(super) fn to_settlement(&self, call: &WriteCall, committed: CommittedTransaction, terms: &Terms) -> Settlement {
+        let Trade { counterparty, amount_to_deliver: deliver, amount_to_receive: receive, .. } = &self.trade;
         let transfer =
             |leg: &Leg| Transfer::new(leg, if leg.payer == *counterparty { receive } else { deliver }.asset());
-        Settlement { terms: Some(terms.id()), ..call.settlement(committed, terms.legs.iter().map(transfer).collect()) }
+        Settlement {
+            terms: Some(terms.id()),
+            ..call.build_settlement(committed, terms.legs.iter().map(transfer).collect())
+        }
     }
 }

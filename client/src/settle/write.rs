@@ -26,15 +26,15 @@ use super::reference_queue::QueueSlot;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
 use crate::funding::strategy::{self, Request, RequestGuard};
 use crate::transaction::outcome::SignedSubmission;
-use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder};
+use crate::{Outcome, Prepared, RebuildCounter, ReferenceForms, TransactionBuilder};
 
 /// The maximum time between a call and its `not_after` deadline: 30 days. This gives an earliest possible commit time,
 /// from which the client determines whether the call's reference may have been pruned.
-const NOT_AFTER_LEAD_MS_MAX: u64 = 30 * 86_400_000;
+const TIME_TO_DEADLINE_MS_MAX: u64 = 30 * 86_400_000;
 
 /// The number of subsequent writes that look up their reference before submitting, after a duplicate write is detected.
 /// Duplicate writes tend to arrive in bursts.
-const EXPECTED_REPEATS: u32 = 8;
+const CHECKS_AFTER_DUPLICATE: u32 = 8;
 
 /// The id, batch number and log time of a committed transaction.
 #[derive(Clone, Copy)]
@@ -50,44 +50,44 @@ impl From<strategy::Settled> for CommittedTransaction {
     }
 }
 
-/// An idempotent operation on the ledger, such as a payment or a proposal, which `Call::run` retries.
-pub(super) trait Write: Send + Sync + 'static {
+/// An idempotent operation on the ledger, such as a payment or a proposal, which `WriteCall::run` retries.
+pub(super) trait WriteOperation: Send + Sync + 'static {
     type Output: Send;
 
     /// Returns whether to check the ledger for this write before the first attempt, because the attempt alone might not
     /// detect a duplicate. `_is_recent_reference` is true if a recent write of the account used the same reference.
-    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
         false
     }
 
-    fn attempt(&self, call: &Call) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+    fn attempt(&self, call: &WriteCall) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
     /// Looks up the write on the ledger, and returns its result if it has already been made.
-    fn find_existing(&self, call: &Call) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
+    fn find_existing(&self, call: &WriteCall) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
 }
 
 /// The context of one write call: its account, reference and deadline.
-pub(super) struct Call {
+pub(super) struct WriteCall {
     pub(super) account: Account,
     pub(super) reference_forms: ReferenceForms,
     pub(super) deadline: Instant,
 }
 
 pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
-    text.parse().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
+    text.parse().map_err(|fault| Error::invalid_argument(format_args!("the reference {fault}")))
 }
 
 impl Account {
     /// Runs a write in its own task, and waits for it until the timeout.
-    pub(super) async fn write<W: Write>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
+    pub(super) async fn write<W: WriteOperation>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
         let call = self.new_call(reference)?;
         let slot = call.join_queue();
-        call.spawn(write, slot, None).await.map_err(|error| error.with_reference(reference))
+        call.spawn_and_wait(write, slot, None).await.map_err(|error| error.with_reference(reference))
     }
 
-    pub(super) fn new_call(&self, reference: &str) -> Result<Call, Error> {
+    pub(super) fn new_call(&self, reference: &str) -> Result<WriteCall, Error> {
         self.ledger().ensure_open().map_err(|error| error.with_reference(reference))?;
-        Ok(Call {
+        Ok(WriteCall {
             account: self.clone(),
             reference_forms: parse_reference(reference)?,
             deadline: Instant::now() + self.timeout,
@@ -95,7 +95,11 @@ impl Account {
     }
 
     /// Waits for background work. Fails at the deadline, or as soon as a restore of the ledger is detected.
-    pub(super) async fn wait_for<F: Future + Unpin>(&self, mut work: F, deadline: Instant) -> Result<F::Output, Error> {
+    pub(super) async fn wait_for_background_work<F: Future + Unpin>(
+        &self,
+        mut work: F,
+        deadline: Instant,
+    ) -> Result<F::Output, Error> {
         loop {
             match timeout_at(deadline.min(Instant::now() + RESTORE_CHECK_INTERVAL), &mut work).await {
                 Ok(result) => break Ok(result),
@@ -111,16 +115,16 @@ impl Account {
     }
 
     /// Returns the account's `not_after` deadline if the ledger's clock has reached it, and `None` otherwise.
-    pub(super) async fn elapsed_not_after(&self) -> Result<Option<LogTime>, Error> {
+    pub(super) async fn elapsed_deadline(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
         Ok(self.ledger().has_log_time_reached(time).await?.then_some(time))
     }
 
     /// Returns the error for a write that is still not on the ledger after its `not_after` time.
     #[compiled_once]
-    pub(super) async fn not_after_error(&self, not_after: LogTime) -> Error {
+    pub(super) async fn deadline_passed_error(&self, not_after: LogTime) -> Error {
         match self.client().forgotten_references(Consistency::Linearizable).await.map(|status| status.forgotten) {
-            Ok(Some(pruned)) if pruned.until.plus_millis(NOT_AFTER_LEAD_MS_MAX) >= not_after => {
+            Ok(Some(pruned)) if pruned.until.plus_millis(TIME_TO_DEADLINE_MS_MAX) >= not_after => {
                 let message = format!(
                     "`not_after` has passed, and the ledger has pruned the references used until {}. An earlier call may \
                      have committed: check your records",
@@ -137,7 +141,7 @@ impl Account {
     }
 }
 
-impl Call {
+impl WriteCall {
     /// Joins the queue of writes with this reference. The returned watch receiver makes [`super::Ledger::close`] wait
     /// for the write.
     pub(super) fn join_queue(&self) -> (QueueSlot, watch::Receiver<()>) {
@@ -148,12 +152,12 @@ impl Call {
     }
 
     /// Returns whether the call must check the ledger for a duplicate before its first attempt.
-    pub(super) fn must_look_up_first(&self) -> Result<bool, Error> {
+    pub(super) fn needs_duplicate_check(&self) -> Result<bool, Error> {
         let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
-        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX)) {
-            return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
+        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(TIME_TO_DEADLINE_MS_MAX)) {
+            return Err(Error::invalid_argument("`not_after` is more than 30 days ahead: choose an earlier time"));
         }
-        let expects_repeat = self.account.state.expected_repeats.load(Ordering::Relaxed) > 0;
+        let expects_repeat = self.account.state.remaining_duplicate_checks.load(Ordering::Relaxed) > 0;
         Ok(expects_repeat
             || !self.reference_forms.earlier().is_empty()
             || limit.is_some_and(|(not_after, now)| now >= not_after))
@@ -161,7 +165,7 @@ impl Call {
 
     /// Runs the write's retry loop in a new task, and waits for the result. `failure` is the error of an attempt that
     /// the caller has already made, if any.
-    pub(super) async fn spawn<W: Write>(
+    pub(super) async fn spawn_and_wait<W: WriteOperation>(
         self,
         write: W,
         (mut slot, in_flight): (QueueSlot, watch::Receiver<()>),
@@ -173,20 +177,23 @@ impl Call {
             if timeout_at(deadline, slot.wait()).await.is_err() {
                 return Err(Error::outcome_unknown("an earlier call with this reference is still in flight"));
             }
-            let needs_lookup_first = failure.is_none()
-                && (self.must_look_up_first()? || write.needs_lookup_first(&self, slot.is_recent_reference));
-            self.run(&write, needs_lookup_first, failure).await
+            let needs_duplicate_check = failure.is_none()
+                && (self.needs_duplicate_check()? || write.needs_duplicate_check(&self, slot.is_recent_reference));
+            self.run(&write, needs_duplicate_check, failure).await
         });
-        account.wait_for(task, deadline).await?.unwrap_or_else(|stopped| Err(Error::outcome_unknown(stopped)))
+        account
+            .wait_for_background_work(task, deadline)
+            .await?
+            .unwrap_or_else(|stopped| Err(Error::outcome_unknown(stopped)))
     }
 
-    async fn run<W: Write>(
+    async fn run<W: WriteOperation>(
         &self,
         write: &W,
-        needs_lookup_first: bool,
+        needs_duplicate_check: bool,
         mut first_failure: Option<Error>,
     ) -> Result<W::Output, Error> {
-        if needs_lookup_first && let Some(output) = Box::pin(self.check_existing(write)).await? {
+        if needs_duplicate_check && let Some(output) = Box::pin(self.check_existing(write)).await? {
             return Ok(output);
         }
         let mut retries = 0;
@@ -198,7 +205,7 @@ impl Call {
                     Err(failure) => failure,
                 },
             };
-            if !is_injected(InjectedBug::RepeatNotLookedUp)
+            if !is_injected(InjectedBug::EarlierAttemptNotLookedUp)
                 && let Some(output) = Box::pin(self.check_existing(write)).await?
             {
                 return Ok(output);
@@ -206,7 +213,7 @@ impl Call {
             if !failure.is_transient() {
                 return Err(failure);
             }
-            sleep(self.account.client().jittered_pause(retries)).await;
+            sleep(self.account.client().jittered_backoff(retries)).await;
             retries += 1;
             let time_needed =
                 if failure.kind() == ErrorKind::Unavailable { RETRY_TIME_LEFT_MIN } else { Duration::ZERO };
@@ -217,12 +224,12 @@ impl Call {
     }
 
     /// Looks up whether the write is already on the ledger, with retries. Fails if the write can never commit.
-    async fn check_existing<W: Write>(&self, write: &W) -> Result<Option<W::Output>, Error> {
+    async fn check_existing<W: WriteOperation>(&self, write: &W) -> Result<Option<W::Output>, Error> {
         let account = &self.account;
         let read = || async {
-            let elapsed_not_after = account.elapsed_not_after().await?;
+            let elapsed_not_after = account.elapsed_deadline().await?;
             match (write.find_existing(self).await?, elapsed_not_after) {
-                (None, Some(time)) => Err(account.not_after_error(time).await),
+                (None, Some(time)) => Err(account.deadline_passed_error(time).await),
                 (found, _) => Ok(found),
             }
         };
@@ -232,20 +239,25 @@ impl Call {
 
     /// Returns the call's normalised reference, or an error if the reference cannot be used for a new settlement.
     pub(super) fn reference(&self) -> Result<SettlementReference, Error> {
-        self.reference_forms.for_new().cloned().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
+        self.reference_forms
+            .for_new()
+            .cloned()
+            .map_err(|fault| Error::invalid_argument(format_args!("the reference {fault}")))
     }
 
     pub(super) async fn reference_status(&self) -> Result<ReferenceStatus, Error> {
         let status = self.account.reference_status(self.account.party(), &self.reference_forms).await?;
-        let update =
-            |remaining: u32| if status.found.is_some() { Some(EXPECTED_REPEATS) } else { remaining.checked_sub(1) };
-        let _unchanged = self.account.state.expected_repeats.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        let update = |remaining: u32| {
+            if status.found.is_some() { Some(CHECKS_AFTER_DUPLICATE) } else { remaining.checked_sub(1) }
+        };
+        let _unchanged =
+            self.account.state.remaining_duplicate_checks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
         Ok(status)
     }
 
     /// Returns the settlement that already uses the reference, with `is_repeat` set. Fails with a reference conflict if
     /// `is_same_write` returns false for that settlement's event.
-    pub(super) async fn original_settlement(
+    pub(super) async fn find_original_settlement(
         &self,
         status: ReferenceStatus,
         is_same_write: impl FnOnce(&SettlementEvent) -> bool,
@@ -260,7 +272,7 @@ impl Call {
     }
 
     /// Builds the [`Settlement`] for a transaction that this call committed.
-    pub(super) fn settlement(
+    pub(super) fn build_settlement(
         &self,
         CommittedTransaction { transaction, batch, time }: CommittedTransaction,
         transfers: Vec<Transfer>,
@@ -285,14 +297,14 @@ impl Call {
         &self,
         build: impl FnOnce(&mut TransactionBuilder),
     ) -> Result<CommittedTransaction, Error> {
-        let mut transaction = self.begin().await?;
+        let mut transaction = self.begin_transaction().await?;
         build(&mut transaction);
         self.sign_and_submit(transaction.into_prepared().map_err(Error::from_unsettled)?).await
     }
 
-    pub(super) async fn begin(&self) -> Result<TransactionBuilder, Error> {
+    pub(super) async fn begin_transaction(&self) -> Result<TransactionBuilder, Error> {
         let mut transaction = self.account.client().begin().await?;
-        transaction.renew(transaction.context().not_after(self.account.not_after));
+        transaction.renew(transaction.context().with_expiry_limit(self.account.not_after));
         Ok(transaction)
     }
 
@@ -315,7 +327,7 @@ impl Call {
             && !outcome.is_unauthorised()
             && Instant::now() < self.deadline
         {
-            sleep(client.jittered_pause(3)).await;
+            sleep(client.jittered_backoff(3)).await;
             outcome = client.resolve_and_reauthorize(token, signers).await;
         }
         Ok(outcome)
@@ -324,7 +336,7 @@ impl Call {
     pub(super) fn require_committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
         // Check whether a rebuilt transaction could succeed. Rebuilds need not be counted across attempts, because the
         // call's deadline limits them.
-        let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
+        let is_outdated = RebuildCounter::default().should_rebuild(self.account.client(), &outcome);
         match outcome {
             Outcome::Committed { record, batch } => {
                 Ok(CommittedTransaction { transaction: record.transaction, batch, time: Some(record.log_time) })

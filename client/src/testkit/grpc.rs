@@ -41,8 +41,8 @@ impl<N: LedgerApi> NodeService<N> {
     /// Returns the node that serves `request`. That node refuses the request if its metadata names another ledger or
     /// incarnation.
     fn node_for<T>(&self, request: &Request<T>) -> Result<Arc<dyn LedgerApi>, Problem> {
-        let addressed = Addressee::named_in(request.metadata())?.and_then(|ledger| self.0.addressed(ledger));
-        Ok(addressed.unwrap_or_else(|| Arc::<N>::clone(&self.0)))
+        let bound_node = Addressee::named_in(request.metadata())?.and_then(|ledger| self.0.addressed(ledger));
+        Ok(bound_node.unwrap_or_else(|| Arc::<N>::clone(&self.0)))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::connection::api::{
 };
 
 /// The optional methods of [`LedgerApi`] that an [`Interceptor`] supports by default.
-pub const APPLICATION_METHODS: &[&str] = &[
+pub const DEFAULT_SUPPORTED_METHODS: &[&str] = &[
     "find_position",
     "find_reference",
     "get_asset",
@@ -60,7 +60,7 @@ macro_rules! define_interceptor {
             /// immediately, without calling [`Self::intercept`].
             #[must_use]
             fn supports(method: &str) -> bool {
-                APPLICATION_METHODS.contains(&method)
+                DEFAULT_SUPPORTED_METHODS.contains(&method)
             }
 
             /// Returns a node whose calls go to this interceptor.

@@ -55,11 +55,11 @@ pub enum Mishap {
 #[derive(Debug)]
 pub struct LocalNode {
     inner: Arc<LocalLedgerInner>,
-    submissions: Arc<SubmissionExecutor>,
+    executor: Arc<SubmissionExecutor>,
     /// Whether the node is running. Streams end when it stops.
     is_running: watch::Sender<bool>,
     /// The ledger and incarnation that the client expects. Calls are refused if the node serves a different one.
-    addressee: Option<Addressee>,
+    expected_ledger: Option<Addressee>,
 }
 
 impl LocalNode {
@@ -68,48 +68,50 @@ impl LocalNode {
             inner: Arc::clone(&inner),
             planned_faults: Mutex::default(),
             held_submissions: watch::Sender::new(None),
-            pipeline_messages: AtomicUsize::new(0),
+            pipeline_message_count: AtomicUsize::new(0),
         };
-        Self { inner, submissions: Arc::new(submissions), is_running: watch::Sender::new(true), addressee: None }
+        Self { inner, executor: Arc::new(submissions), is_running: watch::Sender::new(true), expected_ledger: None }
     }
 
     /// Schedules faults for the next submissions, one fault per submission.
     pub fn plan(&self, planned_faults: impl IntoIterator<Item = Mishap>) {
-        self.submissions.planned_faults.lock().extend(planned_faults);
+        self.executor.planned_faults.lock().extend(planned_faults);
     }
 
     /// Cancels the scheduled faults that have not been injected yet.
     pub fn forget_plans(&self) {
-        self.submissions.planned_faults.lock().clear();
+        self.executor.planned_faults.lock().clear();
     }
 
     /// Returns the number of scheduled faults that have not been injected yet.
     #[must_use]
     #[doc(hidden)]
-    pub fn planned_failures(&self) -> usize {
-        self.submissions.planned_faults.lock().len()
+    pub fn planned_fault_count(&self) -> usize {
+        self.executor.planned_faults.lock().len()
     }
 
     /// Delays all submissions until [`Self::release_submissions`]. Reads are still served.
     pub fn hold_submissions(&self) {
-        self.submissions.held_submissions.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
+        self.executor.held_submissions.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
     }
 
     /// Waits until at least `count` submissions are delayed by [`Self::hold_submissions`]. Submissions that are queued
     /// behind a delayed submission on the same stream do not count.
     pub async fn wait_until_held(&self, count: usize) {
-        let mut held = self.submissions.held_submissions.subscribe();
+        let mut held_submissions = self.executor.held_submissions.subscribe();
         // Ignore the result: the wait cannot fail, because the node owns the sender.
-        drop(held.wait_for(|held| held.as_ref().map_or(0, Vec::len) >= count).await);
+        drop(
+            held_submissions.wait_for(|held_submissions| held_submissions.as_ref().map_or(0, Vec::len) >= count).await,
+        );
     }
 
     /// Executes the submissions that [`Self::hold_submissions`] delayed, in their order of arrival. They are executed
     /// even if their clients have given up or the node has stopped.
     pub fn release_submissions(&self) {
-        for HeldSubmission { submission, result } in
-            self.submissions.held_submissions.send_replace(None).into_iter().flatten()
+        for HeldSubmission { submission, result_sender: result } in
+            self.executor.held_submissions.send_replace(None).into_iter().flatten()
         {
-            drop(result.send(self.submissions.sequence(&submission)));
+            drop(result.send(self.executor.sequence_submission(&submission)));
         }
     }
 
@@ -117,8 +119,8 @@ impl LocalNode {
     /// submissions.
     #[must_use]
     #[doc(hidden)]
-    pub fn pipeline_messages(&self) -> usize {
-        self.submissions.pipeline_messages.load(Ordering::Relaxed)
+    pub fn pipeline_message_count(&self) -> usize {
+        self.executor.pipeline_message_count.load(Ordering::Relaxed)
     }
 
     /// Stops the node: calls fail as unreachable, and streams break.
@@ -144,12 +146,12 @@ impl LocalNode {
         if !*self.is_running.borrow() {
             return Err(Problem::new(ProblemKind::Unreachable, "the node is down"));
         }
-        let served = Addressee::new(self.inner.identity.cluster, self.inner.state().incarnation);
-        self.addressee.map_or(Ok(()), |expected| served.admit(&self.inner.name, &expected))
+        let served_ledger = Addressee::new(self.inner.identity.cluster, self.inner.state().incarnation);
+        self.expected_ledger.map_or(Ok(()), |expected| served_ledger.admit(&self.inner.name, &expected))
     }
 
     /// Completes when the node is stopped or dropped, or the ledger is restored.
-    fn disconnected(&self) -> impl Future<Output = ()> + Send + use<> {
+    fn wait_for_disconnect(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut running, mut restored) = (self.is_running.subscribe(), self.inner.restore_signal.subscribe());
         async move {
             tokio::select! {
@@ -167,26 +169,26 @@ struct SubmissionExecutor {
     planned_faults: Mutex<VecDeque<Mishap>>,
     /// The submissions that are held back, or `None` while submissions are executed immediately.
     held_submissions: watch::Sender<Option<Vec<HeldSubmission>>>,
-    pipeline_messages: AtomicUsize,
+    pipeline_message_count: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct HeldSubmission {
     submission: wire::Submission,
-    result: oneshot::Sender<Result<Vec<convert::Answer>, Problem>>,
+    result_sender: oneshot::Sender<Result<Vec<convert::Answer>, Problem>>,
 }
 
-fn connection_reset() -> Problem {
+fn connection_reset_error() -> Problem {
     Problem::new(ProblemKind::OutcomeUnknown, "connection reset")
 }
 
 impl SubmissionExecutor {
     /// Waits for the cost model's delay, if there is one, and then executes all submissions in the request.
     async fn execute(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
-        let due =
+        let outcomes_due_at =
             request.submissions.iter().map(|submission| self.inner.outcomes_due_at(&submission.transactions)).max();
-        if self.inner.work_clock.is_some() {
-            sleep_until(due.unwrap_or_else(Instant::now)).await;
+        if self.inner.cost_model_clock.is_some() {
+            sleep_until(outcomes_due_at.unwrap_or_else(Instant::now)).await;
         }
         self.execute_now(request).await
     }
@@ -198,28 +200,28 @@ impl SubmissionExecutor {
         requests: &mut mpsc::Receiver<wire::SubmitRequest>,
         results: &mpsc::Sender<Result<wire::SubmitResponse, Problem>>,
     ) {
-        let mut executing = FuturesUnordered::new();
+        let mut requests_in_flight = FuturesUnordered::new();
         let mut is_open = true;
         let count = |_: &wire::SubmitRequest| {
-            self.pipeline_messages.fetch_add(1, Ordering::Relaxed);
+            self.pipeline_message_count.fetch_add(1, Ordering::Relaxed);
         };
-        while is_open || !executing.is_empty() {
+        while is_open || !requests_in_flight.is_empty() {
             let response = tokio::select! {
                 request = requests.recv(), if is_open => match request.inspect(count) {
                     None => {
                         is_open = false;
                         continue;
                     }
-                    Some(request) if self.inner.work_clock.is_none() => self.execute_now(request).await,
+                    Some(request) if self.inner.cost_model_clock.is_none() => self.execute_now(request).await,
                     Some(request) => {
                         for submission in request.submissions {
                             let single_request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: request.timeout_ms };
-                            executing.push(self.execute(single_request));
+                            requests_in_flight.push(self.execute(single_request));
                         }
                         continue;
                     }
                 },
-                Some(response) = executing.next() => response,
+                Some(response) = requests_in_flight.next() => response,
             };
             let has_failed = response.is_err();
             if results.send(response).await.is_err() || has_failed {
@@ -237,9 +239,9 @@ impl SubmissionExecutor {
                 Some(Mishap::Refuse(problem)) => Err(problem),
                 Some(Mishap::LoseAnswer) => {
                     let _lost = self.sequence_when_released(&submission).await;
-                    return Err(connection_reset());
+                    return Err(connection_reset_error());
                 }
-                Some(Mishap::LoseRequest) => return Err(connection_reset()),
+                Some(Mishap::LoseRequest) => return Err(connection_reset_error()),
                 Some(Mishap::Hang) => pending().await,
             };
             results.push((&SubmissionResult { tag: submission.tag, answers: decisions }).into());
@@ -252,14 +254,18 @@ impl SubmissionExecutor {
         let (result, released) = oneshot::channel();
         let is_held = self.held_submissions.send_if_modified(|held| {
             let Some(held) = held else { return false };
-            held.push(HeldSubmission { submission: submission.clone(), result });
+            held.push(HeldSubmission { submission: submission.clone(), result_sender: result });
             true
         });
-        if is_held { released.await.map_err(|_dropped| connection_reset())? } else { self.sequence(submission) }
+        if is_held {
+            released.await.map_err(|_dropped| connection_reset_error())?
+        } else {
+            self.sequence_submission(submission)
+        }
     }
 
-    fn sequence(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
-        let members = convert::submission_members(submission, ledger::Limits::V1.group_members_max)?;
+    fn sequence_submission(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
+        let members = convert::submission_transactions(submission, ledger::Limits::V1.group_members_max)?;
         let now = LogTime::from_unix_millis(self.inner.clock.unix_millis());
         let mut state = self.inner.state();
         let decisions = state.submit(members, now);
@@ -288,13 +294,18 @@ impl LocalLedgerInner {
 
 impl LedgerApi for LocalNode {
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        let (inner, submissions) = (Arc::clone(&self.inner), Arc::clone(&self.submissions));
-        Some(Arc::new(Self { inner, submissions, is_running: self.is_running.clone(), addressee: Some(ledger) }))
+        let (inner, submissions) = (Arc::clone(&self.inner), Arc::clone(&self.executor));
+        Some(Arc::new(Self {
+            inner,
+            executor: submissions,
+            is_running: self.is_running.clone(),
+            expected_ledger: Some(ledger),
+        }))
     }
 
     fn submit(&self, request: wire::SubmitRequest) -> BoxFuture<'static, Result<wire::SubmitResponse, Problem>> {
         let availability = self.ensure_available();
-        let submissions = Arc::clone(&self.submissions);
+        let submissions = Arc::clone(&self.executor);
         async move {
             availability?;
             submissions.execute(request).await
@@ -304,8 +315,8 @@ impl LedgerApi for LocalNode {
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
         let availability = self.ensure_available();
-        let submissions = Arc::clone(&self.submissions);
-        let disconnected = self.disconnected();
+        let submissions = Arc::clone(&self.executor);
+        let disconnect_signal = self.wait_for_disconnect();
         async move {
             availability?;
             let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES_MAX);
@@ -315,7 +326,7 @@ impl LedgerApi for LocalNode {
                 // does.
                 tokio::select! {
                     biased;
-                    () = disconnected => drop(results.send(Err(connection_reset())).await),
+                    () = disconnect_signal => drop(results.send(Err(connection_reset_error())).await),
                     () = submissions.serve_pipeline(&mut requests, &results) => {}
                 }
             });
@@ -333,9 +344,14 @@ impl LedgerApi for LocalNode {
             check_credentials(inner, &request.passes)?;
             let transaction = convert::identifier("transaction", &request.transaction)?;
             let state = inner.state();
-            let sequenced = state.record(&transaction);
-            let body = state.body(&transaction).filter(|_| request.with_body && sequenced.is_some());
-            Ok((&TransactionStatus { sequenced, body, head: state.head(), forgotten_until: state.pruned_until() })
+            let record_and_batch = state.outcome_record(&transaction);
+            let body = state.body(&transaction).filter(|_| request.with_body && record_and_batch.is_some());
+            Ok((&TransactionStatus {
+                sequenced: record_and_batch,
+                body,
+                head: state.head(),
+                forgotten_until: state.pruning_cutoff_time(),
+            })
                 .into())
         })
     }
@@ -348,7 +364,7 @@ impl LedgerApi for LocalNode {
             let transaction: ledger::TransactionId = convert::identifier("transaction", &request.transaction)?;
             let state = inner.state();
             let head = inner.sign_head(state.head());
-            let found = state.record(&transaction).and_then(|(record, _)| {
+            let found = state.outcome_record(&transaction).and_then(|(record, _)| {
                 let inclusion = state.inclusion_proof(record.sequence)?;
                 Some(Receipt { record, inclusion, head })
             });
@@ -374,13 +390,13 @@ impl LedgerApi for LocalNode {
             if (1..state.provable_size_min.get()).contains(&old_size) {
                 return Err(Problem::position_unavailable(state.earliest_batch()));
             }
-            let unknown = || Problem::bad_request("new_size", "beyond the log, or before old_size");
-            let proof = state.consistency_proof(old_size, new_size).ok_or_else(unknown)?;
+            let invalid_size_error = || Problem::bad_request("new_size", "beyond the log, or before old_size");
+            let proof = state.consistency_proof(old_size, new_size).ok_or_else(invalid_size_error)?;
             let root = |size| state.root_at(size).map(|root| Bytes::copy_from_slice(root.as_bytes()));
             Ok(wire::GetConsistencyResponse {
                 proof: proof.iter().map(|hash| Bytes::copy_from_slice(hash.as_bytes())).collect(),
-                old_root: root(old_size).ok_or_else(unknown)?,
-                new_root: root(new_size).ok_or_else(unknown)?,
+                old_root: root(old_size).ok_or_else(invalid_size_error)?,
+                new_root: root(new_size).ok_or_else(invalid_size_error)?,
             })
         })
     }
@@ -400,8 +416,8 @@ impl LedgerApi for LocalNode {
             let limit = page_size(request.limit, PAGE_OUTPUTS_MAX);
             let state = inner.state();
             let (outputs, has_more) = state.holdings(&owner, after, limit);
-            let last = outputs.last().filter(|_| has_more);
-            let next = last.map(|output| Bytes::copy_from_slice(output.id.as_bytes()));
+            let last_output = outputs.last().filter(|_| has_more);
+            let next = last_output.map(|output| Bytes::copy_from_slice(output.id.as_bytes()));
             Ok((&Holdings { outputs, head: state.head(), next }).into())
         })
     }
@@ -436,7 +452,7 @@ impl LedgerApi for LocalNode {
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
         let wire::WatchUpdatesRequest { from_batch, parties, with_records, with_progress, .. } = request;
         let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
-            let update = state.update(batch, parties, with_records)?;
+            let update = state.batch_update(batch, parties, with_records)?;
             let is_empty = update.created.is_empty() && update.consumed.is_empty() && update.proposals.is_empty();
             (parties.is_empty() || !is_empty || (with_progress && is_newest)).then(|| (&update).into())
         };
@@ -445,20 +461,20 @@ impl LedgerApi for LocalNode {
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
         let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
-            let events = state.events(batch, parties, request.with_unattributed)?;
+            let events = state.batch_events(batch, parties, request.with_unattributed)?;
             (!events.events.is_empty() || is_newest).then(|| (&events).into())
         };
-        let checked = check_credentials(&self.inner, &request.passes);
-        ready(checked.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
+        let credential_check = check_credentials(&self.inner, &request.passes);
+        ready(credential_check.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
     }
 
     fn watch_changes(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
         let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
-            let changes = state.changes(batch, parties, request.with_unattributed)?;
+            let changes = state.batch_changes(batch, parties, request.with_unattributed)?;
             (!changes.events.is_empty() || is_newest).then(|| (&changes).into())
         };
-        let checked = check_credentials(&self.inner, &request.passes);
-        ready(checked.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
+        let credential_check = check_credentials(&self.inner, &request.passes);
+        ready(credential_check.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
     }
 
     fn get_balances(&self, request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
@@ -471,7 +487,7 @@ impl LedgerApi for LocalNode {
                 asset,
                 LogTime::from_unix_millis(request.now_ms),
             );
-            Ok((&convert::Balances { head: state.head(), assets }).into())
+            Ok((&convert::Balances { head: state.head(), balances_by_asset: assets }).into())
         })
     }
 
@@ -479,7 +495,7 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::FindPositionRequest,
     ) -> BoxFuture<'static, Result<wire::LogPosition, Problem>> {
-        self.respond(|inner| inner.state().position(request).map(Into::into))
+        self.respond(|inner| inner.state().find_log_position(request).map(Into::into))
     }
 
     fn get_references(
@@ -516,9 +532,9 @@ impl LedgerApi for LocalNode {
             inner.check_consistency(request.consistency.as_ref())?;
             let state = inner.state();
             let status = if !request.terms.is_empty() {
-                state.proposal_reference(convert::identifier("terms", &request.terms)?)
+                state.proposal_reference_status(convert::identifier("terms", &request.terms)?)
             } else if request.party.is_empty() && request.reference.is_empty() {
-                state.absent_reference()
+                state.absent_reference_status()
             } else {
                 let party = convert::identifier("party", &request.party)?;
                 state.reference_status(&party, &convert::parse_field("reference", &request.reference)?)
@@ -551,9 +567,10 @@ impl LedgerApi for LocalNode {
         self.respond(|inner| {
             let status = inner.state().asset_status(&convert::asset(request.asset.as_ref())?);
             let signed = status.described_at.zip(status.description).map(|(log_position, found)| {
-                let first = FirstDescription::new(inner.identity.cluster, inner.identity.group, log_position, found);
-                let signatures = vec![first.sign(&inner.node_key)];
-                canonical_bytes(&SignedDescription::new(first, signatures))
+                let first_description =
+                    FirstDescription::new(inner.identity.cluster, inner.identity.group, log_position, found);
+                let signatures = vec![first_description.sign(&inner.node_key)];
+                canonical_bytes(&SignedDescription::new(first_description, signatures))
             });
             Ok(wire::GetSignedDescriptionResponse { description: signed.unwrap_or_default().into() })
         })
@@ -583,9 +600,11 @@ impl LedgerApi for LocalNode {
         self.respond(|inner| {
             inner.check_consistency(request.consistency.as_ref())?;
             let (party, state) = (convert::identifier("party", &request.party)?, inner.state());
-            let mut later = state.policy_records(party).filter(|record| record.state.revision > request.after_revision);
-            let records = later.by_ref().take(PAGE_CHANGES_MAX).map(|record| canonical_bytes(record).into()).collect();
-            Ok(wire::ListPolicyChangesResponse { records, more: later.next().is_some() })
+            let mut newer_records =
+                state.policy_records(party).filter(|record| record.state.revision > request.after_revision);
+            let records =
+                newer_records.by_ref().take(PAGE_CHANGES_MAX).map(|record| canonical_bytes(record).into()).collect();
+            Ok(wire::ListPolicyChangesResponse { records, more: newer_records.next().is_some() })
         })
     }
 
@@ -638,7 +657,7 @@ impl LedgerApi for LocalNode {
 fn check_credentials(inner: &LocalLedgerInner, credentials: &[Bytes]) -> Result<(), Problem> {
     let Some(blocked) = inner.blocked_readers.borrow().clone() else { return Ok(()) };
     if credentials.is_empty() {
-        return Err(CredentialRefusal::Needed.into_problem("the ledger is private"));
+        return Err(CredentialRefusal::Missing.into_problem("the ledger is private"));
     }
     for bytes in credentials {
         let credential = ReadCredential::decode(bytes)
@@ -647,7 +666,7 @@ fn check_credentials(inner: &LocalLedgerInner, credentials: &[Bytes]) -> Result<
         if blocked.contains(&party) {
             return Err(blocked_party_problem(&party));
         }
-        if !credential.is_current(inner.state().policies.states.get(&party).map(|state| &**state)) {
+        if !credential.is_signer_authorized(inner.state().policies.states.get(&party).map(|state| &**state)) {
             return Err(CredentialRefusal::Invalid.into_problem("the read credential is revoked"));
         }
     }
@@ -667,7 +686,7 @@ fn watch_batches<T: Send + 'static>(
     parties: &[Bytes],
     render: impl Fn(&LocalLedgerState, &[Party], u64, bool) -> Option<T> + Send + Sync + 'static,
 ) -> Result<BoxStream<'static, Result<T, Problem>>, Problem> {
-    let disconnected = node.disconnected();
+    let disconnect_signal = node.wait_for_disconnect();
     node.ensure_available()?;
     let parties = convert::parties("parties", parties)?;
     let state = node.inner.state();
@@ -695,5 +714,5 @@ fn watch_batches<T: Send + 'static>(
     let until_error = stream::try_unfold(messages.boxed(), |mut messages| async move {
         Ok(messages.next().await.transpose()?.map(|message| (message, messages)))
     });
-    Ok(until_error.take_until(disconnected).boxed())
+    Ok(until_error.take_until(disconnect_signal).boxed())
 }

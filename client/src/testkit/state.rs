@@ -41,16 +41,16 @@ use crate::transaction::outputs::allocations_of;
 pub(super) struct LocalLedgerState {
     identity: LedgerIdentity,
     validator_key: SigningKey,
-    unspent: BTreeMap<OutputId, LiveOutput>,
-    spent: BTreeMap<OutputId, TransactionId>,
+    unspent_outputs: BTreeMap<OutputId, LiveOutput>,
+    spenders_by_output: BTreeMap<OutputId, TransactionId>,
     records: Vec<OutcomeRecord>,
     /// Maps each settled terms id to the transaction that settled it.
     pub(super) settled_terms: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
     /// The first description (name and decimals) that was committed for each asset, with its log position.
-    descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
+    asset_descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     /// The log position of the first output of each asset.
-    first_uses: BTreeMap<AssetType, Sequence>,
+    first_use_by_asset: BTreeMap<AssetType, Sequence>,
     pub(super) validity_ms_max: u64,
     /// Each transaction's log position, and the batch that contains it.
     log_positions: BTreeMap<TransactionId, (Sequence, u64)>,
@@ -58,14 +58,14 @@ pub(super) struct LocalLedgerState {
     log_roots: BTreeMap<Sequence, Hash>,
     commitments: Commitments,
     /// All terms that were ever proposed.
-    terms: BTreeMap<TermsId, Terms>,
-    tiles: Tiles,
+    proposed_terms: BTreeMap<TermsId, Terms>,
+    merkle_tiles: MerkleTiles,
     updates: BTreeMap<u64, StoredUpdate>,
-    pruned_before: u64,
+    first_retained_batch: u64,
     /// The smallest non-zero log size from which consistency proofs are still available after pruning.
     pub(super) provable_size_min: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
-    pruned_until: LogTime,
+    pruning_cutoff_time: LogTime,
     /// The settlement events of each transaction. They are retained for as long as references are, even if their batch
     /// is pruned.
     pub(super) retained_events: BTreeMap<TransactionId, BatchEvents>,
@@ -85,9 +85,9 @@ struct StoredUpdate {
 
 /// The completed tiles (fixed-size blocks of hashes) of the log's Merkle tree.
 #[derive(Debug, Clone, Default)]
-struct Tiles(BTreeMap<TileId, Vec<u8>>);
+struct MerkleTiles(BTreeMap<TileId, Vec<u8>>);
 
-impl TileSource for Tiles {
+impl TileSource for MerkleTiles {
     type Tile = Vec<u8>;
     type Error = Infallible;
 
@@ -102,25 +102,25 @@ impl LocalLedgerState {
         Self {
             identity,
             validator_key: SigningKey::from_seed([0xCD; 32]),
-            unspent: BTreeMap::new(),
-            spent: BTreeMap::new(),
+            unspent_outputs: BTreeMap::new(),
+            spenders_by_output: BTreeMap::new(),
             records: Vec::new(),
             settled_terms: BTreeMap::new(),
             refunds: BTreeMap::new(),
-            descriptions: BTreeMap::new(),
-            first_uses: BTreeMap::new(),
+            asset_descriptions: BTreeMap::new(),
+            first_use_by_asset: BTreeMap::new(),
             validity_ms_max: Limits::V1.validity_ms_max,
             log_positions: BTreeMap::new(),
             bodies: BTreeMap::new(),
             log_roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
             commitments,
-            terms: BTreeMap::new(),
-            tiles: Tiles::default(),
+            proposed_terms: BTreeMap::new(),
+            merkle_tiles: MerkleTiles::default(),
             updates: BTreeMap::new(),
-            pruned_before: 1,
+            first_retained_batch: 1,
             provable_size_min: Sequence::default(),
             incarnation: None,
-            pruned_until: LogTime::ZERO,
+            pruning_cutoff_time: LogTime::ZERO,
             retained_events: BTreeMap::new(),
             pruned_references: None,
             policies: PolicyTable::default(),
@@ -132,7 +132,7 @@ impl LocalLedgerState {
         *self.commitments.head()
     }
 
-    pub(super) fn record(&self, transaction: &TransactionId) -> Option<(OutcomeRecord, u64)> {
+    pub(super) fn outcome_record(&self, transaction: &TransactionId) -> Option<(OutcomeRecord, u64)> {
         let (log_position, batch) = self.log_positions.get(transaction)?;
         let record = self.records.get(usize::try_from(log_position.get()).ok()?)?;
         Some((record.clone(), *batch))
@@ -144,15 +144,15 @@ impl LocalLedgerState {
 
     pub(super) fn inclusion_proof(&self, log_position: Sequence) -> Option<Vec<Hash>> {
         let log = self.log();
-        log.inclusion_proof(&self.tiles, log_position.get(), log.size()).ok()
+        log.inclusion_proof(&self.merkle_tiles, log_position.get(), log.size()).ok()
     }
 
     pub(super) fn consistency_proof(&self, old_size: u64, new_size: u64) -> Option<Vec<Hash>> {
-        self.log().consistency_proof(&self.tiles, old_size, new_size).ok()
+        self.log().consistency_proof(&self.merkle_tiles, old_size, new_size).ok()
     }
 
     pub(super) fn root_at(&self, size: u64) -> Option<Hash> {
-        self.log().root_at(&self.tiles, size).ok()
+        self.log().root_at(&self.merkle_tiles, size).ok()
     }
 
     fn log(&self) -> &MerkleLog {
@@ -162,9 +162,10 @@ impl LocalLedgerState {
     /// Returns a page of the owner's outputs with ids above `after`, in ascending order, and whether more pages follow.
     pub(super) fn holdings(&self, owner: &Party, after: Option<OutputId>, limit: usize) -> (Vec<LiveOutput>, bool) {
         let is_on_page = |output: &&LiveOutput| after.is_none_or(|after| output.id > after);
-        let mut owned = self.unspent.values().filter(|output| output.contract.holder() == *owner).filter(is_on_page);
-        let page: Vec<LiveOutput> = owned.by_ref().take(limit).copied().collect();
-        (page, owned.next().is_some())
+        let mut owned_outputs =
+            self.unspent_outputs.values().filter(|output| output.contract.holder() == *owner).filter(is_on_page);
+        let page: Vec<LiveOutput> = owned_outputs.by_ref().take(limit).copied().collect();
+        (page, owned_outputs.next().is_some())
     }
 
     /// Returns a page of the matching open proposals with terms ids above `after`, in ascending order, and whether more
@@ -179,10 +180,10 @@ impl LocalLedgerState {
             |(terms_id, terms): &(&TermsId, &Terms)| after.is_none_or(|after| **terms_id > after) && predicate(terms);
         let locked_to = |terms_id: &TermsId| {
             let is_locked_to_terms = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == *terms_id);
-            self.unspent.values().filter(is_locked_to_terms).copied().collect::<Vec<_>>()
+            self.unspent_outputs.values().filter(is_locked_to_terms).copied().collect::<Vec<_>>()
         };
         let open = self
-            .terms
+            .proposed_terms
             .iter()
             .filter(is_on_page)
             .map(|(terms_id, terms)| Proposal { terms: terms.clone(), allocations: locked_to(terms_id) });
@@ -191,33 +192,33 @@ impl LocalLedgerState {
         (page, open.next().is_some())
     }
 
-    pub(super) const fn pruned_until(&self) -> LogTime {
-        self.pruned_until
+    pub(super) const fn pruning_cutoff_time(&self) -> LogTime {
+        self.pruning_cutoff_time
     }
 
     /// Simulates pruning: removes one transaction from the history, and advances the pruning cutoff time to
     /// `expired_by`.
     pub(super) fn prune_transaction(&mut self, transaction: &TransactionId, expired_by: LogTime) {
         self.log_positions.remove(transaction);
-        self.pruned_until = self.pruned_until.max(expired_by);
+        self.pruning_cutoff_time = self.pruning_cutoff_time.max(expired_by);
         self.retained_events.remove(transaction);
-        self.report_pruned_references();
+        self.record_reference_pruning();
     }
 
-    fn report_pruned_references(&mut self) {
-        let pruned = ForgottenReferences::new(self.head().batch, self.pruned_until);
-        self.pruned_references = (pruned.until > LogTime::ZERO).then_some(pruned);
+    fn record_reference_pruning(&mut self) {
+        let pruning_bounds = ForgottenReferences::new(self.head().batch, self.pruning_cutoff_time);
+        self.pruned_references = (pruning_bounds.until > LogTime::ZERO).then_some(pruning_bounds);
     }
 
     pub(super) fn prune_before(&mut self, batch: u64) {
-        self.pruned_before = self.pruned_before.max(batch);
+        self.first_retained_batch = self.first_retained_batch.max(batch);
         self.updates = self.updates.split_off(&batch);
     }
 
     pub(super) fn prune_batches(&mut self) {
         let newest = self.head().batch;
         self.prune_before(newest);
-        self.pruned_until = self.pruned_until.max(self.head().log_time);
+        self.pruning_cutoff_time = self.pruning_cutoff_time.max(self.head().log_time);
         self.log_positions.retain(|_, (_, batch)| *batch >= newest);
         self.provable_size_min =
             self.log_positions.values().map(|(log_position, _)| *log_position).min().unwrap_or(self.head().size);
@@ -227,30 +228,33 @@ impl LocalLedgerState {
 
     pub(super) fn prune_history(&mut self) {
         self.prune_batches();
-        self.report_pruned_references();
+        self.record_reference_pruning();
         self.retained_events.retain(|transaction, _| self.log_positions.contains_key(transaction));
         self.settled_terms.retain(|_, by| self.log_positions.contains_key(by));
         self.refunds.retain(|_, refund| self.log_positions.contains_key(&refund.transaction));
     }
 
     pub(super) fn earliest_batch(&self) -> u64 {
-        self.pruned_before
+        self.first_retained_batch
     }
 
     /// Returns a batch's update, filtered to `parties`, or `None` if the batch is pruned or does not exist yet.
-    pub(super) fn update(&self, batch: u64, parties: &[Party], with_records: bool) -> Option<Update> {
-        let stored = self.updates.get(&batch)?;
-        let mut update = stored.update.clone();
+    pub(super) fn batch_update(&self, batch: u64, parties: &[Party], with_records: bool) -> Option<Update> {
+        let stored_update = self.updates.get(&batch)?;
+        let mut update = stored_update.update.clone();
         if !with_records {
             update.records.clear();
         }
         if !parties.is_empty() {
-            let watched = |output: &LiveOutput| parties.contains(&output.contract.holder());
+            let has_watched_holder = |output: &LiveOutput| parties.contains(&output.contract.holder());
             let is_visible = |id: &OutputId| {
-                stored.allocation_parties.get(id).is_some_and(|named| named.iter().any(|party| parties.contains(party)))
+                stored_update
+                    .allocation_parties
+                    .get(id)
+                    .is_some_and(|named| named.iter().any(|party| parties.contains(party)))
             };
-            update.created.retain(watched);
-            update.consumed.retain(|consumed| watched(&consumed.output) || is_visible(&consumed.output.id));
+            update.created.retain(has_watched_holder);
+            update.consumed.retain(|consumed| has_watched_holder(&consumed.output) || is_visible(&consumed.output.id));
             update.proposals.retain(|proposal| parties.iter().any(|party| proposal.terms.names(party)));
         }
         Some(update)
@@ -258,79 +262,83 @@ impl LocalLedgerState {
 
     /// Returns the events of a batch that concern `parties` and have terms or a reference, or `None` if the batch does
     /// not exist yet.
-    pub(super) fn events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
-        let BatchChanges { head, events } = self.changes(batch, parties, with_unattributed)?;
+    pub(super) fn batch_events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
+        let BatchChanges { head, events } = self.batch_changes(batch, parties, with_unattributed)?;
         let explicit_events =
             events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
         Some(BatchEvents { head, events: explicit_events.collect() })
     }
 
-    pub(super) fn changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
+    pub(super) fn batch_changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
         let Update { head, records, created, consumed, .. } = &self.updates.get(&batch)?.update;
         let explicit_events: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
         // Look up a refund's terms only while the proposal's batch is retained, as a real node does. The refund itself
         // does not contain the terms.
         let terms_of = |(origin, allocation): &(Origin, Allocation)| {
             let is_retained =
-                self.log_positions.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
-            self.terms.get(&allocation.terms).filter(|_| is_retained)
+                self.log_positions.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.first_retained_batch);
+            self.proposed_terms.get(&allocation.terms).filter(|_| is_retained)
         };
         let (is_watched, mut events) = (|party: &Party| parties.is_empty() || parties.contains(party), Vec::new());
         for mut it in
             derive_change_events(records, created, consumed.iter().map(|it| (it.output, it.spender)), &explicit_events)
         {
-            let refunded: Vec<_> =
+            let refunded_terms: Vec<_> =
                 it.event.allocations.iter().filter(|_| it.event.legs.is_empty()).map(terms_of).collect();
-            it.add_parties(refunded.iter().flatten().flat_map(|terms| terms.parties()));
-            if it.parties.iter().any(is_watched) || (with_unattributed && refunded.contains(&None)) {
+            it.add_parties(refunded_terms.iter().flatten().flat_map(|terms| terms.parties()));
+            if it.parties.iter().any(is_watched) || (with_unattributed && refunded_terms.contains(&None)) {
                 events.push(it.filter_parties(is_watched));
             }
         }
         Some(BatchChanges { head: *head, events })
     }
 
-    pub(super) fn position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
-        let pruned = || Problem::position_unavailable(self.pruned_before);
-        let read =
-            |batch| self.updates.get(&batch).map(|it| (it.update.head, it.update.records.len())).ok_or_else(pruned);
-        LogPosition::find(request, (self.pruned_before, self.head()), read, |size| {
-            self.root_at(size.get()).ok_or_else(pruned)
+    pub(super) fn find_log_position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
+        let pruned_error = || Problem::position_unavailable(self.first_retained_batch);
+        let read = |batch| {
+            self.updates.get(&batch).map(|it| (it.update.head, it.update.records.len())).ok_or_else(pruned_error)
+        };
+        LogPosition::find(request, (self.first_retained_batch, self.head()), read, |size| {
+            self.root_at(size.get()).ok_or_else(pruned_error)
         })
     }
 
     fn events_of(&self, record: &OutcomeRecord) -> Vec<SettlementEvent> {
-        let received = self.bodies.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        received.map(|received| record.events(&received)).unwrap_or_default()
+        let decoded_transaction =
+            self.bodies.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        decoded_transaction.map(|decoded_transaction| record.events(&decoded_transaction)).unwrap_or_default()
     }
 
     /// Validates one submission and sequences it as its own batch. Returns one decision per transaction.
     pub(super) fn submit(&mut self, members: &[Bytes], now: LogTime) -> Vec<Answer> {
-        let mut received = Vec::new();
+        let mut decoded_transactions = Vec::new();
         for bytes in members {
             match ReceivedTransaction::decode(bytes) {
-                Ok(member) => received.push(member),
+                Ok(member) => decoded_transactions.push(member),
                 Err(_malformed) => return reject_all(members, |_| Rejection::Malformed {}),
             }
         }
-        let verdicts = check_submissions(&[&received], &self.identity, &Limits::V1).pop().unwrap_or_default();
+        let verdicts =
+            check_submissions(&[&decoded_transactions], &self.identity, &Limits::V1).pop().unwrap_or_default();
         let all_valid = verdicts.iter().all(Result::is_ok);
         if !all_valid {
-            let refused = |(member, verdict): (&ReceivedTransaction, &Result<_, Rejection>)| Answer {
+            let to_rejection = |(member, verdict): (&ReceivedTransaction, &Result<_, Rejection>)| Answer {
                 transaction: member.id(),
                 decision: Decision::Rejected(verdict.as_ref().err().cloned().unwrap_or(Rejection::GroupIncomplete {})),
             };
-            return received.iter().zip(&verdicts).map(refused).collect();
+            return decoded_transactions.iter().zip(&verdicts).map(to_rejection).collect();
         }
         drop(verdicts);
-        let (results, refused) = self.sequence(members, now);
-        let is_sole_signer = |party| received.iter().all(|member| member.transaction().body.signers == [party]);
+        let (results, to_rejection) = self.sequence_submission(members, now);
+        let is_sole_signer =
+            |party| decoded_transactions.iter().all(|member| member.transaction().body.signers == [party]);
         let decide = |(index, (member, result)): (usize, (&ReceivedTransaction, MemberResult))| {
-            let decision = match (self.record(&member.id()), result, refused.get(&index)) {
+            let decision = match (self.outcome_record(&member.id()), result, to_rejection.get(&index)) {
                 (_, MemberResult::ValidityTooLong { latest }, _) => {
                     Decision::Rejected(Rejection::ValidityTooLong { latest })
                 }
                 (Some((record, batch)), ..) => Decision::Sequenced { record, batch },
-                (None, _, Some(&PolicyRefusal::Signer { party, fault: AuthorizationFault::Retired }))
+                (None, _, Some(&PolicyRefusal::Signer { party, fault: AuthorizationFault::RetiredKeys }))
                     if is_sole_signer(party) =>
                 {
                     Decision::Rejected(Rejection::SignatureInvalid { signer: 0 })
@@ -342,18 +350,22 @@ impl LocalLedgerState {
             };
             Answer { transaction: member.id(), decision }
         };
-        received.iter().zip(results).enumerate().map(decide).collect()
+        decoded_transactions.iter().zip(results).enumerate().map(decide).collect()
     }
 
     /// Applies a submission's transactions, and returns their results. Also returns the reason for each transaction
     /// that failed a signing policy check, keyed by transaction index.
-    fn sequence(&mut self, members: &[Bytes], now: LogTime) -> (Vec<MemberResult>, BTreeMap<usize, PolicyRefusal>) {
+    fn sequence_submission(
+        &mut self,
+        members: &[Bytes],
+        now: LogTime,
+    ) -> (Vec<MemberResult>, BTreeMap<usize, PolicyRefusal>) {
         let head = self.head();
         let mut bundle = BundleBuilder::new();
         bundle.push(head.size, members);
-        let certified = self.certify(bundle.finish(), members.len());
+        let certified_bundle = self.certify(bundle.finish(), members.len());
         let validators = self.validators();
-        let admitted = AdmittedBundle::admit(&certified, &validators, &Limits::V1)
+        let admitted_bundle = AdmittedBundle::admit(&certified_bundle, &validators, &Limits::V1)
             .expect("the bundle was built and certified with the same limits and validators");
         let log_time = now.max(head.log_time);
         let context = BatchContext {
@@ -364,7 +376,7 @@ impl LocalLedgerState {
             history: &KeptHistory::default(),
             protocol: Protocol::NEWEST,
         };
-        let decoded = DecodedBundle::decode(&admitted, &Serial, context.protocol);
+        let decoded = DecodedBundle::decode(&admitted_bundle, &Serial, context.protocol);
         let (effects, policies) =
             apply_with_policies(self, &self.policies, &Serial, &context, &decoded).expect("maps in memory can be read");
         let results = effects.results.clone();
@@ -382,20 +394,20 @@ impl LocalLedgerState {
     }
 
     pub(super) fn policy_records(&self, party: Party) -> impl DoubleEndedIterator<Item = &PolicyRecord> {
-        self.policy_records.iter().filter(move |record| record.signed.change.party == party)
+        self.policy_records.iter().filter(move |record| record.signed_change.change.party == party)
     }
 
     pub(super) fn policy_statement(&self, party: Party, sequence: Sequence) -> Option<PolicyStatement> {
         let state = &self.policy_records(party).rfind(|record| record.sequence < sequence)?.state;
         let successor = self.policy_records(party).find(|record| record.state.id.version > state.id.version);
-        let until = successor.map_or(self.head().size, |record| record.sequence.plus(1));
-        Some(PolicyStatement::new(self.identity, party, state, until))
+        let validity_end = successor.map_or(self.head().size, |record| record.sequence.plus(1));
+        Some(PolicyStatement::new(self.identity, party, state, validity_end))
     }
 
     pub(super) fn asset_status(&self, asset: &AssetType) -> AssetStatus {
-        let description = self.descriptions.get(asset).cloned();
+        let description = self.asset_descriptions.get(asset).cloned();
         let is_before = |first: &Sequence| description.as_ref().is_none_or(|(log_position, _)| first <= log_position);
-        let used_undescribed = self.first_uses.get(asset).is_some_and(is_before);
+        let used_undescribed = self.first_use_by_asset.get(asset).is_some_and(is_before);
         AssetStatus::new(description, Some(used_undescribed))
     }
 
@@ -403,23 +415,23 @@ impl LocalLedgerState {
         ValidatorSet { epoch: 0, required: 1, keys: [self.validator_key.party()].into() }
     }
 
-    fn certify(&self, bundle: Vec<u8>, members: usize) -> CertifiedBundle {
-        let verdicts = VerdictBitmap::of(&vec![true; members]);
-        let attested = Attested { bundle: BundleDigest::of(&bundle), verdicts, epoch: 0 };
-        CertifiedBundle { bundle, certificates: vec![attested.certify(&self.validator_key)] }
+    fn certify(&self, bundle: Vec<u8>, transaction_count: usize) -> CertifiedBundle {
+        let verdicts = VerdictBitmap::of(&vec![true; transaction_count]);
+        let certificate_content = Attested { bundle: BundleDigest::of(&bundle), verdicts, epoch: 0 };
+        CertifiedBundle { bundle, certificates: vec![certificate_content.certify(&self.validator_key)] }
     }
 
     fn commit(&mut self, effects: BatchEffects, log_time: LogTime) {
-        self.tiles.0.extend(self.commitments.advance(&effects, log_time, 0));
+        self.merkle_tiles.0.extend(self.commitments.advance(&effects, log_time, 0));
         let head = self.head();
         self.log_roots.insert(head.size, head.log_root);
         for consumed in &effects.consumed {
-            self.unspent.remove(&consumed.output.id);
+            self.unspent_outputs.remove(&consumed.output.id);
             if let Some(spender) = effects.records.iter().find(|record| record.sequence == consumed.spender) {
-                self.spent.insert(consumed.output.id, spender.transaction);
+                self.spenders_by_output.insert(consumed.output.id, spender.transaction);
             }
         }
-        self.unspent.extend(effects.created.iter().map(|output| (output.id, *output)));
+        self.unspent_outputs.extend(effects.created.iter().map(|output| (output.id, *output)));
         for record in &effects.records {
             self.log_positions.insert(record.transaction, (record.sequence, head.batch));
             let events = self.events_of(record);
@@ -435,27 +447,27 @@ impl LocalLedgerState {
         }
         self.refunds.extend(effects.refunds.iter().copied());
         for (description, log_position) in &effects.descriptions {
-            self.descriptions.entry(description.asset).or_insert_with(|| (*log_position, description.clone()));
+            self.asset_descriptions.entry(description.asset).or_insert_with(|| (*log_position, description.clone()));
         }
         for output in effects.consumed.iter().map(|consumed| &consumed.output).chain(&effects.created) {
-            let first = self.first_uses.entry(output.contract.asset()).or_insert(output.place.sequence);
-            *first = output.place.sequence.min(*first);
+            let first_use = self.first_use_by_asset.entry(output.contract.asset()).or_insert(output.place.sequence);
+            *first_use = output.place.sequence.min(*first_use);
         }
-        let stored = self.store_update(head, effects);
-        self.updates.insert(head.batch, stored);
+        let stored_update = self.build_stored_update(head, effects);
+        self.updates.insert(head.batch, stored_update);
     }
 
-    fn store_update(&mut self, head: Head, effects: BatchEffects) -> StoredUpdate {
-        let committed = effects.records.iter().filter(|record| record.outcome.is_committed());
-        let proposals: Vec<Proposal> = committed.flat_map(|record| self.proposals_in(record)).collect();
-        self.terms.extend(proposals.iter().map(|proposal| (proposal.terms.id(), proposal.terms.clone())));
-        let named = |consumed: &ledger::apply::ConsumedOutput| match &consumed.output.contract {
+    fn build_stored_update(&mut self, head: Head, effects: BatchEffects) -> StoredUpdate {
+        let committed_records = effects.records.iter().filter(|record| record.outcome.is_committed());
+        let proposals: Vec<Proposal> = committed_records.flat_map(|record| self.proposals_in(record)).collect();
+        self.proposed_terms.extend(proposals.iter().map(|proposal| (proposal.terms.id(), proposal.terms.clone())));
+        let parties_of_allocation = |consumed: &ledger::apply::ConsumedOutput| match &consumed.output.contract {
             Contract::Allocation(allocation) => {
-                Some((consumed.output.id, self.terms.get(&allocation.terms)?.parties()))
+                Some((consumed.output.id, self.proposed_terms.get(&allocation.terms)?.parties()))
             }
             Contract::Position(_) | Contract::Grant(_) => None,
         };
-        let allocation_parties = effects.consumed.iter().filter_map(named).collect();
+        let allocation_parties = effects.consumed.iter().filter_map(parties_of_allocation).collect();
         let consumed =
             |consumed: &ledger::apply::ConsumedOutput| Consumed { output: consumed.output, spender: consumed.spender };
         let update = Update {
@@ -473,10 +485,10 @@ impl LocalLedgerState {
         let Some(received) = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok()) else { return Vec::new() };
         let body = &received.transaction().body;
         let Intent::Movements(movements) = &body.intent else { return Vec::new() };
-        let proposed = movements.terms.iter().filter(|entry| entry.action == TermsAction::Propose);
+        let proposal_entries = movements.terms.iter().filter(|entry| entry.action == TermsAction::Propose);
         let proposal =
             |terms: &Terms| Proposal { terms: terms.clone(), allocations: allocations_of(&terms.id(), record, body) };
-        proposed.map(|entry| proposal(&entry.terms)).collect()
+        proposal_entries.map(|entry| proposal(&entry.terms)).collect()
     }
 }
 
@@ -491,15 +503,15 @@ fn reject_all(members: &[Bytes], rejection: impl Fn(usize) -> Rejection) -> Vec<
 
 impl LedgerView for LocalLedgerState {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.unspent.get(id).map(|output| output.place))
+        Ok(self.unspent_outputs.get(id).map(|output| output.place))
     }
 
     fn spender(&self, id: &OutputId, _origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
-        Ok(self.spent.get(id).copied())
+        Ok(self.spenders_by_output.get(id).copied())
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
-        Ok(self.record(id).map(|(record, _)| (record.sequence, record.outcome)))
+        Ok(self.outcome_record(id).map(|(record, _)| (record.sequence, record.outcome)))
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
@@ -517,6 +529,6 @@ impl LedgerView for LocalLedgerState {
             }
             Contract::Grant(_) | Contract::Allocation(_) => false,
         };
-        Ok(self.unspent.values().filter(predicate).take(limit).copied().collect())
+        Ok(self.unspent_outputs.values().filter(predicate).take(limit).copied().collect())
     }
 }

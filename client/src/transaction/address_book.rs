@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use ledger::{AssetType, Party, Symbol};
 
 use crate::transaction::text::{find_disallowed_character, quoted_text};
-use file::BookSource;
+use file::SourceFile;
 
 /// A local directory of party names and default asset issuers. A party may have several names.
 ///
@@ -33,7 +33,7 @@ pub struct AddressBook {
     /// The display name of each party, which is the first name that it was given.
     display_names: BTreeMap<Party, String>,
     issuers: BTreeMap<Symbol, Party>,
-    source: BookSource,
+    source: SourceFile,
 }
 
 impl PartialEq for AddressBook {
@@ -116,8 +116,8 @@ impl AddressBook {
         let edit = |old: &[u8]| {
             // Convert a UTF-16 file to UTF-8 with a byte order mark, so that the user's editor still recognises the
             // encoding.
-            let converted = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
-            let text = String::from_utf8(old.to_vec()).or_else(converted);
+            let convert_to_utf8 = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
+            let text = String::from_utf8(old.to_vec()).or_else(convert_to_utf8);
             let text = if is_source { text? } else { text.unwrap_or_default() };
             self.merge_into(&text, is_source).map(String::into_bytes).map_err(io::Error::other)
         };
@@ -184,11 +184,14 @@ impl AddressBook {
     /// # Errors
     /// If the symbol is already registered for another issuer.
     pub fn name_asset(&mut self, asset: AssetType) -> Result<(), NameFault> {
-        let known = *self.issuers.entry(asset.symbol).or_insert(asset.issuer);
-        if known == asset.issuer {
+        let registered_issuer = *self.issuers.entry(asset.symbol).or_insert(asset.issuer);
+        if registered_issuer == asset.issuer {
             return Ok(());
         }
-        Err(NameFault::Taken(asset.symbol.to_string(), format!("{}@{}", asset.symbol, self.party_text(&known))))
+        Err(NameFault::Taken(
+            asset.symbol.to_string(),
+            format!("{}@{}", asset.symbol, self.party_text(&registered_issuer)),
+        ))
     }
 
     /// Resolves a party from a name, an address, or 64 hexadecimal digits.

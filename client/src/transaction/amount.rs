@@ -45,14 +45,15 @@ impl FromStr for DecimalAmount {
         if text.contains(',') {
             return Err(AmountFault::Comma);
         }
-        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
-        let (integer_part, fraction) =
-            unsigned.split_once('.').map_or((unsigned, None), |(integer_part, rest)| (integer_part, Some(rest)));
+        let text_without_sign = text.strip_prefix(['+', '-']).unwrap_or(&text);
+        let (integer_part, fraction) = text_without_sign
+            .split_once('.')
+            .map_or((text_without_sign, None), |(integer_part, rest)| (integer_part, Some(rest)));
         let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
         if !is_number(integer_part) || !fraction.is_none_or(is_number) {
             return Err(AmountFault::Syntax);
         }
-        if text.starts_with('-') || unsigned.bytes().all(|digit| matches!(digit, b'0' | b'.')) {
+        if text.starts_with('-') || text_without_sign.bytes().all(|digit| matches!(digit, b'0' | b'.')) {
             return Err(AmountFault::NotPositive);
         }
         Ok(Self { integer_part: integer_part.to_owned(), fraction: fraction.map(str::to_owned) })
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_exact_or_refused_with_its_cause() {
+    fn an_amount_parses_exactly_or_fails_with_a_specific_error() {
         for (text, decimals, expected) in [
             ("1000.50", Some(2), Ok(100_050)),
             ("1000.5", Some(2), Ok(100_050)),

@@ -29,7 +29,7 @@ pub struct TransactionBuilder {
     movements: Movements,
     /// Indices into `movements.terms`, keyed by the nonce of the terms.
     terms_by_nonce: BTreeMap<u64, Vec<usize>>,
-    supply: BTreeMap<AssetType, Quantity>,
+    supply_changes: BTreeMap<AssetType, Quantity>,
     /// Each party's running balance per asset: its inputs and received funds minus its payments.
     balances: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
@@ -53,7 +53,7 @@ impl TransactionBuilder {
             observed_head,
             movements: Movements::default(),
             terms_by_nonce: BTreeMap::new(),
-            supply: BTreeMap::new(),
+            supply_changes: BTreeMap::new(),
             balances: BTreeMap::new(),
             signers: BTreeSet::new(),
             notes: Vec::new(),
@@ -95,7 +95,7 @@ impl TransactionBuilder {
                 self.add_input(position, Unlock::Owner).signer(held.owner);
                 self.adjust_balance(held.owner, held.asset, Some(held.quantity))
             }
-            Contract::Grant(_) | Contract::Allocation(_) => self.fail_wrong_kind(position, "a position"),
+            Contract::Grant(_) | Contract::Allocation(_) => self.record_wrong_kind_fault(position, "a position"),
         }
     }
 
@@ -131,7 +131,7 @@ impl TransactionBuilder {
     }
 
     /// Issues the new supply that funds a leg whose payer is the asset's issuer.
-    pub(crate) fn issue_for(&mut self, leg: &Leg) -> &mut Self {
+    pub(crate) fn issue_for_leg(&mut self, leg: &Leg) -> &mut Self {
         self.change_supply(leg.asset, Some(leg.quantity)).adjust_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
@@ -139,7 +139,7 @@ impl TransactionBuilder {
     /// also sign.
     pub fn redeem(&mut self, asset: AssetType, owner: Party, quantity: Quantity) -> &mut Self {
         self.require_positive(Part::Supply, quantity)
-            .change_supply(asset, negated(quantity))
+            .change_supply(asset, checked_negate(quantity))
             .debit(owner, asset, quantity)
     }
 
@@ -153,7 +153,7 @@ impl TransactionBuilder {
     pub fn revoke(&mut self, grant: &LiveOutput) -> &mut Self {
         match &grant.contract {
             Contract::Grant(granted) => self.add_input(grant, Unlock::Owner).signer(granted.asset.issuer),
-            Contract::Position(_) | Contract::Allocation(_) => self.fail_wrong_kind(grant, "a grant"),
+            Contract::Position(_) | Contract::Allocation(_) => self.record_wrong_kind_fault(grant, "a grant"),
         }
     }
 
@@ -165,7 +165,7 @@ impl TransactionBuilder {
                 self.movements.references.push(Reference { origin: grant.origin, contract: grant.contract });
                 self.signer(granted.owner)
             }
-            Contract::Position(_) | Contract::Allocation(_) => self.fail_wrong_kind(grant, "a grant"),
+            Contract::Position(_) | Contract::Allocation(_) => self.record_wrong_kind_fault(grant, "a grant"),
         }
     }
 
@@ -174,7 +174,7 @@ impl TransactionBuilder {
     pub fn propose(&mut self, terms: &Terms, leg: u16, expires_at: LogTime) -> &mut Self {
         let id = terms.id();
         let Some(funded) = terms.legs.get(usize::from(leg)).copied() else {
-            return self.fail(BuildFault::NoSuchLeg { terms: id, leg });
+            return self.record_fault(BuildFault::NoSuchLeg { terms: id, leg });
         };
         self.debit(funded.payer, funded.asset, funded.quantity).add_terms(terms, TermsAction::Propose);
         self.movements.outputs.push(Contract::Allocation(Allocation {
@@ -196,18 +196,20 @@ impl TransactionBuilder {
     /// Pass at most one allocation per leg, even if repeated proposals of the same terms created several.
     pub fn settle(&mut self, terms: &Terms, allocations: &[LiveOutput]) -> &mut Self {
         self.add_terms(terms, TermsAction::Settle);
-        let mut funded = BTreeSet::new();
+        let mut funded_legs = BTreeSet::new();
         for output in allocations {
             match &output.contract {
                 Contract::Allocation(locked) => {
-                    funded.insert(usize::from(locked.leg));
+                    funded_legs.insert(usize::from(locked.leg));
                     self.add_input(output, Unlock::Settle);
                 }
-                Contract::Position(_) | Contract::Grant(_) => return self.fail_wrong_kind(output, "an allocation"),
+                Contract::Position(_) | Contract::Grant(_) => {
+                    return self.record_wrong_kind_fault(output, "an allocation");
+                }
             }
         }
         for (index, leg) in terms.legs.iter().enumerate() {
-            if !funded.contains(&index) {
+            if !funded_legs.contains(&index) {
                 self.debit(leg.payer, leg.asset, leg.quantity);
             }
             self.adjust_balance(leg.receiver, leg.asset, Some(leg.quantity));
@@ -241,7 +243,7 @@ impl TransactionBuilder {
     /// transaction is rejected if the party has used the reference before.
     pub fn reference(&mut self, party: Party, reference: SettlementReference) -> &mut Self {
         let Some(target) = self.reference_target else {
-            return self.fail(Rejection::NoteInvalid { note: saturating::to_u16(self.notes.len()) }.into());
+            return self.record_fault(Rejection::NoteInvalid { note: saturating::to_u16(self.notes.len()) }.into());
         };
         self.notes.push(Note::Reference { party, reference, target });
         self.signer(party)
@@ -270,20 +272,21 @@ impl TransactionBuilder {
         let mut change = Vec::with_capacity(self.balances.len());
         for ((party, asset), balance) in &self.balances {
             if balance.is_negative() && !self.has_grant(party, asset) {
-                let missing = negated(*balance).ok_or(BuildFault::Overflow(*asset))?;
+                let missing = checked_negate(*balance).ok_or(BuildFault::Overflow(*asset))?;
                 return Err(BuildFault::Short { party: *party, asset: *asset, missing });
             }
             if *balance != Quantity::ZERO {
                 change.push(Contract::Position(Position { asset: *asset, owner: *party, quantity: *balance }));
             }
         }
-        let changes = self.supply.into_iter().filter(|(_, quantity)| *quantity != Quantity::ZERO);
+        let changes = self.supply_changes.into_iter().filter(|(_, quantity)| *quantity != Quantity::ZERO);
         let mut movements = self.movements;
         movements.outputs.extend(change);
         movements.supply = changes.map(|(asset, quantity)| SupplyChange { asset, quantity }).collect();
         let signers: Vec<Party> = self.signers.into_iter().collect();
         let seen_head = self.seen_head.or(self.observed_head.for_signers(&signers));
-        let body = Body { notes: self.notes, ..self.context.body(seen_head, signers, Intent::Movements(movements)) };
+        let body =
+            Body { notes: self.notes, ..self.context.build_body(seen_head, signers, Intent::Movements(movements)) };
         Prepared::check(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
     }
 
@@ -304,7 +307,7 @@ impl TransactionBuilder {
             Contract::Allocation(locked) => {
                 self.add_input(allocation, unlock).add_position_output(locked.return_to, locked.asset, locked.quantity)
             }
-            Contract::Position(_) | Contract::Grant(_) => self.fail_wrong_kind(allocation, "an allocation"),
+            Contract::Position(_) | Contract::Grant(_) => self.record_wrong_kind_fault(allocation, "an allocation"),
         }
     }
 
@@ -323,30 +326,30 @@ impl TransactionBuilder {
         if quantity.is_positive() {
             return self;
         }
-        let next_index = if part == Part::Output { self.movements.outputs.len() } else { self.supply.len() };
-        self.fail(Rejection::QuantityOutOfRange { part, index: saturating::to_u16(next_index) }.into())
+        let next_index = if part == Part::Output { self.movements.outputs.len() } else { self.supply_changes.len() };
+        self.record_fault(Rejection::QuantityOutOfRange { part, index: saturating::to_u16(next_index) }.into())
     }
 
     /// Debits the running balance of `from`. The payer must sign even if it pays only with funds received in the same
     /// transaction.
     fn debit(&mut self, from: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.signer(from).adjust_balance(from, asset, negated(quantity))
+        self.signer(from).adjust_balance(from, asset, checked_negate(quantity))
     }
 
     fn adjust_balance(&mut self, party: Party, asset: AssetType, quantity: Option<Quantity>) -> &mut Self {
         let balance = self.balances.entry((party, asset)).or_default();
         match quantity.and_then(|quantity| balance.checked_add(quantity)) {
             Some(sum) => *balance = sum,
-            None => return self.fail(BuildFault::Overflow(asset)),
+            None => return self.record_fault(BuildFault::Overflow(asset)),
         }
         self
     }
 
     fn change_supply(&mut self, asset: AssetType, quantity: Option<Quantity>) -> &mut Self {
-        let supply = self.supply.entry(asset).or_default();
+        let supply = self.supply_changes.entry(asset).or_default();
         match quantity.and_then(|quantity| supply.checked_add(quantity)) {
             Some(sum) => *supply = sum,
-            None => return self.fail(BuildFault::Overflow(asset)),
+            None => return self.record_fault(BuildFault::Overflow(asset)),
         }
         self.signer(asset.issuer)
     }
@@ -367,11 +370,11 @@ impl TransactionBuilder {
         self
     }
 
-    fn fail_wrong_kind(&mut self, output: &LiveOutput, expected: &'static str) -> &mut Self {
-        self.fail(BuildFault::WrongKind { output: output.id, expected })
+    fn record_wrong_kind_fault(&mut self, output: &LiveOutput, expected: &'static str) -> &mut Self {
+        self.record_fault(BuildFault::WrongKind { output: output.id, expected })
     }
 
-    fn fail(&mut self, fault: BuildFault) -> &mut Self {
+    fn record_fault(&mut self, fault: BuildFault) -> &mut Self {
         self.first_fault.get_or_insert(fault);
         self
     }
@@ -383,6 +386,6 @@ pub(crate) fn chain_atomically(first: Prepared, second: &mut TransactionBuilder)
     group(vec![first, second.prepare()?], &second.context().limits)
 }
 
-fn negated(quantity: Quantity) -> Option<Quantity> {
+fn checked_negate(quantity: Quantity) -> Option<Quantity> {
     Quantity::ZERO.checked_sub(quantity)
 }

@@ -19,11 +19,11 @@ pub struct Context {
 
 impl Context {
     /// Returns this context with its expiry capped at `limit`.
-    pub(crate) fn not_after(self, limit: Option<LogTime>) -> Self {
+    pub(crate) fn with_expiry_limit(self, limit: Option<LogTime>) -> Self {
         Self { valid_until: limit.map_or(self.valid_until, |limit| limit.min(self.valid_until)), ..self }
     }
 
-    pub(crate) fn body(&self, seen_head: Option<SeenHead>, signers: Vec<Party>, intent: Intent) -> Body {
+    pub(crate) fn build_body(&self, seen_head: Option<SeenHead>, signers: Vec<Party>, intent: Intent) -> Body {
         Body {
             cluster: self.identity.cluster,
             group: self.identity.group,

@@ -2,7 +2,7 @@
 //! the client return them too.
 
 use ledger::{Party, Quantity, Rejection};
-use proto::problem::explain;
+use proto::problem::find_catalogue_entry;
 use proto::{Problem, ProblemKind};
 
 use crate::transaction::build_fault::BuildFault;
@@ -60,7 +60,7 @@ impl Shortage {
     /// Returns advice on how to resolve the shortage, for display to the user.
     #[must_use]
     pub fn advice(&self) -> &'static str {
-        explain(self.code()).map_or("", |entry| entry.advice)
+        find_catalogue_entry(self.code()).map_or("", |entry| entry.advice)
     }
 }
 

@@ -15,7 +15,7 @@ pub use check::check_netting;
 
 /// The asset symbol of a dummy grant. A netted transaction whose legs all cancel out creates or revokes this grant,
 /// because the ledger rejects empty transactions. See [`netting_placeholder_grant`].
-const MARKER_SYMBOL: &str = "NETTING-MARKER";
+const PLACEHOLDER_SYMBOL: &str = "NETTING-MARKER";
 
 /// A trade or payment within a netted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ fn payment_terms(leg: Leg, reference: &SettlementReference) -> Terms {
 /// Returns a placeholder grant from `party` to itself, for an asset that is never issued. The ledger rejects a
 /// transaction without inputs and outputs, so when all legs cancel out, a party creates this grant, or revokes it if it
 /// exists.
-pub(crate) fn netting_marker(party: Party) -> Grant {
-    let symbol = MARKER_SYMBOL.parse().expect("the constant is a symbol");
+pub(crate) fn netting_placeholder_grant(party: Party) -> Grant {
+    let symbol = PLACEHOLDER_SYMBOL.parse().expect("the constant is a symbol");
     Grant { asset: AssetType { issuer: party, symbol }, owner: party }
 }

@@ -9,7 +9,7 @@ use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
 use seams::saturating;
 
-use crate::transaction::prepared::{SignedTransaction, UNSIGNED};
+use crate::transaction::prepared::{SIGNATURE_PLACEHOLDER, SignedTransaction};
 
 /// The field name that an error response reports if a transaction's validity period is too long.
 pub(crate) const VALID_UNTIL_FIELD: &str = "valid_until";
@@ -138,7 +138,7 @@ impl Outcome {
 
     /// Returns whether the log records the transaction as rejected with `HeadUnknown`. A recorded rejection is final,
     /// so no copy of the transaction can commit.
-    pub(crate) const fn has_unknown_head(&self) -> bool {
+    pub(crate) const fn is_rejected_for_unknown_head(&self) -> bool {
         matches!(self, Self::Rejected { rejection: Rejection::HeadUnknown { .. }, record: Some(_) })
     }
 
@@ -167,19 +167,19 @@ pub(crate) const fn spent_input(rejection: &Rejection) -> Option<OutputId> {
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Unresolved {
     /// The encoded transactions of the submission, which is a single transaction or an atomic group.
-    pub(crate) members: Vec<Vec<u8>>,
+    pub(crate) transactions: Vec<Vec<u8>>,
     pub(crate) ids: Vec<TransactionId>,
     /// The index of the unresolved transaction within its submission.
-    pub(crate) member: u32,
+    pub(crate) transaction_index: u32,
     pub(crate) valid_until: LogTime,
 }
 
 impl Unresolved {
     pub(crate) fn from_submission(submission: &SignedSubmission, member: usize) -> Self {
         Self {
-            members: submission.members.iter().map(|bytes| bytes.to_vec()).collect(),
+            transactions: submission.transactions.iter().map(|bytes| bytes.to_vec()).collect(),
             ids: submission.ids.clone(),
-            member: u32::try_from(member).expect("groups are small"),
+            transaction_index: u32::try_from(member).expect("groups are small"),
             valid_until: submission.valid_until,
         }
     }
@@ -191,7 +191,7 @@ impl Unresolved {
 
     pub(crate) fn submission(&self) -> SignedSubmission {
         SignedSubmission {
-            members: self.members.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect(),
+            transactions: self.transactions.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect(),
             ids: self.ids.clone(),
             valid_until: self.valid_until,
         }
@@ -200,26 +200,31 @@ impl Unresolved {
     /// Returns whether the transaction is an accepted swap that still has the all-zero placeholder for the other
     /// party's signature.
     pub(crate) fn is_missing_a_signature(&self) -> bool {
-        let [only] = self.members.as_slice() else { return false };
-        ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
+        let [only] = self.transactions.as_slice() else { return false };
+        ReceivedTransaction::decode(only)
+            .is_ok_and(|received| received.authorizations().any(|it| *it == SIGNATURE_PLACEHOLDER))
     }
 
     /// Returns whether every signature is cryptographically valid. This does not check whether the signing keys have
     /// been retired.
     pub(crate) fn has_valid_signatures(&self) -> bool {
-        let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.is_valid());
-        self.members.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
+        let is_valid =
+            |received: ReceivedTransaction| received.signatures_to_verify().all(|(_, claim)| claim.is_valid());
+        self.transactions.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
     }
 
     /// Returns the transaction's signers or, for a policy change, the party whose policy changes.
     pub(crate) fn signers(&self) -> Vec<ledger::Party> {
-        let received = self.members.get(self.member_index()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let Some(received) = received else { return Vec::new() };
-        received.policy_change().map_or_else(|| received.transaction().body.signers.clone(), |it| vec![it.change.party])
+        let decoded_transaction =
+            self.transactions.get(self.transaction_index()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let Some(decoded_transaction) = decoded_transaction else { return Vec::new() };
+        decoded_transaction
+            .policy_change()
+            .map_or_else(|| decoded_transaction.transaction().body.signers.clone(), |it| vec![it.change.party])
     }
 
-    pub(crate) fn member_index(&self) -> usize {
-        saturating::to_usize(self.member)
+    pub(crate) fn transaction_index(&self) -> usize {
+        saturating::to_usize(self.transaction_index)
     }
 
     /// Returns the id of the unresolved transaction.
@@ -229,7 +234,10 @@ impl Unresolved {
     /// transaction.
     #[must_use]
     pub fn transaction(&self) -> TransactionId {
-        *self.ids.get(self.member_index()).expect("the constructor and the decoder ensure that the index is in range")
+        *self
+            .ids
+            .get(self.transaction_index())
+            .expect("the constructor and the decoder ensure that the index is in range")
     }
 
     /// The transaction's expiry. It cannot commit at or after this log time.
@@ -250,7 +258,7 @@ impl Unresolved {
     /// If the bytes are not a valid encoded token.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         let token = Self::try_from_slice(bytes)?;
-        if token.member_index() >= token.ids.len() || token.ids.len() != token.members.len() {
+        if token.transaction_index() >= token.ids.len() || token.ids.len() != token.transactions.len() {
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "not an unresolved transaction"));
         }
         Ok(token)
@@ -266,7 +274,7 @@ impl std::fmt::Debug for Unresolved {
 /// The signed transactions of one submission: a single transaction, or an atomic group in order.
 #[derive(Debug, Clone)]
 pub(crate) struct SignedSubmission {
-    pub(crate) members: Vec<Bytes>,
+    pub(crate) transactions: Vec<Bytes>,
     pub(crate) ids: Vec<TransactionId>,
     /// The latest expiry among the submission's transactions.
     pub(crate) valid_until: LogTime,
@@ -275,23 +283,23 @@ pub(crate) struct SignedSubmission {
 impl SignedSubmission {
     pub(crate) fn from_transactions(members: &[SignedTransaction]) -> Self {
         Self {
-            members: members.iter().map(|member| member.bytes().clone()).collect(),
+            transactions: members.iter().map(|member| member.bytes().clone()).collect(),
             ids: members.iter().map(SignedTransaction::id).collect(),
             valid_until: members.iter().map(SignedTransaction::valid_until).max().unwrap_or_default(),
         }
     }
 
-    pub(crate) fn last_member_token(&self) -> Unresolved {
-        Unresolved::from_submission(self, self.members.len() - 1)
+    pub(crate) fn last_transaction_token(&self) -> Unresolved {
+        Unresolved::from_submission(self, self.transactions.len() - 1)
     }
 
-    pub(crate) fn bytes_len(&self) -> usize {
-        self.members.iter().map(Bytes::len).sum()
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.transactions.iter().map(Bytes::len).sum()
     }
 
     /// Returns one outcome per transaction, by calling `outcome` with each transaction's index.
     pub(crate) fn map_outcomes(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
-        (0..self.members.len()).map(outcome).collect()
+        (0..self.transactions.len()).map(outcome).collect()
     }
 
     /// Returns each transaction's outcome after the last submission attempt failed with `problem`. The outcome is

@@ -7,7 +7,7 @@ use ledger::check::LedgerIdentity;
 use ledger::effects::Effects;
 use ledger::identifier::canonical_bytes;
 use ledger::policy::{
-    Authorization, KeyClaim, KeySignatures, PolicyId, PublicKey, SIGNATURES_MAX, authorization_message,
+    Authorization, KeySignatures, PolicyId, PublicKey, SIGNATURES_MAX, UnverifiedSignature, authorization_message,
 };
 use ledger::rejection::Counted;
 use ledger::signature::transaction_message;
@@ -25,7 +25,8 @@ use crate::transaction::key::Key;
 use crate::transaction::outcome::Unresolved;
 
 /// The all-zero placeholder for a missing signature.
-pub(crate) const UNSIGNED: Authorization = Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
+pub(crate) const SIGNATURE_PLACEHOLDER: Authorization =
+    Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
 /// The size of the extra header in transaction format 2: the format tag, and the length prefix of the authorization
 /// list.
 const EXTENSION_HEADER_BYTES: usize = 5;
@@ -82,11 +83,11 @@ impl Prepared {
     /// Decodes a signed transaction, so that a party can replace its signatures. Returns `None` if the transaction is
     /// invalid or is a policy change.
     pub(crate) fn from_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
-        let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
-        let body = &received.transaction().body;
+        let decoded_transaction = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
+        let body = &decoded_transaction.transaction().body;
         let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
         let mut prepared = Self::check(body.clone(), &identity, limits).ok()?;
-        for (party, authorization) in body.signers.iter().zip(received.authorizations()) {
+        for (party, authorization) in body.signers.iter().zip(decoded_transaction.authorizations()) {
             prepared = prepared.add_authorization(*party, authorization.into_owned()).ok()?;
         }
         Some(prepared)
@@ -129,7 +130,7 @@ impl Prepared {
         };
         signers.sort_unstable();
         signers.dedup();
-        let body = Body { notes, ..context.body(head.for_signers(&signers), signers, Intent::Command(command)) };
+        let body = Body { notes, ..context.build_body(head.for_signers(&signers), signers, Intent::Command(command)) };
         Self::check(body, &context.identity, &context.limits)
     }
 
@@ -194,7 +195,7 @@ impl Prepared {
         let party = key.party();
         self.require_signer(&party)?;
         let signature = key.signing_key().sign(&self.signing_message());
-        Ok(self.with_verified(party, Authorization::FoundingKey(signature)))
+        Ok(self.with_verified_authorization(party, Authorization::FoundingKey(signature)))
     }
 
     /// Adds a signature that was made elsewhere.
@@ -235,7 +236,7 @@ impl Prepared {
             Some(_) | None => KeySignatures::new(),
         };
         signatures.insert(key, signature);
-        Ok(self.with_verified(party, Authorization::Policy { id: policy, signatures }))
+        Ok(self.with_verified_authorization(party, Authorization::Policy { id: policy, signatures }))
     }
 
     /// Replaces a party's signatures.
@@ -245,11 +246,11 @@ impl Prepared {
     #[doc(hidden)]
     pub fn add_authorization(self, party: Party, authorization: Authorization) -> Result<Self, SignatureFault> {
         self.require_signer(&party)?;
-        let claims = authorization.claims(&self.id, self.body.atomic.as_ref(), &party);
-        if claims.is_empty() || !claims.iter().all(KeyClaim::is_valid) {
+        let claims = authorization.signatures_to_verify(&self.id, self.body.atomic.as_ref(), &party);
+        if claims.is_empty() || !claims.iter().all(UnverifiedSignature::is_valid) {
             return Err(SignatureFault::False(party));
         }
-        Ok(self.with_verified(party, authorization))
+        Ok(self.with_verified_authorization(party, authorization))
     }
 
     /// Returns the signatures that `party` has added so far.
@@ -262,7 +263,7 @@ impl Prepared {
     /// Replaces a party's signatures without verifying them. The caller must have created or verified them.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
+    pub fn with_verified_authorization(mut self, party: Party, authorization: Authorization) -> Self {
         self.signatures.insert(party, authorization);
         self.size_bytes = self.unsigned_bytes.len();
         if self.uses_policies() {
@@ -277,8 +278,8 @@ impl Prepared {
     }
 
     fn authorizations(&self) -> impl Iterator<Item = &Authorization> {
-        static MISSING: Authorization = UNSIGNED;
-        self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING))
+        static MISSING_SIGNATURE: Authorization = SIGNATURE_PLACEHOLDER;
+        self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING_SIGNATURE))
     }
 
     /// Checks the limits on transaction size and signature count. A transaction can exceed them after signing, because
@@ -401,9 +402,9 @@ impl SignedTransaction {
     /// # Errors
     /// [`Rejection::Malformed`] where the bytes are not exactly one canonical transaction.
     pub fn decode(bytes: Bytes) -> Result<Self, Rejection> {
-        let received = ReceivedTransaction::decode(&bytes).map_err(|_reason| Rejection::Malformed {})?;
-        let valid_until = received.transaction().body.valid_until;
-        Ok(Self { id: received.id(), valid_until, bytes })
+        let decoded_transaction = ReceivedTransaction::decode(&bytes).map_err(|_reason| Rejection::Malformed {})?;
+        let valid_until = decoded_transaction.transaction().body.valid_until;
+        Ok(Self { id: decoded_transaction.id(), valid_until, bytes })
     }
 
     /// The transaction's identifier.
@@ -450,8 +451,8 @@ impl SignedTransaction {
         let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };
         match &received.transaction().body.intent {
             Intent::Movements(movements) => {
-                let settled = movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
-                settled.map(|entry| entry.terms.id()).collect()
+                let settlement_entries = movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
+                settlement_entries.map(|entry| entry.terms.id()).collect()
             }
             Intent::Command(Command::Settle { terms }) => vec![terms.id()],
             Intent::Command(Command::Transfer { .. }) => Vec::new(),
@@ -461,11 +462,12 @@ impl SignedTransaction {
     /// The terms that the transaction proposes, in order.
     #[must_use]
     pub fn proposes(&self) -> Vec<Terms> {
-        let received = ReceivedTransaction::decode(&self.bytes).map(ReceivedTransaction::into_transaction);
-        let Ok(Transaction { body: Body { intent: Intent::Movements(movements), .. }, .. }) = received else {
+        let decoded_transaction = ReceivedTransaction::decode(&self.bytes).map(ReceivedTransaction::into_transaction);
+        let Ok(Transaction { body: Body { intent: Intent::Movements(movements), .. }, .. }) = decoded_transaction
+        else {
             return Vec::new();
         };
-        let proposed = movements.terms.into_iter().filter(|entry| entry.action == TermsAction::Propose);
-        proposed.map(|entry| entry.terms).collect()
+        let proposal_entries = movements.terms.into_iter().filter(|entry| entry.action == TermsAction::Propose);
+        proposal_entries.map(|entry| entry.terms).collect()
     }
 }

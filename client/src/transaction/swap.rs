@@ -41,7 +41,7 @@ pub struct SwapShare {
     /// The positions that the party spends, and the grants that it references.
     funds: Vec<(Origin, Contract)>,
     /// The positions into which the party wants its change split.
-    pieces: Vec<(AssetType, Quantity)>,
+    change_positions: Vec<(AssetType, Quantity)>,
     references: Vec<SettlementReference>,
 }
 
@@ -55,11 +55,11 @@ impl SwapShare {
         references: Vec<SettlementReference>,
     ) -> Self {
         let funds = funds.into_iter().map(|output| (output.origin, output.contract)).collect();
-        Self { party, funds, pieces: Vec::new(), references }
+        Self { party, funds, change_positions: Vec::new(), references }
     }
 
-    pub(crate) fn with_change_positions(self, pieces: Vec<(AssetType, Quantity)>) -> Self {
-        Self { pieces, ..self }
+    pub(crate) fn with_change_positions(self, change_positions: Vec<(AssetType, Quantity)>) -> Self {
+        Self { change_positions, ..self }
     }
 
     /// Adds the party as a signer of `transaction`, with its references and funds. The swap's terms must be the most
@@ -90,10 +90,10 @@ impl SwapShare {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SwapOffer {
     cluster: ClusterId,
-    group: u16,
+    raft_group: u16,
     valid_until: LogTime,
     terms: Terms,
-    share: SwapShare,
+    contribution: SwapShare,
 }
 
 /// The response to an offer: the complete transaction, signed by the accepting party. The offering party can sign and
@@ -111,7 +111,7 @@ impl SwapOffer {
     /// If the terms break a rule, or are not between the offering party and exactly one counterparty.
     pub fn new(context: &Context, terms: Terms, share: SwapShare) -> Result<Self, SwapFault> {
         let (cluster, group) = (context.identity.cluster, context.identity.group);
-        let offer = Self { cluster, group, valid_until: context.valid_until, terms, share };
+        let offer = Self { cluster, raft_group: group, valid_until: context.valid_until, terms, contribution: share };
         offer.check(context)?;
         Ok(offer)
     }
@@ -125,13 +125,13 @@ impl SwapOffer {
     /// Returns the party that makes the offer.
     #[must_use]
     pub const fn party(&self) -> Party {
-        self.share.party
+        self.contribution.party
     }
 
     /// The offering party's references for the swap.
     #[must_use]
     pub fn references(&self) -> &[SettlementReference] {
-        &self.share.references
+        &self.contribution.references
     }
 
     /// The offer's expiry. The swap cannot commit at or after this log time.
@@ -146,14 +146,14 @@ impl SwapOffer {
     /// If the offer is for another ledger, its terms are not a valid swap between the offering party and one other
     /// party, or it contributes outputs other than the offering party's positions and grants.
     pub fn check(&self, context: &Context) -> Result<Party, SwapFault> {
-        if (self.cluster, self.group) != (context.identity.cluster, context.identity.group) {
+        if (self.cluster, self.raft_group) != (context.identity.cluster, context.identity.group) {
             return Err(SwapFault::NotAsAgreed("the offer is for another ledger"));
         }
         check_terms(&self.terms, &context.limits).map_err(BuildFault::from)?;
         let counterparty = other_party(&self.terms, &self.party())?;
         let is_own =
             |contract: &Contract| !matches!(contract, Contract::Allocation(_)) && contract.holder() == self.party();
-        if !self.share.funds.iter().all(|(_, contract)| is_own(contract)) {
+        if !self.contribution.funds.iter().all(|(_, contract)| is_own(contract)) {
             return Err(SwapFault::NotAsAgreed(
                 "the offer contributes an output that is not a position or grant of the offering party",
             ));
@@ -172,16 +172,16 @@ impl SwapOffer {
         self.check_acceptable(context, agreed, &share.party)?;
         let mut transaction = TransactionBuilder::new(Context { valid_until: self.valid_until, ..*context });
         transaction.settle(agreed, &[]);
-        let shares = [&self.share, share];
+        let shares = [&self.contribution, share];
         shares.iter().for_each(|share| share.add_to(&mut transaction));
-        for SwapShare { party, pieces, .. } in shares {
-            for (asset, quantity) in pieces {
+        for SwapShare { party, change_positions, .. } in shares {
+            for (asset, quantity) in change_positions {
                 transaction.transfer(*party, *party, *asset, *quantity);
             }
         }
-        let prepared = transaction.into_prepared()?;
-        check::before_signing(prepared.body(), self, share)?;
-        Ok(prepared)
+        let prepared_transaction = transaction.into_prepared()?;
+        check::check_before_signing(prepared_transaction.body(), self, share)?;
+        Ok(prepared_transaction)
     }
 
     pub(crate) fn check_acceptable(&self, context: &Context, agreed: &Terms, party: &Party) -> Result<(), SwapFault> {
@@ -203,9 +203,11 @@ impl SwapOffer {
     /// counterparty's signature is invalid.
     pub fn verify(&self, context: &Context, acceptance: &SwapAcceptance) -> Result<Prepared, SwapFault> {
         let counterparty = self.check(context)?;
-        check::before_signing(&acceptance.body, self, &self.share)?;
-        let prepared = Prepared::check(acceptance.body.clone(), &context.identity, &context.limits);
-        Ok(prepared.map_err(BuildFault::from)?.add_authorization(counterparty, acceptance.authorization.clone())?)
+        check::check_before_signing(&acceptance.body, self, &self.contribution)?;
+        let prepared_transaction = Prepared::check(acceptance.body.clone(), &context.identity, &context.limits);
+        Ok(prepared_transaction
+            .map_err(BuildFault::from)?
+            .add_authorization(counterparty, acceptance.authorization.clone())?)
     }
 }
 
@@ -243,14 +245,17 @@ impl SwapAcceptance {
         let inputs = movements.inputs.iter().map(|input| (input.origin, input.contract));
         let grants = movements.references.iter().map(|grant| (grant.origin, grant.contract));
         let funds = inputs.chain(grants).filter(|(_, contract)| contract.holder() == party).collect();
-        let created = movements.outputs.iter().filter(|output| output.holder() == party);
-        let mut pieces: Vec<_> = created.filter_map(Contract::value).take(CHANGE_POSITIONS_MAX + 1).collect();
-        if pieces.len() > CHANGE_POSITIONS_MAX || pieces.iter().any(|(_, quantity)| !quantity.is_positive()) {
+        let own_outputs = movements.outputs.iter().filter(|output| output.holder() == party);
+        let mut change_positions: Vec<_> =
+            own_outputs.filter_map(Contract::value).take(CHANGE_POSITIONS_MAX + 1).collect();
+        if change_positions.len() > CHANGE_POSITIONS_MAX
+            || change_positions.iter().any(|(_, quantity)| !quantity.is_positive())
+        {
             // Fall back to allowing one position per asset, so that the counterparty cannot add tiny or negative
             // positions.
-            pieces.clear();
+            change_positions.clear();
         }
-        let share = SwapShare { party, funds, pieces, references: vec![reference.clone()] };
+        let share = SwapShare { party, funds, change_positions, references: vec![reference.clone()] };
         let context = Context { valid_until: self.body.valid_until, ..*context };
         SwapOffer::new(&context, terms.clone(), share)?.verify(&context, self)
     }
@@ -267,7 +272,12 @@ impl SwapAcceptance {
     pub fn unresolved(&self) -> Unresolved {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); self.body.signers.len()];
         let (received, bytes) = ReceivedTransaction::encode(Transaction { body: self.body.clone(), signatures });
-        Unresolved { members: vec![bytes], ids: vec![received.id()], member: 0, valid_until: self.body.valid_until }
+        Unresolved {
+            transactions: vec![bytes],
+            ids: vec![received.id()],
+            transaction_index: 0,
+            valid_until: self.body.valid_until,
+        }
     }
 
     /// The transaction without its signatures.
@@ -279,9 +289,9 @@ impl SwapAcceptance {
 
 /// Returns the counterparty of `party`. Fails unless the terms are between `party` and exactly one other party.
 pub(crate) fn other_party(terms: &Terms, party: &Party) -> Result<Party, SwapFault> {
-    let mut others = terms.parties();
-    match (others.remove(party), others.pop_first()) {
-        (true, Some(counterparty)) if others.is_empty() => Ok(counterparty),
+    let mut other_parties = terms.parties();
+    match (other_parties.remove(party), other_parties.pop_first()) {
+        (true, Some(counterparty)) if other_parties.is_empty() => Ok(counterparty),
         _ => Err(SwapFault::NotAsAgreed("the terms are not between this party and exactly one other")),
     }
 }

@@ -47,17 +47,17 @@ pub fn visible_text(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return text.into();
     }
-    let mut escaped = String::with_capacity(text.len());
+    let mut escaped_text = String::with_capacity(text.len());
     for (index, character) in text.char_indices() {
         let (before, rest) = text.split_at(index);
         let is_hidden = is_invisible(character) && !is_visible_joiner(before, character, rest.chars().nth(1));
         if is_hidden || is_unprintable(character) || (is_blank(character) && character != ' ') {
-            escaped.push_str(&format!("<{}>", code_point(character)));
+            escaped_text.push_str(&format!("<{}>", format_code_point(character)));
         } else {
-            escaped.push(character);
+            escaped_text.push(character);
         }
     }
-    escaped.into()
+    escaped_text.into()
 }
 
 /// Returns [`visible_text`] in double quotes, with embedded quotes and backslashes escaped.
@@ -72,22 +72,24 @@ pub(crate) fn normalise_typography(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && !text.contains("  ") {
         return text.trim().into();
     }
-    let mut expanded = Vec::with_capacity(text.len());
+    let mut decomposed_chars = Vec::with_capacity(text.len());
     for character in text.chars().filter(|it| !is_invisible(*it) || characters::is_joiner(*it)) {
         match is_typographic_variant(character) {
-            true => decompose_compatible(character, |part| expanded.push(part)),
-            false => expanded.push(character),
+            true => decompose_compatible(character, |part| decomposed_chars.push(part)),
+            false => decomposed_chars.push(character),
         }
     }
-    let mut expanded: Vec<char> = expanded.into_iter().nfd().collect();
-    expanded.dedup_by(|first, second| first == second && characters::is_joiner(*first));
+    let mut decomposed_chars: Vec<char> = decomposed_chars.into_iter().nfd().collect();
+    decomposed_chars.dedup_by(|first, second| first == second && characters::is_joiner(*first));
     let mut tidy = String::with_capacity(text.len());
-    for (index, character) in expanded.iter().copied().enumerate() {
+    for (index, character) in decomposed_chars.iter().copied().enumerate() {
         if is_blank(character) {
             tidy.extend((!tidy.is_empty() && !tidy.ends_with(' ')).then_some(' '));
         } else if character == '\u{307}' && tidy.ends_with('i') {
             // drop the redundant combining dot that lower-casing `İ` adds after the `i`
-        } else if !is_invisible(character) || is_visible_joiner(&tidy, character, expanded.get(index + 1).copied()) {
+        } else if !is_invisible(character)
+            || is_visible_joiner(&tidy, character, decomposed_chars.get(index + 1).copied())
+        {
             tidy.push(keyboard_equivalent(character, tidy.chars().next_back()));
         }
     }
@@ -109,9 +111,9 @@ pub(crate) fn find_disallowed_character(text: &str) -> Option<String> {
     let found = text.chars().find_map(|character| Some((character, refusal_reason(character)?)));
     let imitation =
         || Some((letters::find_latin_imitation(&plain_text(text))?, "which only looks like a Latin letter or a digit"));
-    found.or_else(imitation).map(|(character, reason)| format!("{}, {reason}", code_point(character)))
+    found.or_else(imitation).map(|(character, reason)| format!("{}, {reason}", format_code_point(character)))
 }
 
-fn code_point(character: char) -> String {
+fn format_code_point(character: char) -> String {
     format!("U+{:04X}", u32::from(character))
 }

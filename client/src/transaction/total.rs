@@ -20,7 +20,7 @@ impl Total {
     }
 
     /// Converts the sum to a quantity, saturating at the bounds of `i128`.
-    pub(crate) fn saturated(self) -> Quantity {
+    pub(crate) fn to_quantity_saturating(self) -> Quantity {
         Quantity::new(self.0.to_i128().unwrap_or(if self.0 < MinorUnits::ZERO { i128::MIN } else { i128::MAX }))
     }
 }
@@ -43,9 +43,9 @@ impl fmt::Display for Total {
 mod tests {
     use super::*;
 
-    const BASE: i128 = 10_000_000_000_000_000_000;
+    const TEN_POW_19: i128 = 10_000_000_000_000_000_000;
 
-    fn total(units: &[i128]) -> String {
+    fn format_sum(units: &[i128]) -> String {
         let mut total = Total::default();
         units.iter().for_each(|units| total.add(Quantity::new(*units)));
         total.to_string()
@@ -53,32 +53,32 @@ mod tests {
 
     #[test]
     fn a_sum_that_exceeded_128_bits_is_exact_after_subtraction() {
-        for units in [i128::MAX, i128::MIN, i128::MIN + 1, -1, BASE - 1] {
+        for units in [i128::MAX, i128::MIN, i128::MIN + 1, -1, TEN_POW_19 - 1] {
             let (mut total, quantity) = (Total::default(), Quantity::new(units));
             total.add(quantity);
             total.add(quantity);
-            assert_eq!(total.saturated(), Quantity::new(units.saturating_mul(2)));
+            assert_eq!(total.to_quantity_saturating(), Quantity::new(units.saturating_mul(2)));
             total.subtract(quantity);
-            assert_eq!(total.saturated(), quantity);
+            assert_eq!(total.to_quantity_saturating(), quantity);
         }
     }
 
     #[test]
     fn a_sum_is_exact_beyond_128_bits() {
-        assert_eq!(total(&[i128::MAX, i128::MAX]), "340282366920938463463374607431768211454");
-        assert_eq!(total(&[i128::MIN, i128::MIN, 1]), "-340282366920938463463374607431768211455");
+        assert_eq!(format_sum(&[i128::MAX, i128::MAX]), "340282366920938463463374607431768211454");
+        assert_eq!(format_sum(&[i128::MIN, i128::MIN, 1]), "-340282366920938463463374607431768211455");
         let table = [
             vec![],
             vec![5, -5],
             vec![5, -6],
-            vec![BASE, -1],
-            vec![-BASE],
-            vec![-BASE, 1],
-            vec![BASE - 1, 1, 7],
+            vec![TEN_POW_19, -1],
+            vec![-TEN_POW_19],
+            vec![-TEN_POW_19, 1],
+            vec![TEN_POW_19 - 1, 1, 7],
             vec![i128::MAX, i128::MIN],
         ];
         for units in table {
-            assert_eq!(total(&units), units.iter().sum::<i128>().to_string(), "{units:?}");
+            assert_eq!(format_sum(&units), units.iter().sum::<i128>().to_string(), "{units:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ use std::fmt;
 
 use checker::attestation::ProofStatistics;
 use checker::collect::{Collected, TestimonyFault};
-use checker::signatures::{PrecheckedBatch, precheck};
+use checker::signatures::{PrecheckedBatch, precheck_batches};
 use checker::{Attestation, Chunk, Finding, Frontier, Replay};
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
@@ -30,7 +30,7 @@ use crate::verification::heads::TrustedNodes;
 use crate::verification::trust::Trust;
 
 pub use archived::{ArchiveAudit, AuditProgress};
-use attestations::{AttestedRange, ReplayedHistory};
+use attestations::{AttestationResults, ReplayedHistory};
 use evidence::EvidenceReader;
 pub use unproved::{ProverRemoval, UnprovedVerdict};
 
@@ -119,10 +119,10 @@ pub struct AuditReport {
     pub client_ordered_transactions: u64,
     /// The batches in the audited range that have too few attestations.
     #[doc(hidden)]
-    pub unattested: ledger::coverage::BatchSet,
+    pub unattested_batches: ledger::coverage::BatchSet,
     /// The replayed batches that changed the configuration.
     #[doc(hidden)]
-    pub changes: Vec<BatchRecord>,
+    pub configuration_changes: Vec<BatchRecord>,
 }
 
 /// A Byzantine fault: false data that a node served during an audit.
@@ -180,7 +180,7 @@ impl DismissedProvers {
     pub fn take(&mut self, record: &BatchRecord) {
         let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
         for change in changes {
-            let DecodedChange::Plain(change) = DecodedChange::decode_with_newest_protocol(&change) else { continue };
+            let DecodedChange::Ordinary(change) = DecodedChange::decode_with_newest_protocol(&change) else { continue };
             if let ConfigurationChange::RemoveProvers(keys) = change {
                 self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
             }
@@ -195,10 +195,10 @@ impl DismissedProvers {
     /// # Errors
     /// A description of the conflict, if the prover had already been removed.
     pub fn permit(&self, attestation: &Attestation) -> Result<(), String> {
-        let last = attestation.findings.statement.last_batch;
+        let last_batch = attestation.findings.statement.last_batch;
         match self.0.get(&attestation.prover) {
-            Some(removed_at) if last >= *removed_at => {
-                Err(format!("its prover was removed in batch {removed_at}, but it covers batch {last}"))
+            Some(removed_at) if last_batch >= *removed_at => {
+                Err(format!("its prover was removed in batch {removed_at}, but it covers batch {last_batch}"))
             }
             Some(_) | None => Ok(()),
         }
@@ -224,8 +224,13 @@ pub struct Replayed {
 /// If the record is not the result of a serial execution, or has an invalid signature.
 #[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
-    replay_screened(record, precheck([record]).pop().expect("one record has one result"), replay, RollbackMode::Never)
-        .map(|(replayed, _)| replayed)
+    replay_prechecked_batch(
+        record,
+        precheck_batches([record]).pop().expect("one record has one result"),
+        replay,
+        RollbackMode::Never,
+    )
+    .map(|(replayed, _)| replayed)
 }
 
 /// Whether a refuted batch must leave the replay state unchanged.
@@ -239,22 +244,22 @@ enum RollbackMode {
 
 /// Replays a batch whose signatures have already been checked. Also returns the number of transactions that include a
 /// client-signed head which matches the log.
-fn replay_screened(
+fn replay_prechecked_batch(
     record: &BatchRecord,
-    screened: Result<PrecheckedBatch, TestimonyFault>,
+    prechecked: Result<PrecheckedBatch, TestimonyFault>,
     replay: &mut Replay,
     rollback: RollbackMode,
 ) -> Result<(Replayed, u64), AuditFault> {
     let batch = record.head.batch;
-    let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
-    if let Err(found) = screened.verified_count() {
+    let prechecked = prechecked.map_err(|source| AuditFault::Record { batch, source })?;
+    if let Err(found) = prechecked.verified_signature_count() {
         return Err(AuditFault::Refuted { batch, finding: Box::new(found.clone().into()) });
     }
     let before = *replay.frontier();
     let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
     let single_chunk =
-        (rollback == RollbackMode::OnFault && is_split).then(|| screened.clone().into_single_chunk(replay));
-    let chunks = screened.into_chunks(replay);
+        (rollback == RollbackMode::OnFault && is_split).then(|| prechecked.clone().into_single_chunk(replay));
+    let chunks = prechecked.into_chunks(replay);
     for chunk in single_chunk.as_ref().unwrap_or(&chunks) {
         replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {
             Some(fault) => Problem::new(ProblemKind::StorageFailed, fault).into(),
@@ -270,13 +275,13 @@ fn replay_screened(
             .seen_head
             .is_some_and(|seen_head| entry.observed_root == Some(seen_head.log_root))
     });
-    let replayed = Replayed {
+    let replayed_batch = Replayed {
         evidence: Chunk::digest(chunks.iter().map(Collected::chunk)),
         before,
         after: *replay.frontier(),
         transactions,
     };
-    Ok((replayed, saturating::to_u64(client_ordered.count())))
+    Ok((replayed_batch, saturating::to_u64(client_ordered.count())))
 }
 
 /// Checks that an attestation has the verdict "proved" for exactly the replayed evidence. Any batches that it covers
@@ -304,7 +309,7 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
     Err("it begins or ends at a different frontier".to_owned())
 }
 
-fn invalid_range(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
+fn invalid_range_error(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
     let (first, last) = batches.into_inner();
     let message = format!(
         "{first} to {last} cannot be audited: the replay begins with batch {first_replayed}, and the ledger ends with batch {newest}"
@@ -372,15 +377,15 @@ impl Client {
         start: AuditStart,
         mut on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        let head = self.audited_head(trust, options).await?;
+        let head = self.head_to_audit(trust, options).await?;
         // Choose the initial replay state and, for a resumed audit, the number of the first attestation to read.
         let (mut replay, resumed_at) = match start {
             AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
             AuditStart::Copy(replay) => (replay, None),
             AuditStart::Resume(replay) => {
                 // read all attestations if the replay's last batch is pruned or not attested
-                let last = self.attestations_of(replay.frontier().batch).await.unwrap_or_default();
-                (replay, Some(last.iter().map(|found| found.number).min().unwrap_or(1)))
+                let last_batch_attestations = self.attestations_of(replay.frontier().batch).await.unwrap_or_default();
+                (replay, Some(last_batch_attestations.iter().map(|found| found.number).min().unwrap_or(1)))
             }
         };
         let (first, newest) = (replay.frontier().batch + 1, head.batch);
@@ -388,43 +393,55 @@ impl Client {
         let nothing_is_new =
             resumed_at.is_some() && last_batch == newest && options.first_batch == first && first - 1 == newest;
         if !nothing_is_new && (last_batch > newest || options.first_batch < first || options.first_batch > last_batch) {
-            return Err(invalid_range(options.first_batch..=last_batch, first, newest).into());
+            return Err(invalid_range_error(options.first_batch..=last_batch, first, newest).into());
         }
         let mut changes = Vec::new();
-        let mut replayed: BTreeMap<u64, Replayed> = BTreeMap::new();
+        let mut replayed_batches: BTreeMap<u64, Replayed> = BTreeMap::new();
         let mut removed_provers = DismissedProvers::default();
         let mut on_accepted = |record: &BatchRecord, replayed_batch: Replayed| {
             on_batch(record, last_batch);
             removed_provers.take(record);
             changes.extend(record.change.is_some().then(|| record.clone()));
-            replayed.insert(record.head.batch, replayed_batch);
+            replayed_batches.insert(record.head.batch, replayed_batch);
         };
         let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
         reader.replay_up_to(last_batch, &mut replay, &mut on_accepted).await?;
         let mut problems = Vec::new();
-        let head = self.covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
+        let head = self.find_covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
         let range = (resumed_at.unwrap_or(1), last_batch);
         let history = ReplayedHistory {
-            batches: &replayed,
+            batches: &replayed_batches,
             removed_provers: &removed_provers,
             trust,
             has_later_batches: last_batch < newest,
             current_provers: None,
             segment_end: None,
         };
-        let AttestedRange { mut audit, batches_with_signatures: with_signatures, superseded, unresolved, unattested } =
-            self.audit_attestations(options, range, history, &mut reader).await?;
+        let AttestationResults {
+            mut audit,
+            signature_attested_batch_count: with_signatures,
+            superseded_verdicts: superseded,
+            unresolved_verdicts: unresolved,
+            unattested_batches: unattested,
+        } = self.audit_attestations(options, range, history, &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
-            batches: saturating::to_u64(replayed.len()),
-            transactions: replayed.values().map(|replayed_batch| replayed_batch.transactions).sum(),
+            batches: saturating::to_u64(replayed_batches.len()),
+            transactions: replayed_batches.values().map(|replayed_batch| replayed_batch.transactions).sum(),
             signed: head.is_some(),
-            log_times: replayed.iter().map(|(batch, replayed_batch)| (*batch, replayed_batch.after.log_time)).collect(),
+            log_times: replayed_batches
+                .iter()
+                .map(|(batch, replayed_batch)| (*batch, replayed_batch.after.log_time))
+                .collect(),
             problems,
             ..audit
         };
-        let EvidenceReader { verified_signatures: signatures, false_responses, client_ordered_transactions, .. } =
-            reader;
+        let EvidenceReader {
+            verified_signature_count: signatures,
+            false_responses,
+            client_ordered_transaction_count: client_ordered_transactions,
+            ..
+        } = reader;
         Ok(AuditReport {
             audit,
             replay,
@@ -435,12 +452,12 @@ impl Client {
             superseded,
             unresolved,
             client_ordered_transactions,
-            unattested,
-            changes,
+            unattested_batches: unattested,
+            configuration_changes: changes,
         })
     }
 
-    async fn audited_head(&self, trust: Option<&Trust>, options: &AuditOptions) -> Result<Head, Problem> {
+    async fn head_to_audit(&self, trust: Option<&Trust>, options: &AuditOptions) -> Result<Head, Problem> {
         match trust {
             Some(trust) => trust.undisputed_head(),
             None => self.newest_head(options).await,
@@ -450,22 +467,27 @@ impl Client {
     /// Determines the ledger's latest head. Uses the median of the nodes' responses, so that no single node can shorten
     /// or stall the audit, unless trusted nodes signed a later head.
     async fn newest_head(&self, options: &AuditOptions) -> Result<Head, Problem> {
-        let first = self.try_each_node(|| self.head(Consistency::Linearizable), |_| true).await?;
+        let first_response = self.try_each_node(|| self.head(Consistency::Linearizable), |_| true).await?;
         let mut heads = self.heads_of_other_nodes(self.endpoint_in_use()).await;
-        heads.push(first.clone());
+        heads.push(first_response.clone());
         heads.retain(|signed| signed.head.cluster == options.nodes.cluster);
         let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
         let group = heads.iter().max_by_key(votes).map(|signed| signed.head.group);
         heads.retain(|signed| Some(signed.head.group) == group);
         // Use the first node's head if the audit has an explicit last batch and that head covers it.
-        let is_covered = |last: u64| (options.first_batch..=first.head.batch).contains(&last);
-        if options.last_batch.is_some_and(is_covered) && heads.contains(&first) {
-            return Ok(first.head);
+        let is_covered = |last: u64| (options.first_batch..=first_response.head.batch).contains(&last);
+        if options.last_batch.is_some_and(is_covered) && heads.contains(&first_response) {
+            return Ok(first_response.head);
         }
         // among heads of the same batch, sort those signed by trusted nodes last
         heads.sort_by_cached_key(|signed| (signed.head.batch, options.nodes.signed(signed)));
-        let later = heads.get(heads.len() / 2..).unwrap_or_default();
-        Ok(later.iter().rfind(|signed| options.nodes.signed(signed)).or(later.first()).unwrap_or(&first).head)
+        let heads_from_median = heads.get(heads.len() / 2..).unwrap_or_default();
+        Ok(heads_from_median
+            .iter()
+            .rfind(|signed| options.nodes.signed(signed))
+            .or(heads_from_median.first())
+            .unwrap_or(&first_response)
+            .head)
     }
 
     /// Sends a request to each node in turn until a response is acceptable. Returns the first response if none is.
@@ -477,26 +499,26 @@ impl Client {
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        let first = request().await;
+        let first_response = request().await;
         // Stop after an error with `Retry::Elsewhere`, because that call has already tried the other nodes.
         let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
-        if first.as_ref().map_or_else(is_final, &is_acceptable) {
-            return first;
+        if first_response.as_ref().map_or_else(is_final, &is_acceptable) {
+            return first_response;
         }
         for _ in 1..self.endpoint_count() {
-            self.fail_over_from(self.endpoint());
+            self.fail_over_from(self.current_endpoint_position());
             match request().await {
                 Ok(response) if is_acceptable(&response) => return Ok(response),
                 Err(problem) if is_final(&problem) => break,
                 Ok(_) | Err(_) => {}
             }
         }
-        first
+        first_response
     }
 
     /// Returns a head that enough trusted nodes signed and whose log contains the frontier `end`, or `None` if there is
     /// no such head.
-    async fn covering_head(
+    async fn find_covering_head(
         &self,
         options: &AuditOptions,
         known_head: Option<&SignedHead>,
@@ -535,28 +557,28 @@ impl Client {
             verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes)
         };
         let proof = self.try_each_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
-        let proved = verify(&proof.await?);
-        if let Err(fault) = &proved {
+        let consistency_result = verify(&proof.await?);
+        if let Err(fault) = &consistency_result {
             problems.push(format!(
                 "the signed head of batch {} does not continue the evidence: {fault}",
                 signed.head.batch
             ));
         }
-        Ok(proved.is_ok().then_some(signed))
+        Ok(consistency_result.is_ok().then_some(signed))
     }
 
     /// Polls the nodes for a head at or after `batch` that enough trusted nodes have signed. Returns the last response
     /// if none is found.
     async fn poll_signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
-        let mut last = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
+        let mut last_response = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
         for _ in 0..20 {
-            last = self.head(Consistency::Local).await;
-            if last.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
+            last_response = self.head(Consistency::Local).await;
+            if last_response.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
                 break;
             }
-            self.fail_over_from(self.endpoint());
+            self.fail_over_from(self.current_endpoint_position());
             sleep(std::time::Duration::from_millis(200)).await;
         }
-        last
+        last_response
     }
 }

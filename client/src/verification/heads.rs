@@ -102,15 +102,15 @@ pub enum HeadFault {
 /// Tracks the newest verified head, and checks that every other head is consistent with it.
 #[derive(Debug, Clone)]
 pub struct HeadTracker {
-    trusted: TrustedNodes,
-    newest: Option<SignedHead>,
+    trusted_nodes: TrustedNodes,
+    newest_head: Option<SignedHead>,
 }
 
 impl HeadTracker {
     /// Creates a tracker that has not yet seen any head.
     #[must_use]
     pub const fn new(trusted: TrustedNodes) -> Self {
-        Self { trusted, newest: None }
+        Self { trusted_nodes: trusted, newest_head: None }
     }
 
     /// Creates a tracker from the head that [`Self::save`] wrote to `path`. If the file does not exist, the tracker
@@ -120,7 +120,7 @@ impl HeadTracker {
     /// If the file cannot be read or does not hold a head.
     pub fn load(trusted: TrustedNodes, path: &Path) -> io::Result<Self> {
         match std::fs::read(path) {
-            Ok(bytes) => Ok(Self { trusted, newest: Some(SignedHead::try_from_slice(&bytes)?) }),
+            Ok(bytes) => Ok(Self { trusted_nodes: trusted, newest_head: Some(SignedHead::try_from_slice(&bytes)?) }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::new(trusted)),
             Err(fault) => Err(fault),
         }
@@ -131,7 +131,7 @@ impl HeadTracker {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&self, path: &Path) -> io::Result<()> {
-        match &self.newest {
+        match &self.newest_head {
             Some(head) => seams::files::replace(path, &canonical_bytes(head)),
             None => Ok(()),
         }
@@ -141,13 +141,13 @@ impl HeadTracker {
     /// transaction after this head.
     #[must_use]
     pub fn newest(&self) -> Option<&Head> {
-        self.newest.as_ref().map(|signed| &signed.head)
+        self.newest_head.as_ref().map(|signed| &signed.head)
     }
 
     /// Replaces the trusted nodes, for example after a membership change. New heads must still extend the previously
     /// verified heads.
     pub fn trust(&mut self, trusted: TrustedNodes) {
-        self.trusted = trusted;
+        self.trusted_nodes = trusted;
     }
 
     /// Fetches the ledger's newest head, and verifies that it extends the last verified head.
@@ -167,19 +167,19 @@ impl HeadTracker {
     /// If the heads contradict each other, or cannot be verified.
     #[compiled_once]
     pub async fn observe(&mut self, client: &Client, observed: SignedHead) -> Result<Head, HeadFault> {
-        if !self.trusted.signed(&observed) {
+        if !self.trusted_nodes.signed(&observed) {
             return Err(HeadFault::Untrusted(Box::new(observed)));
         }
         let head = observed.head;
-        let Some(known) = self.newest.clone() else {
-            self.newest = Some(observed);
+        let Some(known) = self.newest_head.clone() else {
+            self.newest_head = Some(observed);
             return Ok(head);
         };
         let observed_is_newer = (head.size, head.batch) >= (known.head.size, known.head.batch);
         let (older, newer) = if observed_is_newer { (known, observed.clone()) } else { (observed.clone(), known) };
         self.check_consistency(client, older, newer).await?;
         if observed_is_newer {
-            self.newest = Some(observed);
+            self.newest_head = Some(observed);
         }
         Ok(head)
     }

@@ -146,7 +146,7 @@ impl TransactionProof {
     ) -> Result<ProvedTransaction, InvalidProof> {
         let signatures = verify_receipt_signatures(&self.receipt, nodes)?;
         let transaction = decode_and_verify_transaction(&self.transaction, &self.receipt, policies)?;
-        let mut proved = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
+        let mut proved_transaction = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
         for (attestation, consistency) in &self.attestations {
             let invalid = |reason| InvalidProof::Attestation { prover: attestation.prover, why: reason };
             attestation.verify_signature(&[attestation.prover]).map_err(|fault| invalid(fault.to_string()))?;
@@ -162,9 +162,9 @@ impl TransactionProof {
                 }
                 checker::Verdict::Inconclusive(_) => continue,
             }
-            proved.provers.insert(attestation.prover);
+            proved_transaction.provers.insert(attestation.prover);
         }
-        Ok(proved)
+        Ok(proved_transaction)
     }
 
     pub(crate) fn check_attestation_covers_receipt(
@@ -207,9 +207,11 @@ pub(crate) fn decode_and_verify_transaction(
     receipt: &Receipt,
     policies: &TrustedPolicies<'_>,
 ) -> Result<ReceivedTransaction, InvalidProof> {
-    let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
-    let received = received.ok_or(InvalidProof::OtherTransaction)?;
-    validate_transaction(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
+    let decoded_transaction =
+        ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
+    let decoded_transaction = decoded_transaction.ok_or(InvalidProof::OtherTransaction)?;
+    validate_transaction(&decoded_transaction, &receipt.head.head, policies, Some(receipt.record.sequence))
+        .map(|()| decoded_transaction)
 }
 
 /// Checks a transaction's signatures, its signers' policies at `log_position`, and the stateless rules, which require
@@ -221,12 +223,12 @@ pub(crate) fn validate_transaction(
     log_position: Option<Sequence>,
 ) -> Result<(), InvalidProof> {
     let is_complete = received.authorizations().count() == received.transaction().body.signers.len();
-    if !is_complete || !received.claims().all(|(_, claim)| claim.is_valid()) {
+    if !is_complete || !received.signatures_to_verify().all(|(_, claim)| claim.is_valid()) {
         return Err(InvalidProof::Unsigned);
     }
     let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
     check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)?;
-    policies.check(received, log_position)
+    policies.check_signers(received, log_position)
 }
 
 /// Returns the size and Merkle root of the attested log and of the receipt's log, shorter log first.
@@ -279,7 +281,8 @@ impl Client {
             let [(old_size, _), (new_size, _)] = ordered_log_roots(&attestation, &receipt);
             attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
         }
-        self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
+        self.remove_superseded_attestations(TransactionProof { transaction: bytes.to_vec(), receipt, attestations })
+            .await
     }
 
     /// Drops the REFUTED and INCONCLUSIVE attestations of provers that are no longer configured, provided that another
@@ -291,7 +294,10 @@ impl Client {
     /// # Errors
     /// If no node responds in time.
     #[doc(hidden)]
-    pub async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
+    pub async fn remove_superseded_attestations(
+        &self,
+        mut proof: TransactionProof,
+    ) -> Result<TransactionProof, Problem> {
         let is_proved = |attestation: &Attestation| attestation.findings.verdict.is_proved();
         let proves_receipt = |(it, path): &(Attestation, Vec<Hash>)| {
             is_proved(it) && proof.check_attestation_covers_receipt(it, path).is_ok()

@@ -10,7 +10,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Receipt, TransactionId};
 
 /// The extension of receipt files.
-const EXTENSION: &str = "receipt";
+const RECEIPT_FILE_EXTENSION: &str = "receipt";
 
 /// A directory of receipts. Anyone who trusts the nodes' keys can verify the receipts with [`Receipt::verify`].
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl ReceiptStore {
     /// The path of a transaction's receipt.
     #[must_use]
     pub fn path(&self, transaction: &TransactionId) -> PathBuf {
-        self.directory.join(format!("{transaction}.{EXTENSION}"))
+        self.directory.join(format!("{transaction}.{RECEIPT_FILE_EXTENSION}"))
     }
 
     /// Stores a receipt, syncs it to disk and returns its path. Replaces any earlier receipt for the same transaction.
@@ -90,7 +90,7 @@ impl ReceiptStore {
         let mut ids = Vec::new();
         for entry in fs::read_dir(&self.directory).map_err(|source| file_fault(&self.directory, source))? {
             let path = entry.map_err(|source| file_fault(&self.directory, source))?.path();
-            if path.extension().is_some_and(|extension| extension == EXTENSION) {
+            if path.extension().is_some_and(|extension| extension == RECEIPT_FILE_EXTENSION) {
                 let name = path.file_stem().and_then(|stem| stem.to_str());
                 ids.extend(name.and_then(|name| name.parse::<TransactionId>().ok()));
             }

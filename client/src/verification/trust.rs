@@ -38,14 +38,14 @@ use keys::RetiredKeys;
 /// The keys that a participant trusts for one ledger, and the heads that it has seen.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 pub struct Trust {
-    name: String,
+    ledger_name: String,
     keys: LedgerKeys,
     /// The retired node and prover keys, oldest first.
-    retired: Vec<RetiredKeys>,
+    retired_keys: Vec<RetiredKeys>,
     /// The governor-signed changes applied so far, or `None` on a ledger without governors.
     applied_changes: Option<AppliedChanges>,
     restores: Vec<ApprovedRestore>,
-    newest: SignedHead,
+    newest_head: SignedHead,
     /// The heads that were seen during offline verification and still need a consistency proof against the newest
     /// trusted head, in the order in which they were seen.
     uncompared_heads: Vec<SignedHead>,
@@ -66,20 +66,20 @@ struct AppliedChanges {
     /// for each node that has been approved to join, because every join starts a new epoch.
     epoch_max: u64,
     incarnation: [u8; 16],
-    keep_history_ms: Option<u64>,
+    history_retention_ms: Option<u64>,
 }
 
 impl Trust {
     /// The ledger's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.ledger_name
     }
 
     /// The ledger's identifier.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
-        self.newest.head.cluster
+        self.newest_head.head.cluster
     }
 
     /// The currently trusted governor, node and prover keys.
@@ -106,7 +106,7 @@ impl Trust {
 
     /// The retired node and prover quorums, each with the last epoch for which they are trusted.
     pub fn retired(&self) -> impl Iterator<Item = (&Quorum, &Quorum, u64)> {
-        self.retired.iter().map(|retired| (&retired.nodes, &retired.provers, retired.last_epoch))
+        self.retired_keys.iter().map(|retired| (&retired.nodes, &retired.provers, retired.last_epoch))
     }
 
     /// Returns the nodes that are trusted to sign this head. Use [`TrustedNodes::signed`] to check that enough of them
@@ -116,16 +116,16 @@ impl Trust {
     /// If the head belongs to another ledger, was lost in a restore, or is too new for the retired keys that signed it,
     /// or if a conflict is unresolved.
     pub fn nodes_for(&self, signed: &SignedHead) -> Result<TrustedNodes, TrustFault> {
-        self.check_ledger(&signed.head)?;
+        self.check_same_ledger(&signed.head)?;
         self.ensure_no_conflict()?;
-        self.ensure_not_lost(&signed.head)?;
+        self.ensure_head_not_discarded(&signed.head)?;
         self.trusted_nodes_for(signed)
     }
 
-    fn check_ledger(&self, head: &Head) -> Result<(), TrustFault> {
-        match (head.cluster, head.group) == (self.cluster(), self.newest.head.group) {
+    fn check_same_ledger(&self, head: &Head) -> Result<(), TrustFault> {
+        match (head.cluster, head.group) == (self.cluster(), self.newest_head.head.group) {
             true => Ok(()),
-            false => Err(TrustFault::OtherLedger { name: self.name.clone() }),
+            false => Err(TrustFault::OtherLedger { name: self.ledger_name.clone() }),
         }
     }
 
@@ -135,7 +135,8 @@ impl Trust {
             return Ok(current_nodes);
         }
         let mut too_new = None;
-        for retired in self.retired.iter().rev().filter(|retired| self.to_trusted_nodes(&retired.nodes).signed(signed))
+        for retired in
+            self.retired_keys.iter().rev().filter(|retired| self.to_trusted_nodes(&retired.nodes).signed(signed))
         {
             if retired.are_trusted_for(head) {
                 return Ok(self.to_trusted_nodes(&retired.nodes));
@@ -146,7 +147,7 @@ impl Trust {
                 too_new.get_or_insert(TrustFault::RetiredKeys { batch: head.batch, last_epoch: retired.last_epoch });
             }
         }
-        let keys_at_head = self.retired.iter().find(|retired| retired.are_trusted_for(head));
+        let keys_at_head = self.retired_keys.iter().find(|retired| retired.are_trusted_for(head));
         too_new.map_or_else(
             || Ok(keys_at_head.map_or(current_nodes, |retired| self.to_trusted_nodes(&retired.nodes))),
             Err,
@@ -180,15 +181,18 @@ impl Trust {
     pub fn trusts_prover(&self, prover: &Party, up_to: &Frontier) -> bool {
         let is_trusted =
             |retired: &RetiredKeys| retired.provers.keys.contains(prover) && retired.are_trusted_up_to(up_to);
-        self.keys.provers.keys.contains(prover) || self.retired.iter().any(is_trusted)
+        self.keys.provers.keys.contains(prover) || self.retired_keys.iter().any(is_trusted)
     }
 
     /// Returns how many provers must prove a batch of this epoch: the lower of that epoch's requirement and the current
     /// requirement. The result is 0 if the ledger had no provers then or has none now.
     #[must_use]
     pub fn provers_required(&self, epoch: u64) -> usize {
-        let required_in_epoch =
-            self.retired.iter().find(|retired| epoch <= retired.last_epoch).map(|retired| retired.provers.required);
+        let required_in_epoch = self
+            .retired_keys
+            .iter()
+            .find(|retired| epoch <= retired.last_epoch)
+            .map(|retired| retired.provers.required);
         required_in_epoch.unwrap_or(u16::MAX).min(self.keys.provers.required).into()
     }
 
@@ -198,7 +202,7 @@ impl Trust {
         // Choose the provers by the head's log position as well as its epoch. Otherwise the signing nodes could claim
         // an old epoch to evade the provers that are required for a newer head.
         let keys_at_head =
-            self.retired.iter().find(|it| it.are_trusted_for(head)).map_or(&self.keys.provers, |it| &it.provers);
+            self.retired_keys.iter().find(|it| it.are_trusted_for(head)).map_or(&self.keys.provers, |it| &it.provers);
         let mut keys = keys_at_head.keys.clone();
         keys.extend(attestations.iter().map(|attestation| attestation.prover));
         for attestation in attestations {
@@ -213,7 +217,7 @@ impl Trust {
     #[must_use]
     pub fn all_provers(&self) -> Vec<Party> {
         let mut keys = self.keys.provers.keys.clone();
-        keys.extend(self.retired.iter().flat_map(|retired| &retired.provers.keys));
+        keys.extend(self.retired_keys.iter().flat_map(|retired| &retired.provers.keys));
         keys.into_iter().collect()
     }
 

@@ -64,7 +64,7 @@ fn no_name_can_be_mistaken_for_an_address_or_a_formula() {
 }
 
 #[test]
-fn an_old_book_may_give_the_two_forms_of_a_bic_to_two_parties() {
+fn an_existing_address_book_may_map_short_and_long_bics_to_different_parties() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let [one, other] = [1, 2].map(|seed| party(seed).address());
     fs::write(&file, format!("[parties]\ndeutdeff = \"{one}\"\ndeutdeffxxx = \"{other}\"\n")).unwrap();

@@ -29,7 +29,7 @@ use seams::Entropy;
 /// A limit on evidence streams per node that no test should reach. It detects endless retries.
 const STREAMS_MAX: usize = 100;
 
-fn cluster() -> ClusterId {
+fn cluster_id() -> ClusterId {
     ClusterId::of_name("audited")
 }
 
@@ -45,7 +45,7 @@ fn batch_records(batches: u8) -> Vec<BatchRecord> {
 }
 
 fn records_for_changes(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<BatchRecord> {
-    let mut commitments = Commitments::genesis(cluster(), 0);
+    let mut commitments = Commitments::genesis(cluster_id(), 0);
     let mut records = Vec::new();
     for (batch, change) in (1..).zip(changes) {
         let tiles = commitments.advance(&BatchEffects::default(), LogTime::from_unix_millis(batch), batch);
@@ -57,7 +57,7 @@ fn records_for_changes(changes: impl IntoIterator<Item = ConfigurationChange>) -
 
 /// Returns a prover's findings for each batch, unsigned and without predecessor links.
 fn findings_per_batch(records: &[BatchRecord]) -> Vec<Findings> {
-    let mut replay = Replay::genesis(cluster(), 0, 1);
+    let mut replay = Replay::genesis(cluster_id(), 0, 1);
     let findings = |record: &BatchRecord| {
         let chunks = collect::chunks(&BatchClaims::from_record(record).unwrap(), &replay);
         for chunk in &chunks {
@@ -251,7 +251,7 @@ async fn audit_report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<Aud
         builder.node(node)
     });
     let options = AuditOptions {
-        nodes: TrustedNodes { cluster: cluster(), keys: vec![key(0).party()], required: 1 },
+        nodes: TrustedNodes { cluster: cluster_id(), keys: vec![key(0).party()], required: 1 },
         provers: provers.iter().map(|number| key(*number).party()).collect(),
         required: 1,
         first_batch: 1,
@@ -311,11 +311,11 @@ async fn attestations_that_match_the_replay_are_counted() {
     let records = batch_records(4);
     let proofs = findings_per_batch(&records);
     // Build a single attestation that covers all four batches, for the second prover.
-    let mut run = proofs[3].clone();
-    run.statement.first_batch = 1;
-    run.statement.before = proofs[0].statement.before;
-    run.statement.evidence = proofs.iter().flat_map(|it| it.statement.evidence.clone()).collect();
-    let attestations = [sign_chain(proofs, 1), sign_chain(vec![run], 2)].concat();
+    let mut combined_findings = proofs[3].clone();
+    combined_findings.statement.first_batch = 1;
+    combined_findings.statement.before = proofs[0].statement.before;
+    combined_findings.statement.evidence = proofs.iter().flat_map(|it| it.statement.evidence.clone()).collect();
+    let attestations = [sign_chain(proofs, 1), sign_chain(vec![combined_findings], 2)].concat();
     let result = audit(&[Arc::new(ScriptedNode::new(records, attestations))], &[1, 2]).await.unwrap();
     assert_eq!(result.problems, Vec::<String>::new());
     assert_eq!((result.attestations, result.attested_batches, result.missing_batches), (5, 4, 0));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::settle::{Account, Asset, ErrorKind, Ledger, SwapStep, Trade};
-use client::testkit::{APPLICATION_METHODS, Interceptor, LocalLedger, LocalNode, NodeCall, ResponseFuture};
+use client::testkit::{DEFAULT_SUPPORTED_METHODS, Interceptor, LocalLedger, LocalNode, NodeCall, ResponseFuture};
 use client::{BatchStream, Key, LedgerApi};
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryFutureExt};
@@ -34,7 +34,7 @@ impl Interceptor for MeteredNode {
     }
 
     fn supports(method: &str) -> bool {
-        APPLICATION_METHODS.contains(&method)
+        DEFAULT_SUPPORTED_METHODS.contains(&method)
             && !matches!(method, "find_reference" | "list_policy_changes" | "get_policy_statement")
     }
 
@@ -52,7 +52,7 @@ impl Interceptor for MeteredNode {
 }
 
 struct CostFixture {
-    local: LocalLedger,
+    local_ledger: LocalLedger,
     node: MeteredNode,
     ledger: Ledger,
     alice: Account,
@@ -64,8 +64,8 @@ struct CostFixture {
 
 #[derive(Debug)]
 struct Cost {
-    transactions: u64,
-    round_trips: u128,
+    transaction_count: u64,
+    round_trip_count: u128,
     requests: Vec<&'static str>,
 }
 
@@ -89,33 +89,41 @@ fn expect_message(step: SwapStep) -> Vec<u8> {
 impl CostFixture {
     /// Creates a ledger with two funded parties that have completed one swap.
     async fn open() -> Self {
-        let local = LocalLedger::new("costs");
-        local.set_incarnation([1; 16]);
-        let node = MeteredNode { node: local.node(), requests: Arc::default() };
-        let ledger = connect(&local, &node).await;
+        let local_ledger = LocalLedger::new("costs");
+        local_ledger.set_incarnation([1; 16]);
+        let node = MeteredNode { node: local_ledger.node(), requests: Arc::default() };
+        let ledger = connect(&local_ledger, &node).await;
         let alice = ledger.account(key(1)).await.unwrap();
-        let bob = connect(&local, &node).await.account(key(2)).await.unwrap();
+        let bob = connect(&local_ledger, &node).await.account(key(2)).await.unwrap();
         let usd = alice.define_asset("USD", "US dollar", 2).await.unwrap();
         let bond = bob.define_asset("BOND", "Bond", 0).await.unwrap();
         alice.issue("funds", alice.party(), usd.amount("100000").unwrap()).await.unwrap();
         bob.issue("funds", bob.party(), bond.amount("100000").unwrap()).await.unwrap();
         let (cash, bonds) = (usd.amount("10").unwrap(), bond.amount("1").unwrap());
         let purchase = Trade::new(bob.party(), cash.clone(), bonds.clone());
-        let fixture =
-            Self { sale: Trade::new(alice.party(), bonds, cash), local, node, ledger, alice, bob, usd, purchase };
+        let fixture = Self {
+            sale: Trade::new(alice.party(), bonds, cash),
+            local_ledger,
+            node,
+            ledger,
+            alice,
+            bob,
+            usd,
+            purchase,
+        };
         fixture.swap("first").await;
         fixture
     }
 
     async fn measure(&self, work: impl Future) -> Cost {
         sleep(10 * ROUND_TRIP).await;
-        self.local.clock().advance(10 * ROUND_TRIP);
+        self.local_ledger.clock().advance(10 * ROUND_TRIP);
         self.node.requests.lock().clear();
-        let (size, started) = (self.local.size(), Instant::now());
+        let (size, started) = (self.local_ledger.size(), Instant::now());
         work.await;
         Cost {
-            transactions: self.local.size() - size,
-            round_trips: started.elapsed().as_millis() / ROUND_TRIP.as_millis(),
+            transaction_count: self.local_ledger.size() - size,
+            round_trip_count: started.elapsed().as_millis() / ROUND_TRIP.as_millis(),
             requests: self.node.requests.lock().clone(),
         }
     }
@@ -143,16 +151,16 @@ async fn a_swap_takes_one_commit_and_two_round_trips() {
     let fixture = CostFixture::open().await;
     for number in 0..5 {
         let cost = fixture.measure(fixture.swap(&format!("S-{number}"))).await;
-        assert_eq!((cost.transactions, cost.round_trips), (1, 2), "swap {number}: {cost:?}");
+        assert_eq!((cost.transaction_count, cost.round_trip_count), (1, 2), "swap {number}: {cost:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
+async fn many_open_swaps_block_neither_each_other_nor_a_payment() {
     let fixture = CostFixture::open().await;
     let references = Vec::from_iter((0..20).map(|number| format!("S-{number}")));
     let acceptances = futures::future::join_all(references.iter().map(|it| fixture.offer_and_countersign(it))).await;
-    assert_eq!(fixture.measure(fixture.pay_each(&fixture.alice, &[&fixture.bob])).await.round_trips, 1);
+    assert_eq!(fixture.measure(fixture.pay_each(&fixture.alice, &[&fixture.bob])).await.round_trip_count, 1);
     for (reference, acceptance) in references.iter().zip(&acceptances) {
         fixture.alice.complete(reference, &fixture.purchase, acceptance).await.unwrap();
     }
@@ -160,11 +168,11 @@ async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_countersignature_under_a_reference_of_another_process_cannot_settle() {
+async fn a_swap_cannot_settle_if_another_process_has_used_its_reference() {
     let fixture = CostFixture::open().await;
     let other = fixture.ledger.account(key(2)).await.unwrap();
     other.pay("S", fixture.alice.party(), fixture.usd.amount("1").unwrap()).await.unwrap();
-    fixture.local.clock().advance(Duration::from_secs(1));
+    fixture.local_ledger.clock().advance(Duration::from_secs(1));
     let acceptance = fixture.offer_and_countersign("S").await;
     assert_eq!(
         fixture.alice.complete("S", &fixture.purchase, &acceptance).await.unwrap_err().kind(),
@@ -181,7 +189,7 @@ async fn a_proposal_and_its_acceptance_take_three_round_trips() {
         fixture.bob.accept("T", &fixture.sale).await.unwrap();
     };
     let cost = fixture.measure(trade).await;
-    assert_eq!((cost.transactions, cost.round_trips), (2, 3), "{cost:?}");
+    assert_eq!((cost.transaction_count, cost.round_trip_count), (2, 3), "{cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,12 +197,12 @@ async fn repeating_payments_after_a_crash_costs_no_more_than_the_originals() {
     let fixture = CostFixture::open().await;
     let receivers = vec![&fixture.bob; 2_000];
     let original = fixture.measure(fixture.pay_each(&fixture.alice, &receivers)).await;
-    let ledger = connect(&fixture.local, &fixture.node).await;
+    let ledger = connect(&fixture.local_ledger, &fixture.node).await;
     ledger.asset(&fixture.usd.id().to_string()).await.unwrap();
     let restarted = ledger.account(key(1)).await.unwrap();
     let recovery = fixture.measure(async { assert_eq!(fixture.pay_each(&restarted, &receivers).await, 2_000) }).await;
-    assert!(recovery.transactions <= original.transactions, "{recovery:?}, {original:?}");
-    assert!(recovery.round_trips <= original.round_trips, "{recovery:?}, {original:?}");
+    assert!(recovery.transaction_count <= original.transaction_count, "{recovery:?}, {original:?}");
+    assert!(recovery.round_trip_count <= original.round_trip_count, "{recovery:?}, {original:?}");
     assert!(recovery.requests.len() <= 40, "{recovery:?}");
 }
 
@@ -209,7 +217,7 @@ async fn neither_a_balance_nor_an_idle_account_reads_outputs() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_their_lookups() {
     let fixture = CostFixture::open().await;
-    let (ledger, id) = (connect(&fixture.local, &fixture.node).await, fixture.usd.id().to_string());
+    let (ledger, id) = (connect(&fixture.local_ledger, &fixture.node).await, fixture.usd.id().to_string());
     let read = |_| async {
         futures::try_join!(ledger.asset(&id), fixture.alice.lookup("first"), fixture.alice.balance(&fixture.usd))
             .unwrap()

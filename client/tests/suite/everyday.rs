@@ -109,7 +109,7 @@ async fn a_new_wallet_finds_open_proposals_after_pruning() {
     let mut open = Vec::new();
     for number in 1..=8 {
         let (outcome, proposal) =
-            fixture.alice.propose(&fixture.swap_terms(number, number), fixture.in_a_minute()).await.unwrap();
+            fixture.alice.propose(&fixture.swap_terms(number, number), fixture.one_minute_from_now()).await.unwrap();
         assert!(outcome.is_committed(), "{outcome:?}");
         open.push(proposal.unwrap());
     }
@@ -161,7 +161,7 @@ async fn a_signed_transaction_lists_its_terms_and_trusted_nodes_round_trip() {
     let terms = fixture.swap_terms(3, 2);
     let mut transaction = fixture.client.begin().await.unwrap();
     let usd = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"));
-    transaction.spend_all(&usd).propose(&terms, 0, fixture.in_a_minute());
+    transaction.spend_all(&usd).propose(&terms, 0, fixture.one_minute_from_now());
     let signed = transaction.prepare().unwrap().sign(&key(2)).unwrap().finish().unwrap();
     assert_eq!((signed.proposes(), signed.settles()), (vec![terms], Vec::new()));
 

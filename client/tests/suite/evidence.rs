@@ -95,7 +95,7 @@ async fn a_rollback_is_detected() {
 }
 
 #[tokio::test]
-async fn newly_trusted_nodes_have_to_continue_the_verified_head() {
+async fn the_verified_head_is_still_enforced_after_the_trusted_nodes_change() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 1).await;
     let trusted = fixture.ledger.trusted();

@@ -38,7 +38,7 @@ async fn alice_and_bob_trade_over_grpc_though_one_endpoint_is_dead() {
     fixture.fund(&fixture.alice, "USD", 1_000).await;
     fixture.fund(&fixture.bob, "EUR", 500).await;
     let (outcome, proposal) =
-        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
+        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.one_minute_from_now()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let proposal = proposal.unwrap();
     assert_eq!(fixture.bob.wallet().proposals(), std::slice::from_ref(&proposal));
@@ -64,17 +64,17 @@ async fn a_pipeline_carries_thousands_of_transactions_over_one_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn callers_that_become_ready_together_share_one_message() {
-    const CALLERS: usize = 16;
-    const ROUNDS: usize = 20;
+    const CALLER_COUNT: usize = 16;
+    const ITERATION_COUNT: usize = 20;
     let ledger = LocalLedger::new("grpc");
     let node = ledger.node();
     let address = serve(Arc::clone(&node)).await;
     let client = ledger.client_builder().endpoint(address.to_string()).connect().unwrap();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     let asset = ledger::AssetType { issuer: key(1).party(), symbol: "USD".parse().unwrap() };
-    for _ in 0..ROUNDS {
+    for _ in 0..ITERATION_COUNT {
         let mut callers = Vec::new();
-        for _ in 0..CALLERS {
+        for _ in 0..CALLER_COUNT {
             let mut transaction = client.begin().await.unwrap();
             transaction.issue(asset, asset.issuer, quantity(1));
             let signed = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
@@ -88,8 +88,8 @@ async fn callers_that_become_ready_together_share_one_message() {
     }
     // Allow up to three messages per iteration, because Tokio may resume the yielding sender before all callers have
     // submitted.
-    let messages = node.pipeline_messages();
-    assert!(messages <= 3 * ROUNDS, "{messages} messages in {ROUNDS} rounds");
+    let messages = node.pipeline_message_count();
+    assert!(messages <= 3 * ITERATION_COUNT, "{messages} messages in {ITERATION_COUNT} rounds");
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn a_submission_to_an_unreachable_node_is_refused() {
 
 /// Forwards one connection to `server`, and counts the client's PING frames.
 async fn count_pings(listener: TcpListener, server: SocketAddr, pings: watch::Sender<usize>) -> std::io::Result<()> {
-    const PING: u8 = 6;
+    const PING_FRAME_TYPE: u8 = 6;
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
@@ -134,7 +134,7 @@ async fn count_pings(listener: TcpListener, server: SocketAddr, pings: watch::Se
         let mut header = [0; 9];
         from_client.read_exact(&mut header).await?;
         to_server.write_all(&header).await?;
-        pings.send_modify(|count| *count += usize::from(header[3] == PING));
+        pings.send_modify(|count| *count += usize::from(header[3] == PING_FRAME_TYPE));
         length = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
     }
 }

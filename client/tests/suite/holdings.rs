@@ -8,7 +8,7 @@ use client::{Account, Client, LedgerMismatch, Shortage, Wallet, WalletOptions, h
 use ledger::{Head, Quantity};
 use tokio::time::{Instant, sleep};
 
-use crate::endpoints::host::{FreezableNode, builder};
+use crate::endpoints::host::{FreezableNode, client_builder};
 use crate::strategies::fixture::StrategyFixture;
 
 /// The simulated round-trip time. With a paused clock, only round trips advance time, so the elapsed time measures the
@@ -18,7 +18,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 fn high_latency_client(ledger: &LocalLedger) -> (FreezableNode, Client) {
     let node = FreezableNode::new(ledger, Some(1));
     node.configure(|behaviour| behaviour.response_latency = ROUND_TRIP);
-    (node.clone(), builder(ledger, &[node]).connect().unwrap())
+    (node.clone(), client_builder(ledger, &[node]).connect().unwrap())
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +52,7 @@ async fn a_snapshot_is_exact_although_outputs_change_between_pages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_descriptions_take_five_round_trips() {
+async fn fetching_a_thousand_asset_descriptions_takes_five_round_trips() {
     let fixture = StrategyFixture::open(None).await;
     let description = ledger::AssetDescription { asset: fixture.asset(7), name: "seven".parse().unwrap(), decimals: 2 };
     fixture.commit_as_bank(|transaction| transaction.describe(description.clone())).await;

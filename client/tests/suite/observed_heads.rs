@@ -27,14 +27,18 @@ struct CountingEndpoint(Arc<Mutex<EndpointState>>);
 #[derive(Debug)]
 struct EndpointState {
     node: Arc<LocalNode>,
-    head_requests: usize,
+    head_request_count: usize,
     /// If set, overrides the encoded ledger head in the endpoint's `Submit` responses.
     reported_head: Option<Bytes>,
 }
 
 impl CountingEndpoint {
     fn new(ledger: &LocalLedger) -> Self {
-        Self(Arc::new(Mutex::new(EndpointState { node: ledger.node(), head_requests: 0, reported_head: None })))
+        Self(Arc::new(Mutex::new(EndpointState {
+            node: ledger.node(),
+            head_request_count: 0,
+            reported_head: None,
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, EndpointState> {
@@ -58,7 +62,7 @@ impl Interceptor for CountingEndpoint {
     }
 
     fn get_head(&self, request: wire::GetHeadRequest) -> ResponseFuture<wire::GetHeadResponse> {
-        self.state().head_requests += 1;
+        self.state().head_request_count += 1;
         self.state().node.get_head(request)
     }
 
@@ -67,7 +71,7 @@ impl Interceptor for CountingEndpoint {
     }
 }
 
-fn cluster<const N: usize>() -> (LocalLedger, [CountingEndpoint; N], Client) {
+fn mock_cluster<const N: usize>() -> (LocalLedger, [CountingEndpoint; N], Client) {
     let ledger = LocalLedger::new("heads");
     let endpoints = [(); N].map(|()| CountingEndpoint::new(&ledger));
     let builder =
@@ -115,8 +119,8 @@ fn assert_reports_restore(problem: &Problem) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_head_covers_all_earlier_outcomes_and_only_the_first_is_requested() {
-    let (_ledger, [endpoint], client) = cluster();
+async fn the_observed_head_advances_with_each_outcome_without_further_requests() {
+    let (_ledger, [endpoint], client) = mock_cluster();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     join_all((0..10).map(|_| new_issue(&client))).await;
     for size in 0..100 {
@@ -125,11 +129,11 @@ async fn each_head_covers_all_earlier_outcomes_and_only_the_first_is_requested()
         let outcome = if size % 2 == 0 { client.submit(&issue).await } else { submitter.submit(issue).await };
         assert!(outcome.is_committed());
     }
-    assert_eq!(endpoint.state().head_requests, 1);
+    assert_eq!(endpoint.state().head_request_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_head_covers_reads_and_streams() {
+async fn reads_and_streams_advance_the_observed_head() {
     let ledger = LocalLedger::new("heads");
     let client = ledger.client_builder().node(ledger.node()).sign_observed_head(true).connect().unwrap();
     commit_issues(&client, 1).await;
@@ -146,17 +150,17 @@ async fn the_head_covers_reads_and_streams() {
 async fn a_missing_or_stale_head_in_a_response_costs_one_request() {
     let stale = borsh::to_vec(&SeenHead { size: Sequence::default(), log_root: ledger::merkle::empty_root() }).unwrap();
     for reported in [Vec::new(), vec![7], stale] {
-        let (_ledger, [endpoint], client) = cluster();
+        let (_ledger, [endpoint], client) = mock_cluster();
         endpoint.state().reported_head = Some(reported.into());
         commit_issues(&client, 3).await;
         assert_eq!(head_size(new_issue(&client).await.unwrap().bytes()), Some(3));
-        assert_eq!(endpoint.state().head_requests, 4);
+        assert_eq!(endpoint.state().head_request_count, 4);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_single_signer_gets_a_head_and_a_builder_keeps_its_id() {
-    let (ledger, [_], client) = cluster();
+async fn only_single_signer_transactions_include_a_head_and_their_ids_stay_stable() {
+    let (ledger, [_], client) = mock_cluster();
     assert_eq!(head_size(new_issue(&ledger.client()).await.unwrap().bytes()), None);
     let mut builder = client.begin().await.unwrap();
     let id = builder.issue(usd(), key(2).party(), quantity(1)).prepare().unwrap().id();
@@ -167,19 +171,19 @@ async fn only_a_single_signer_gets_a_head_and_a_builder_keeps_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_head_from_the_application_is_not_mistaken_for_a_restore() {
-    let (_ledger, [endpoint], client) = cluster();
+    let (_ledger, [endpoint], client) = mock_cluster();
     let head = client.position(Consistency::Local).await.unwrap();
     let mut builder = client.begin().await.unwrap();
     builder.after_head(&ledger::Head { log_root: Hash::from_bytes([1; 32]), ..head }).grant(usd(), key(2).party());
     let signed = builder.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
     assert_eq!(describe_outcome(&client.submit(&signed).await), "HeadUnknown");
     commit_issues(&client, 1).await;
-    assert_eq!(endpoint.state().head_requests, 1);
+    assert_eq!(endpoint.state().head_request_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_account_replaces_a_pruned_head_and_pays_once_although_responses_are_lost() {
-    let (ledger, [endpoint], client) = cluster();
+    let (ledger, [endpoint], client) = mock_cluster();
     commit_issues(&client, 1).await;
     let account = Account::open(&client, key(1)).await.unwrap().with_reference("R-1".parse().unwrap());
     prune_all_observed_heads(&ledger).await;
@@ -205,7 +209,7 @@ async fn every_strategy_signs_a_head_and_replaces_a_pruned_one() {
         "command",
     ];
     for name in names {
-        let (ledger, [_], client) = cluster();
+        let (ledger, [_], client) = mock_cluster();
         commit_issues(&client, 1).await;
         let grant = client.begin().await.unwrap().grant(usd(), key(1).party()).prepare().unwrap();
         assert!(client.submit(&grant.sign(&key(1)).unwrap().finish().unwrap()).await.is_committed());
@@ -229,7 +233,7 @@ async fn every_strategy_signs_a_head_and_replaces_a_pruned_one() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_client_replaces_its_head_before_the_ledger_rejects_it() {
-    let (ledger, [_], client) = cluster();
+    let (ledger, [_], client) = mock_cluster();
     ledger.limit_validity(Duration::from_secs(60));
     commit_issues(&client, 1).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -240,7 +244,7 @@ async fn an_idle_client_replaces_its_head_before_the_ledger_rejects_it() {
 #[tokio::test(start_paused = true)]
 async fn a_rollback_is_reported_for_every_transaction_whatever_the_new_log_size() {
     for new_size in [0, 2, 3, 9] {
-        let (_ledger, endpoints, client) = cluster::<3>();
+        let (_ledger, endpoints, client) = mock_cluster::<3>();
         commit_issues(&client, 3).await;
         let account = Account::open(&client, key(1)).await.unwrap();
         let restored = LocalLedger::new("heads");
@@ -257,7 +261,7 @@ async fn a_rollback_is_reported_for_every_transaction_whatever_the_new_log_size(
 
 #[tokio::test(start_paused = true)]
 async fn a_read_after_reconnecting_does_not_conceal_a_rollback() {
-    let (_ledger, [endpoint], client) = cluster();
+    let (_ledger, [endpoint], client) = mock_cluster();
     commit_issues(&client, 2).await;
     endpoint.state().node.stop();
     client.position(Consistency::Local).await.unwrap_err();
@@ -271,7 +275,7 @@ async fn a_read_after_reconnecting_does_not_conceal_a_rollback() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_reports_false_heads_causes_one_error() {
     for size in [2, 3, u64::MAX] {
-        let (_ledger, endpoints, client) = cluster::<3>();
+        let (_ledger, endpoints, client) = mock_cluster::<3>();
         commit_issues(&client, 1).await;
         let faulty = client.endpoint_in_use();
         let forged = SeenHead { size: Sequence::new(size), log_root: Hash::from_bytes([1; 32]) };
@@ -288,7 +292,7 @@ async fn a_node_that_reports_false_heads_causes_one_error() {
 #[tokio::test(start_paused = true)]
 async fn a_lagging_node_is_not_mistaken_for_a_restore() {
     for offset in [1, 2] {
-        let (ledger, endpoints, client) = cluster::<3>();
+        let (ledger, endpoints, client) = mock_cluster::<3>();
         commit_issues(&client, 3).await;
         endpoints[(client.endpoint_in_use() + offset) % 3].state().node = LocalLedger::new("heads").node();
         prune_all_observed_heads(&ledger).await;

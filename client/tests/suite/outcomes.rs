@@ -23,7 +23,7 @@ fn fixture() -> OutcomeFixture {
 }
 
 impl OutcomeFixture {
-    async fn signed_issue(&self) -> SignedTransaction {
+    async fn signed_issuance(&self) -> SignedTransaction {
         let issuer = key(1).party();
         let mut transaction = self.client.begin().await.unwrap();
         let asset = AssetType { issuer, symbol: "USD".parse().unwrap() };
@@ -31,13 +31,13 @@ impl OutcomeFixture {
         transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
     }
 
-    fn plan_faults(&self, faults: &[Mishap]) {
+    fn inject_faults(&self, faults: &[Mishap]) {
         self.nodes.iter().for_each(|node| node.plan(faults.iter().cloned()));
     }
 
     async fn submit_with_unknown_outcome(&self) -> Unresolved {
-        self.plan_faults(&vec![Mishap::Hang; 50]);
-        let Outcome::Unknown { token, .. } = self.client.submit(&self.signed_issue().await).await else {
+        self.inject_faults(&vec![Mishap::Hang; 50]);
+        let Outcome::Unknown { token, .. } = self.client.submit(&self.signed_issuance().await).await else {
             panic!("expected an unknown outcome, because no node responds")
         };
         self.nodes.iter().for_each(|node| node.forget_plans());
@@ -50,8 +50,8 @@ async fn lost_responses_and_lost_requests_still_yield_one_outcome() {
     let fixture = fixture();
     for faults in [vec![Mishap::LoseAnswer], vec![Mishap::LoseRequest], vec![Mishap::LoseAnswer, Mishap::LoseRequest]] {
         let before = fixture.ledger.size();
-        fixture.plan_faults(&faults);
-        let transaction = fixture.signed_issue().await;
+        fixture.inject_faults(&faults);
+        let transaction = fixture.signed_issuance().await;
         let outcome = fixture.client.submit(&transaction).await;
         assert!(outcome.is_committed(), "{faults:?}: {}", describe_outcome(&outcome));
         assert_eq!(fixture.ledger.size(), before + 1);
@@ -64,7 +64,7 @@ async fn lost_responses_and_lost_requests_still_yield_one_outcome() {
 #[tokio::test(start_paused = true)]
 async fn the_client_fails_over_from_an_unresponsive_node() {
     let fixture = fixture();
-    let transaction = fixture.signed_issue().await;
+    let transaction = fixture.signed_issuance().await;
     fixture.nodes.iter().for_each(|node| node.plan([Mishap::Hang]));
     assert!(fixture.client.submit(&transaction).await.is_committed());
 }
@@ -73,7 +73,7 @@ async fn the_client_fails_over_from_an_unresponsive_node() {
 async fn the_client_fails_over_from_a_stopped_node() {
     let fixture = fixture();
     for node in &fixture.nodes {
-        let transaction = fixture.signed_issue().await;
+        let transaction = fixture.signed_issuance().await;
         node.stop();
         assert!(fixture.client.submit(&transaction).await.is_committed());
         node.start();
@@ -83,7 +83,7 @@ async fn the_client_fails_over_from_a_stopped_node() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_that_no_node_accepted_is_refused() {
     let fixture = fixture();
-    let transaction = fixture.signed_issue().await;
+    let transaction = fixture.signed_issuance().await;
     fixture.nodes.iter().for_each(|node| node.stop());
     let outcome = fixture.client.submit(&transaction).await;
     assert!(matches!(&outcome, Outcome::Refused { problem } if problem.kind == ProblemKind::Unreachable));
@@ -92,17 +92,17 @@ async fn a_transaction_that_no_node_accepted_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overloaded_node_is_retried_after_the_delay_that_it_names() {
+async fn an_overloaded_node_is_retried_after_its_requested_delay() {
     let fixture = fixture();
-    let transaction = fixture.signed_issue().await;
-    fixture.plan_faults(&[Mishap::Refuse(Problem::overloaded(Duration::from_secs(3)))]);
+    let transaction = fixture.signed_issuance().await;
+    fixture.inject_faults(&[Mishap::Refuse(Problem::overloaded(Duration::from_secs(3)))]);
     let before = tokio::time::Instant::now();
     assert!(fixture.client.submit(&transaction).await.is_committed());
     assert!(before.elapsed() >= Duration::from_secs(3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_at_its_deadline_with_an_unknown_outcome() {
+async fn a_submission_returns_an_unknown_outcome_at_its_deadline() {
     let fixture = fixture();
     let before = tokio::time::Instant::now();
     let token = fixture.submit_with_unknown_outcome().await;
@@ -137,7 +137,7 @@ async fn an_unknown_outcome_becomes_definite_when_the_transaction_expires() {
         fixture.submit_with_unknown_outcome().await
     };
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert!(fixture.client.submit(&fixture.signed_issue().await).await.is_committed());
+    assert!(fixture.client.submit(&fixture.signed_issuance().await).await.is_committed());
     let size = fixture.ledger.size();
     let outcome = fixture.client.resolve(&token).await;
     assert!(
@@ -151,15 +151,15 @@ async fn an_unknown_outcome_becomes_definite_when_the_transaction_expires() {
 #[tokio::test(start_paused = true)]
 async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
     let fixture = fixture();
-    fixture.plan_faults(&vec![Mishap::LoseAnswer; 50]);
-    let Outcome::Unknown { token, .. } = fixture.client.submit(&fixture.signed_issue().await).await else {
+    fixture.inject_faults(&vec![Mishap::LoseAnswer; 50]);
+    let Outcome::Unknown { token, .. } = fixture.client.submit(&fixture.signed_issuance().await).await else {
         panic!("expected an unknown outcome, because all responses are lost")
     };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
     // the transaction committed although every response was lost
     assert_eq!(fixture.ledger.size(), 1);
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert!(fixture.client.submit(&fixture.signed_issue().await).await.is_committed());
+    assert!(fixture.client.submit(&fixture.signed_issuance().await).await.is_committed());
     fixture.ledger.forget(&token.transaction(), token.valid_until());
     let outcome = fixture.client.resolve(&token).await;
     assert!(
@@ -169,9 +169,9 @@ async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
     );
 
     // A transaction whose expiry time is later than the pruned part of the history still gets a definite outcome.
-    let later = fixture.submit_with_unknown_outcome().await;
+    let later_token = fixture.submit_with_unknown_outcome().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert_eq!(describe_outcome(&fixture.client.resolve(&later).await), "Expired");
+    assert_eq!(describe_outcome(&fixture.client.resolve(&later_token).await), "Expired");
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,7 +192,7 @@ async fn a_transaction_that_is_valid_for_too_long_is_refused_and_may_commit_late
 }
 
 #[tokio::test(start_paused = true)]
-async fn resolving_without_any_node_stays_unknown() {
+async fn an_outcome_stays_unknown_while_no_node_is_reachable() {
     let fixture = fixture();
     let token = fixture.submit_with_unknown_outcome().await;
     fixture.nodes.iter().for_each(|node| node.stop());
@@ -203,7 +203,7 @@ async fn resolving_without_any_node_stays_unknown() {
 #[tokio::test(start_paused = true)]
 async fn a_rejection_is_final_and_has_a_log_position() {
     let fixture = fixture();
-    let transaction = fixture.signed_issue().await;
+    let transaction = fixture.signed_issuance().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
     let outcome = fixture.client.submit(&transaction).await;
     assert!(matches!(&outcome, Outcome::Rejected { record: Some(_), .. }), "{}", describe_outcome(&outcome));

@@ -38,7 +38,7 @@ async fn rotate_to(client: &Client, new: Key) -> SignedPolicyChange {
 }
 
 #[test]
-fn a_party_file_is_private_and_moves_with_its_keys() {
+fn a_party_file_has_owner_only_permissions_and_can_be_moved_with_its_keys() {
     let (directory, path, file) = saved_party_file();
     assert_eq!(PartyFile::load(&path).unwrap(), file);
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -95,7 +95,7 @@ fn an_invalid_party_file_is_refused_without_quoting_secrets() {
 }
 
 #[test]
-fn a_file_never_selects_or_overwrites_another_party() {
+fn key_and_party_files_are_never_loaded_or_overwritten_for_the_wrong_party() {
     let (_directory, path, file) = saved_party_file();
     let (founding, policy_key) = (path.with_extension("key"), path.with_file_name("new.key"));
     let refusal = |path: &Path| Key::load(path).unwrap_err().to_string();

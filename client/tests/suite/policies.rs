@@ -55,12 +55,12 @@ async fn set_policy(client: &Client, founder: u8, policy: Policy, seeds: &[u8]) 
     apply_change(client, &sign_change(policy_status(client, founder).await.set(policy), seeds).await).await
 }
 
-pub(crate) async fn rotate(client: &Client, founder: u8, old: u8, new: u8) -> PolicyStatus {
+pub(crate) async fn rotate_key(client: &Client, founder: u8, old: u8, new: u8) -> PolicyStatus {
     set_policy(client, founder, Policy::single(public_key(new)), &[old, new]).await
 }
 
 /// Prepares a transaction in which the bank issues one unit to Alice.
-async fn prepare_issue(fixture: &ClientFixture, cosigner: Option<Party>) -> Prepared {
+async fn prepare_issuance(fixture: &ClientFixture, cosigner: Option<Party>) -> Prepared {
     let mut transaction = fixture.client.begin().await.unwrap();
     cosigner.into_iter().for_each(|party| _ = transaction.signer(party));
     transaction.issue(fixture.asset("USD"), fixture.alice.party(), quantity(1)).prepare().unwrap()
@@ -82,14 +82,14 @@ async fn a_rotated_issuer_keeps_its_assets_and_references() {
     let referenced = |text: &str| bank.with_reference(text.parse().unwrap());
     assert_eq!(describe_outcome(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "committed");
 
-    rotate(&fixture.ledger.client(), 1, 1, 11).await;
+    rotate_key(&fixture.ledger.client(), 1, 1, 11).await;
     assert_eq!(describe_outcome(&referenced("R-1").redeem(usd, quantity(2)).await.unwrap()), "committed", "a group");
-    rotate(&fixture.ledger.client(), 1, 11, 12).await;
+    rotate_key(&fixture.ledger.client(), 1, 11, 12).await;
     assert_eq!(describe_outcome(&bank.issue(usd, party, quantity(1)).await.unwrap()), "committed");
     assert_eq!(describe_outcome(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "NoteRepeated");
     assert_eq!(fixture.free_balance(&bank, "USD"), 8);
 
-    rotate(&fixture.ledger.client(), 1, 12, 13).await;
+    rotate_key(&fixture.ledger.client(), 1, 12, 13).await;
     let size = fixture.ledger.size();
     let refused = describe_outcome(&bank.issue(usd, party, quantity(1)).await.unwrap());
     assert!(refused.starts_with("refused: 320") && refused.contains("current keys"), "{refused}");
@@ -108,8 +108,8 @@ async fn a_grant_survives_the_rotation_of_its_issuer_and_its_holder() {
     let granting = client.begin().await.unwrap().grant(usd, alice).prepare().unwrap();
     let grant = granting.outputs()[0];
     commit(granting, policy_signer(client, 1, &[1])).await;
-    rotate(client, 1, 1, 11).await;
-    rotate(client, 2, 2, 12).await;
+    rotate_key(client, 1, 1, 11).await;
+    rotate_key(client, 2, 2, 12).await;
 
     let mut borrowing = client.begin().await.unwrap();
     borrowing.under_grant(&grant).transfer(alice, fixture.bob.party(), usd, quantity(5));
@@ -120,18 +120,18 @@ async fn a_grant_survives_the_rotation_of_its_issuer_and_its_holder() {
 #[tokio::test(start_paused = true)]
 async fn without_a_policy_a_policy_signer_signs_like_the_founding_key() {
     let fixture = ClientFixture::new().await;
-    let prepared = prepare_issue(&fixture, None).await;
+    let prepared = prepare_issuance(&fixture, None).await;
     let through_policy = policy_signer(&fixture.client, 1, &[11, 1]).add_signature(prepared.clone()).await.unwrap();
     assert_eq!(through_policy.finish(), prepared.sign(&key(1)).unwrap().finish());
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_quorum_commits_once_despite_earlier_attempts_without_a_quorum() {
+async fn a_transaction_commits_once_with_any_quorum_despite_earlier_attempts_without_a_quorum() {
     let fixture = ClientFixture::new().await;
     let (client, quorum) = (&fixture.client, Quorum::new(2, [11, 12, 13].map(public_key)));
     let status = set_policy(client, 1, Policy::new(quorum.clone(), quorum), &[1, 11, 12, 13]).await;
     let first_signer = (20..).map(key).find(|key| key.party() < status.party).unwrap();
-    let prepared = prepare_issue(&fixture, Some(first_signer.party())).await.sign(&first_signer).unwrap();
+    let prepared = prepare_issuance(&fixture, Some(first_signer.party())).await.sign(&first_signer).unwrap();
     let submit = async |seeds: &[u8]| {
         let signed = sign_under_policy(prepared.clone(), &status, seeds);
         let (size, signed) = (signed.size_bytes(), signed.finish().unwrap());
@@ -149,9 +149,9 @@ async fn any_quorum_commits_once_despite_earlier_attempts_without_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_signed_by_retired_keys_is_unknown_until_signed_again_or_expired() {
     let fixture = ClientFixture::new().await;
-    let (client, status) = (&fixture.client, rotate(&fixture.client, 1, 1, 11).await);
-    let (replaced, alone) = (prepare_issue(&fixture, None).await, prepare_issue(&fixture, None).await);
-    let joint = prepare_issue(&fixture, Some(key(2).party())).await.sign(&key(2)).unwrap();
+    let (client, status) = (&fixture.client, rotate_key(&fixture.client, 1, 1, 11).await);
+    let (replaced, alone) = (prepare_issuance(&fixture, None).await, prepare_issuance(&fixture, None).await);
+    let joint = prepare_issuance(&fixture, Some(key(2).party())).await.sign(&key(2)).unwrap();
     let tokens = [replaced.clone(), alone, joint].map(|it| it.sign(&key(1)).unwrap().finish().unwrap().unresolved());
     for token in &tokens {
         assert!(!client.resolve(token).await.is_definite());
@@ -199,13 +199,13 @@ async fn a_quorum_is_collected_from_the_keys_that_work() {
     let signer =
         PolicySigner::new(client, party, vec![broken(11), broken(12), broken(13), p256.clone(), Arc::new(key(14))]);
     for _ in 0..3 {
-        let signed = signer.add_signature(prepare_issue(&fixture, None).await).await.unwrap();
+        let signed = signer.add_signature(prepare_issuance(&fixture, None).await).await.unwrap();
         assert_eq!(describe_outcome(&client.submit(&signed.finish().unwrap()).await), "committed");
     }
     assert_eq!(calls.load(Ordering::Relaxed), 3, "the working keys are preferred");
     let short = PolicySigner::new(client, party, vec![p256.clone(), p256, broken(11)]);
     assert_eq!(
-        short.add_signature(prepare_issue(&fixture, None).await).await.unwrap_err().message,
+        short.add_signature(prepare_issuance(&fixture, None).await).await.unwrap_err().message,
         "the token is unplugged"
     );
 }
@@ -246,7 +246,7 @@ async fn a_recovery_needs_its_whole_delay_and_no_veto() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_refused_with_its_cause_or_applied_once() {
+async fn a_policy_change_is_applied_once_or_refused_with_a_reason() {
     let ledger = ClientFixture::new().await.ledger;
     let node = ledger.node();
     let client = &ledger.client_builder().node(node.clone()).connect().unwrap();
@@ -270,7 +270,7 @@ async fn a_change_is_refused_with_its_cause_or_applied_once() {
         client.change_policy(&change(12, &[1, 12]).await).await,
         ChangeOutcome::Refused(ChangeRefusal::OtherPolicy)
     );
-    rotate(client, 1, 11, 12).await;
+    rotate_key(client, 1, 11, 12).await;
     assert_eq!(apply_change(client, &valid).await.revision(), 2);
 
     let statement = async |sequence| client.policy_statement(&before.party, Sequence::new(sequence)).await.unwrap();
@@ -284,7 +284,7 @@ async fn a_client_reports_a_rolled_back_policy() {
     let ledger = client::testkit::LocalLedger::new("rollback");
     ledger.set_incarnation([1; 16]);
     let (client, backup) = (ledger.client(), ledger.backup());
-    let party = rotate(&client, 1, 1, 11).await.party;
+    let party = rotate_key(&client, 1, 1, 11).await.party;
     ledger.restore(&backup);
     // simulate a rollback of all disks, which leaves the incarnation unchanged
     ledger.set_incarnation([1; 16]);

@@ -14,7 +14,7 @@ fn prover_key() -> SigningKey {
 
 /// Commits three issuances in separate batches. Returns all four heads, starting with the initial head, and a proof of
 /// the second issuance against the head of its batch.
-async fn commit_three_issues(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
+async fn commit_three_issuances(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
     let bank = Account::open(client, key(1)).await.unwrap();
     let (mut heads, mut proofs) = (vec![client.position(Consistency::Local).await.unwrap()], Vec::new());
     for _ in 0..3 {
@@ -48,8 +48,8 @@ fn attestation(before: &Head, after: &Head, verdict: Verdict) -> Attestation {
 #[tokio::test]
 async fn an_attestation_is_valid_only_for_the_log_and_transactions_that_it_covers() {
     let (ledger, fork) = (LocalLedger::new("proofs"), LocalLedger::new("proofs"));
-    let (client, (forked, other)) = (ledger.client(), commit_three_issues(&fork.client(), 6).await);
-    let (heads, proof) = commit_three_issues(&client, 5).await;
+    let (client, (forked, other)) = (ledger.client(), commit_three_issuances(&fork.client(), 6).await);
+    let (heads, proof) = commit_three_issuances(&client, 5).await;
     let nodes = TrustedNodes::named_by(&client.cluster().await.unwrap(), 1);
     let count_provers = async |before: &Head, after: &Head, verdict| {
         let sizes = (after.size.min(heads[2].size), after.size.max(heads[2].size));

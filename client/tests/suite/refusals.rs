@@ -5,14 +5,14 @@ use std::fmt::Display;
 use client::strategy::Unsettled;
 use client::{AccountFault, BuildFault, SignatureFault};
 use ledger::{AssetType, OutputId, Party, Quantity, TermsId};
-use proto::problem::explain;
+use proto::problem::find_catalogue_entry;
 
 #[test]
 fn every_refusal_shows_the_code_and_name_from_the_catalogue() {
     let (party, terms) = (Party::from_bytes([1; 32]), TermsId::from_bytes([2; 32]));
     let asset = AssetType { issuer: party, symbol: "CASH".parse().unwrap() };
     let assert_matches_catalogue = |code: u16, fault: &dyn Display| {
-        let entry = explain(code).unwrap();
+        let entry = find_catalogue_entry(code).unwrap();
         assert!(fault.to_string().starts_with(&format!("{} {}: ", entry.code, entry.name)), "{fault}");
     };
     for fault in [

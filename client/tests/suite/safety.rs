@@ -44,7 +44,7 @@ impl ClientFixture {
         (fixture, node)
     }
 
-    async fn strategy_of(&self, seed: u8, config: &str) -> Arc<dyn Strategy> {
+    async fn open_strategy_for(&self, seed: u8, config: &str) -> Arc<dyn Strategy> {
         let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(seed))));
         let options = StrategyOptions { co_signer, ..StrategyOptions::default() };
         open(&self.client, key(seed), &config.parse().unwrap(), &options).await.unwrap()

@@ -23,7 +23,7 @@ fn fixture() -> SubmitterFixture {
 }
 
 impl SubmitterFixture {
-    async fn prepare(&self) -> client::Prepared {
+    async fn prepare_issuance(&self) -> client::Prepared {
         let issuer = key(1).party();
         let mut transaction = self.client.begin().await.unwrap();
         let asset = AssetType { issuer, symbol: "USD".parse().unwrap() };
@@ -34,12 +34,12 @@ impl SubmitterFixture {
     async fn signed_issuances(&self, count: usize) -> Vec<SignedTransaction> {
         let mut issues = Vec::new();
         for _ in 0..count {
-            issues.push(self.prepare().await.sign(&key(1)).unwrap().finish().unwrap());
+            issues.push(self.prepare_issuance().await.sign(&key(1)).unwrap().finish().unwrap());
         }
         issues
     }
 
-    fn submitter(&self) -> Submitter {
+    fn start_submitter(&self) -> Submitter {
         let options = SubmitterOptions { open_max: 64, message_submissions_max: 16, ..SubmitterOptions::default() };
         Submitter::start(&self.client, options)
     }
@@ -61,7 +61,7 @@ async fn each_transaction_gets_its_own_outcome_in_order() {
     let mut transactions = fixture.signed_issuances(200).await;
     let duplicate = transactions[7].clone();
     transactions.push(duplicate.clone());
-    let outcomes = fixture.submitter().submit_many(transactions.clone()).await;
+    let outcomes = fixture.start_submitter().submit_many(transactions.clone()).await;
     assert_all_committed(&outcomes);
     for (transaction, outcome) in transactions.iter().zip(&outcomes) {
         let Outcome::Committed { record, .. } = outcome else { unreachable!("all committed") };
@@ -75,7 +75,7 @@ async fn each_transaction_gets_its_own_outcome_in_order() {
 async fn broken_streams_neither_lose_nor_duplicate_transactions() {
     let fixture = fixture();
     fixture.inject_faults(&[Mishap::LoseAnswer, Mishap::LoseRequest, Mishap::LoseAnswer]);
-    let submitter = fixture.submitter();
+    let submitter = fixture.start_submitter();
     let outcomes = submitter.submit_many(fixture.signed_issuances(100).await).await;
     assert_all_committed(&outcomes);
     fixture.nodes[0].stop();
@@ -90,7 +90,7 @@ async fn broken_streams_neither_lose_nor_duplicate_transactions() {
 async fn the_submitter_fails_over_from_an_unresponsive_node() {
     let fixture = fixture();
     fixture.nodes.iter().for_each(|node| node.plan([Mishap::Hang]));
-    assert_all_committed(&fixture.submitter().submit_many(fixture.signed_issuances(10).await).await);
+    assert_all_committed(&fixture.start_submitter().submit_many(fixture.signed_issuances(10).await).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +99,7 @@ async fn an_overloaded_node_slows_the_pipeline_down() {
     let busy = Mishap::Refuse(Problem::overloaded(Duration::from_secs(2)));
     fixture.inject_faults(&vec![busy; 30]);
     let before = tokio::time::Instant::now();
-    assert_all_committed(&fixture.submitter().submit_many(fixture.signed_issuances(40).await).await);
+    assert_all_committed(&fixture.start_submitter().submit_many(fixture.signed_issuances(40).await).await);
     assert!(before.elapsed() >= Duration::from_secs(2));
     assert_eq!(fixture.ledger.size(), 40);
 }
@@ -109,22 +109,22 @@ async fn at_the_deadline_an_unsent_transaction_is_refused_and_a_sent_one_unknown
     let fixture = fixture();
     let issues = fixture.signed_issuances(2).await;
     fixture.nodes.iter().for_each(|node| node.stop());
-    let outcome = fixture.submitter().submit(issues[0].clone()).await;
+    let outcome = fixture.start_submitter().submit(issues[0].clone()).await;
     assert!(matches!(&outcome, Outcome::Refused { problem } if problem.kind == ProblemKind::Unreachable));
 
     fixture.nodes.iter().for_each(|node| node.start());
     fixture.inject_faults(&vec![Mishap::Hang; 50]);
-    let outcome = fixture.submitter().submit(issues[1].clone()).await;
+    let outcome = fixture.start_submitter().submit(issues[1].clone()).await;
     let Outcome::Unknown { token, .. } = outcome else { panic!("{}", describe_outcome(&outcome)) };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
     assert!(fixture.client.resolve(&token).await.is_committed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_bounds_open_submissions() {
+async fn the_submitter_limits_the_number_of_submissions_in_flight() {
     let fixture = fixture();
     fixture.inject_faults(&vec![Mishap::Hang; 50]);
-    let submitter = fixture.submitter();
+    let submitter = fixture.start_submitter();
     let mut issues = fixture.signed_issuances(65).await;
     let last = issues.pop().unwrap();
     let mut pending = Vec::new();
@@ -145,10 +145,10 @@ async fn the_window_bounds_open_submissions() {
 async fn a_group_is_submitted_and_committed_together() {
     let fixture = fixture();
     let limits = fixture.client.cluster().await.unwrap().limits;
-    let members = group(vec![fixture.prepare().await, fixture.prepare().await], &limits).unwrap();
+    let members = group(vec![fixture.prepare_issuance().await, fixture.prepare_issuance().await], &limits).unwrap();
     let members: Vec<SignedTransaction> =
         members.into_iter().map(|member| member.sign(&key(1)).unwrap().finish().unwrap()).collect();
-    let outcomes = fixture.submitter().enqueue(&members).await.await;
+    let outcomes = fixture.start_submitter().enqueue(&members).await.await;
     assert_eq!(outcomes.len(), 2);
     assert_all_committed(&outcomes);
 }
@@ -160,7 +160,7 @@ async fn a_rejection_does_not_affect_other_transactions() {
     let mut bytes = issues[1].bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     issues[1] = SignedTransaction::decode(bytes.into()).unwrap();
-    let outcomes = fixture.submitter().submit_many(issues).await;
+    let outcomes = fixture.start_submitter().submit_many(issues).await;
     assert_eq!(
         outcomes.iter().map(describe_outcome).collect::<Vec<_>>(),
         ["committed", "SignatureInvalid", "committed"]
@@ -171,7 +171,7 @@ async fn a_rejection_does_not_affect_other_transactions() {
 async fn open_submissions_finish_after_the_last_handle_is_dropped() {
     let fixture = fixture();
     let issue = fixture.signed_issuances(1).await.remove(0);
-    let submitter = fixture.submitter();
+    let submitter = fixture.start_submitter();
     let pending = submitter.enqueue(&[issue]).await;
     drop(submitter);
     assert!(pending.await[0].is_committed());

@@ -77,7 +77,7 @@ impl ClientFixture {
         Terms { legs: vec![leg(alice, bob, "USD", usd), leg(bob, alice, "EUR", eur)], nonce: self.client.nonce() }
     }
 
-    pub(crate) fn in_a_minute(&self) -> LogTime {
+    pub(crate) fn one_minute_from_now(&self) -> LogTime {
         self.client.now().plus_millis(60_000)
     }
 }

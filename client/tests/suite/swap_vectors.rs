@@ -6,16 +6,16 @@ use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits, LogTime};
 use serde_json::Value;
 
-fn vectors() -> Value {
+fn load_vectors() -> Value {
     serde_json::from_str(include_str!("../../../docs/swap-vectors.json")).unwrap()
 }
 
-fn bytes(value: &Value) -> Vec<u8> {
+fn decode_hex(value: &Value) -> Vec<u8> {
     hex::decode(value.as_str().unwrap()).unwrap()
 }
 
-fn decoded<T: BorshDeserialize>(value: &Value) -> T {
-    borsh::from_slice(&bytes(value)).unwrap()
+fn decode_borsh<T: BorshDeserialize>(value: &Value) -> T {
+    borsh::from_slice(&decode_hex(value)).unwrap()
 }
 
 fn context(vectors: &Value, swap: &Value) -> Context {
@@ -28,7 +28,7 @@ fn context(vectors: &Value, swap: &Value) -> Context {
     }
 }
 
-fn error_code(invalid: &Value) -> u16 {
+fn expected_error_code(invalid: &Value) -> u16 {
     match invalid["rule"].as_str().unwrap() {
         "format" => 440,
         "remainder" => 406,
@@ -40,44 +40,47 @@ fn error_code(invalid: &Value) -> u16 {
 
 #[test]
 fn the_sdk_produces_the_published_messages() {
-    let vectors = vectors();
-    let [offerer, acceptor] = ["offerer_seed", "acceptor_seed"].map(|seed| Key::from_seed(decoded(&vectors[seed])));
+    let vectors = load_vectors();
+    let [offerer, acceptor] =
+        ["offerer_seed", "acceptor_seed"].map(|seed| Key::from_seed(decode_borsh(&vectors[seed])));
     for swap in vectors["swaps"].as_array().unwrap() {
         let (context, name) = (context(&vectors, swap), &swap["name"]);
-        let offer = SwapOffer::new(&context, decoded(&swap["terms"]), decoded(&swap["offerer_share"])).unwrap();
-        assert_eq!(offer.encode(), bytes(&swap["offer"]), "{name}");
+        let offer =
+            SwapOffer::new(&context, decode_borsh(&swap["terms"]), decode_borsh(&swap["offerer_share"])).unwrap();
+        assert_eq!(offer.encode(), decode_hex(&swap["offer"]), "{name}");
 
-        let received = SwapOffer::decode(&bytes(&swap["offer"])).unwrap();
-        let prepared = received.complete(&context, offer.terms(), &decoded(&swap["acceptor_share"])).unwrap();
+        let received = SwapOffer::decode(&decode_hex(&swap["offer"])).unwrap();
+        let prepared = received.complete(&context, offer.terms(), &decode_borsh(&swap["acceptor_share"])).unwrap();
         let acceptance = SwapAcceptance::new(&prepared.sign(&acceptor).unwrap(), &acceptor.party()).unwrap();
-        assert_eq!(acceptance.encode(), bytes(&swap["acceptance"]), "{name}");
+        assert_eq!(acceptance.encode(), decode_hex(&swap["acceptance"]), "{name}");
 
-        let received = SwapAcceptance::decode(&bytes(&swap["acceptance"])).unwrap();
+        let received = SwapAcceptance::decode(&decode_hex(&swap["acceptance"])).unwrap();
         let signed = offer.verify(&context, &received).unwrap().sign(&offerer).unwrap().finish().unwrap();
-        assert_eq!(*signed.bytes(), bytes(&swap["transaction"]), "{name}");
+        assert_eq!(*signed.bytes(), decode_hex(&swap["transaction"]), "{name}");
     }
 }
 
 #[test]
 fn the_acceptor_refuses_every_invalid_offer() {
-    let vectors = vectors();
+    let vectors = load_vectors();
     let swap = &vectors["swaps"][0];
-    let (context, terms, share) = (context(&vectors, swap), decoded(&swap["terms"]), decoded(&swap["acceptor_share"]));
+    let (context, terms, share) =
+        (context(&vectors, swap), decode_borsh(&swap["terms"]), decode_borsh(&swap["acceptor_share"]));
     for invalid in vectors["invalid_offers"].as_array().unwrap() {
-        let result =
-            SwapOffer::decode(&bytes(&invalid["message"])).and_then(|offer| offer.complete(&context, &terms, &share));
-        assert_eq!(result.err().map(|fault| fault.code()), Some(error_code(invalid)), "{}", invalid["name"]);
+        let result = SwapOffer::decode(&decode_hex(&invalid["message"]))
+            .and_then(|offer| offer.complete(&context, &terms, &share));
+        assert_eq!(result.err().map(|fault| fault.code()), Some(expected_error_code(invalid)), "{}", invalid["name"]);
     }
 }
 
 #[test]
 fn the_offerer_refuses_every_invalid_acceptance() {
-    let vectors = vectors();
+    let vectors = load_vectors();
     let swap = &vectors["swaps"][0];
-    let (context, offer) = (context(&vectors, swap), SwapOffer::decode(&bytes(&swap["offer"])).unwrap());
+    let (context, offer) = (context(&vectors, swap), SwapOffer::decode(&decode_hex(&swap["offer"])).unwrap());
     for invalid in vectors["invalid_acceptances"].as_array().unwrap() {
-        let result = SwapAcceptance::decode(&bytes(&invalid["message"]))
+        let result = SwapAcceptance::decode(&decode_hex(&invalid["message"]))
             .and_then(|acceptance| offer.verify(&context, &acceptance));
-        assert_eq!(result.err().map(|fault| fault.code()), Some(error_code(invalid)), "{}", invalid["name"]);
+        assert_eq!(result.err().map(|fault| fault.code()), Some(expected_error_code(invalid)), "{}", invalid["name"]);
     }
 }

@@ -16,7 +16,7 @@ async fn issuance(client: &Client, reference: &str) -> SignedTransaction {
     transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
 }
 
-async fn issue(client: &Client, reference: &str) -> bool {
+async fn try_issue(client: &Client, reference: &str) -> bool {
     client.submit(&issuance(client, reference).await).await.is_committed()
 }
 
@@ -24,18 +24,18 @@ async fn issue(client: &Client, reference: &str) -> bool {
 async fn references_outlast_their_batches_until_they_are_pruned_too() {
     let ledger = LocalLedger::new("testkit");
     let client = ledger.client();
-    assert!(issue(&client, "A").await && issue(&client, "B").await);
+    assert!(try_issue(&client, "A").await && try_issue(&client, "B").await);
     let (party, reference) = (key(1).party(), "A".parse().unwrap());
     let status = async || client.reference_status(&party, &reference, Consistency::Local).await.unwrap();
     let (before, mut lagging) = (status().await, client.events(1, &[]).await.unwrap());
     ledger.prune_batches();
     assert_eq!(lagging.next().await.unwrap().unwrap_err().kind, ProblemKind::PositionUnavailable);
     assert_eq!(status().await, before);
-    assert!(!issue(&client, "A").await);
+    assert!(!try_issue(&client, "A").await);
     ledger.prune_history();
     let after = status().await;
     assert!(after.found.is_none() && after.forgotten.is_some());
-    assert!(issue(&client, "A").await);
+    assert!(try_issue(&client, "A").await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -43,9 +43,9 @@ async fn a_restore_discards_later_transactions_and_refuses_earlier_clients() {
     let ledger = LocalLedger::new("testkit");
     ledger.set_incarnation([1; 16]);
     let old = ledger.client();
-    assert!(issue(&old, "A").await);
+    assert!(try_issue(&old, "A").await);
     let backup = ledger.backup();
-    assert!(issue(&old, "B").await);
+    assert!(try_issue(&old, "B").await);
     let mut stream = old.events(3, &[]).await.unwrap();
     ledger.restore(&backup);
     assert!(!matches!(stream.next().await, Some(Ok(_))));
@@ -53,7 +53,7 @@ async fn a_restore_discards_later_transactions_and_refuses_earlier_clients() {
     assert_eq!(LedgerMismatch::of(&refusal), Some(LedgerMismatch::OtherIncarnation));
     let new = ledger.client();
     assert_eq!(new.events(3, &[]).await.err().unwrap().kind, ProblemKind::PositionUnavailable);
-    assert!(!issue(&new, "A").await && issue(&new, "B").await);
+    assert!(!try_issue(&new, "A").await && try_issue(&new, "B").await);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use ledger::{Body, Command, Leg, Terms};
 async fn alice_proposes_and_bob_accepts_and_settles_in_one_transaction() {
     let fixture = ClientFixture::funded().await;
     let terms = fixture.swap_terms(300, 200);
-    let (outcome, _) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (outcome, _) = fixture.alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 700);
 
@@ -32,10 +32,10 @@ async fn alice_proposes_and_bob_accepts_and_settles_in_one_transaction() {
 }
 
 #[tokio::test]
-async fn a_withdrawn_allocation_returns_at_once_and_cannot_settle() {
+async fn a_withdrawn_allocation_is_refunded_immediately_and_cannot_settle() {
     let fixture = ClientFixture::funded().await;
     let terms = fixture.swap_terms(300, 200);
-    let (outcome, proposal) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (outcome, proposal) = fixture.alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let proposal = proposal.unwrap();
     let outcome = fixture.alice.withdraw(&proposal.allocations).await.unwrap();
@@ -49,10 +49,10 @@ async fn a_withdrawn_allocation_returns_at_once_and_cannot_settle() {
 }
 
 #[tokio::test]
-async fn a_rejected_allocation_is_refunded_and_leaves_both_wallets() {
+async fn a_rejected_proposal_is_refunded_and_removed_from_both_wallets() {
     let fixture = ClientFixture::funded().await;
     let terms = fixture.swap_terms(300, 200);
-    let (outcome, proposal) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (outcome, proposal) = fixture.alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let outcome = fixture.bob.reject(&proposal.unwrap()).await.unwrap();
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
@@ -64,7 +64,8 @@ async fn a_rejected_allocation_is_refunded_and_leaves_both_wallets() {
 #[tokio::test]
 async fn an_allocation_can_be_returned_only_once_it_has_expired() {
     let fixture = ClientFixture::funded().await;
-    let (_, proposal) = fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
+    let (_, proposal) =
+        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.one_minute_from_now()).await.unwrap();
     let proposal = proposal.unwrap();
     let early = fixture.alice.expire(&proposal.allocations).await.unwrap();
     assert_eq!(describe_outcome(&early), "NotYetExpired");
@@ -77,7 +78,7 @@ async fn an_allocation_can_be_returned_only_once_it_has_expired() {
 }
 
 #[tokio::test]
-async fn a_ring_of_three_settles_when_the_last_one_accepts() {
+async fn a_three_party_trade_settles_when_the_last_party_accepts() {
     let fixture = ClientFixture::funded().await;
     let carol = Account::open(&fixture.client, key(4)).await.unwrap();
     fixture.fund(&carol, "CHF", 50).await;
@@ -90,11 +91,11 @@ async fn a_ring_of_three_settles_when_the_last_one_accepts() {
     let (a, b, c) = (fixture.alice.party(), fixture.bob.party(), carol.party());
     let terms = Terms { legs: vec![leg(a, b, "USD", 10), leg(b, c, "EUR", 20), leg(c, a, "CHF", 30)], nonce: 7 };
 
-    let (_, first) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (_, first) = fixture.alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     let missing = carol.settle(&first.unwrap()).await.unwrap_err();
     assert!(matches!(missing, AccountFault::Unfunded { leg: 1, payer } if payer == b), "{missing}");
 
-    let (outcome, _) = fixture.bob.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (outcome, _) = fixture.bob.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     fixture.wait_until_visible(&carol, &outcome).await;
     let proposal = carol.wallet().proposal(&terms.id()).unwrap();
     assert_eq!(proposal.allocations.len(), 2);
@@ -112,7 +113,7 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
     let mut proposals = Vec::new();
     for eur in 1..=20 {
         let (outcome, proposal) =
-            fixture.alice.propose(&fixture.swap_terms(10, eur), fixture.in_a_minute()).await.unwrap();
+            fixture.alice.propose(&fixture.swap_terms(10, eur), fixture.one_minute_from_now()).await.unwrap();
         fixture.wait_until_visible(&fixture.bob, &outcome).await;
         proposals.push(proposal.unwrap());
     }
@@ -139,7 +140,8 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
 #[tokio::test]
 async fn a_receiver_that_signs_can_spend_its_proceeds_in_the_same_transaction() {
     let fixture = ClientFixture::funded().await;
-    let (_, proposal) = fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
+    let (_, proposal) =
+        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.one_minute_from_now()).await.unwrap();
     let Proposal { terms, allocations } = proposal.unwrap();
     let (eur, carol) = (fixture.asset("EUR"), key(9).party());
     let claim = fixture.bob.wallet().select(&fixture.bob.party(), &eur, quantity(200)).unwrap();
@@ -197,7 +199,7 @@ async fn a_group_commits_atomically() {
 }
 
 #[tokio::test]
-async fn group_members_can_be_chained_and_an_already_ordered_member_is_reported() {
+async fn an_atomic_group_can_chain_transactions_but_cannot_include_an_already_sequenced_one() {
     let fixture = ClientFixture::funded().await;
     let (alice, bob, bank) = (fixture.alice.party(), fixture.bob.party(), fixture.bank.party());
     let limits = fixture.client.cluster().await.unwrap().limits;
@@ -360,12 +362,12 @@ async fn a_broken_rule_is_found_without_a_round_trip() {
     transaction.withdraw(&position);
     assert!(matches!(transaction.prepare(), Err(BuildFault::WrongKind { expected: "an allocation", .. })));
     let mut transaction = fixture.client.begin().await.unwrap();
-    transaction.propose(&fixture.swap_terms(1, 1), 2, fixture.in_a_minute());
+    transaction.propose(&fixture.swap_terms(1, 1), 2, fixture.one_minute_from_now());
     assert!(matches!(transaction.prepare(), Err(BuildFault::NoSuchLeg { leg: 2, .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_account_rebuilds_when_another_process_spent_its_input() {
+async fn an_account_rebuilds_a_transaction_whose_input_another_process_spent() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 900).await;
     // Open a wallet and disconnect it, so that it still selects the 900 USD position after that position has been

@@ -11,7 +11,7 @@ use ledger::{Head, SignedHead};
 use super::support::ClientFixture;
 use scripted::{LEDGER_NAME, ScriptedLedger, connect_to_nodes};
 
-fn acceptance_with(keys: Option<Fingerprint>, history: bool) -> Acceptance {
+fn accept_keys_or_history(keys: Option<Fingerprint>, history: bool) -> Acceptance {
     let mut acceptance = Acceptance::default();
     (acceptance.keys, acceptance.history) = (keys, history);
     acceptance
@@ -25,7 +25,7 @@ async fn fetch_trust(ledger: &ScriptedLedger) -> Trust {
     Trust::fetch(&ledger.client(), None).await.unwrap()
 }
 
-async fn update(trust: &mut Trust, ledger: &ScriptedLedger) -> Result<Continuity, TrustFault> {
+async fn update_trust(trust: &mut Trust, ledger: &ScriptedLedger) -> Result<Continuity, TrustFault> {
     trust.update(&ledger.client(), Acceptance::default()).await.map(|update| update.continuity)
 }
 
@@ -80,7 +80,7 @@ async fn an_earlier_fingerprint_is_accepted_only_if_governors_signed_every_later
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint() {
+async fn unsigned_key_changes_are_reported_and_accepted_only_with_their_fingerprint() {
     let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
     let (mut trust, old) = (fetch_trust(&ledger).await, ledger.clone());
     let replace_all: fn(&mut ScriptedLedger) = |it| {
@@ -92,16 +92,16 @@ async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint()
         change(&mut ledger);
         let before = trust.clone();
         let refused =
-            trust.update(&ledger.client(), acceptance_with(Some(before.fingerprint()), true)).await.unwrap_err();
+            trust.update(&ledger.client(), accept_keys_or_history(Some(before.fingerprint()), true)).await.unwrap_err();
         let TrustFault::Unapproved { found, differences, .. } = refused else { panic!("{refused}") };
         assert_eq!(differences.iter().filter(|line| line.starts_with(kind) && line.ends_with("is added")).count(), 3);
         assert_eq!(trust, before);
-        trust.update(&ledger.client(), acceptance_with(Some(found), false)).await.unwrap();
+        trust.update(&ledger.client(), accept_keys_or_history(Some(found), false)).await.unwrap();
         assert!(is_trusted_head(&trust, old.head()) && is_trusted_head(&trust, ledger.head()));
     }
     let newer = Head { batch: 100, ..old.head().head };
     assert!(matches!(
-        trust.observe(&old.signed_by(newer, &old.running_nodes)),
+        trust.observe(&old.sign_head(newer, &old.running_nodes)),
         Err(TrustFault::RetiredKeys { .. })
     ));
 }
@@ -125,21 +125,21 @@ async fn signatures_of_existing_nodes_suffice_until_new_nodes_have_joined() {
     let mut ledger = ScriptedLedger::governed();
     let mut trust = fetch_trust(&ledger).await;
     ledger.running_nodes.pop();
-    let growth = ledger.prepare(|it, change| change.after.voters.extend([it.new_node()]));
-    ledger.submit(growth);
-    assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Proved));
+    let growth = ledger.prepare_change(|it, change| change.after.voters.extend([it.new_node()]));
+    ledger.submit_change(growth);
+    assert_eq!(update_trust(&mut trust, &ledger).await, Ok(Continuity::Proved));
     let (remaining_nodes, interim_head) = (ledger.running_nodes.clone(), ledger.head().clone());
-    ledger.join();
-    update(&mut trust, &ledger).await.unwrap();
+    ledger.start_added_nodes();
+    update_trust(&mut trust, &ledger).await.unwrap();
     ledger.add_transactions(1);
     assert!(is_trusted_head(&trust, &interim_head) && is_trusted_head(&trust, ledger.head()));
     for epoch in [ledger.head().head.epoch, interim_head.head.epoch] {
-        assert!(!is_trusted_head(&trust, &ledger.signed_by(Head { epoch, ..ledger.head().head }, &remaining_nodes)));
+        assert!(!is_trusted_head(&trust, &ledger.sign_head(Head { epoch, ..ledger.head().head }, &remaining_nodes)));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_head_needs_the_provers_of_its_time_whatever_epoch_it_claims() {
+async fn a_head_cannot_lower_its_prover_quorum_by_claiming_an_older_epoch() {
     let mut ledger = ScriptedLedger::governed();
     let old = ledger.head().head;
     ledger.apply_change(|it, change| change.after.provers = Quorum::new(2, [it.new_key(), it.new_key()]));
@@ -153,7 +153,7 @@ async fn a_head_needs_the_provers_of_its_time_whatever_epoch_it_claims() {
 async fn an_unsubmitted_change_is_discarded_once_governors_sign_a_later_change() {
     let mut ledger = ScriptedLedger::governed();
     let mut trust = fetch_trust(&ledger).await;
-    let unsubmitted_change = ledger.prepare(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
+    let unsubmitted_change = ledger.prepare_change(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
     ledger.replace_prover();
     let mut byzantine = ledger.clone();
     byzantine.changes[1] = unsubmitted_change;
@@ -161,12 +161,12 @@ async fn an_unsubmitted_change_is_discarded_once_governors_sign_a_later_change()
         trust.update(&connect_to_nodes(&[&byzantine, &ledger]), Acceptance::default()).await.unwrap_err();
     assert!(disagreement.to_string().contains("one of them is faulty"), "{disagreement}");
     // A head does not identify the configuration change that began its epoch, so this update succeeds.
-    update(&mut trust, &byzantine).await.unwrap();
-    assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
+    update_trust(&mut trust, &byzantine).await.unwrap();
+    assert!(matches!(update_trust(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
     ledger.apply_change(|_, _| {});
-    update(&mut trust, &ledger).await.unwrap();
+    update_trust(&mut trust, &ledger).await.unwrap();
     assert_eq!(trust.all_provers(), fetch_trust(&ledger).await.all_provers());
-    assert!(matches!(update(&mut trust, &byzantine).await, Err(TrustFault::Unapproved { .. })));
+    assert!(matches!(update_trust(&mut trust, &byzantine).await, Err(TrustFault::Unapproved { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,12 +178,12 @@ async fn a_restore_approval_does_not_cover_the_rollback_of_later_batches() {
     ledger.add_transactions(2);
     let mut trust = fetch_trust(&ledger).await;
     let before = trust.fingerprint();
-    expect_conflict(update(&mut trust, &drill).await);
+    expect_conflict(update_trust(&mut trust, &drill).await);
     assert_eq!(trust.fingerprint(), before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approved_restore_to_a_backup_from_before_earlier_restores_is_followed() {
+async fn an_approved_restore_is_accepted_even_if_its_backup_predates_earlier_restores() {
     let mut ledger = ScriptedLedger::governed();
     let oldest = ledger.clone();
     ledger.restore(&oldest, None);
@@ -212,9 +212,9 @@ async fn a_fork_stays_recorded_with_both_heads_until_it_is_accepted() {
         let conflict = trust.conflict().unwrap().clone();
         assert_eq!((conflict.known.head, conflict.found.head), (ledger.head().head, fork.head().head));
         assert!(conflict.found.signers_among(&fork.running_nodes) >= 2);
-        expect_conflict(update(&mut trust, &ledger).await);
+        expect_conflict(update_trust(&mut trust, &ledger).await);
         expect_conflict(trust.observe(ledger.head()));
-        trust.update(&ledger.client(), acceptance_with(None, true)).await.unwrap();
+        trust.update(&ledger.client(), accept_keys_or_history(None, true)).await.unwrap();
         assert_eq!(trust.observe(ledger.head()), Ok(HeadComparison::SameLog));
         assert!(matches!(trust.observe(fork.head()), Err(TrustFault::Lost { .. })));
         assert_eq!(trust.past_conflicts().len(), 1);
@@ -233,7 +233,7 @@ async fn a_head_that_cannot_be_compared_offline_is_compared_at_the_next_update()
     assert_eq!(expect_conflict(trust.clone().observe(ledger.head())), HeadConflictKind::Fork);
     ledger.clock = fork.clock;
     ledger.add_transactions(2);
-    assert_eq!(expect_conflict(update(&mut trust, &ledger).await), HeadConflictKind::Fork);
+    assert_eq!(expect_conflict(update_trust(&mut trust, &ledger).await), HeadConflictKind::Fork);
 }
 
 #[tokio::test(start_paused = true)]
@@ -245,8 +245,8 @@ async fn a_node_with_a_truncated_log_or_bad_proof_causes_only_a_warning() {
     ledger.add_transactions(2);
     let mut bad_proof_node = ledger.clone();
     bad_proof_node.leaves.reverse();
-    assert!(matches!(update(&mut trust, &bad_proof_node).await, Err(TrustFault::FalseAnswer(_))));
-    assert_eq!(expect_conflict(update(&mut trust, &lagging_node).await), HeadConflictKind::Rollback);
+    assert!(matches!(update_trust(&mut trust, &bad_proof_node).await, Err(TrustFault::FalseAnswer(_))));
+    assert_eq!(expect_conflict(update_trust(&mut trust, &lagging_node).await), HeadConflictKind::Rollback);
     let update = trust
         .update(&connect_to_nodes(&[&lagging_node, &bad_proof_node, &ledger]), Acceptance::default())
         .await
@@ -265,13 +265,13 @@ async fn a_pruned_proof_is_accepted_only_after_the_signed_retention_period() {
     ledger.apply_change(|_, change| change.after.keep_history_ms = Some(60_000));
     let mut trust = fetch_trust(&ledger).await;
     ledger.add_transactions(2);
-    ledger.pruned_before = 5;
-    assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Pruned { .. })));
-    let accepted = trust.clone().update(&ledger.client(), acceptance_with(None, true)).await.unwrap();
+    ledger.pruned_before_size = 5;
+    assert!(matches!(update_trust(&mut trust, &ledger).await, Err(TrustFault::Pruned { .. })));
+    let accepted = trust.clone().update(&ledger.client(), accept_keys_or_history(None, true)).await.unwrap();
     assert_eq!(accepted.continuity, Continuity::Accepted);
     ledger.clock += 60;
     ledger.add_transactions(1);
-    assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Pruned));
+    assert_eq!(update_trust(&mut trust, &ledger).await, Ok(Continuity::Pruned));
 }
 
 #[tokio::test(start_paused = true)]

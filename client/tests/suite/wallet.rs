@@ -7,7 +7,7 @@ use client::{Shortage, Wallet, WalletOptions};
 use ledger::Quantity;
 
 #[tokio::test]
-async fn claims_are_exclusive_and_end_when_dropped() {
+async fn input_reservations_are_exclusive_and_are_released_when_dropped() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 50).await;
     let (wallet, alice, usd) = (fixture.alice.wallet(), fixture.alice.party(), fixture.asset("USD"));
@@ -30,7 +30,13 @@ async fn claims_are_exclusive_and_end_when_dropped() {
 async fn the_balance_reports_allocated_funds_separately() {
     let fixture = ClientFixture::funded().await;
     assert!(
-        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap().0.is_committed()
+        fixture
+            .alice
+            .propose(&fixture.swap_terms(300, 200), fixture.one_minute_from_now())
+            .await
+            .unwrap()
+            .0
+            .is_committed()
     );
     let balance = fixture.alice.wallet().balance(&fixture.alice.party(), &fixture.asset("USD"));
     assert_eq!((balance.free, balance.allocated), (quantity(700), quantity(300)));
@@ -38,7 +44,7 @@ async fn the_balance_reports_allocated_funds_separately() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_holds_its_inputs_until_log_time_has_passed() {
+async fn inputs_stay_reserved_until_a_transaction_with_an_unknown_outcome_expires() {
     let fixture = ClientFixture::funded().await;
     let node = fixture.ledger.node();
     let builder = fixture.ledger.client_builder().node(node.clone()).deadline(Duration::from_secs(5));
@@ -98,7 +104,7 @@ async fn a_wallet_resumes_where_its_stream_broke() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wallet_takes_a_new_snapshot_where_its_updates_were_pruned() {
+async fn a_wallet_takes_a_new_snapshot_if_its_updates_were_pruned() {
     let ledger = client::testkit::LocalLedger::new("pruned");
     let (far, near) = (ledger.node(), ledger.node());
     let far_client = ledger.client_builder().node(far.clone()).connect().unwrap();
@@ -121,9 +127,9 @@ async fn a_wallet_takes_a_new_snapshot_where_its_updates_were_pruned() {
 #[tokio::test]
 async fn earlier_proposals_are_found_by_replaying_updates() {
     let fixture = ClientFixture::funded().await;
-    let (_, settled) = fixture.alice.propose(&fixture.swap_terms(1, 1), fixture.in_a_minute()).await.unwrap();
+    let (_, settled) = fixture.alice.propose(&fixture.swap_terms(1, 1), fixture.one_minute_from_now()).await.unwrap();
     assert!(fixture.bob.settle(&settled.unwrap()).await.unwrap().is_committed());
-    let (_, open) = fixture.alice.propose(&fixture.swap_terms(2, 2), fixture.in_a_minute()).await.unwrap();
+    let (_, open) = fixture.alice.propose(&fixture.swap_terms(2, 2), fixture.one_minute_from_now()).await.unwrap();
 
     let options = WalletOptions { proposals_since: Some(1) };
     let late_wallet = Wallet::open(&fixture.client, &[fixture.bob.party()], options).await.unwrap();

@@ -16,7 +16,7 @@ use crate::retention::ReplayedHistory;
 
 /// The number of rows (transactions, outputs and batches) that a replay accumulates in memory before it moves them to
 /// its on-disk archive. They take about 40 MB.
-pub const RECENT_ROWS: usize = 500_000;
+pub const ARCHIVE_THRESHOLD_ROWS: usize = 500_000;
 
 /// The key under which an [`Archive`] stores a history record ([`Fact`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
@@ -62,24 +62,28 @@ impl Fact {
 /// The start of the history that a ledger retains. Everything earlier has been pruned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistoryHorizon {
-    pub(crate) position: Sequence,
-    pub(crate) batch: u64,
+    pub(crate) first_log_position: Sequence,
+    pub(crate) first_batch: u64,
     /// The log position from which notes and settled terms are retained.
-    pub(crate) first_reference: Sequence,
+    pub(crate) references_retained_from: Sequence,
 }
 
 impl HistoryHorizon {
     pub(crate) fn from_history(history: &ReplayedHistory) -> Self {
-        Self { position: history.first(), batch: history.first_batch(), first_reference: history.first_reference() }
+        Self {
+            first_log_position: history.first(),
+            first_batch: history.first_batch(),
+            references_retained_from: history.first_reference(),
+        }
     }
 
     /// Returns whether `fact` is within the retained history.
     #[must_use]
     pub fn includes(&self, fact: &Fact) -> bool {
         match *fact {
-            Fact::Sequenced(_, position) | Fact::Spent(.., position) => position >= self.position,
-            Fact::Settled(.., position) => position >= self.first_reference,
-            Fact::Root(.., batch) => batch >= self.batch,
+            Fact::Sequenced(_, position) | Fact::Spent(.., position) => position >= self.first_log_position,
+            Fact::Settled(.., position) => position >= self.references_retained_from,
+            Fact::Root(.., batch) => batch >= self.first_batch,
         }
     }
 }
@@ -110,12 +114,12 @@ pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 #[derive(Debug, Clone)]
 pub(crate) struct ArchiveHandle {
     pub(crate) archive: Arc<dyn Archive>,
-    pub(crate) recent_rows: usize,
+    pub(crate) archive_threshold_rows: usize,
     /// The number of rows that stayed in memory after history was last moved to the archive.
-    pub(crate) resident_rows: usize,
+    pub(crate) resident_row_count: usize,
     /// The number of times that history was flushed from memory to the archive. Loading a saved archive counts as one
     /// flush.
-    pub(crate) move_count: u64,
+    pub(crate) flush_count: u64,
     pub(crate) fault: OnceLock<String>,
 }
 

@@ -248,8 +248,8 @@ impl Statement {
         let Self { first_batch, last_batch, before, after, evidence, .. } = self;
         let batches = last_batch.checked_sub(*first_batch).and_then(|more| more.checked_add(1));
         let count = u64::try_from(evidence.len()).ok();
-        let delimited = first_batch.checked_sub(1) == Some(before.batch) && after.batch == *last_batch;
-        if batches.is_none() || batches != count || evidence.len() > BATCHES_MAX || !delimited {
+        let frontiers_match_range = first_batch.checked_sub(1) == Some(before.batch) && after.batch == *last_batch;
+        if batches.is_none() || batches != count || evidence.len() > BATCHES_MAX || !frontiers_match_range {
             return Err(AttestationFault::Run { first: *first_batch, last: *last_batch });
         }
         Ok(())
@@ -386,11 +386,11 @@ pub fn verify_agreement(
     trusted: &[Party],
     required: usize,
 ) -> Result<Hash, AttestationFault> {
-    let verified = attestations.iter().filter(|it| {
+    let verified_attestations = attestations.iter().filter(|it| {
         // To save time, verify the signature only if the attestation covers the batch.
         it.findings.statement.evidence_of(batch).is_some() && it.verify_signature(trusted).is_ok()
     });
-    let (found, evidence) = largest_agreement(batch, verified);
+    let (found, evidence) = count_agreeing_provers(batch, verified_attestations);
     let agreed_evidence = evidence.filter(|_| found >= required.max(1));
     agreed_evidence.ok_or(AttestationFault::TooFew { found, trusted: trusted.len(), required })
 }
@@ -399,7 +399,10 @@ pub fn verify_agreement(
 /// the hash of that evidence. The caller must already have verified the signatures with
 /// [`Attestation::verify_signature`].
 #[must_use]
-pub fn largest_agreement<'a>(batch: u64, verified: impl IntoIterator<Item = &'a Attestation>) -> (usize, Option<Hash>) {
+pub fn count_agreeing_provers<'a>(
+    batch: u64,
+    verified: impl IntoIterator<Item = &'a Attestation>,
+) -> (usize, Option<Hash>) {
     let mut provers: BTreeMap<Hash, BTreeSet<&Party>> = BTreeMap::new();
     for Attestation { findings, prover, .. } in verified {
         if let Some(evidence) = findings.statement.evidence_of(batch)

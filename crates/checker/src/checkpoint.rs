@@ -22,7 +22,7 @@ const HASH_DOMAIN: &[u8; 16] = b"seriatim replay.";
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReplayCheckpoint {
     cluster: ClusterId,
-    group: u16,
+    raft_group: u16,
     snapshot: Snapshot,
 }
 
@@ -56,7 +56,7 @@ impl ReplayCheckpoint {
     #[must_use]
     pub fn from_replay(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
-        replay.snapshot().map(|snapshot| Self { cluster, group, snapshot })
+        replay.snapshot().map(|snapshot| Self { cluster, raft_group: group, snapshot })
     }
 
     /// Returns the last batch that the checkpoint includes.
@@ -84,13 +84,13 @@ impl ReplayCheckpoint {
     /// If the bytes are not what [`Self::to_bytes`] or [`write()`] wrote.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
         let mut facts = Vec::new();
-        let read = stream::parse(bytes, |part| {
+        let read = stream::parse_checkpoint(bytes, |part| {
             facts.extend(part);
             Ok(())
         });
         let mut checkpoint = read.map_err(|fault| fault.downcast().unwrap_or(CopyFault::Damaged))?;
         if !facts.is_empty() {
-            checkpoint.snapshot.extend(facts);
+            checkpoint.snapshot.add_history(facts);
         }
         Ok(checkpoint)
     }
@@ -113,6 +113,6 @@ impl ReplayCheckpoint {
         if self.cluster != cluster {
             return Err(CopyFault::OtherLedger(self.cluster));
         }
-        Ok(Replay::from_snapshot(cluster, self.group, &self.snapshot, seed)?)
+        Ok(Replay::from_snapshot(cluster, self.raft_group, &self.snapshot, seed)?)
     }
 }

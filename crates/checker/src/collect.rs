@@ -21,8 +21,8 @@ use crate::commands;
 use crate::evidence::{Chunk, Entry, Fate, Touched};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{IdMap, NameHashing};
-use crate::policies::PolicyCollector;
-use crate::precomputed::Precomputed;
+use crate::policies::PolicyEvidenceBuilder;
+use crate::precomputed::PrecomputedResults;
 use crate::replay::Replay;
 use crate::state::ReplayState;
 
@@ -34,13 +34,13 @@ pub struct TransactionClaims {
     /// The transaction's outcome.
     pub record: OutcomeRecord,
     /// The transaction, decoded from the bytes in the log.
-    pub received: ReceivedTransaction,
+    pub transaction: ReceivedTransaction,
     /// The logical time of the response to the client, if known: the number of transactions that the gateway had
     /// applied by then.
-    pub responded: Option<Sequence>,
+    pub response_stamp: Option<Sequence>,
     /// The log position at which each consumed output was created, in the order of the transaction's inputs. For a
     /// command, the inputs are the outputs that the ledger selected.
-    pub created_at: Vec<Sequence>,
+    pub inputs_created_at: Vec<Sequence>,
     /// The outputs that a command consumed. Empty for other transactions, which list their inputs explicitly.
     pub selected_inputs: Vec<(Origin, Contract)>,
 }
@@ -53,9 +53,9 @@ pub struct BatchClaims {
     /// The data that the node reports for each of the batch's transactions, in log order.
     pub transactions: Vec<TransactionClaims>,
     /// All members of each atomic group that was submitted in the batch.
-    pub groups: Vec<Vec<TransactionId>>,
+    pub atomic_groups: Vec<Vec<TransactionId>>,
     /// The configuration change, if the batch is a configuration change rather than a bundle.
-    pub change: Option<ConfigurationChange>,
+    pub configuration_change: Option<ConfigurationChange>,
 }
 
 /// Why a node's record of a batch cannot be used.
@@ -90,15 +90,17 @@ impl BatchClaims {
         let (mut commands, mut creators) = (record.chosen(), record.creators().iter());
         for (position, outcome_record) in records.iter().enumerate() {
             let member = record.members().get(position).and_then(|member| usize::try_from(*member).ok());
-            let received = member.and_then(decode).filter(|received| received.id() == outcome_record.transaction);
-            let received = received.ok_or(TestimonyFault::Member(outcome_record.sequence))?;
+            let decoded_transaction = member
+                .and_then(decode)
+                .filter(|decoded_transaction| decoded_transaction.id() == outcome_record.transaction);
+            let decoded_transaction = decoded_transaction.ok_or(TestimonyFault::Member(outcome_record.sequence))?;
             let record = outcome_record.clone();
-            let (created_at, chosen) = consumed_outputs(&record, &received, &mut creators, &mut commands)?;
+            let (created_at, chosen) = consumed_outputs(&record, &decoded_transaction, &mut creators, &mut commands)?;
             transactions.push(TransactionClaims {
                 record,
-                received,
-                responded: None,
-                created_at,
+                transaction: decoded_transaction,
+                response_stamp: None,
+                inputs_created_at: created_at,
                 selected_inputs: chosen,
             });
         }
@@ -111,7 +113,7 @@ impl BatchClaims {
             submission.members.clone().map(|member| Some(decode(member)?.id())).collect::<Option<Vec<_>>>()
         });
         let groups = groups.collect();
-        Ok(Self { head: *head, transactions, groups, change: change.clone() })
+        Ok(Self { head: *head, transactions, atomic_groups: groups, configuration_change: change.clone() })
     }
 }
 
@@ -176,37 +178,42 @@ pub fn collect_chunks(batch_claims: BatchClaims, replay: &Replay) -> Vec<Collect
 /// Builds the evidence chunks of a batch. `precomputed` is either empty or has one item per transaction.
 pub(crate) fn collect_chunks_with_limit(
     batch_claims: BatchClaims,
-    precomputed: &[Precomputed],
+    precomputed: &[PrecomputedResults],
     replay: &Replay,
     transactions_max: usize,
 ) -> Vec<Collected> {
     let ranges = chunk_ranges(&batch_claims.transactions, transactions_max);
-    let last = ranges.len().saturating_sub(1);
-    let BatchClaims { head, transactions, groups, change } = batch_claims;
-    let mut collector = Collector {
+    let last_chunk_index = ranges.len().saturating_sub(1);
+    let BatchClaims { head, transactions, atomic_groups: groups, configuration_change: change } = batch_claims;
+    let mut collector = ChunkBuilder {
         head,
-        groups,
-        change,
+        atomic_groups: groups,
+        configuration_change: change,
         state: replay.state(),
-        identity: replay.identity(),
-        fates: IdMap::default(),
+        ledger_identity: replay.identity(),
+        fates_by_output: IdMap::default(),
         frontier: *replay.frontier(),
-        log: replay.log().clone(),
+        merkle_log: replay.log().clone(),
     };
-    let mut policies = replay.policies().map(PolicyCollector::new);
+    let mut policies = replay.policies().map(PolicyEvidenceBuilder::new);
     let mut transactions = transactions.into_iter();
     let chunk = |(position, range): (usize, Range<usize>)| {
         let (count, precomputed) = (range.len(), precomputed.get(range));
         let mut chunk = collector.build_chunk(
             transactions.by_ref().take(count).collect(),
             precomputed.unwrap_or_default(),
-            position == last,
+            position == last_chunk_index,
         );
         if let Some(policies) = &mut policies {
             policies.add_evidence(&mut chunk);
         }
         let passes_stateless_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.passes_stateless_rules));
-        Collected { chunk, log_after: collector.log.clone(), skip_signature_check: false, passes_stateless_rules }
+        Collected {
+            chunk,
+            merkle_log_after: collector.merkle_log.clone(),
+            skip_signature_check: false,
+            passes_stateless_rules,
+        }
     };
     ranges.into_iter().enumerate().map(chunk).collect()
 }
@@ -219,7 +226,8 @@ fn chunk_ranges(transactions: &[TransactionClaims], transactions_max: usize) -> 
     let mut ranges: Vec<Range<usize>> = Vec::with_capacity(chunks);
     let mut start = 0_usize;
     for end in 1..transactions.len() {
-        let group = |index: usize| transactions.get(index).and_then(|claims| claims.received.transaction().body.atomic);
+        let group =
+            |index: usize| transactions.get(index).and_then(|claims| claims.transaction.transaction().body.atomic);
         let splits_group = group(end).is_some() && group(end) == group(end.saturating_sub(1));
         if end.saturating_sub(start) >= target && !splits_group {
             ranges.push(start..end);
@@ -230,64 +238,71 @@ fn chunk_ranges(transactions: &[TransactionClaims], transactions_max: usize) -> 
     ranges
 }
 
-struct Collector<'a> {
+struct ChunkBuilder<'a> {
     head: Head,
-    groups: Vec<Vec<TransactionId>>,
-    change: Option<ConfigurationChange>,
+    atomic_groups: Vec<Vec<TransactionId>>,
+    configuration_change: Option<ConfigurationChange>,
     state: &'a ReplayState,
-    identity: (ledger::ClusterId, u16),
+    ledger_identity: (ledger::ClusterId, u16),
     /// The status of each output that earlier chunks of this batch touched, according to the outcomes that the node
     /// reported.
-    fates: IdMap<OutputId, Fate>,
+    fates_by_output: IdMap<OutputId, Fate>,
     frontier: Frontier,
-    log: merkle::MerkleFrontier,
+    merkle_log: merkle::MerkleFrontier,
 }
 
 /// The indexes, in the chunk's list of touched outputs, of the outputs that one transaction reads and creates. The
 /// first `input_count` read outputs are inputs, and the rest are reference inputs.
 #[derive(Default)]
-struct CollectedSlots {
-    declared: Vec<usize>,
+struct TransactionOutputIndexes {
+    read_indexes: Vec<usize>,
     input_count: usize,
-    created: Vec<usize>,
+    created_indexes: Vec<usize>,
 }
 
 /// A builder for the list of outputs that a chunk consumes, references or creates.
 struct TouchedOutputs {
-    touched: Vec<Touched>,
-    by_id: IdMap<OutputId, usize>,
+    outputs: Vec<Touched>,
+    indexes_by_id: IdMap<OutputId, usize>,
 }
 
-impl Collector<'_> {
+impl ChunkBuilder<'_> {
     fn build_chunk(
         &mut self,
         transactions: Vec<TransactionClaims>,
-        precomputed: &[Precomputed],
+        precomputed: &[PrecomputedResults],
         ends_batch: bool,
     ) -> Chunk {
         let head = self.head;
-        let (before, log) = (self.frontier, self.log.clone());
+        let (before, log) = (self.frontier, self.merkle_log.clone());
         let log_time = transactions.first().map_or(head.log_time, |claims| claims.record.log_time);
-        let mut listing =
-            TouchedOutputs::with_capacity(transactions.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
-        let mut prior_states = self.state.look_up_all(transactions.iter().flat_map(declared_inputs)).into_iter();
-        let barred = self.partly_sequenced_groups(&transactions);
-        let mut created = precomputed.iter().map(|it| it.created_ids.as_slice());
-        let entry =
-            |claims| self.build_entry(claims, created.next().unwrap_or_default(), &mut listing, &mut prior_states);
+        let mut touched_outputs = TouchedOutputs::with_capacity(
+            transactions.iter().map(count_touched_outputs).fold(0_usize, usize::saturating_add),
+        );
+        let mut prior_states = self.state.look_up_outputs(transactions.iter().flat_map(declared_inputs)).into_iter();
+        let partial_groups = self.partly_sequenced_groups(&transactions);
+        let mut created_id_lists = precomputed.iter().map(|it| it.created_output_ids.as_slice());
+        let entry = |claims| {
+            self.build_entry(
+                claims,
+                created_id_lists.next().unwrap_or_default(),
+                &mut touched_outputs,
+                &mut prior_states,
+            )
+        };
         let entries: Vec<Entry> = transactions.into_iter().map(entry).collect();
-        self.advance(&entries, &listing, log_time, ends_batch.then_some(head));
+        self.advance_frontier(&entries, &touched_outputs, log_time, ends_batch.then_some(head));
         Chunk {
-            cluster: self.identity.0,
-            group: self.identity.1,
+            cluster: self.ledger_identity.0,
+            group: self.ledger_identity.1,
             batch: head.batch,
             log_time,
             before,
             log,
-            barred,
+            barred: partial_groups,
             entries,
-            touched: listing.touched,
-            change: self.change.clone(),
+            touched: touched_outputs.outputs,
+            change: self.configuration_change.clone(),
             after: self.frontier,
             policies: None,
             head: ends_batch.then_some(head),
@@ -301,14 +316,14 @@ impl Collector<'_> {
         listing: &mut TouchedOutputs,
         prior_states: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> Entry {
-        let CollectedSlots { declared, input_count: inputs, created } =
-            self.collect_slots(&claims, created_ids, listing, prior_states);
-        let observations = observations(&claims, inputs, declared.len());
-        let TransactionClaims { record, received, responded, .. } = claims;
+        let TransactionOutputIndexes { read_indexes: declared, input_count: inputs, created_indexes: created } =
+            self.add_touched_outputs(&claims, created_ids, listing, prior_states);
+        let observations = implied_input_states(&claims, inputs, declared.len());
+        let TransactionClaims { record, transaction: received, response_stamp: responded, .. } = claims;
         if record.outcome.is_committed() {
-            let by = record.transaction;
-            declared.iter().take(inputs).for_each(|slot| listing.set(*slot, Fate::Spent { by }));
-            created.iter().for_each(|slot| listing.set(*slot, Fate::Live { created_at: record.sequence }));
+            let spender = record.transaction;
+            declared.iter().take(inputs).for_each(|slot| listing.set_final_state(*slot, Fate::Spent { by: spender }));
+            created.iter().for_each(|slot| listing.set_final_state(*slot, Fate::Live { created_at: record.sequence }));
         }
         let seen_head = received.transaction().body.seen_head;
         Entry {
@@ -325,49 +340,64 @@ impl Collector<'_> {
     /// Adds the outputs that a transaction consumes, references and creates to `listing`, and returns their indexes.
     /// For a command, the inputs are the outputs that the node reports as selected. `prior_states` yields the state of
     /// each explicitly declared input and reference, in order.
-    fn collect_slots(
+    fn add_touched_outputs(
         &self,
         claims: &TransactionClaims,
         created_ids: &[OutputId],
         listing: &mut TouchedOutputs,
         prior_states: &mut impl Iterator<Item = (OutputId, Fate)>,
-    ) -> CollectedSlots {
+    ) -> TransactionOutputIndexes {
         let id = claims.record.transaction;
-        let mut slots = CollectedSlots::default();
-        match (&claims.received.transaction().body.intent, &claims.record.outcome) {
+        let mut slots = TransactionOutputIndexes::default();
+        match (&claims.transaction.transaction().body.intent, &claims.record.outcome) {
             (Intent::Movements(Movements { inputs, outputs, .. }), _) => {
                 slots.input_count = inputs.len();
-                slots.declared = declared_inputs(claims)
+                slots.read_indexes = declared_inputs(claims)
                     .zip(prior_states)
                     .map(|((origin, contract), prior_states)| listing.add(self, prior_states, origin, contract))
                     .collect();
-                let created = commands::with_origins(id, outputs);
-                slots.created =
-                    created.map(|(origin, contract)| listing.create(self, created_ids, &origin, contract)).collect();
+                let new_outputs = commands::outputs_with_origins(id, outputs);
+                slots.created_indexes = new_outputs
+                    .map(|(origin, contract)| listing.add_created_output(self, created_ids, &origin, contract))
+                    .collect();
             }
             (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
-                let reported = claims.selected_inputs.iter().zip(chosen);
-                let consumed = reported.filter(|((origin, contract), id)| origin.output_id(contract) == **id);
+                let reported_inputs = claims.selected_inputs.iter().zip(chosen);
+                let consumed_inputs =
+                    reported_inputs.filter(|((origin, contract), id)| origin.output_id(contract) == **id);
                 let mut positions = Vec::with_capacity(claims.selected_inputs.len());
-                for ((origin, contract), _) in consumed {
-                    slots.declared.push(listing.add(self, self.state.look_up(origin, contract), origin, contract));
+                for ((origin, contract), _) in consumed_inputs {
+                    slots.read_indexes.push(listing.add(
+                        self,
+                        self.state.look_up_output(origin, contract),
+                        origin,
+                        contract,
+                    ));
                     positions.extend(as_position(contract));
                 }
-                slots.input_count = slots.declared.len();
+                slots.input_count = slots.read_indexes.len();
                 let outputs = commands::created_outputs(command, &positions).unwrap_or_default();
-                let created = commands::with_origins(id, &outputs);
-                slots.created =
-                    created.map(|(origin, contract)| listing.create(self, &[], &origin, contract)).collect();
+                let new_outputs = commands::outputs_with_origins(id, &outputs);
+                slots.created_indexes = new_outputs
+                    .map(|(origin, contract)| listing.add_created_output(self, &[], &origin, contract))
+                    .collect();
             }
             (Intent::Command(_), RecordedOutcome::Rejected(_)) => {}
         }
         slots
     }
 
-    fn advance(&mut self, entries: &[Entry], listing: &TouchedOutputs, log_time: LogTime, head: Option<Head>) {
-        entries.iter().for_each(|entry| self.log.append(entry.leaf(log_time)));
-        let invoked = entries.iter().map(|entry| entry.invoked).max();
-        let real_time = invoked.map_or(self.frontier.real_time, |invoked| invoked.max(self.frontier.real_time));
+    fn advance_frontier(
+        &mut self,
+        entries: &[Entry],
+        touched_outputs: &TouchedOutputs,
+        log_time: LogTime,
+        head: Option<Head>,
+    ) {
+        entries.iter().for_each(|entry| self.merkle_log.append(entry.leaf(log_time)));
+        let highest_stamp = entries.iter().map(|entry| entry.invoked).max();
+        let real_time =
+            highest_stamp.map_or(self.frontier.real_time, |highest_stamp| highest_stamp.max(self.frontier.real_time));
         self.frontier = match head {
             // At the end of a batch, the frontier is taken from the head that the node claims.
             Some(head) => Frontier {
@@ -382,9 +412,9 @@ impl Collector<'_> {
             },
             None => Frontier {
                 standing: Standing::InsideBatch,
-                next: Sequence::new(self.log.size()),
-                log_root: self.log.root(),
-                unspent: self.carry_over(listing),
+                next: Sequence::new(self.merkle_log.size()),
+                log_root: self.merkle_log.root(),
+                unspent: self.record_chunk_effects(touched_outputs),
                 real_time,
                 log_time,
                 ..self.frontier
@@ -393,10 +423,10 @@ impl Collector<'_> {
     }
 
     /// Records this chunk's effects for the batch's next chunk. Returns the UTXO set digest after the chunk.
-    fn carry_over(&mut self, listing: &TouchedOutputs) -> UnspentDigest {
+    fn record_chunk_effects(&mut self, touched_outputs: &TouchedOutputs) -> UnspentDigest {
         let mut unspent = self.frontier.unspent;
-        for output in &listing.touched {
-            self.fates.insert(output.id, output.after);
+        for output in &touched_outputs.outputs {
+            self.fates_by_output.insert(output.id, output.after);
             match (output.before.is_live(), output.after.is_live()) {
                 (true, false) => unspent.remove(&output.id),
                 (false, true) => unspent.insert(&output.id),
@@ -409,24 +439,24 @@ impl Collector<'_> {
     /// Finds the atomic groups of which only some members are among `transactions`, and returns each such group's full
     /// member list.
     fn partly_sequenced_groups(&self, transactions: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
-        if self.groups.is_empty() {
+        if self.atomic_groups.is_empty() {
             return Vec::new();
         }
         let sequenced_count = |group: AtomicGroupId| {
-            transactions.iter().filter(|claims| claims.received.transaction().body.atomic == Some(group)).count()
+            transactions.iter().filter(|claims| claims.transaction.transaction().body.atomic == Some(group)).count()
         };
         let is_partly_sequenced = |members: &&Vec<TransactionId>| {
             let sequenced_count = sequenced_count(AtomicGroupId::of(members));
             sequenced_count > 0 && sequenced_count < members.len()
         };
-        self.groups.iter().filter(is_partly_sequenced).cloned().collect()
+        self.atomic_groups.iter().filter(is_partly_sequenced).cloned().collect()
     }
 }
 
 /// Returns the state that a transaction observed for each input and reference input, as implied by its reported
 /// outcome. A commit implies that the inputs were unspent, and a rejection may identify a spent or unknown input. All
 /// other elements are `None`.
-fn observations(claims: &TransactionClaims, inputs: usize, declared_count: usize) -> Vec<Option<Fate>> {
+fn implied_input_states(claims: &TransactionClaims, inputs: usize, declared_count: usize) -> Vec<Option<Fate>> {
     let observation = |position: usize| match &claims.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
             Some(Fate::Spent { by: *winner })
@@ -435,7 +465,7 @@ fn observations(claims: &TransactionClaims, inputs: usize, declared_count: usize
             Some(Fate::Absent)
         }
         RecordedOutcome::Committed { .. } if position < inputs => {
-            claims.created_at.get(position).map(|created_at| Fate::Live { created_at: *created_at })
+            claims.inputs_created_at.get(position).map(|created_at| Fate::Live { created_at: *created_at })
         }
         RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
     };
@@ -445,35 +475,41 @@ fn observations(claims: &TransactionClaims, inputs: usize, declared_count: usize
 impl TouchedOutputs {
     fn with_capacity(outputs: usize) -> Self {
         let by_id = IdMap::with_capacity_and_hasher(outputs, NameHashing::default());
-        Self { touched: Vec::with_capacity(outputs), by_id }
+        Self { outputs: Vec::with_capacity(outputs), indexes_by_id: by_id }
     }
 
     /// Adds an output to the list unless it is already present, and returns its index. `prior_state` is the output's
     /// state before the batch.
     fn add(
         &mut self,
-        collector: &Collector<'_>,
+        collector: &ChunkBuilder<'_>,
         (id, prior_state): (OutputId, Fate),
         origin: &Origin,
         contract: &Contract,
     ) -> usize {
-        let touched = &mut self.touched;
-        *self.by_id.entry(id).or_insert_with(|| {
-            let before = collector.fates.get(&id).copied().unwrap_or(prior_state);
-            touched.push(Touched { id, origin: *origin, contract: *contract, before, after: before });
-            touched.len().saturating_sub(1)
+        let touched_outputs = &mut self.outputs;
+        *self.indexes_by_id.entry(id).or_insert_with(|| {
+            let before = collector.fates_by_output.get(&id).copied().unwrap_or(prior_state);
+            touched_outputs.push(Touched { id, origin: *origin, contract: *contract, before, after: before });
+            touched_outputs.len().saturating_sub(1)
         })
     }
 
-    fn set(&mut self, slot: usize, fate: Fate) {
-        if let Some(output) = self.touched.get_mut(slot) {
+    fn set_final_state(&mut self, slot: usize, fate: Fate) {
+        if let Some(output) = self.outputs.get_mut(slot) {
             output.after = fate;
         }
     }
 
     /// Adds a newly created output to the list, with "absent" as its state before the batch. Returns the output's
     /// index.
-    fn create(&mut self, collector: &Collector<'_>, ids: &[OutputId], origin: &Origin, contract: &Contract) -> usize {
+    fn add_created_output(
+        &mut self,
+        collector: &ChunkBuilder<'_>,
+        ids: &[OutputId],
+        origin: &Origin,
+        contract: &Contract,
+    ) -> usize {
         let id = ids.get(usize::from(origin.index)).copied().unwrap_or_else(|| origin.output_id(contract));
         self.add(collector, (id, Fate::Absent), origin, contract)
     }
@@ -481,7 +517,7 @@ impl TouchedOutputs {
 
 /// Returns the inputs and then the reference inputs that a transaction declares explicitly. A command has none.
 fn declared_inputs(claims: &TransactionClaims) -> impl Iterator<Item = (&Origin, &Contract)> {
-    let movements = match &claims.received.transaction().body.intent {
+    let movements = match &claims.transaction.transaction().body.intent {
         Intent::Movements(movements) => Some(movements),
         Intent::Command(_) => None,
     };
@@ -492,12 +528,12 @@ fn declared_inputs(claims: &TransactionClaims) -> impl Iterator<Item = (&Origin,
 }
 
 /// Returns the number of inputs, reference inputs and outputs that a transaction declares explicitly.
-fn count_outputs(claims: &TransactionClaims) -> usize {
-    let created = match &claims.received.transaction().body.intent {
+fn count_touched_outputs(claims: &TransactionClaims) -> usize {
+    let created_count = match &claims.transaction.transaction().body.intent {
         Intent::Movements(movements) => movements.outputs.len(),
         Intent::Command(_) => 0,
     };
-    declared_inputs(claims).count().saturating_add(created)
+    declared_inputs(claims).count().saturating_add(created_count)
 }
 
 fn as_position(contract: &Contract) -> Option<Position> {

@@ -10,7 +10,7 @@ use crate::evidence::Chunk;
 #[derive(Debug, Clone)]
 pub struct Collected {
     pub(crate) chunk: Chunk,
-    pub(crate) log_after: merkle::MerkleFrontier,
+    pub(crate) merkle_log_after: merkle::MerkleFrontier,
     /// Whether the replay may skip verifying the chunk's signatures, because [`crate::signatures`] has already handled
     /// them.
     pub(crate) skip_signature_check: bool,

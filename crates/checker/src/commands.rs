@@ -11,7 +11,7 @@ use crate::counts::{check_count, to_u16};
 
 /// A position (an output that holds an asset) with its id and origin, as a candidate input for a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HeldPosition {
+pub struct SelectablePosition {
     /// The output's id. Commands select their inputs in ascending id order.
     pub id: OutputId,
     /// The transaction that created the output, and the output's index in that transaction.
@@ -38,8 +38,8 @@ pub fn legs(command: &Command) -> Vec<Leg> {
 pub fn required_funds(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
     let mut needs: BTreeMap<(Party, AssetType), Quantity> = BTreeMap::new();
     for leg in legs(command) {
-        let need = needs.entry((leg.payer, leg.asset)).or_default();
-        *need = need.checked_add(leg.quantity).ok_or(Rejection::Overflow { asset: leg.asset })?;
+        let required_total = needs.entry((leg.payer, leg.asset)).or_default();
+        *required_total = required_total.checked_add(leg.quantity).ok_or(Rejection::Overflow { asset: leg.asset })?;
     }
     Ok(needs)
 }
@@ -68,26 +68,26 @@ pub(crate) fn validate(command: &Command, signers: &[Party], limits: &Limits) ->
 pub fn select_inputs(
     command: &Command,
     limits: &Limits,
-    next: impl Fn(&(Party, AssetType), Option<OutputId>) -> Option<HeldPosition>,
-) -> Result<Vec<HeldPosition>, Rejection> {
-    let mut chosen: Vec<HeldPosition> = Vec::new();
+    next: impl Fn(&(Party, AssetType), Option<OutputId>) -> Option<SelectablePosition>,
+) -> Result<Vec<SelectablePosition>, Rejection> {
+    let mut selected_inputs: Vec<SelectablePosition> = Vec::new();
     for ((party, asset), need) in required_funds(command)? {
         let mut missing = need;
-        let mut last = None;
+        let mut last_selected_id = None;
         while missing.is_positive() {
-            let Some(held) = next(&(party, asset), last) else {
+            let Some(held) = next(&(party, asset), last_selected_id) else {
                 let available = need.checked_sub(missing).ok_or(Rejection::Overflow { asset })?;
                 return Err(Rejection::InsufficientFunds { party, asset, available });
             };
-            if chosen.len() == limits.command_inputs_max {
+            if selected_inputs.len() == limits.command_inputs_max {
                 return Err(Rejection::TooFragmented { party, asset });
             }
             missing = missing.checked_sub(held.position.quantity).ok_or(Rejection::Overflow { asset })?;
-            last = Some(held.id);
-            chosen.push(held);
+            last_selected_id = Some(held.id);
+            selected_inputs.push(held);
         }
     }
-    Ok(chosen)
+    Ok(selected_inputs)
 }
 
 /// Returns the outputs that a command creates. One position per leg comes first, in leg order, followed by the payers'
@@ -95,7 +95,7 @@ pub fn select_inputs(
 #[must_use]
 pub fn created_outputs(command: &Command, consumed: &[Position]) -> Option<Vec<Contract>> {
     let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
-    let mut created: Vec<Contract> =
+    let mut new_outputs: Vec<Contract> =
         legs(command).iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
     for ((payer, asset), need) in required_funds(command).ok()? {
         let mut missing = need;
@@ -107,14 +107,14 @@ pub fn created_outputs(command: &Command, consumed: &[Position]) -> Option<Vec<C
             return None;
         }
         if change.is_positive() {
-            created.push(position(payer, asset, change));
+            new_outputs.push(position(payer, asset, change));
         }
     }
-    Some(created)
+    Some(new_outputs)
 }
 
 /// Pairs each of a transaction's outputs with its origin, which is the transaction `id` and the output's index.
-pub fn with_origins<'a>(
+pub fn outputs_with_origins<'a>(
     id: TransactionId,
     contracts: &'a [Contract],
 ) -> impl Iterator<Item = (Origin, &'a Contract)> + 'a {

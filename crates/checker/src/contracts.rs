@@ -18,7 +18,7 @@ pub(crate) enum ContractSlot {
 
 /// A store of contracts with interned parties and assets.
 #[derive(Debug, Clone)]
-pub(crate) struct Contracts {
+pub(crate) struct ContractStore {
     parties: Interner<Party>,
     assets: Interner<AssetType>,
     positions: Slab<StoredPosition>,
@@ -28,15 +28,15 @@ pub(crate) struct Contracts {
 
 #[derive(Debug, Clone, Copy)]
 struct StoredPosition {
-    asset: u32,
-    owner: u32,
+    asset_index: u32,
+    owner_index: u32,
     quantity: Quantity,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct StoredGrant {
-    asset: u32,
-    owner: u32,
+    asset_index: u32,
+    owner_index: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -44,13 +44,13 @@ struct StoredAllocation {
     terms: TermsId,
     quantity: Quantity,
     expires_at: LogTime,
-    asset: u32,
-    payer: u32,
-    return_to: u32,
-    leg: u16,
+    asset_index: u32,
+    payer_index: u32,
+    refund_party_index: u32,
+    leg_index: u16,
 }
 
-impl Contracts {
+impl ContractStore {
     /// Creates an empty store. The hash seed prevents clients from choosing parties or assets that all fall into one
     /// hash bucket.
     pub(crate) fn new(seed: u64) -> Self {
@@ -71,18 +71,30 @@ impl Contracts {
         match contract {
             Contract::Position(Position { asset, owner, quantity }) => {
                 let (asset, owner) = (self.assets.intern(asset), self.parties.intern(owner));
-                ContractSlot::Position(self.positions.insert(StoredPosition { asset, owner, quantity: *quantity }))
+                ContractSlot::Position(self.positions.insert(StoredPosition {
+                    asset_index: asset,
+                    owner_index: owner,
+                    quantity: *quantity,
+                }))
             }
             Contract::Grant(Grant { asset, owner }) => {
                 let (asset, owner) = (self.assets.intern(asset), self.parties.intern(owner));
-                ContractSlot::Grant(self.grants.insert(StoredGrant { asset, owner }))
+                ContractSlot::Grant(self.grants.insert(StoredGrant { asset_index: asset, owner_index: owner }))
             }
             Contract::Allocation(Allocation { terms, leg, asset, quantity, payer, return_to, expires_at }) => {
                 let (asset, payer) = (self.assets.intern(asset), self.parties.intern(payer));
                 let return_to = self.parties.intern(return_to);
                 let (terms, leg, quantity, expires_at) = (*terms, *leg, *quantity, *expires_at);
-                let stored = StoredAllocation { terms, quantity, expires_at, asset, payer, return_to, leg };
-                ContractSlot::Allocation(self.allocations.insert(stored))
+                let stored_allocation = StoredAllocation {
+                    terms,
+                    quantity,
+                    expires_at,
+                    asset_index: asset,
+                    payer_index: payer,
+                    refund_party_index: return_to,
+                    leg_index: leg,
+                };
+                ContractSlot::Allocation(self.allocations.insert(stored_allocation))
             }
         }
     }
@@ -90,19 +102,26 @@ impl Contracts {
     pub(crate) fn remove(&mut self, slot: ContractSlot) {
         match slot {
             ContractSlot::Position(slot) => {
-                if let Some(StoredPosition { asset, owner, .. }) = self.positions.remove(slot) {
+                if let Some(StoredPosition { asset_index: asset, owner_index: owner, .. }) = self.positions.remove(slot)
+                {
                     self.assets.release(asset);
                     self.parties.release(owner);
                 }
             }
             ContractSlot::Grant(slot) => {
-                if let Some(StoredGrant { asset, owner }) = self.grants.remove(slot) {
+                if let Some(StoredGrant { asset_index: asset, owner_index: owner }) = self.grants.remove(slot) {
                     self.assets.release(asset);
                     self.parties.release(owner);
                 }
             }
             ContractSlot::Allocation(slot) => {
-                if let Some(StoredAllocation { asset, payer, return_to, .. }) = self.allocations.remove(slot) {
+                if let Some(StoredAllocation {
+                    asset_index: asset,
+                    payer_index: payer,
+                    refund_party_index: return_to,
+                    ..
+                }) = self.allocations.remove(slot)
+                {
                     self.assets.release(asset);
                     self.parties.release(payer);
                     self.parties.release(return_to);
@@ -120,7 +139,7 @@ impl Contracts {
             (ContractSlot::Grant(slot), Contract::Grant(_)) => self.grants.get(slot).is_some(),
             (ContractSlot::Allocation(slot), Contract::Allocation(allocation)) => {
                 self.allocations.get(slot).is_some_and(|stored| {
-                    (stored.terms, stored.leg, stored.quantity, stored.expires_at)
+                    (stored.terms, stored.leg_index, stored.quantity, stored.expires_at)
                         == (allocation.terms, allocation.leg, allocation.quantity, allocation.expires_at)
                 })
             }
@@ -143,15 +162,15 @@ impl Contracts {
             (ContractSlot::Position(slot), Contract::Position(Position { asset, owner, .. })) => self
                 .positions
                 .get(slot)
-                .is_some_and(|stored| asset_and_party_match(stored.asset, asset, stored.owner, owner)),
+                .is_some_and(|stored| asset_and_party_match(stored.asset_index, asset, stored.owner_index, owner)),
             (ContractSlot::Grant(slot), Contract::Grant(Grant { asset, owner })) => self
                 .grants
                 .get(slot)
-                .is_some_and(|stored| asset_and_party_match(stored.asset, asset, stored.owner, owner)),
+                .is_some_and(|stored| asset_and_party_match(stored.asset_index, asset, stored.owner_index, owner)),
             (ContractSlot::Allocation(slot), Contract::Allocation(Allocation { asset, payer, return_to, .. })) => {
                 self.allocations.get(slot).is_some_and(|stored| {
-                    asset_and_party_match(stored.asset, asset, stored.payer, payer)
-                        && self.parties.get(stored.return_to) == Some(return_to)
+                    asset_and_party_match(stored.asset_index, asset, stored.payer_index, payer)
+                        && self.parties.get(stored.refund_party_index) == Some(return_to)
                 })
             }
             (ContractSlot::Position(_) | ContractSlot::Grant(_) | ContractSlot::Allocation(_), _) => false,
@@ -161,17 +180,24 @@ impl Contracts {
     pub(crate) fn get(&self, slot: ContractSlot) -> Option<Contract> {
         Some(match slot {
             ContractSlot::Position(slot) => {
-                let StoredPosition { asset, owner, quantity } = *self.positions.get(slot)?;
+                let StoredPosition { asset_index: asset, owner_index: owner, quantity } = *self.positions.get(slot)?;
                 let (asset, owner) = (*self.assets.get(asset)?, *self.parties.get(owner)?);
                 Contract::Position(Position { asset, owner, quantity })
             }
             ContractSlot::Grant(slot) => {
-                let StoredGrant { asset, owner } = *self.grants.get(slot)?;
+                let StoredGrant { asset_index: asset, owner_index: owner } = *self.grants.get(slot)?;
                 Contract::Grant(Grant { asset: *self.assets.get(asset)?, owner: *self.parties.get(owner)? })
             }
             ContractSlot::Allocation(slot) => {
-                let StoredAllocation { terms, quantity, expires_at, asset, payer, return_to, leg } =
-                    *self.allocations.get(slot)?;
+                let StoredAllocation {
+                    terms,
+                    quantity,
+                    expires_at,
+                    asset_index: asset,
+                    payer_index: payer,
+                    refund_party_index: return_to,
+                    leg_index: leg,
+                } = *self.allocations.get(slot)?;
                 let (payer, return_to) = (*self.parties.get(payer)?, *self.parties.get(return_to)?);
                 let asset = *self.assets.get(asset)?;
                 Contract::Allocation(Allocation { terms, leg, asset, quantity, payer, return_to, expires_at })
@@ -184,37 +210,37 @@ impl Contracts {
 /// reference-counted, and are removed when no contract refers to them.
 #[derive(Debug, Clone)]
 struct Interner<T> {
-    numbers: IdMap<T, u32>,
+    indexes_by_value: IdMap<T, u32>,
     /// Each interned value, with its reference count.
     values: Slab<(T, u32)>,
 }
 
 impl<T: Copy + Eq + Hash> Interner<T> {
     fn new(seed: u64) -> Self {
-        Self { numbers: IdMap::with_hasher(NameHashing::with_seed(seed)), values: Slab::default() }
+        Self { indexes_by_value: IdMap::with_hasher(NameHashing::with_seed(seed)), values: Slab::default() }
     }
 
     /// Returns the index of `value`, inserting the value if it is new, and increments its reference count.
     fn intern(&mut self, value: &T) -> u32 {
         let values = &mut self.values;
-        let number = *self.numbers.entry(*value).or_insert_with(|| values.insert((*value, 0)));
+        let number = *self.indexes_by_value.entry(*value).or_insert_with(|| values.insert((*value, 0)));
         if let Some((_, references)) = values.get_mut(number) {
             *references = references.saturating_add(1);
         }
         number
     }
 
-    fn release(&mut self, number: u32) {
-        let Some((value, references)) = self.values.get_mut(number) else { return };
+    fn release(&mut self, index: u32) {
+        let Some((value, references)) = self.values.get_mut(index) else { return };
         *references = references.saturating_sub(1);
         if *references == 0 {
-            self.numbers.remove(value);
-            self.values.remove(number);
+            self.indexes_by_value.remove(value);
+            self.values.remove(index);
         }
     }
 
-    fn get(&self, number: u32) -> Option<&T> {
-        self.values.get(number).map(|(value, _)| value)
+    fn get(&self, index: u32) -> Option<&T> {
+        self.values.get(index).map(|(value, _)| value)
     }
 }
 
@@ -277,7 +303,7 @@ mod tests {
         Party::from_bytes([number; 32])
     }
 
-    fn contracts(number: u8) -> [Contract; 3] {
+    fn sample_contracts(number: u8) -> [Contract; 3] {
         let asset = AssetType { issuer: party(number), symbol: "EUR".parse().unwrap() };
         let (owner, payer, return_to) = (party(number), party(number), party(9));
         let quantity = Quantity::new(i128::from(number));
@@ -292,8 +318,8 @@ mod tests {
 
     #[test]
     fn every_contract_round_trips_and_its_removal_frees_its_interned_values() {
-        let mut stored = Contracts::new(1);
-        let all: Vec<Contract> = (1..5).flat_map(contracts).collect();
+        let mut stored = ContractStore::new(1);
+        let all: Vec<Contract> = (1..5).flat_map(sample_contracts).collect();
         for _ in 0..3 {
             let slots: Vec<ContractSlot> = all.iter().map(|contract| stored.insert(contract)).collect();
             assert_eq!(stored.len(), all.len());
@@ -303,7 +329,10 @@ mod tests {
                 assert_eq!(matching, [contract]);
             }
             slots.into_iter().for_each(|slot| stored.remove(slot));
-            assert_eq!((stored.len(), stored.parties.numbers.len(), stored.assets.numbers.len()), (0, 0, 0));
+            assert_eq!(
+                (stored.len(), stored.parties.indexes_by_value.len(), stored.assets.indexes_by_value.len()),
+                (0, 0, 0)
+            );
         }
         assert_eq!((stored.parties.values.slots.len(), stored.assets.values.slots.len()), (5, 4), "slots are reused");
     }

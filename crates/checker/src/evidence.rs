@@ -136,15 +136,15 @@ impl Entry {
     /// Returns the Merkle leaf hash of this entry's outcome record.
     #[must_use]
     pub fn leaf(&self, log_time: LogTime) -> Hash {
-        let mut bytes = Vec::with_capacity(RECORD_BYTES);
+        let mut bytes = Vec::with_capacity(RECORD_BUFFER_BYTES);
         append_canonical_bytes(&mut bytes, &self.record(log_time));
         merkle::leaf_hash(&bytes)
     }
 }
 
 /// The initial buffer capacity for encoding an outcome record, in bytes. Nearly every record fits without reallocation.
-const RECORD_BYTES: usize = 192;
-const TOUCHED_BYTES: usize = 256;
+const RECORD_BUFFER_BYTES: usize = 192;
+const TOUCHED_OUTPUT_BUFFER_BYTES: usize = 256;
 
 /// The unit of evidence: consecutive transactions of one batch, with their reported outcomes and the ledger state
 /// before and after them.
@@ -191,7 +191,7 @@ impl Chunk {
 
     fn hash(&self) -> Hash {
         let transactions: usize = self.entries.iter().map(|entry| entry.received.encoded_bytes()).sum();
-        let outputs = self.touched.len().saturating_mul(TOUCHED_BYTES);
+        let outputs = self.touched.len().saturating_mul(TOUCHED_OUTPUT_BUFFER_BYTES);
         let mut bytes = Vec::with_capacity(transactions.saturating_add(outputs).saturating_mul(5) / 4);
         append_canonical_bytes(&mut bytes, self);
         Hash::from_bytes(tagged_hash(b"seriatim chunk..", &[&bytes]))
@@ -219,18 +219,18 @@ impl Chunk {
 /// An index of the outputs that a chunk consumes, references or creates. Outputs are looked up by origin and content,
 /// which is how transactions identify their inputs.
 #[derive(Debug)]
-pub struct TouchedIndex<'a> {
-    touched: &'a [Touched],
-    by_origin: IdMap<Origin, usize>,
-    /// The indexes of outputs that have the same origin as an output in `by_origin`, but different content. At most one
-    /// output per origin can really exist.
+pub struct TouchedOutputIndex<'a> {
+    outputs: &'a [Touched],
+    indexes_by_origin: IdMap<Origin, usize>,
+    /// The indexes of outputs that have the same origin as an output in `indexes_by_origin`, but different content. At
+    /// most one output per origin can really exist.
     origin_collisions: IdMap<(Origin, &'a Contract), usize>,
     /// The index that follows the most recently found output. The next lookup tries this index first, because outputs
     /// are listed in the order in which transactions use them.
-    next_hint: Cell<usize>,
+    next_index_hint: Cell<usize>,
 }
 
-impl<'a> TouchedIndex<'a> {
+impl<'a> TouchedOutputIndex<'a> {
     /// Builds an index of a chunk's touched outputs.
     ///
     /// # Errors
@@ -239,34 +239,36 @@ impl<'a> TouchedIndex<'a> {
         let mut by_origin = IdMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
         let (mut origin_collisions, mut other_ids) = (IdMap::default(), IdMap::default());
         for (position, output) in touched.iter().enumerate() {
-            let first = *by_origin.entry(output.origin).or_insert(position);
-            if first == position {
+            let first_index = *by_origin.entry(output.origin).or_insert(position);
+            if first_index == position {
                 continue;
             }
-            if touched.get(first).is_some_and(|first| first.id == output.id || first.contract == output.contract)
+            if touched
+                .get(first_index)
+                .is_some_and(|first_index| first_index.id == output.id || first_index.contract == output.contract)
                 || origin_collisions.insert((output.origin, &output.contract), position).is_some()
                 || other_ids.insert((output.origin, output.id), position).is_some()
             {
                 return Err(position);
             }
         }
-        Ok(Self { touched, by_origin, origin_collisions, next_hint: Cell::new(0) })
+        Ok(Self { outputs: touched, indexes_by_origin: by_origin, origin_collisions, next_index_hint: Cell::new(0) })
     }
 
     /// Returns the index of the touched output that has this origin and content, if any.
     #[must_use]
     pub fn find(&self, origin: &Origin, contract: &Contract) -> Option<usize> {
         let is_match = |position: &usize| {
-            let output = self.touched.get(*position);
+            let output = self.outputs.get(*position);
             output.is_some_and(|output| output.origin == *origin && output.contract == *contract)
         };
-        let next = self.next_hint.get();
+        let next = self.next_index_hint.get();
         if is_match(&next) {
-            self.next_hint.set(next.saturating_add(1));
+            self.next_index_hint.set(next.saturating_add(1));
             return Some(next);
         }
-        let first = *self.by_origin.get(origin)?;
-        Some(first).filter(is_match).or_else(|| self.origin_collisions.get(&(*origin, contract)).copied())
+        let first_index = *self.indexes_by_origin.get(origin)?;
+        Some(first_index).filter(is_match).or_else(|| self.origin_collisions.get(&(*origin, contract)).copied())
     }
 }
 

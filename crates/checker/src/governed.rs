@@ -21,8 +21,10 @@ pub(crate) fn check_change(
     change: &ConfigurationChange,
     settings: Option<&GovernedSettings>,
 ) -> Result<(), String> {
-    match (DecodedChange::decode_with_newest_protocol(change).signed(), settings, change) {
-        (Some(signed), ..) => check_binding(chunk, &signed.change, settings).and_then(|()| check_signatures(&signed)),
+    match (DecodedChange::decode_with_newest_protocol(change).into_signed_change(), settings, change) {
+        (Some(signed), ..) => {
+            check_change_is_applicable(chunk, &signed.change, settings).and_then(|()| check_signatures(&signed))
+        }
         (None, None, _) => Ok(()),
         (None, Some(settings), ConfigurationChange::RegisterNode { node, key })
             if settings.voters.get(node) == Some(key) =>
@@ -33,17 +35,22 @@ pub(crate) fn check_change(
     }
 }
 
-fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&GovernedSettings>) -> Result<(), String> {
+fn check_change_is_applicable(
+    chunk: &Chunk,
+    change: &GovernedChange,
+    settings: Option<&GovernedSettings>,
+) -> Result<(), String> {
     let GovernedChange { before, after, .. } = change;
     let continues_settings = settings.map_or(!before.has_governors(), |settings| settings == before);
-    let restored = change.restored.map(|restored| chunk.before.agrees_with(&restored.head));
+    let matches_restore_point =
+        change.restored.map(|matches_restore_point| chunk.before.agrees_with(&matches_restore_point.head));
     let retention_periods = [after.keep_history_ms, after.keep_references_ms];
     let rules = [
         ((change.cluster, change.group) == (chunk.cluster, chunk.group), "it is for another ledger"),
         (change.epoch == chunk.before.epoch, "it is for another epoch"),
         (continues_settings, "it misstates the settings before it"),
         (
-            restored == (before.incarnation != after.incarnation).then_some(true),
+            matches_restore_point == (before.incarnation != after.incarnation).then_some(true),
             "it approves no restore to this place",
         ),
         (after.governors.required > 0 && after.validators.required > 0, "it requires no signatures"),

@@ -36,7 +36,7 @@ fn may_attach_reference(party: &Party, target: ReferenceTarget, intent: &Intent)
     let legs = match (target, intent) {
         (ReferenceTarget::Payment(0), Intent::Command(Command::Transfer { from, .. })) => return from == party,
         (ReferenceTarget::Payment(output), Intent::Movements(movements)) => {
-            return payment_at(movements, output).is_some();
+            return payment_at_output(movements, output).is_some();
         }
         (ReferenceTarget::Terms(0), Intent::Command(Command::Settle { terms })) => &terms.legs,
         (ReferenceTarget::Terms(entry), Intent::Movements(movements)) => {
@@ -51,14 +51,17 @@ fn may_attach_reference(party: &Party, target: ReferenceTarget, intent: &Intent)
 }
 
 /// Returns the receiver, asset and quantity of each payment output that a note labels with a reference.
-pub(crate) fn payments(notes: &[Note], movements: &Movements) -> impl Iterator<Item = (Party, AssetType, Quantity)> {
+pub(crate) fn payments_with_references(
+    notes: &[Note],
+    movements: &Movements,
+) -> impl Iterator<Item = (Party, AssetType, Quantity)> {
     notes.iter().filter_map(|note| match note {
-        Note::Reference { target: ReferenceTarget::Payment(output), .. } => payment_at(movements, *output),
+        Note::Reference { target: ReferenceTarget::Payment(output), .. } => payment_at_output(movements, *output),
         Note::Reference { .. } | Note::Description(_) => None,
     })
 }
 
-fn payment_at(movements: &Movements, output: u16) -> Option<(Party, AssetType, Quantity)> {
+fn payment_at_output(movements: &Movements, output: u16) -> Option<(Party, AssetType, Quantity)> {
     match movements.outputs.get(usize::from(output))? {
         Contract::Position(position) if position.quantity > Quantity::ZERO => {
             Some((position.owner, position.asset, position.quantity))

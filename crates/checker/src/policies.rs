@@ -21,14 +21,14 @@ pub(crate) use authority::is_valid;
 
 /// The maximum advance of the recovery clock (which measures key recovery delays) per batch, in milliseconds. The cap
 /// prevents a jump in log time from skipping a long delay.
-const CLOCK_STEP_MS_MAX: u64 = 3_600_000;
+const RECOVERY_CLOCK_STEP_MS_MAX: u64 = 3_600_000;
 
 /// Every party's signing policy, together with the clock that measures key recovery delays. Parties without a policy
 /// have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReplayedPolicies {
-    clock_ms: u64,
-    states: BTreeMap<Party, EncodedPolicy>,
+    recovery_clock_ms: u64,
+    states_by_party: BTreeMap<Party, EncodedPolicy>,
 }
 
 /// A [`PolicyState`] stored as its canonical bytes, which take much less memory than the decoded sets of keys.
@@ -40,32 +40,32 @@ impl ReplayedPolicies {
     /// measures key recovery delays.
     pub fn new(clock_ms: u64, states: impl IntoIterator<Item = (Party, PolicyState)>) -> Self {
         Self {
-            clock_ms,
-            states: states.into_iter().map(|(party, state)| (party, EncodedPolicy::encode(&state))).collect(),
+            recovery_clock_ms: clock_ms,
+            states_by_party: states.into_iter().map(|(party, state)| (party, EncodedPolicy::encode(&state))).collect(),
         }
     }
 
     /// Returns the reading of the clock that measures key recovery delays, in milliseconds.
     #[must_use]
     pub const fn clock_ms(&self) -> u64 {
-        self.clock_ms
+        self.recovery_clock_ms
     }
 
     /// Returns each party that has a signing policy, with its policy state, sorted by party.
     pub fn states(&self) -> impl Iterator<Item = (Party, PolicyState)> {
-        self.states.iter().map(|(party, encoded)| (*party, encoded.decode()))
+        self.states_by_party.iter().map(|(party, encoded)| (*party, encoded.decode()))
     }
 
     fn get(&self, party: &Party) -> Option<Box<PolicyState>> {
-        self.states.get(party).map(|encoded| Box::new(encoded.decode()))
+        self.states_by_party.get(party).map(|encoded| Box::new(encoded.decode()))
     }
 
     /// Checks that the initial signing policies and clock reading in a chunk's evidence match the replay's current
     /// state.
     pub(crate) fn check_pre_state(&self, evidence: &PolicyEvidence) -> Result<(), Finding> {
         let mismatch = |message: String| Err(Counterexample::new(Invariant::PreState, message).into());
-        if evidence.clock_before_ms != self.clock_ms {
-            let (claimed, actual) = (evidence.clock_before_ms, self.clock_ms);
+        if evidence.clock_before_ms != self.recovery_clock_ms {
+            let (claimed, actual) = (evidence.clock_before_ms, self.recovery_clock_ms);
             return mismatch(format!("the recovery clock is claimed to be at {claimed} ms, but is at {actual} ms"));
         }
         match evidence.parties.iter().find(|(party, touched)| touched.before != self.get(party)) {
@@ -79,9 +79,9 @@ impl ReplayedPolicies {
     /// Applies a chunk's signing policy changes, and advances the clock that measures key recovery delays.
     pub(crate) fn apply(&mut self, chunk: &Chunk) {
         let Some(evidence) = &chunk.policies else { return };
-        self.clock_ms = BatchTime::for_chunk(chunk, evidence.clock_before_ms).clock_ms;
+        self.recovery_clock_ms = BatchTime::for_chunk(chunk, evidence.clock_before_ms).recovery_clock_ms;
         for (party, touched) in &evidence.parties {
-            self.states.extend(touched.written.last().map(|state| (*party, EncodedPolicy::encode(state))));
+            self.states_by_party.extend(touched.written.last().map(|state| (*party, EncodedPolicy::encode(state))));
         }
     }
 }
@@ -91,7 +91,7 @@ impl ReplayedPolicies {
 #[derive(Clone, Copy)]
 struct BatchTime {
     log_time: LogTime,
-    clock_ms: u64,
+    recovery_clock_ms: u64,
 }
 
 impl BatchTime {
@@ -99,44 +99,47 @@ impl BatchTime {
     /// up to a cap. Only the first chunk of a batch advances that clock, because later chunks have the same log time.
     fn for_chunk(chunk: &Chunk, clock_before_ms: u64) -> Self {
         let gap_ms = chunk.log_time.unix_millis().saturating_sub(chunk.before.log_time.unix_millis());
-        Self { log_time: chunk.log_time, clock_ms: clock_before_ms.saturating_add(gap_ms.min(CLOCK_STEP_MS_MAX)) }
+        Self {
+            log_time: chunk.log_time,
+            recovery_clock_ms: clock_before_ms.saturating_add(gap_ms.min(RECOVERY_CLOCK_STEP_MS_MAX)),
+        }
     }
 }
 
 /// Builds the signing policy evidence for the chunks of one batch. Every policy change is assumed to be valid, and is
 /// checked later by the replay.
-pub(crate) struct PolicyCollector<'a> {
-    before: &'a ReplayedPolicies,
+pub(crate) struct PolicyEvidenceBuilder<'a> {
+    policies_before_batch: &'a ReplayedPolicies,
     /// The signing policies that earlier chunks of this batch changed, and the clock for key recovery delays after
     /// those chunks.
-    changed: ReplayedPolicies,
+    changed_policies: ReplayedPolicies,
 }
 
-impl<'a> PolicyCollector<'a> {
+impl<'a> PolicyEvidenceBuilder<'a> {
     pub(crate) fn new(before: &'a ReplayedPolicies) -> Self {
-        Self { before, changed: ReplayedPolicies::new(before.clock_ms, []) }
+        Self { policies_before_batch: before, changed_policies: ReplayedPolicies::new(before.recovery_clock_ms, []) }
     }
 
     pub(crate) fn add_evidence(&mut self, chunk: &mut Chunk) {
-        let clock_before_ms = self.changed.clock_ms;
+        let clock_before_ms = self.changed_policies.recovery_clock_ms;
         let mut parties = BTreeMap::new();
-        let unchanged = |party: &Party| TouchedPolicy {
-            before: self.changed.get(party).or_else(|| self.before.get(party)),
+        let initial_entry = |party: &Party| TouchedPolicy {
+            before: self.changed_policies.get(party).or_else(|| self.policies_before_batch.get(party)),
             written: Vec::new(),
         };
         for entry in &chunk.entries {
             for party in &entry.received.transaction().body.signers {
-                parties.entry(*party).or_insert_with_key(unchanged);
+                parties.entry(*party).or_insert_with_key(initial_entry);
             }
             if let Some(signed) = entry.received.policy_change() {
-                let touched = parties.entry(signed.change.party).or_insert_with_key(unchanged);
+                let party_entry = parties.entry(signed.change.party).or_insert_with_key(initial_entry);
                 let time = BatchTime::for_chunk(chunk, clock_before_ms);
-                let next = authority::next_state(touched.after(), &signed.change, entry.sequence, time);
-                touched.written.extend(next);
+                let next = authority::next_state(party_entry.after(), &signed.change, entry.sequence, time);
+                party_entry.written.extend(next);
             }
         }
         chunk.policies = Some(PolicyEvidence { clock_before_ms, parties });
-        self.changed.apply(chunk);
+        self.changed_policies.apply(chunk);
     }
 }
 
@@ -145,17 +148,20 @@ impl<'a> PolicyCollector<'a> {
 pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
     let Some(evidence) = &chunk.policies else {
         return match chunk.entries.iter().find(|entry| entry.received.uses_policies()) {
-            Some(entry) => Err(refute(entry, Counterexample::unauthorized("signing policies are not active yet"))),
+            Some(entry) => Err(refutation_for_transaction(
+                entry,
+                Counterexample::unauthorized("signing policies are not active yet"),
+            )),
             None => Ok(()),
         };
     };
     let time = BatchTime::for_chunk(chunk, evidence.clock_before_ms);
-    let mut checker = PolicyChecker { evidence, time, checked_changes: BTreeMap::new() };
+    let mut checker = PolicyChecker { evidence, time, checked_change_counts: BTreeMap::new() };
     for entry in &chunk.entries {
         checker
             .check_signers(entry)
             .and_then(|()| checker.check_change(entry))
-            .map_err(|counterexample| refute(entry, counterexample))?;
+            .map_err(|counterexample| refutation_for_transaction(entry, counterexample))?;
     }
     match evidence.parties.iter().find(|(party, touched)| touched.written.len() != checker.checked_change_count(party))
     {
@@ -168,15 +174,15 @@ struct PolicyChecker<'a> {
     evidence: &'a PolicyEvidence,
     time: BatchTime,
     /// For each party, the number of its policy changes in the chunk that have been checked so far.
-    checked_changes: BTreeMap<Party, usize>,
+    checked_change_counts: BTreeMap<Party, usize>,
 }
 
 impl<'a> PolicyChecker<'a> {
     fn checked_change_count(&self, party: &Party) -> usize {
-        self.checked_changes.get(party).copied().unwrap_or_default()
+        self.checked_change_counts.get(party).copied().unwrap_or_default()
     }
 
-    fn current(&self, party: &Party) -> Result<Option<&'a PolicyState>, Counterexample> {
+    fn current_policy(&self, party: &Party) -> Result<Option<&'a PolicyState>, Counterexample> {
         let touched = self.evidence.parties.get(party).ok_or_else(|| {
             Counterexample::new(Invariant::Completeness, format!("the evidence omits the signing policy of {party}"))
         })?;
@@ -191,7 +197,7 @@ impl<'a> PolicyChecker<'a> {
         for (party, authorization) in
             entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
         {
-            authority::check_signer(self.current(party)?, &authorization)
+            authority::check_signer(self.current_policy(party)?, &authorization)
                 .map_err(|reason| Counterexample::unauthorized(&format!("for signer {party}, {reason}")))?;
         }
         Ok(())
@@ -203,14 +209,14 @@ impl<'a> PolicyChecker<'a> {
             return Err(Counterexample::new(Invariant::Outcome, "a policy change must commit or have no log position"));
         }
         let party = &signed.change.party;
-        let (current, index) = (self.current(party)?, self.checked_change_count(party));
+        let (current, index) = (self.current_policy(party)?, self.checked_change_count(party));
         authority::check_change(current, signed, self.time)
             .map_err(|reason| Counterexample::unauthorized(&format!("in the policy change of {party}, {reason}")))?;
-        let claimed = self.evidence.parties.get(party).and_then(|touched| touched.written.get(index));
-        if authority::next_state(current, &signed.change, entry.sequence, self.time).as_ref() != claimed {
+        let reported_state = self.evidence.parties.get(party).and_then(|touched| touched.written.get(index));
+        if authority::next_state(current, &signed.change, entry.sequence, self.time).as_ref() != reported_state {
             return Err(post_state_mismatch(party));
         }
-        self.checked_changes.insert(*party, index.saturating_add(1));
+        self.checked_change_counts.insert(*party, index.saturating_add(1));
         Ok(())
     }
 }
@@ -219,7 +225,7 @@ fn post_state_mismatch(party: &Party) -> Counterexample {
     Counterexample::new(Invariant::PostState, format!("the claimed policy of {party} does not follow from its changes"))
 }
 
-fn refute(entry: &Entry, counterexample: Counterexample) -> Finding {
+fn refutation_for_transaction(entry: &Entry, counterexample: Counterexample) -> Finding {
     counterexample.naming(entry.id(), Some(entry.sequence)).into()
 }
 

@@ -8,24 +8,31 @@ use crate::rules::{self, RuleContext};
 
 /// Results that can be computed from a transaction without any ledger state. The replay computes any that are missing.
 #[derive(Debug, Clone)]
-pub(crate) struct Precomputed {
+pub(crate) struct PrecomputedResults {
     /// The ids of the outputs that the transaction creates explicitly.
-    pub(crate) created_ids: Vec<OutputId>,
+    pub(crate) created_output_ids: Vec<OutputId>,
     /// Whether the transaction is known to pass all stateless rules except those in [`rules::validate_context`].
     pub(crate) passes_stateless_rules: bool,
 }
 
-impl Precomputed {
+impl PrecomputedResults {
     pub(crate) fn from_transaction(received: &ReceivedTransaction) -> Self {
         let body = &received.transaction().body;
         let outputs = match &body.intent {
             Intent::Movements(movements) => movements.outputs.as_slice(),
             Intent::Command(_) => &[],
         };
-        let created =
-            commands::with_origins(received.id(), outputs).map(|(origin, contract)| origin.output_id(contract));
-        let context =
-            RuleContext { cluster: body.cluster, group: body.group, limits: &Limits::V1, log_time: body.valid_until };
-        Self { created_ids: created.collect(), passes_stateless_rules: rules::validate(received, &context).is_ok() }
+        let output_ids =
+            commands::outputs_with_origins(received.id(), outputs).map(|(origin, contract)| origin.output_id(contract));
+        let context = RuleContext {
+            cluster: body.cluster,
+            raft_group: body.group,
+            limits: &Limits::V1,
+            log_time: body.valid_until,
+        };
+        Self {
+            created_output_ids: output_ids.collect(),
+            passes_stateless_rules: rules::validate(received, &context).is_ok(),
+        }
     }
 }

@@ -14,11 +14,11 @@ pub struct StampedTransaction {
     /// The transaction's id.
     pub id: TransactionId,
     /// The transaction's log position.
-    pub sequence: Sequence,
+    pub log_position: Sequence,
     /// The number of transactions that the gateway had applied when this transaction arrived.
-    pub invoked: Sequence,
+    pub invocation_stamp: Sequence,
     /// The number of transactions that the gateway had applied when it responded, if known.
-    pub responded: Option<Sequence>,
+    pub response_stamp: Option<Sequence>,
 }
 
 /// Checks that the log order of `transactions` is consistent with the real-time order given by their stamps. `before`
@@ -27,7 +27,7 @@ pub struct StampedTransaction {
 /// # Errors
 /// Reports the first transaction that violates real-time order. A transaction must be sequenced between its invocation
 /// and its response. Its response must also not precede the invocation of any transaction that is earlier in the log.
-pub fn scan(
+pub fn check_real_time_order(
     before: Sequence,
     transactions: impl Iterator<Item = StampedTransaction>,
 ) -> Result<Sequence, Box<Counterexample>> {
@@ -35,9 +35,10 @@ pub fn scan(
     let mut latest_invoked_transaction: Option<StampedTransaction> = None;
     for stamped in transactions {
         let violation = |message: String| {
-            Box::new(Counterexample::new(Invariant::RealTime, message).naming(stamped.id, Some(stamped.sequence)))
+            Box::new(Counterexample::new(Invariant::RealTime, message).naming(stamped.id, Some(stamped.log_position)))
         };
-        let StampedTransaction { sequence, invoked, responded, .. } = stamped;
+        let StampedTransaction { log_position: sequence, invocation_stamp: invoked, response_stamp: responded, .. } =
+            stamped;
         if let Some(responded) = responded.filter(|responded| *responded < latest) {
             let message = format!(
                 "answered when {responded} transactions were applied, and ordered behind one that was invoked later, \
@@ -45,7 +46,7 @@ pub fn scan(
             );
             let counterexample = *violation(message);
             return Err(Box::new(match latest_invoked_transaction {
-                Some(other) => counterexample.naming(other.id, Some(other.sequence)),
+                Some(other) => counterexample.naming(other.id, Some(other.log_position)),
                 None => counterexample,
             }));
         }
@@ -70,38 +71,40 @@ pub fn scan(
 mod tests {
     use super::*;
 
-    fn stamped(sequence: u64, invoked: u64, responded: Option<u64>) -> StampedTransaction {
+    fn stamped_transaction(sequence: u64, invoked: u64, responded: Option<u64>) -> StampedTransaction {
         StampedTransaction {
             id: TransactionId::from_bytes([u8::try_from(sequence).expect("small"); 32]),
-            sequence: Sequence::new(sequence),
-            invoked: Sequence::new(invoked),
-            responded: responded.map(Sequence::new),
+            log_position: Sequence::new(sequence),
+            invocation_stamp: Sequence::new(invoked),
+            response_stamp: responded.map(Sequence::new),
         }
     }
 
-    fn run(before: u64, transactions: &[(u64, u64, Option<u64>)]) -> Result<u64, Vec<u64>> {
-        let stamps = transactions.iter().map(|(sequence, invoked, responded)| stamped(*sequence, *invoked, *responded));
+    fn check_stamps(before: u64, transactions: &[(u64, u64, Option<u64>)]) -> Result<u64, Vec<u64>> {
+        let stamps = transactions
+            .iter()
+            .map(|(sequence, invoked, responded)| stamped_transaction(*sequence, *invoked, *responded));
         let named = |counterexample: Box<Counterexample>| {
             let sequences = counterexample.transactions.iter().filter_map(|named| named.sequence);
             sequences.map(Sequence::get).collect()
         };
-        scan(Sequence::new(before), stamps).map(Sequence::get).map_err(named)
+        check_real_time_order(Sequence::new(before), stamps).map(Sequence::get).map_err(named)
     }
 
     #[test]
-    fn a_scan_returns_the_latest_invocation() {
-        assert_eq!(run(2, &[(5, 4, Some(7)), (6, 3, None)]), Ok(4));
-        assert_eq!(run(5, &[(5, 4, Some(7))]), Ok(5));
+    fn the_real_time_check_returns_the_highest_invocation_stamp() {
+        assert_eq!(check_stamps(2, &[(5, 4, Some(7)), (6, 3, None)]), Ok(4));
+        assert_eq!(check_stamps(5, &[(5, 4, Some(7))]), Ok(5));
     }
 
     #[test]
     fn a_real_time_violation_reports_both_transactions() {
-        assert_eq!(run(0, &[(9, 8, None), (10, 1, Some(7))]), Err(vec![10, 9]));
+        assert_eq!(check_stamps(0, &[(9, 8, None), (10, 1, Some(7))]), Err(vec![10, 9]));
     }
 
     #[test]
     fn a_transaction_must_be_sequenced_between_its_invocation_and_its_response() {
-        assert_eq!(run(0, &[(4, 5, None)]), Err(vec![4]));
-        assert_eq!(run(0, &[(4, 1, Some(4))]), Err(vec![4]));
+        assert_eq!(check_stamps(0, &[(4, 5, None)]), Err(vec![4]));
+        assert_eq!(check_stamps(0, &[(4, 1, Some(4))]), Err(vec![4]));
     }
 }

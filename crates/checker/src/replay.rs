@@ -47,26 +47,26 @@ pub struct Accepted {
 #[derive(Debug, Clone)]
 pub struct Replay {
     cluster: ClusterId,
-    group: u16,
+    raft_group: u16,
     frontier: Frontier,
-    log: merkle::MerkleFrontier,
+    merkle_log: merkle::MerkleFrontier,
     state: ReplayState,
     retention: ReplayedHistory,
-    batch: OpenBatch,
+    current_batch: BatchInProgress,
 }
 
 /// Bookkeeping for the batch that is being replayed.
 #[derive(Debug, Clone, Copy)]
-struct OpenBatch {
+struct BatchInProgress {
     /// The batch's first log position.
-    first_position: Sequence,
+    first_log_position: Sequence,
     /// The latest expiry time (`valid_until`) of the batch's transactions so far.
-    expired_by: LogTime,
+    latest_expiry: LogTime,
 }
 
-impl OpenBatch {
+impl BatchInProgress {
     const fn starting_at(first_position: Sequence) -> Self {
-        Self { first_position, expired_by: LogTime::ZERO }
+        Self { first_log_position: first_position, latest_expiry: LogTime::ZERO }
     }
 }
 
@@ -80,9 +80,12 @@ impl Replay {
         let frontier = Frontier::genesis();
         let mut state = ReplayState::new(HistoryCoverage::Complete, seed);
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
-        let (log, retention, batch) =
-            (merkle::MerkleFrontier::new(), ReplayedHistory::default(), OpenBatch::starting_at(frontier.next));
-        Self { cluster, group, frontier, log, state, retention, batch }
+        let (log, retention, batch) = (
+            merkle::MerkleFrontier::new(),
+            ReplayedHistory::default(),
+            BatchInProgress::starting_at(frontier.next),
+        );
+        Self { cluster, raft_group: group, frontier, merkle_log: log, state, retention, current_batch: batch }
     }
 
     /// Starts a replay from a snapshot. The caller must have authenticated the snapshot, for example against signed
@@ -103,8 +106,8 @@ impl Replay {
         let mut state = ReplayState::from_snapshot(snapshot, seed)?;
         let frontier = snapshot.frontier;
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
-        let (retention, batch) = (snapshot.kept.clone(), OpenBatch::starting_at(frontier.next));
-        Ok(Self { cluster, group, frontier, log, state, retention, batch })
+        let (retention, batch) = (snapshot.kept.clone(), BatchInProgress::starting_at(frontier.next));
+        Ok(Self { cluster, raft_group: group, frontier, merkle_log: log, state, retention, current_batch: batch })
     }
 
     /// Starts a replay from the initial state listed in `chunk`, without verifying that state. The replay's results are
@@ -113,12 +116,12 @@ impl Replay {
     pub fn claimed(chunk: &Chunk) -> Self {
         Self {
             cluster: chunk.cluster,
-            group: chunk.group,
+            raft_group: chunk.group,
             frontier: chunk.before,
-            log: chunk.log.clone(),
-            state: ReplayState::claimed_by(chunk),
+            merkle_log: chunk.log.clone(),
+            state: ReplayState::assumed_from_chunk(chunk),
             retention: ReplayedHistory::default(),
-            batch: OpenBatch::starting_at(chunk.before.next),
+            current_batch: BatchInProgress::starting_at(chunk.before.next),
         }
     }
 
@@ -133,9 +136,9 @@ impl Replay {
     pub(crate) fn attach_archive(mut self, archive: Arc<dyn Archive>, recent_rows: usize, has_facts: bool) -> Self {
         self.state.archive = Some(ArchiveHandle {
             archive,
-            recent_rows,
-            resident_rows: 0,
-            move_count: has_facts.into(),
+            archive_threshold_rows: recent_rows,
+            resident_row_count: 0,
+            flush_count: has_facts.into(),
             fault: OnceLock::new(),
         });
         self
@@ -144,20 +147,20 @@ impl Replay {
     /// Returns the replay's on-disk store of older history, or `None` if no history has been moved there.
     #[must_use]
     pub fn archive(&self) -> Option<&dyn Archive> {
-        self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| &*link.archive)
+        self.state.archive.as_ref().filter(|link| link.flush_count > 0).map(|link| &*link.archive)
     }
 
     /// Returns a shared handle to the archive, if it holds any history, so that other threads can
     /// [prefetch](Archive::prefetch) from it.
     #[must_use]
     pub fn shared_archive(&self) -> Option<Arc<dyn Archive>> {
-        self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| Arc::clone(&link.archive))
+        self.state.archive.as_ref().filter(|link| link.flush_count > 0).map(|link| Arc::clone(&link.archive))
     }
 
     /// Returns the number of times that the replay has flushed history from memory to its archive.
     #[must_use]
     pub fn archive_moves(&self) -> u64 {
-        self.state.archive.as_ref().map_or(0, |link| link.move_count)
+        self.state.archive.as_ref().map_or(0, |link| link.flush_count)
     }
 
     /// Returns the archive's error message, if the archive has failed. The replay then accepts no more chunks, which
@@ -181,25 +184,25 @@ impl Replay {
     /// outcomes.
     #[must_use]
     pub const fn log(&self) -> &merkle::MerkleFrontier {
-        &self.log
+        &self.merkle_log
     }
 
     /// Returns the cluster id and the Raft group number of the ledger that is being replayed.
     #[must_use]
     pub const fn identity(&self) -> (ClusterId, u16) {
-        (self.cluster, self.group)
+        (self.cluster, self.raft_group)
     }
 
     /// Returns a snapshot from which [`Self::from_snapshot`] can resume. Returns `None` in the middle of a batch, or if
     /// part of the history is archived. To save a replay with archived history, use [`crate::checkpoint::write`].
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
-        if self.archive().is_some() { None } else { self.snapshot_of_memory() }
+        if self.archive().is_some() { None } else { self.in_memory_snapshot() }
     }
 
-    pub(crate) fn snapshot_of_memory(&self) -> Option<Snapshot> {
+    pub(crate) fn in_memory_snapshot(&self) -> Option<Snapshot> {
         let is_between_batches = self.frontier.standing == Standing::BetweenBatches;
-        is_between_batches.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.retention.clone()))
+        is_between_batches.then(|| self.state.snapshot(self.frontier, self.merkle_log.clone(), self.retention.clone()))
     }
 
     /// Returns the first batch that the ledger had not pruned as of the last replayed batch.
@@ -218,7 +221,7 @@ impl Replay {
     /// retains all history.
     #[must_use]
     pub const fn keep_history_ms(&self) -> Option<u64> {
-        self.retention.keep_history_ms()
+        self.retention.history_retention_ms()
     }
 
     /// Returns the settings that the governors signed most recently, or `None` if the ledger has no governors.
@@ -242,7 +245,7 @@ impl Replay {
     /// Returns the number of unspent outputs and the number of transactions in memory.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        self.state.counts()
+        self.state.utxo_and_transaction_counts()
     }
 
     pub(crate) const fn state(&self) -> &ReplayState {
@@ -255,7 +258,7 @@ impl Replay {
     /// # Errors
     /// Returns the first part of the evidence that is wrong or cannot be checked. The replay is left unchanged.
     pub fn accept(&mut self, chunk: &Chunk) -> Result<Accepted, Finding> {
-        self.accept_with(chunk, None).or_else(|finding| self.check_archive().and(Err(finding)))
+        self.check_and_apply_chunk(chunk, None).or_else(|finding| self.check_archive().and(Err(finding)))
     }
 
     /// Checks and applies a chunk that this process built. Equivalent to [`Self::accept`], but faster, because the
@@ -264,40 +267,42 @@ impl Replay {
     /// # Errors
     /// Fails for the same reasons as [`Self::accept`].
     pub fn accept_collected(&mut self, collected: &Collected) -> Result<Accepted, Finding> {
-        self.accept_with(collected.chunk(), Some(collected)).or_else(|finding| self.check_archive().and(Err(finding)))
+        self.check_and_apply_chunk(collected.chunk(), Some(collected))
+            .or_else(|finding| self.check_archive().and(Err(finding)))
     }
 
-    fn accept_with(&mut self, chunk: &Chunk, collected: Option<&Collected>) -> Result<Accepted, Finding> {
-        let log_after = collected.map(|collected| &collected.log_after);
+    fn check_and_apply_chunk(&mut self, chunk: &Chunk, collected: Option<&Collected>) -> Result<Accepted, Finding> {
+        let log_after = collected.map(|collected| &collected.merkle_log_after);
         self.check_continuity(chunk)?;
-        let positions = self.check_order(chunk)?;
-        let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
+        let positions = self.check_log_positions(chunk)?;
+        let real_time =
+            realtime::check_real_time_order(self.frontier.real_time, chunk.entries.iter().map(to_stamped_transaction));
         let real_time = real_time.map_err(Finding::Refuted)?;
-        self.check_admission(chunk, collected.is_some_and(|collected| collected.passes_stateless_rules))?;
+        self.check_transactions_admissible(chunk, collected.is_some_and(|collected| collected.passes_stateless_rules))?;
         self.check_policies(chunk)?;
-        let located = self.state.locate(&chunk.touched);
-        self.check_prior_states(chunk, &located, &positions, log_after.is_some())?;
+        let located_outputs = self.state.locate_outputs(&chunk.touched);
+        self.check_prior_states(chunk, &located_outputs, &positions, log_after.is_some())?;
         if chunk.entries.iter().any(executor::is_command) {
-            self.state.collect_holdings();
+            self.state.ensure_position_index();
         }
         let (unspent, settled) = ChunkExecutor::new(chunk, &self.state)?.run()?;
         let log = log_after.cloned().unwrap_or_else(|| {
-            let mut log = self.log.clone();
+            let mut log = self.merkle_log.clone();
             chunk.entries.iter().for_each(|entry| log.append(entry.leaf(chunk.log_time)));
             log
         });
-        let after = self.frontier_after(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
+        let after = self.check_final_frontier(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
         // Signatures are verified last, because they cost more than all other checks together.
         if !collected.is_some_and(|collected| collected.skip_signature_check) {
             let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
             signatures::check(transactions).map_err(Finding::Refuted)?;
         }
         self.check_archive()?;
-        self.advance_past(chunk, &located, &settled, (log, after));
-        Ok(Accepted { after, conditional: self.state.history() == HistoryCoverage::Claimed })
+        self.apply_checked_chunk(chunk, &located_outputs, &settled, (log, after));
+        Ok(Accepted { after, conditional: self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence })
     }
 
-    fn advance_past(
+    fn apply_checked_chunk(
         &mut self,
         chunk: &Chunk,
         located: &[LocatedOutput],
@@ -305,17 +310,17 @@ impl Replay {
         (log, after): (merkle::MerkleFrontier, Frontier),
     ) {
         if self.frontier.standing == Standing::BetweenBatches {
-            self.batch = OpenBatch::starting_at(self.frontier.next);
+            self.current_batch = BatchInProgress::starting_at(self.frontier.next);
             self.state.begin_batch(self.frontier.next);
         }
         self.state.apply_chunk(chunk, located, settled);
         let valid_until = chunk.entries.iter().map(|entry| entry.received.transaction().body.valid_until);
-        self.batch.expired_by = valid_until.fold(self.batch.expired_by, LogTime::max);
+        self.current_batch.latest_expiry = valid_until.fold(self.current_batch.latest_expiry, LogTime::max);
         if after.batch != self.frontier.batch {
             self.state.record_root(after.next, after.log_root, after.batch);
-            let OpenBatch { first_position, expired_by } = self.batch;
+            let BatchInProgress { first_log_position: first_position, latest_expiry: expired_by } = self.current_batch;
             let protocol = self.state.protocol();
-            self.retention.advance(
+            self.retention.advance_past_batch(
                 protocol,
                 (after.batch, first_position, after.log_time),
                 expired_by,
@@ -331,14 +336,14 @@ impl Replay {
             self.state.begin_batch(after.next);
             self.state.archive_if_due();
         }
-        self.log = log;
+        self.merkle_log = log;
         self.frontier = after;
     }
 
     /// Checks that the chunk is from this ledger and begins at the replay's frontier.
     fn check_continuity(&self, chunk: &Chunk) -> Result<(), Finding> {
         let violation = |message: String| Err(Finding::from(Counterexample::new(Invariant::Composition, message)));
-        if (chunk.cluster, chunk.group) != (self.cluster, self.group) {
+        if (chunk.cluster, chunk.group) != (self.cluster, self.raft_group) {
             return violation(format!("the evidence is of ledger {} and not of {}", chunk.cluster, self.cluster));
         }
         if chunk.before != self.frontier {
@@ -359,13 +364,13 @@ impl Replay {
         if !time_fits {
             return violation(format!("log time {} cannot follow {}", chunk.log_time, self.frontier.log_time));
         }
-        let edge_fits = chunk.log == self.log
-            && self.log.root() == self.frontier.log_root
-            && self.log.size() == self.frontier.next.get();
+        let edge_fits = chunk.log == self.merkle_log
+            && self.merkle_log.root() == self.frontier.log_root
+            && self.merkle_log.size() == self.frontier.next.get();
         if !edge_fits {
             return violation("the log's right edge is not the one behind the last chunk".to_owned());
         }
-        let free_leaves = merkle::LEAVES_MAX.checked_sub(self.log.size());
+        let free_leaves = merkle::LEAVES_MAX.checked_sub(self.merkle_log.size());
         if free_leaves
             .is_none_or(|free_leaves| u64::try_from(chunk.entries.len()).is_ok_and(|entries| entries > free_leaves))
         {
@@ -376,9 +381,9 @@ impl Replay {
 
     /// Checks that log positions have no gaps and that no transaction is sequenced twice. Returns each transaction's
     /// log position.
-    fn check_order(&self, chunk: &Chunk) -> Result<IdMap<TransactionId, Sequence>, Finding> {
+    fn check_log_positions(&self, chunk: &Chunk) -> Result<IdMap<TransactionId, Sequence>, Finding> {
         let mut expected = self.frontier.next;
-        let mut seen: IdMap<TransactionId, Sequence> =
+        let mut positions_by_id: IdMap<TransactionId, Sequence> =
             IdMap::with_capacity_and_hasher(chunk.entries.len(), NameHashing::default());
         for entry in &chunk.entries {
             let violation = |message: String| {
@@ -387,20 +392,21 @@ impl Replay {
             if entry.sequence != expected {
                 return Err(violation(format!("place {} is claimed where {expected} is next", entry.sequence)).into());
             }
-            let earlier = self.state.sequence_of(&entry.id()).or(seen.insert(entry.id(), entry.sequence));
-            if let Some(earlier) = earlier {
-                let message = format!("the transaction has place {earlier} already");
-                return Err(violation(message).naming(entry.id(), Some(earlier)).into());
+            let earlier_position =
+                self.state.log_position_of(&entry.id()).or(positions_by_id.insert(entry.id(), entry.sequence));
+            if let Some(earlier_position) = earlier_position {
+                let message = format!("the transaction has place {earlier_position} already");
+                return Err(violation(message).naming(entry.id(), Some(earlier_position)).into());
             }
             expected = expected.plus(1);
         }
-        Ok(seen)
+        Ok(positions_by_id)
     }
 
-    fn check_admission(&self, chunk: &Chunk, passes_stateless_rules: bool) -> Result<(), Finding> {
+    fn check_transactions_admissible(&self, chunk: &Chunk, passes_stateless_rules: bool) -> Result<(), Finding> {
         let validate = if passes_stateless_rules { rules::validate_context } else { rules::validate };
-        let (cluster, group, log_time) = (self.cluster, self.group, chunk.log_time);
-        let context = rules::RuleContext { cluster, group, limits: &self.retention.limits(), log_time };
+        let (cluster, group, log_time) = (self.cluster, self.raft_group, chunk.log_time);
+        let context = rules::RuleContext { cluster, raft_group: group, limits: &self.retention.limits(), log_time };
         for entry in &chunk.entries {
             if self.retention.may_have_forgotten(entry.received.transaction().body.valid_until) {
                 let message = "the transaction has a place in the order, and may have had one that was forgotten";
@@ -422,7 +428,7 @@ impl Replay {
 
     fn check_policies(&self, chunk: &Chunk) -> Result<(), Finding> {
         match (self.policies(), &chunk.policies) {
-            _ if self.state.history() == HistoryCoverage::Claimed => {}
+            _ if self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence => {}
             (Some(known), Some(claimed)) => known.check_pre_state(claimed)?,
             (None, None) => {}
             (Some(_), None) | (None, Some(_)) => {
@@ -447,27 +453,33 @@ impl Replay {
                 let counterexample = Counterexample::new(invariant, message).about(output.id);
                 with_involved_transactions(counterexample, chunk, output)
             };
-            let known = match (self.state.history(), self.state.output_status(output, located, ids_are_trusted)) {
-                (_, OutputStatus::WrongId) => {
-                    let message = "an output is listed under a name that is not its own".to_owned();
-                    return Err(violation(Invariant::Completeness, message).into());
-                }
-                (HistoryCoverage::Claimed, _) => continue,
-                // The output must be absent before the chunk, because the transaction that creates it is in this chunk.
-                (_, OutputStatus::Unknown | OutputStatus::Fate(Fate::Absent))
-                    if positions.contains_key(&output.origin.transaction) =>
-                {
-                    Fate::Absent
-                }
-                (_, OutputStatus::Fate(Fate::Absent)) => self.state.archived_fate(&output.origin, output.id),
-                (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Unknown) => {
-                    let message = format!("output {} may have existed before the snapshot", output.id);
-                    return Err(Finding::Inconclusive(message));
-                }
-                (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Fate(known)) => known,
-            };
-            if known != output.before {
-                let message = format!("before the chunk the output is claimed {:?}, and is {known:?}", output.before);
+            let known_state =
+                match (self.state.history_coverage(), self.state.output_status(output, located, ids_are_trusted)) {
+                    (_, OutputStatus::WrongId) => {
+                        let message = "an output is listed under a name that is not its own".to_owned();
+                        return Err(violation(Invariant::Completeness, message).into());
+                    }
+                    (HistoryCoverage::AssumedFromEvidence, _) => continue,
+                    // The output must be absent before the chunk, because the transaction that creates it is in this chunk.
+                    (_, OutputStatus::Unknown | OutputStatus::Known(Fate::Absent))
+                        if positions.contains_key(&output.origin.transaction) =>
+                    {
+                        Fate::Absent
+                    }
+                    (_, OutputStatus::Known(Fate::Absent)) => {
+                        self.state.archived_output_state(&output.origin, output.id)
+                    }
+                    (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Unknown) => {
+                        let message = format!("output {} may have existed before the snapshot", output.id);
+                        return Err(Finding::Inconclusive(message));
+                    }
+                    (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Known(known_state)) => {
+                        known_state
+                    }
+                };
+            if known_state != output.before {
+                let message =
+                    format!("before the chunk the output is claimed {:?}, and is {known_state:?}", output.before);
                 return Err(violation(Invariant::PreState, message).into());
             }
         }
@@ -476,7 +488,7 @@ impl Replay {
 
     fn check_observed_root(&self, entry: &Entry) -> Result<(), Finding> {
         let Some(seen) = entry.received.transaction().body.seen_head else { return Ok(()) };
-        if self.state.history() == HistoryCoverage::Claimed {
+        if self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence {
             return Ok(());
         }
         let Ok(root) = self.state.root_at(seen.size) else {
@@ -486,18 +498,18 @@ impl Replay {
         if root == entry.observed_root {
             return Ok(());
         }
-        let reported = |root: Option<Hash>| root.map_or_else(|| "none".to_owned(), |root| root.to_string());
+        let format_root = |root: Option<Hash>| root.map_or_else(|| "none".to_owned(), |root| root.to_string());
         let message = format!(
             "the log root at size {} is claimed {}, and is {}",
             seen.size,
-            reported(entry.observed_root),
-            reported(root)
+            format_root(entry.observed_root),
+            format_root(root)
         );
         let counterexample = Counterexample::new(Invariant::Observation, message);
         Err(counterexample.naming(entry.id(), Some(entry.sequence)).into())
     }
 
-    fn frontier_after(
+    fn check_final_frontier(
         &self,
         chunk: &Chunk,
         log: &merkle::MerkleFrontier,
@@ -520,7 +532,7 @@ impl Replay {
             return violation(format!("the frontier after the chunk is claimed {:?}, and is {after:?}", chunk.after));
         }
         match &chunk.head {
-            Some(head) if (head.cluster, head.group) != (self.cluster, self.group) || !after.agrees_with(head) => {
+            Some(head) if (head.cluster, head.group) != (self.cluster, self.raft_group) || !after.agrees_with(head) => {
                 violation(format!("the batch's head is claimed {head:?}; the outcomes lead to {after:?}"))
             }
             Some(_) | None => Ok(after),
@@ -546,7 +558,7 @@ impl Replay {
             }
             Some(change)
                 if DecodedChange::decode_with_newest_protocol(change)
-                    .setting()
+                    .into_setting()
                     .is_some_and(|setting| !self.allows_setting(setting)) =>
             {
                 violation(
@@ -555,7 +567,7 @@ impl Replay {
                 )
             }
             Some(change) if head.epoch.checked_sub(1) == Some(current) => {
-                self.check_authority(chunk, change).map(|()| head.epoch)
+                self.check_governor_approval(chunk, change).map(|()| head.epoch)
             }
             Some(_) => {
                 violation(format!("a change of the configuration of epoch {current} led to epoch {}", head.epoch))
@@ -563,15 +575,20 @@ impl Replay {
         }
     }
 
-    fn check_authority(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
+    fn check_governor_approval(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
         // Skip the check if the protocol predates governors, or if the replay started from a chunk's unverified initial
         // state and therefore does not know the governors.
-        if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == HistoryCoverage::Claimed {
+        if self.state.protocol() < Protocol::GOVERNORS
+            || self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence
+        {
             return Ok(());
         }
-        let checked = governed::check_change(chunk, change, self.retention.governed());
-        checked.map_err(|reason| Counterexample::new(Invariant::Admission, reason))?;
-        match DecodedChange::decode_with_newest_protocol(change).signed().map(|signed| signed.change.after.protocol) {
+        let check_result = governed::check_change(chunk, change, self.retention.governed());
+        check_result.map_err(|reason| Counterexample::new(Invariant::Admission, reason))?;
+        match DecodedChange::decode_with_newest_protocol(change)
+            .into_signed_change()
+            .map(|signed| signed.change.after.protocol)
+        {
             Some(raised) if raised > Protocol::NEWEST => {
                 Err(Finding::Inconclusive(format!("the governors activate protocol {raised}: start a newer program")))
             }
@@ -582,13 +599,19 @@ impl Replay {
     fn allows_setting(&self, setting: Setting) -> bool {
         let is_too_short = matches!(setting, Setting::KeepReferences(Some(keep_ms)) if keep_ms < KEEP_HISTORY_MS_MIN);
         !is_too_short
-            && (self.state.protocol() >= setting.protocol() || self.state.history() == HistoryCoverage::Claimed)
+            && (self.state.protocol() >= setting.protocol()
+                || self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence)
     }
 }
 
-fn stamped(entry: &Entry) -> StampedTransaction {
+fn to_stamped_transaction(entry: &Entry) -> StampedTransaction {
     let Entry { sequence, invoked, responded, .. } = entry;
-    StampedTransaction { id: entry.id(), sequence: *sequence, invoked: *invoked, responded: *responded }
+    StampedTransaction {
+        id: entry.id(),
+        log_position: *sequence,
+        invocation_stamp: *invoked,
+        response_stamp: *responded,
+    }
 }
 
 /// Adds to the counterexample every transaction of the chunk that touches `output`.
@@ -597,6 +620,7 @@ fn with_involved_transactions(
     chunk: &Chunk,
     output: &crate::evidence::Touched,
 ) -> Counterexample {
-    let involved = chunk.entries.iter().filter(|entry| executor::touches(entry, output));
-    involved.fold(counterexample, |counterexample, entry| counterexample.naming(entry.id(), Some(entry.sequence)))
+    let involved_entries = chunk.entries.iter().filter(|entry| executor::touches_output(entry, output));
+    involved_entries
+        .fold(counterexample, |counterexample, entry| counterexample.naming(entry.id(), Some(entry.sequence)))
 }

@@ -22,7 +22,7 @@ pub struct RuleContext<'a> {
     /// The cluster id that every transaction must carry.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
-    pub group: u16,
+    pub raft_group: u16,
     /// The limits on a transaction's size, item counts and validity period.
     pub limits: &'a Limits,
     /// The log time of the transaction's batch.
@@ -42,7 +42,7 @@ type RuleResult = Result<(), Rejection>;
 /// # Errors
 /// Returns the rejection for a rule that the transaction breaks.
 pub fn validate(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
-    validate_admission(received, context)?;
+    validate_except_balance_rules(received, context)?;
     match &received.transaction().body.intent {
         Intent::Movements(movements) => {
             check_conservation(movements)?;
@@ -57,7 +57,7 @@ pub fn validate(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Ru
 ///
 /// # Errors
 /// Returns the rejection for a rule that the transaction breaks.
-pub fn validate_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
+pub fn validate_except_balance_rules(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if received.encoded_bytes() > limits.transaction_bytes_max {
         let (bytes, bytes_max) = (to_u64(received.encoded_bytes()), to_u64(limits.transaction_bytes_max));
@@ -65,10 +65,10 @@ pub fn validate_admission(received: &ReceivedTransaction, context: &RuleContext<
     }
     validate_context(received, context)?;
     check_count(Counted::Signers, body.signers.len(), limits.signers_max)?;
-    if let Some(signer) = first_unordered(&body.signers) {
+    if let Some(signer) = first_unsorted_index(&body.signers) {
         return Err(Rejection::SignersUnsorted { signer });
     }
-    let signatures = signatures::signers_with_signatures(received);
+    let signatures = signatures::count_signers_with_signatures(received);
     if signatures != body.signers.len() {
         return Err(Rejection::SignatureCount { signatures: to_u64(signatures), signers: to_u64(body.signers.len()) });
     }
@@ -92,7 +92,7 @@ pub(crate) fn validate_context(received: &ReceivedTransaction, context: &RuleCon
     if body.cluster != context.cluster {
         return Err(Rejection::WrongCluster {});
     }
-    if body.group != context.group {
+    if body.group != context.raft_group {
         return Err(Rejection::WrongGroup { group: body.group });
     }
     let latest = context.log_time.plus_millis(limits.validity_ms_max);
@@ -121,9 +121,9 @@ fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], 
     }
     check_no_duplicates(movements)?;
     let has_signed = |party: &Party| signers.binary_search(party).is_ok();
-    let revealed = TermsById::from_movements(movements)?;
+    let terms_by_id = TermsById::from_movements(movements)?;
     for (position, input) in inputs.iter().enumerate() {
-        validate_input(input, to_u16(position), &revealed, &has_signed)?;
+        validate_input(input, to_u16(position), &terms_by_id, &has_signed)?;
     }
     for (position, reference) in references.iter().enumerate() {
         if !matches!(reference.contract, Contract::Grant(_)) {
@@ -131,17 +131,17 @@ fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], 
         }
     }
     for (position, output) in outputs.iter().enumerate() {
-        validate_output(output, to_u16(position), &revealed, &has_signed)?;
+        validate_output(output, to_u16(position), &terms_by_id, &has_signed)?;
     }
     validate_supply(movements, &has_signed)?;
-    revealed.check_all_used(movements)?;
+    terms_by_id.check_all_terms_used(movements)?;
     if terms.is_empty() && notes.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
         // Skip the funding and payment checks. Without terms, notes or consumed allocations, the transaction owes
         // nothing to any party.
         return Ok(());
     }
-    revealed.check_legs_funded(movements, &has_signed)?;
-    check_amounts_due(movements, notes, &revealed, &has_signed)
+    terms_by_id.check_legs_funded(movements, &has_signed)?;
+    check_amounts_due(movements, notes, &terms_by_id, &has_signed)
 }
 
 fn check_no_duplicates(movements: &Movements) -> RuleResult {
@@ -149,15 +149,17 @@ fn check_no_duplicates(movements: &Movements) -> RuleResult {
         let inputs = movements.inputs.iter().map(|input| (&input.origin, &input.contract));
         inputs.chain(movements.references.iter().map(|reference| (&reference.origin, &reference.contract)))
     };
-    let repeated = if inputs_and_references().count() <= PAIRWISE_COMPARISON_INPUTS_MAX {
+    let first_duplicate = if inputs_and_references().count() <= PAIRWISE_COMPARISON_INPUTS_MAX {
         inputs_and_references()
             .enumerate()
             .find(|(position, (origin, _))| inputs_and_references().take(*position).any(|(other, _)| other == *origin))
     } else {
-        let mut seen = BTreeSet::new();
-        inputs_and_references().enumerate().find(|(_, (origin, _))| !seen.insert((origin.transaction, origin.index)))
+        let mut seen_origins = BTreeSet::new();
+        inputs_and_references()
+            .enumerate()
+            .find(|(_, (origin, _))| !seen_origins.insert((origin.transaction, origin.index)))
     };
-    match repeated {
+    match first_duplicate {
         Some((_, (origin, contract))) => Err(Rejection::DuplicateInput { output: origin.output_id(contract) }),
         None => Ok(()),
     }
@@ -175,13 +177,13 @@ fn validate_input(
         (Contract::Allocation(locked), Unlock::Withdraw) => Some(locked.payer),
         (Contract::Allocation(_), Unlock::Expire) => None,
         (Contract::Allocation(locked), Unlock::Settle) => {
-            if !revealed.has_leg(locked, TermsAction::Settle) {
+            if !revealed.matches_allocation(locked, TermsAction::Settle) {
                 return Err(Rejection::AllocationMismatch { part: Part::Input, index });
             }
             None
         }
         (Contract::Allocation(locked), Unlock::Reject) => {
-            if !revealed.has_leg(locked, TermsAction::Reject) {
+            if !revealed.matches_allocation(locked, TermsAction::Reject) {
                 return Err(Rejection::AllocationMismatch { part: Part::Input, index });
             }
             let legs = revealed.legs(&locked.terms);
@@ -210,19 +212,21 @@ fn validate_output(
         }
         Contract::Grant(grant) => require_signature(Some(grant.asset.issuer), has_signed, Part::Output, index),
         Contract::Allocation(locked) if !locked.quantity.is_positive() => Err(out_of_range),
-        Contract::Allocation(locked) if revealed.has_leg(locked, TermsAction::Propose) => Ok(()),
+        Contract::Allocation(locked) if revealed.matches_allocation(locked, TermsAction::Propose) => Ok(()),
         Contract::Allocation(_) => Err(Rejection::AllocationMismatch { part: Part::Output, index }),
     }
 }
 
 fn validate_supply(movements: &Movements, has_signed: &dyn Fn(&Party) -> bool) -> RuleResult {
-    let mut last: Option<AssetType> = None;
+    let mut previous_asset: Option<AssetType> = None;
     for (position, change) in movements.supply.iter().enumerate() {
         let index = to_u16(position);
-        if change.quantity == Quantity::ZERO || last.is_some_and(|last| last >= change.asset) {
+        if change.quantity == Quantity::ZERO
+            || previous_asset.is_some_and(|previous_asset| previous_asset >= change.asset)
+        {
             return Err(Rejection::SupplyMalformed { index });
         }
-        last = Some(change.asset);
+        previous_asset = Some(change.asset);
         require_signature(Some(change.asset.issuer), has_signed, Part::Supply, index)?;
     }
     Ok(())
@@ -238,7 +242,7 @@ fn require_signature(party: Option<Party>, has_signed: &dyn Fn(&Party) -> bool, 
 /// The settlement terms that a transaction includes, indexed by id. Each entry has the action (propose, settle or
 /// reject) and the legs.
 struct TermsById<'a> {
-    by_id: BTreeMap<TermsId, (TermsAction, &'a [Leg])>,
+    entries: BTreeMap<TermsId, (TermsAction, &'a [Leg])>,
 }
 
 impl<'a> TermsById<'a> {
@@ -256,27 +260,27 @@ impl<'a> TermsById<'a> {
                 return Err(Rejection::DuplicateTerms { terms: id });
             }
         }
-        Ok(Self { by_id })
+        Ok(Self { entries: by_id })
     }
 
     fn legs(&self, terms: &TermsId) -> &'a [Leg] {
-        self.by_id.get(terms).map(|(_, legs)| *legs).unwrap_or_default()
+        self.entries.get(terms).map(|(_, legs)| *legs).unwrap_or_default()
     }
 
     /// Returns whether the transaction includes the allocation's terms with `required_action`, and the allocation has
     /// the same payer, asset and quantity as its leg.
-    fn has_leg(&self, locked: &Allocation, required_action: TermsAction) -> bool {
-        let Some((action, legs)) = self.by_id.get(&locked.terms) else { return false };
-        let leg = legs.get(usize::from(locked.leg));
+    fn matches_allocation(&self, allocation: &Allocation, required_action: TermsAction) -> bool {
+        let Some((action, legs)) = self.entries.get(&allocation.terms) else { return false };
+        let leg = legs.get(usize::from(allocation.leg));
         *action == required_action
             && leg.is_some_and(|leg| {
-                (leg.payer, leg.asset, leg.quantity) == (locked.payer, locked.asset, locked.quantity)
+                (leg.payer, leg.asset, leg.quantity) == (allocation.payer, allocation.asset, allocation.quantity)
             })
     }
 
     fn settled_legs(&self) -> impl Iterator<Item = (TermsId, u16, &'a Leg)> {
-        let settled = self.by_id.iter().filter(|(_, (action, _))| *action == TermsAction::Settle);
-        settled.flat_map(|(id, (_, legs))| {
+        let settled_entries = self.entries.iter().filter(|(_, (action, _))| *action == TermsAction::Settle);
+        settled_entries.flat_map(|(id, (_, legs))| {
             let legs: &'a [Leg] = legs;
             legs.iter().enumerate().map(move |(position, leg)| (*id, to_u16(position), leg))
         })
@@ -284,16 +288,18 @@ impl<'a> TermsById<'a> {
 
     /// Checks that the transaction creates an allocation for each set of terms that it proposes, and consumes an
     /// allocation for each set of terms that it rejects.
-    fn check_all_used(&self, movements: &Movements) -> RuleResult {
-        if self.by_id.is_empty() {
+    fn check_all_terms_used(&self, movements: &Movements) -> RuleResult {
+        if self.entries.is_empty() {
             return Ok(());
         }
-        let mut used: BTreeSet<TermsId> = BTreeSet::new();
-        used.extend(movements.outputs.iter().filter_map(allocation).map(|locked| locked.terms));
-        let rejected = movements.inputs.iter().filter(|input| input.unlock == Unlock::Reject);
-        used.extend(rejected.filter_map(|input| allocation(&input.contract)).map(|locked| locked.terms));
-        let unused = self.by_id.iter().find(|(id, (action, _))| *action != TermsAction::Settle && !used.contains(id));
-        match unused {
+        let mut used_terms: BTreeSet<TermsId> = BTreeSet::new();
+        used_terms.extend(movements.outputs.iter().filter_map(as_allocation).map(|locked| locked.terms));
+        let rejected_inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Reject);
+        used_terms
+            .extend(rejected_inputs.filter_map(|input| as_allocation(&input.contract)).map(|locked| locked.terms));
+        let unused_terms =
+            self.entries.iter().find(|(id, (action, _))| *action != TermsAction::Settle && !used_terms.contains(id));
+        match unused_terms {
             Some((id, _)) => Err(Rejection::TermsUnused { terms: *id }),
             None => Ok(()),
         }
@@ -301,16 +307,16 @@ impl<'a> TermsById<'a> {
 
     /// Checks that each settled leg is paid by one allocation, or by a payer that signs.
     fn check_legs_funded(&self, movements: &Movements, has_signed: &dyn Fn(&Party) -> bool) -> RuleResult {
-        let mut funded = BTreeSet::new();
-        let settling = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
-        for locked in settling.filter_map(|input| allocation(&input.contract)) {
-            if !funded.insert((locked.terms, locked.leg)) {
+        let mut funded_legs = BTreeSet::new();
+        let settlement_inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
+        for locked in settlement_inputs.filter_map(|input| as_allocation(&input.contract)) {
+            if !funded_legs.insert((locked.terms, locked.leg)) {
                 return Err(Rejection::LegFundedTwice { terms: locked.terms, leg: locked.leg });
             }
         }
         match self
             .settled_legs()
-            .find(|(terms, leg, content)| !funded.contains(&(*terms, *leg)) && !has_signed(&content.payer))
+            .find(|(terms, leg, content)| !funded_legs.contains(&(*terms, *leg)) && !has_signed(&content.payer))
         {
             Some((terms, leg, _)) => Err(Rejection::LegUnfunded { terms, leg }),
             None => Ok(()),
@@ -323,29 +329,34 @@ impl<'a> TermsById<'a> {
 fn check_amounts_due(
     movements: &Movements,
     notes: &[Note],
-    revealed: &TermsById<'_>,
+    terms_by_id: &TermsById<'_>,
     has_signed: &dyn Fn(&Party) -> bool,
 ) -> RuleResult {
-    let settled = revealed.settled_legs().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
-    let returned = movements.inputs.iter().filter(|input| input.unlock != Unlock::Settle);
-    let returned = returned.filter_map(|input| allocation(&input.contract));
-    let returned = returned.map(|locked| (locked.return_to, locked.asset, locked.quantity));
-    let due = totals(
-        settled.chain(returned).chain(notes::payments(notes, movements)).filter(|(party, ..)| !has_signed(party)),
+    let leg_payments = terms_by_id.settled_legs().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
+    let refunds = movements.inputs.iter().filter(|input| input.unlock != Unlock::Settle);
+    let refunds = refunds.filter_map(|input| as_allocation(&input.contract));
+    let refunds = refunds.map(|locked| (locked.return_to, locked.asset, locked.quantity));
+    let amounts_due = sum_by_party_and_asset(
+        leg_payments
+            .chain(refunds)
+            .chain(notes::payments_with_references(notes, movements))
+            .filter(|(party, ..)| !has_signed(party)),
     );
-    if due.is_empty() {
+    if amounts_due.is_empty() {
         return Ok(());
     }
     let positions = movements.outputs.iter().filter_map(|output| match output {
         Contract::Position(held) => Some((held.owner, held.asset, held.quantity)),
         Contract::Grant(_) | Contract::Allocation(_) => None,
     });
-    let paid = totals(positions.filter(|(party, ..)| !has_signed(party)));
-    for ((party, asset), due) in due {
+    let paid = sum_by_party_and_asset(positions.filter(|(party, ..)| !has_signed(party)));
+    for ((party, asset), amounts_due) in amounts_due {
         let paid = paid.get(&(party, asset)).copied().unwrap_or(Some(Quantity::ZERO));
-        match (due, paid) {
-            (Some(due), Some(paid)) if paid >= due => {}
-            (Some(due), Some(paid)) => return Err(Rejection::Underpaid { party, asset, due, paid }),
+        match (amounts_due, paid) {
+            (Some(amounts_due), Some(paid)) if paid >= amounts_due => {}
+            (Some(amounts_due), Some(paid)) => {
+                return Err(Rejection::Underpaid { party, asset, due: amounts_due, paid });
+            }
             (None, _) | (_, None) => return Err(Rejection::Overflow { asset }),
         }
     }
@@ -353,7 +364,9 @@ fn check_amounts_due(
 }
 
 /// Sums the quantities for each party and asset. A sum is `None` if it overflows 128 bits.
-fn totals(flows: impl Iterator<Item = (Party, AssetType, Quantity)>) -> BTreeMap<(Party, AssetType), Option<Quantity>> {
+fn sum_by_party_and_asset(
+    flows: impl Iterator<Item = (Party, AssetType, Quantity)>,
+) -> BTreeMap<(Party, AssetType), Option<Quantity>> {
     let mut sums = BTreeMap::new();
     for (party, asset, quantity) in flows {
         let sum = sums.entry((party, asset)).or_insert(Some(Quantity::ZERO));
@@ -372,11 +385,11 @@ pub fn check_conservation(movements: &Movements) -> RuleResult {
     let supply = movements.supply.iter().map(|change| (change.asset, change.quantity));
     let inflow = movements.inputs.iter().filter_map(|input| input.contract.value()).chain(supply);
     for (asset, quantity) in inflow {
-        let flow = flow_entry(&mut flows, asset);
+        let flow = get_or_insert_asset_totals(&mut flows, asset);
         flow.1 = flow.1.checked_add(quantity).ok_or(Rejection::Overflow { asset })?;
     }
     for (asset, quantity) in movements.outputs.iter().filter_map(Contract::value) {
-        let flow = flow_entry(&mut flows, asset);
+        let flow = get_or_insert_asset_totals(&mut flows, asset);
         flow.2 = flow.2.checked_add(quantity).ok_or(Rejection::Overflow { asset })?;
     }
     match flows.iter().find(|(_, inflow, outflow)| inflow != outflow) {
@@ -387,7 +400,7 @@ pub fn check_conservation(movements: &Movements) -> RuleResult {
     }
 }
 
-fn flow_entry(
+fn get_or_insert_asset_totals(
     flows: &mut Vec<(AssetType, Quantity, Quantity)>,
     asset: AssetType,
 ) -> &mut (AssetType, Quantity, Quantity) {
@@ -408,10 +421,10 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
         Contract::Position(held) if held.quantity.is_negative() => Some((position, held)),
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     });
-    let ungranted = negative.find(|(_, held)| {
+    let first_without_grant = negative.find(|(_, held)| {
         !movements.references.iter().any(|reference| is_grant_for(&reference.contract, &held.owner, &held.asset))
     });
-    match ungranted {
+    match first_without_grant {
         Some((position, _)) => Err(Rejection::GrantMissing { output: to_u16(position) }),
         None => Ok(()),
     }
@@ -420,7 +433,7 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
 /// Returns the ids of the terms that a transaction proposes or settles. Each id maps to `true` if the terms are
 /// settled, and to `false` if they are proposed. The caller must check that none of these terms has settled before.
 #[must_use]
-pub fn open_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
+pub fn proposed_or_settled_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
     match intent {
         Intent::Movements(movements) => {
             let open = movements.terms.iter().filter(|entry| entry.action != TermsAction::Reject);
@@ -437,16 +450,16 @@ pub fn is_grant_for(contract: &Contract, owner: &Party, asset: &AssetType) -> bo
     matches!(contract, Contract::Grant(grant) if grant.owner == *owner && grant.asset == *asset)
 }
 
-fn allocation(contract: &Contract) -> Option<&Allocation> {
+fn as_allocation(contract: &Contract) -> Option<&Allocation> {
     match contract {
         Contract::Allocation(locked) => Some(locked),
         Contract::Position(_) | Contract::Grant(_) => None,
     }
 }
 
-fn first_unordered(parties: &[Party]) -> Option<u16> {
-    let later = parties.iter().skip(1);
-    let position = parties.iter().zip(later).position(|(a, b)| a >= b)?;
+fn first_unsorted_index(parties: &[Party]) -> Option<u16> {
+    let successors = parties.iter().skip(1);
+    let position = parties.iter().zip(successors).position(|(a, b)| a >= b)?;
     Some(to_u16(position.saturating_add(1)))
 }
 

@@ -18,8 +18,12 @@ impl<T> Default for SegmentedVec<T> {
 
 impl<T> SegmentedVec<T> {
     pub(crate) fn len(&self) -> usize {
-        let last = self.segments.last().map_or(SEGMENT_LENGTH, Vec::len);
-        self.segments.len().saturating_mul(SEGMENT_LENGTH).saturating_add(last).saturating_sub(SEGMENT_LENGTH)
+        let last_segment_length = self.segments.last().map_or(SEGMENT_LENGTH, Vec::len);
+        self.segments
+            .len()
+            .saturating_mul(SEGMENT_LENGTH)
+            .saturating_add(last_segment_length)
+            .saturating_sub(SEGMENT_LENGTH)
     }
 
     pub(crate) fn get(&self, index: usize) -> Option<&T> {

@@ -2,11 +2,11 @@
 //! and P-256 signatures are verified individually.
 //!
 //! Signatures depend on no state, so those of many batches can be verified together before any batch is replayed
-//! ([`precheck`]). Heads do not cover signatures. An invalid signature in one node's record therefore shows that either
-//! that node or the ledger is faulty, but not which.
+//! ([`precheck_batches`]). Heads do not cover signatures. An invalid signature in one node's record therefore shows
+//! that either that node or the ledger is faulty, but not which.
 
 use ledger::batch::BatchRecord;
-use ledger::policy::{Authorization, KeyClaim, authorization_message};
+use ledger::policy::{Authorization, UnverifiedSignature, authorization_message};
 use ledger::signature::transaction_message;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Intent, Party, Sequence};
@@ -15,7 +15,7 @@ use crate::archive::FactKey;
 use crate::collect::{self, BatchClaims, Collected, TestimonyFault};
 use crate::counts::to_u64;
 use crate::policies;
-use crate::precomputed::Precomputed;
+use crate::precomputed::PrecomputedResults;
 use crate::replay::Replay;
 use crate::verdict::{Counterexample, Finding, Invariant};
 
@@ -27,24 +27,28 @@ const BATCH_SIGNATURES_MAX: usize = 4_096;
 #[derive(Debug, Clone)]
 pub struct PrecheckedBatch {
     batch_claims: BatchClaims,
-    precomputed: Vec<Precomputed>,
-    verified_count: Result<u64, Box<Counterexample>>,
+    precomputed_results: Vec<PrecomputedResults>,
+    verified_signature_count: Result<u64, Box<Counterexample>>,
 }
 
 /// Decodes batch records, and batch-verifies the signatures of all their transactions, including rejected transactions.
-pub fn precheck<'a>(
+pub fn precheck_batches<'a>(
     records: impl IntoIterator<Item = &'a BatchRecord>,
 ) -> Vec<Result<PrecheckedBatch, TestimonyFault>> {
     let batches: Vec<_> = records.into_iter().map(BatchClaims::from_record).collect();
     let all_are_valid =
         all_valid(batches.iter().flatten().flat_map(sequenced_transactions).map(|(_, received)| received));
     let to_prechecked = |batch_claims: BatchClaims| {
-        let checked = if all_are_valid { Ok(()) } else { check(sequenced_transactions(&batch_claims)) };
+        let check_result = if all_are_valid { Ok(()) } else { check(sequenced_transactions(&batch_claims)) };
         let count = sequenced_transactions(&batch_claims).map(|(_, received)| received.signature_count()).sum();
         let precomputed = sequenced_transactions(&batch_claims)
-            .map(|(_, received)| Precomputed::from_transaction(received))
+            .map(|(_, received)| PrecomputedResults::from_transaction(received))
             .collect();
-        PrecheckedBatch { verified_count: checked.map(|()| to_u64(count)), batch_claims, precomputed }
+        PrecheckedBatch {
+            verified_signature_count: check_result.map(|()| to_u64(count)),
+            batch_claims,
+            precomputed_results: precomputed,
+        }
     };
     batches.into_iter().map(|batch_claims| batch_claims.map(to_prechecked)).collect()
 }
@@ -54,15 +58,15 @@ impl PrecheckedBatch {
     /// and is replayed just to rebuild state rather than to produce a verdict.
     #[must_use]
     pub const fn assume_verified(batch_claims: BatchClaims) -> Self {
-        Self { batch_claims, precomputed: Vec::new(), verified_count: Ok(0) }
+        Self { batch_claims, precomputed_results: Vec::new(), verified_signature_count: Ok(0) }
     }
 
     /// The number of signatures that were verified.
     ///
     /// # Errors
     /// Reports the first transaction with an invalid signature.
-    pub fn verified_count(&self) -> Result<u64, &Counterexample> {
-        self.verified_count.as_ref().copied().map_err(|found| &**found)
+    pub fn verified_signature_count(&self) -> Result<u64, &Counterexample> {
+        self.verified_signature_count.as_ref().copied().map_err(|found| &**found)
     }
 
     /// Returns whether any transaction in the batch uses signing policies (transaction format 2).
@@ -110,8 +114,8 @@ impl PrecheckedBatch {
 
     fn into_chunks_with_limit(self, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
         let mut chunks =
-            collect::collect_chunks_with_limit(self.batch_claims, &self.precomputed, replay, transactions_max);
-        chunks.iter_mut().for_each(|chunk| chunk.skip_signature_check = self.verified_count.is_ok());
+            collect::collect_chunks_with_limit(self.batch_claims, &self.precomputed_results, replay, transactions_max);
+        chunks.iter_mut().for_each(|chunk| chunk.skip_signature_check = self.verified_signature_count.is_ok());
         chunks
     }
 }
@@ -126,7 +130,7 @@ pub(crate) fn check<'a>(
     }
     transactions.try_for_each(|(sequence, received)| {
         let mut invalid = None;
-        for_each_claim(received, |party, claim| {
+        for_each_signature(received, |party, claim| {
             invalid = invalid.or_else(|| (!claim.is_valid()).then_some((party, claim.key)))
         });
         let reason = match invalid {
@@ -147,47 +151,52 @@ pub(crate) fn all_valid<'a>(transactions: impl IntoIterator<Item = &'a ReceivedT
         if !has_all_signatures(received) {
             return false;
         }
-        for_each_claim(received, |_, claim| pending.push(claim));
-        if pending.len() >= BATCH_SIGNATURES_MAX && !KeyClaim::all_valid(pending.drain(..)) {
+        for_each_signature(received, |_, claim| pending.push(claim));
+        if pending.len() >= BATCH_SIGNATURES_MAX && !UnverifiedSignature::all_valid(pending.drain(..)) {
             return false;
         }
     }
-    KeyClaim::all_valid(pending)
+    UnverifiedSignature::all_valid(pending)
 }
 
 fn sequenced_transactions(
     batch_claims: &BatchClaims,
 ) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
-    batch_claims.transactions.iter().map(|line| (line.record.sequence, &line.received))
+    batch_claims.transactions.iter().map(|line| (line.record.sequence, &line.transaction))
 }
 
 fn has_all_signatures(received: &ReceivedTransaction) -> bool {
-    signers_with_signatures(received) == received.transaction().body.signers.len()
+    count_signers_with_signatures(received) == received.transaction().body.signers.len()
 }
 
 /// Counts the transaction's signers that have supplied at least one signature. The signatures are not verified.
-pub(crate) fn signers_with_signatures(received: &ReceivedTransaction) -> usize {
+pub(crate) fn count_signers_with_signatures(received: &ReceivedTransaction) -> usize {
     received.authorizations().filter(|authorization| authorization.signature_count() != 0).count()
 }
 
 /// Calls `visit` with each signature in the transaction and the party for which it was made. This deliberately does not
 /// reuse the validators' code for listing signatures, so that the checker stays independent.
-fn for_each_claim(received: &ReceivedTransaction, mut visit: impl FnMut(Party, KeyClaim)) {
+fn for_each_signature(received: &ReceivedTransaction, mut visit: impl FnMut(Party, UnverifiedSignature)) {
     let (transaction, body) = (received.id(), &received.transaction().body);
     let founding_message = transaction_message(&transaction, body.atomic.as_ref());
     for (&party, authorization) in body.signers.iter().zip(received.authorizations()) {
         match &*authorization {
             &Authorization::FoundingKey(signature) => {
-                visit(party, KeyClaim { key: party.into(), message: founding_message, signature });
+                visit(party, UnverifiedSignature { key: party.into(), message: founding_message, signature });
             }
             Authorization::Policy { id, signatures } => {
                 let message = authorization_message(&transaction, body.atomic.as_ref(), &party, id);
-                signatures.iter().for_each(|(&key, &signature)| visit(party, KeyClaim { key, message, signature }));
+                signatures
+                    .iter()
+                    .for_each(|(&key, &signature)| visit(party, UnverifiedSignature { key, message, signature }));
             }
         }
     }
     if let Some(signed) = received.policy_change() {
         let (party, message) = (signed.change.party, signed.change.message());
-        signed.signatures.iter().for_each(|(&key, &signature)| visit(party, KeyClaim { key, message, signature }));
+        signed
+            .signatures
+            .iter()
+            .for_each(|(&key, &signature)| visit(party, UnverifiedSignature { key, message, signature }));
     }
 }

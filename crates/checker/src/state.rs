@@ -15,8 +15,8 @@ use ledger::protocol::Protocol;
 use ledger::{AssetType, Contract, Hash, Intent, Origin, OutputId, Party, Sequence, TermsId, TransactionId, merkle};
 
 use crate::archive::{ArchiveHandle, Fact, FactKey};
-use crate::commands::HeldPosition;
-use crate::contracts::{ContractSlot, Contracts};
+use crate::commands::SelectablePosition;
+use crate::contracts::{ContractSlot, ContractStore};
 use crate::evidence::{Chunk, Fate, Touched};
 use crate::frontier::Frontier;
 use crate::hashing::{IdMap, NameHashing};
@@ -36,26 +36,26 @@ pub enum HistoryCoverage {
     SinceSnapshot,
     /// No history is available. The replay assumes that the initial state listed in the evidence is correct, and its
     /// results depend on that assumption.
-    Claimed,
+    AssumedFromEvidence,
 }
 
 /// The replay's record of a transaction that was sequenced or that consumed an output.
 #[derive(Debug, Clone, Copy)]
 struct TransactionRow {
     /// The transaction's index in `transaction_ids`.
-    row: u32,
+    row_index: u32,
     /// The transaction's log position. `None` if the transaction predates the replay's snapshot and the snapshot does
     /// not record the position.
-    sequence: Option<Sequence>,
+    log_position: Option<Sequence>,
     /// The index of the transaction's first output in the output list. A rejected transaction has no outputs.
-    first_output: usize,
+    first_output_index: usize,
     output_count: usize,
 }
 
 impl TransactionRow {
     /// Returns the index range of the transaction's outputs in the output list.
     const fn output_indexes(&self) -> std::ops::Range<usize> {
-        self.first_output..self.first_output.saturating_add(self.output_count)
+        self.first_output_index..self.first_output_index.saturating_add(self.output_count)
     }
 }
 
@@ -64,11 +64,11 @@ impl TransactionRow {
 #[derive(Debug, Clone, Copy)]
 struct OutputRow {
     id: OutputId,
-    fate: RowFate,
+    state: StoredOutputState,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum RowFate {
+enum StoredOutputState {
     /// The output has not been created.
     NotCreated,
     /// The output was created before the snapshot from which the replay started, and its state is unknown.
@@ -83,7 +83,7 @@ enum RowFate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputStatus {
     /// The output is known to be unspent, spent or absent.
-    Fate(Fate),
+    Known(Fate),
     /// The evidence lists the output with the wrong id.
     WrongId,
     /// The output's state is unknown, because it may predate the snapshot from which the replay started.
@@ -93,9 +93,9 @@ pub(crate) enum OutputStatus {
 /// The result of looking up one of a chunk's touched outputs in the replay's state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocatedOutput {
-    creator: Option<TransactionRow>,
+    creating_transaction: Option<TransactionRow>,
     output_index: Option<usize>,
-    row: Option<OutputRow>,
+    output_row: Option<OutputRow>,
     /// Whether the stored output is unspent and matches the evidence in every field except the parties and the asset.
     /// Those interned fields are compared later.
     inline_fields_match: bool,
@@ -106,33 +106,33 @@ pub(crate) struct LocatedOutput {
 /// creating an output needs no lookup, and resolving an input needs no hash.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplayState {
-    history: HistoryCoverage,
+    history_coverage: HistoryCoverage,
     transactions: IdMap<TransactionId, TransactionRow>,
     transaction_ids: SegmentedVec<TransactionId>,
     outputs: SegmentedVec<OutputRow>,
-    contracts: Contracts,
+    contracts: ContractStore,
     /// Maps each log size at which a batch ended to the Merkle root at that size, and to the number of the last batch
     /// that ended there.
-    roots: BTreeMap<Sequence, (Hash, u64)>,
+    roots_by_log_size: BTreeMap<Sequence, (Hash, u64)>,
     /// The first retained log position. The ledger behaves as if earlier history had never existed.
-    retained_from: Sequence,
+    first_retained_position: Sequence,
     /// The first retained batch. It cannot be derived from the log position, because a batch without transactions has a
     /// head but occupies no position.
-    retained_from_batch: u64,
+    first_retained_batch: u64,
     /// The first log position whose notes and settled terms the ledger retains.
     references_retained_from: Sequence,
     /// The first log position of the current batch. Nothing within the current batch is pruned.
     batch_start: Sequence,
     /// The number of transaction rows that remained after the last compaction. The next compaction runs once the table
     /// has grown to twice this size.
-    rows_after_compaction: usize,
+    row_count_after_compaction: usize,
     /// The log size from which the Merkle root at the end of every batch is known.
     roots_known_from: Sequence,
     /// Maps the id of each settled set of terms, and of each committed note, to the row index of its transaction.
-    settled: IdMap<TermsId, u32>,
+    settled_terms: IdMap<TermsId, u32>,
     /// The index of unspent positions from which commands select their inputs. The index is built when the first
     /// command is replayed, and maintained from then on.
-    holdings: Option<PositionIndex>,
+    position_index: Option<PositionIndex>,
     /// The active protocol version.
     protocol: Protocol,
     /// The signing policies of all parties. The table is empty before protocol 11, and is never pruned or archived.
@@ -145,20 +145,20 @@ impl ReplayState {
     /// Creates an empty state. The hash seed prevents clients from choosing ids that all fall into one hash bucket.
     pub(crate) fn new(history: HistoryCoverage, seed: u64) -> Self {
         Self {
-            history,
+            history_coverage: history,
             transactions: IdMap::with_hasher(NameHashing::with_seed(seed)),
             transaction_ids: SegmentedVec::default(),
             outputs: SegmentedVec::default(),
-            contracts: Contracts::new(seed),
-            roots: BTreeMap::new(),
-            retained_from: Sequence::default(),
-            retained_from_batch: ReplayedHistory::default().first_batch(),
+            contracts: ContractStore::new(seed),
+            roots_by_log_size: BTreeMap::new(),
+            first_retained_position: Sequence::default(),
+            first_retained_batch: ReplayedHistory::default().first_batch(),
             references_retained_from: Sequence::default(),
             batch_start: Sequence::default(),
-            rows_after_compaction: 0,
+            row_count_after_compaction: 0,
             roots_known_from: Sequence::default(),
-            settled: IdMap::with_hasher(NameHashing::with_seed(seed)),
-            holdings: None,
+            settled_terms: IdMap::with_hasher(NameHashing::with_seed(seed)),
+            position_index: None,
             protocol: Protocol::FIRST,
             policies: ReplayedPolicies::default(),
             archive: None,
@@ -181,52 +181,54 @@ impl ReplayState {
             let count = counts.entry(origin.transaction).or_default();
             *count = (count.0.or(sequence), count.1.max(usize::from(origin.index).saturating_add(1)));
         }
-        let placeholder = if snapshot.whole { RowFate::NotCreated } else { RowFate::Unknown };
+        let placeholder = if snapshot.whole { StoredOutputState::NotCreated } else { StoredOutputState::Unknown };
         for (id, (sequence, outputs)) in counts {
-            state.add_row(id, sequence, outputs, placeholder);
+            state.add_transaction_row(id, sequence, outputs, placeholder);
         }
         for (origin, contract, _) in &snapshot.live {
             let id = origin.output_id(contract);
             digest.insert(&id);
             let slot = state.contracts.insert(contract);
-            state.restore_output(origin, OutputRow { id, fate: RowFate::Unspent(slot) })?;
+            state.restore_output(origin, OutputRow { id, state: StoredOutputState::Unspent(slot) })?;
         }
         if digest != snapshot.frontier.unspent {
             return Err(SnapshotFault::Digest);
         }
         for (origin, id, by) in &snapshot.spent {
-            let by = state.row_of(by).unwrap_or_else(|| state.add_row(*by, None, 0, placeholder).row);
-            state.restore_output(origin, OutputRow { id: *id, fate: RowFate::Spent(by) })?;
+            let by = state
+                .transaction_row_index(by)
+                .unwrap_or_else(|| state.add_transaction_row(*by, None, 0, placeholder).row_index);
+            state.restore_output(origin, OutputRow { id: *id, state: StoredOutputState::Spent(by) })?;
         }
         for (terms, settled_by) in &snapshot.settled {
-            state.settled.extend(state.row_of(settled_by).map(|row| (*terms, row)));
+            state.settled_terms.extend(state.transaction_row_index(settled_by).map(|row| (*terms, row)));
         }
-        state.roots.extend(snapshot.roots.iter().map(|(size, root, batch)| (*size, (*root, *batch))));
-        state.retained_from = snapshot.kept.first();
-        state.retained_from_batch = snapshot.kept.first_batch();
+        state.roots_by_log_size.extend(snapshot.roots.iter().map(|(size, root, batch)| (*size, (*root, *batch))));
+        state.first_retained_position = snapshot.kept.first();
+        state.first_retained_batch = snapshot.kept.first_batch();
         state.references_retained_from = snapshot.kept.first_reference();
         state.batch_start = snapshot.frontier.next;
-        state.rows_after_compaction = state.transaction_ids.len();
+        state.row_count_after_compaction = state.transaction_ids.len();
         state.roots_known_from = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
         Ok(state)
     }
 
     /// Builds a state without history from the unverified initial state listed in `chunk`. Only the unspent positions
     /// that the chunk's commands can select are loaded.
-    pub(crate) fn claimed_by(chunk: &Chunk) -> Self {
-        let mut state = Self::new(HistoryCoverage::Claimed, 0);
+    pub(crate) fn assumed_from_chunk(chunk: &Chunk) -> Self {
+        let mut state = Self::new(HistoryCoverage::AssumedFromEvidence, 0);
         if chunk.entries.iter().any(|entry| matches!(entry.received.transaction().body.intent, Intent::Command(_))) {
             let mut holdings = PositionIndex::default();
             let unspent = chunk.touched.iter().filter(|output| output.before.is_live());
             unspent.filter_map(selectable_position).for_each(|held| holdings.add(held));
-            state.holdings = Some(holdings);
+            state.position_index = Some(holdings);
         }
         state
     }
 
     fn restore_output(&mut self, origin: &Origin, row: OutputRow) -> Result<(), SnapshotFault> {
         match self.output_mut(origin) {
-            Some(slot) if matches!(slot.fate, RowFate::NotCreated | RowFate::Unknown) => {
+            Some(slot) if matches!(slot.state, StoredOutputState::NotCreated | StoredOutputState::Unknown) => {
                 *slot = row;
                 Ok(())
             }
@@ -234,32 +236,37 @@ impl ReplayState {
         }
     }
 
-    fn add_row(
+    fn add_transaction_row(
         &mut self,
         id: TransactionId,
         sequence: Option<Sequence>,
         outputs: usize,
-        fate: RowFate,
+        fate: StoredOutputState,
     ) -> TransactionRow {
         let row = u32::try_from(self.transaction_ids.len()).expect("fewer than 2^32 transactions fit in memory");
         let first_output = self.outputs.len();
         self.transaction_ids.push(id);
-        let placeholder = OutputRow { id: OutputId::from_bytes([0; 32]), fate };
+        let placeholder = OutputRow { id: OutputId::from_bytes([0; 32]), state: fate };
         (0..outputs).for_each(|_| self.outputs.push(placeholder));
-        let row = TransactionRow { row, sequence, first_output, output_count: outputs };
+        let row = TransactionRow {
+            row_index: row,
+            log_position: sequence,
+            first_output_index: first_output,
+            output_count: outputs,
+        };
         self.transactions.insert(id, row);
         row
     }
 
-    fn row_of(&self, id: &TransactionId) -> Option<u32> {
-        self.transactions.get(id).map(|transaction| transaction.row)
+    fn transaction_row_index(&self, id: &TransactionId) -> Option<u32> {
+        self.transactions.get(id).map(|transaction| transaction.row_index)
     }
 
     fn transaction_id(&self, row: u32) -> Option<TransactionId> {
         self.transaction_ids.get(usize::try_from(row).ok()?).copied()
     }
 
-    fn creator(&self, origin: &Origin) -> Option<&TransactionRow> {
+    fn creating_transaction(&self, origin: &Origin) -> Option<&TransactionRow> {
         self.transactions.get(&origin.transaction)
     }
 
@@ -267,21 +274,21 @@ impl ReplayState {
     /// Returns `None` if the transaction has no such output.
     fn output_index(creator: &TransactionRow, index: u16) -> Option<usize> {
         let index = usize::from(index);
-        (index < creator.output_count).then(|| creator.first_output.saturating_add(index))
+        (index < creator.output_count).then(|| creator.first_output_index.saturating_add(index))
     }
 
     fn output_mut(&mut self, origin: &Origin) -> Option<&mut OutputRow> {
-        let slot = Self::output_index(self.creator(origin)?, origin.index)?;
+        let slot = Self::output_index(self.creating_transaction(origin)?, origin.index)?;
         self.outputs.get_mut(slot)
     }
 
-    pub(crate) const fn history(&self) -> HistoryCoverage {
-        self.history
+    pub(crate) const fn history_coverage(&self) -> HistoryCoverage {
+        self.history_coverage
     }
 
-    pub(crate) fn sequence_of(&self, transaction: &TransactionId) -> Option<Sequence> {
+    pub(crate) fn log_position_of(&self, transaction: &TransactionId) -> Option<Sequence> {
         if let Some(row) = self.transactions.get(transaction) {
-            return row.sequence.filter(|sequence| *sequence >= self.retained_from);
+            return row.log_position.filter(|sequence| *sequence >= self.first_retained_position);
         }
         let Fact::Sequenced(_, sequence) = self.archived_fact(FactKey::Sequenced(*transaction))? else { return None };
         Some(sequence)
@@ -289,29 +296,29 @@ impl ReplayState {
 
     /// Returns the transaction that settled these terms, unless that record has been pruned.
     pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
-        if let Some(row) = self.settled.get(terms) {
-            return self.retained_settler(*row).map(|(winner, _)| winner);
+        if let Some(row) = self.settled_terms.get(terms) {
+            return self.settling_transaction_if_retained(*row).map(|(winner, _)| winner);
         }
         let Fact::Settled(_, by, _) = self.archived_fact(FactKey::Settled(*terms))? else { return None };
         Some(by)
     }
 
     /// Returns the id and log position of the transaction in `row`, if its notes and settled terms are still retained.
-    fn retained_settler(&self, row: u32) -> Option<(TransactionId, Sequence)> {
+    fn settling_transaction_if_retained(&self, row: u32) -> Option<(TransactionId, Sequence)> {
         let transaction_id = self.transaction_id(row)?;
-        let position = self.transactions.get(&transaction_id)?.sequence?;
+        let position = self.transactions.get(&transaction_id)?.log_position?;
         (position >= self.references_retained_from).then_some((transaction_id, position))
     }
 
     /// Returns whether the active protocol version forbids settling the same terms twice.
-    pub(crate) fn terms_settle_once(&self) -> bool {
+    pub(crate) fn forbids_repeat_settlement(&self) -> bool {
         self.protocol >= Protocol::TERMS_SETTLE_ONCE
     }
 
     /// Returns whether the active protocol version allows transactions to carry notes. Always true for a replay without
     /// history, because that replay does not know the active version.
-    pub(crate) fn may_have_notes(&self) -> bool {
-        self.protocol >= Protocol::NOTES || self.history() == HistoryCoverage::Claimed
+    pub(crate) fn allows_notes(&self) -> bool {
+        self.protocol >= Protocol::NOTES || self.history_coverage() == HistoryCoverage::AssumedFromEvidence
     }
 
     /// The active protocol version.
@@ -332,7 +339,7 @@ impl ReplayState {
     /// Returns the Merkle root at a log size, or `None` if no batch ended there. Fails if the size predates the
     /// replay's snapshot.
     pub(crate) fn root_at(&self, size: Sequence) -> Result<Option<Hash>, HistoryMissing> {
-        match self.roots.get(&size) {
+        match self.roots_by_log_size.get(&size) {
             Some((root, _)) => Ok(Some(*root)),
             None if size < self.roots_known_from => Err(HistoryMissing),
             None => match self.archived_fact(FactKey::Root(size)) {
@@ -343,7 +350,7 @@ impl ReplayState {
     }
 
     pub(crate) fn record_root(&mut self, size: Sequence, root: Hash, batch: u64) {
-        self.roots.insert(size, (root, batch));
+        self.roots_by_log_size.insert(size, (root, batch));
     }
 
     /// Starts a batch whose first transaction has the log position `next`.
@@ -366,19 +373,19 @@ impl ReplayState {
             sequenced: Vec::new(),
             roots: Vec::new(),
             kept: retention,
-            whole: self.history == HistoryCoverage::Complete,
+            whole: self.history_coverage == HistoryCoverage::Complete,
             protocol: self.protocol,
             settled: Vec::new(),
             policies: self.policies().cloned(),
         };
-        snapshot.extend(self.facts());
+        snapshot.add_history(self.export_history());
         for transaction_id in self.transaction_ids.iter() {
             let Some(row) = self.transactions.get(transaction_id) else { continue };
             for (index, output) in (0_u16..).zip(self.outputs.range(row.output_indexes())) {
                 let origin = Origin { transaction: *transaction_id, index };
-                if let RowFate::Unspent(slot) = output.fate {
+                if let StoredOutputState::Unspent(slot) = output.state {
                     let contract = self.contracts.get(slot);
-                    snapshot.live.extend(contract.zip(row.sequence).map(|(contract, at)| (origin, contract, at)));
+                    snapshot.live.extend(contract.zip(row.log_position).map(|(contract, at)| (origin, contract, at)));
                 }
             }
         }
@@ -387,46 +394,51 @@ impl ReplayState {
 
     pub(crate) fn unspent_contracts(&self) -> impl Iterator<Item = Contract> {
         let rows = self.transaction_ids.iter().filter_map(|transaction_id| self.transactions.get(transaction_id));
-        rows.flat_map(|row| self.outputs.range(row.output_indexes())).filter_map(|output| match output.fate {
-            RowFate::Unspent(slot) => self.contracts.get(slot),
-            RowFate::NotCreated | RowFate::Unknown | RowFate::Spent(_) => None,
+        rows.flat_map(|row| self.outputs.range(row.output_indexes())).filter_map(|output| match output.state {
+            StoredOutputState::Unspent(slot) => self.contracts.get(slot),
+            StoredOutputState::NotCreated | StoredOutputState::Unknown | StoredOutputState::Spent(_) => None,
         })
     }
 
     /// Returns whether the ledger still records which transaction spent an output. The record exists if the output's
     /// creating transaction has not been pruned, or if the spending transaction is in the current batch.
-    fn is_spend_retained(&self, creator: &TransactionRow, by: u32) -> bool {
-        creator.sequence.is_none_or(|sequence| sequence >= self.retained_from)
+    fn is_spend_retained(&self, creator: &TransactionRow, spender_row: u32) -> bool {
+        creator.log_position.is_none_or(|sequence| sequence >= self.first_retained_position)
             || self
-                .transaction_id(by)
-                .and_then(|transaction_id| self.transactions.get(&transaction_id)?.sequence)
+                .transaction_id(spender_row)
+                .and_then(|transaction_id| self.transactions.get(&transaction_id)?.log_position)
                 .is_some_and(|sequence| sequence >= self.batch_start)
     }
 
     /// Looks up the stored row of each output that a chunk touches. Each lookup stage runs as a separate tight loop, so
     /// that the CPU can overlap the cache misses.
-    pub(crate) fn locate(&self, touched: &[Touched]) -> Vec<LocatedOutput> {
+    pub(crate) fn locate_outputs(&self, touched: &[Touched]) -> Vec<LocatedOutput> {
         // Cache the last transaction lookup, because the outputs of one transaction are usually listed consecutively.
-        let mut last: Option<(TransactionId, Option<TransactionRow>)> = None;
+        let mut last_lookup: Option<(TransactionId, Option<TransactionRow>)> = None;
         let locate = |output: &Touched| {
-            let creator = match last {
+            let creator = match last_lookup {
                 Some((id, creator)) if id == output.origin.transaction => creator,
-                Some(_) | None => self.creator(&output.origin).copied(),
+                Some(_) | None => self.creating_transaction(&output.origin).copied(),
             };
-            last = Some((output.origin.transaction, creator));
+            last_lookup = Some((output.origin.transaction, creator));
             let slot = creator.and_then(|creator| Self::output_index(&creator, output.origin.index));
-            LocatedOutput { creator, output_index: slot, row: None, inline_fields_match: false }
+            LocatedOutput {
+                creating_transaction: creator,
+                output_index: slot,
+                output_row: None,
+                inline_fields_match: false,
+            }
         };
-        let mut located: Vec<LocatedOutput> = touched.iter().map(locate).collect();
-        for located in &mut located {
-            located.row = located.output_index.and_then(|slot| self.outputs.get(slot)).copied();
+        let mut located_outputs: Vec<LocatedOutput> = touched.iter().map(locate).collect();
+        for located_outputs in &mut located_outputs {
+            located_outputs.output_row = located_outputs.output_index.and_then(|slot| self.outputs.get(slot)).copied();
         }
-        for (located, output) in located.iter_mut().zip(touched) {
-            if let Some(OutputRow { fate: RowFate::Unspent(slot), .. }) = located.row {
-                located.inline_fields_match = self.contracts.inline_fields_match(slot, &output.contract);
+        for (located_outputs, output) in located_outputs.iter_mut().zip(touched) {
+            if let Some(OutputRow { state: StoredOutputState::Unspent(slot), .. }) = located_outputs.output_row {
+                located_outputs.inline_fields_match = self.contracts.inline_fields_match(slot, &output.contract);
             }
         }
-        located
+        located_outputs
     }
 
     /// Returns the status of a touched output according to the in-memory state. Also verifies the output's id, unless
@@ -437,78 +449,80 @@ impl ReplayState {
         located: &LocatedOutput,
         ids_are_trusted: bool,
     ) -> OutputStatus {
-        let creator = located.creator.as_ref();
-        let row = located.row.as_ref();
-        if let (Some(TransactionRow { sequence: Some(created_at), .. }), Some(row)) = (creator, row)
-            && let RowFate::Unspent(slot) = row.fate
+        let creator = located.creating_transaction.as_ref();
+        let row = located.output_row.as_ref();
+        if let (Some(TransactionRow { log_position: Some(created_at), .. }), Some(row)) = (creator, row)
+            && let StoredOutputState::Unspent(slot) = row.state
             && located.inline_fields_match
             && self.contracts.interned_fields_match(slot, &output.contract)
         {
             let fate = Fate::Live { created_at: *created_at };
-            return if row.id == output.id { OutputStatus::Fate(fate) } else { OutputStatus::WrongId };
+            return if row.id == output.id { OutputStatus::Known(fate) } else { OutputStatus::WrongId };
         }
         if !ids_are_trusted && output.origin.output_id(&output.contract) != output.id {
             return OutputStatus::WrongId;
         }
-        match row.map(|row| (row.id, row.fate)) {
-            Some((id, RowFate::Spent(by))) if id == output.id => match (creator, self.transaction_id(by)) {
-                (Some(creator), Some(_)) if !self.is_spend_retained(creator, by) => OutputStatus::Fate(Fate::Absent),
-                (_, Some(by)) => OutputStatus::Fate(Fate::Spent { by }),
+        match row.map(|row| (row.id, row.state)) {
+            Some((id, StoredOutputState::Spent(by))) if id == output.id => match (creator, self.transaction_id(by)) {
+                (Some(creator), Some(_)) if !self.is_spend_retained(creator, by) => OutputStatus::Known(Fate::Absent),
+                (_, Some(by)) => OutputStatus::Known(Fate::Spent { by }),
                 (_, None) => OutputStatus::Unknown,
             },
-            Some((_, RowFate::Unknown)) => OutputStatus::Unknown,
-            Some((_, RowFate::NotCreated | RowFate::Unspent(_) | RowFate::Spent(_))) => {
-                OutputStatus::Fate(Fate::Absent)
+            Some((_, StoredOutputState::Unknown)) => OutputStatus::Unknown,
+            Some((_, StoredOutputState::NotCreated | StoredOutputState::Unspent(_) | StoredOutputState::Spent(_))) => {
+                OutputStatus::Known(Fate::Absent)
             }
             // Treat an output that is not stored as absent only if the history is complete, or its transaction came
             // after the snapshot. The snapshot may omit the outputs of an older transaction.
-            None if self.history == HistoryCoverage::Complete || self.is_since_snapshot(creator) => {
-                OutputStatus::Fate(Fate::Absent)
+            None if self.history_coverage == HistoryCoverage::Complete || self.is_sequenced_after_snapshot(creator) => {
+                OutputStatus::Known(Fate::Absent)
             }
             None => OutputStatus::Unknown,
         }
     }
 
-    fn is_since_snapshot(&self, creator: Option<&TransactionRow>) -> bool {
-        creator.and_then(|creator| creator.sequence).is_some_and(|sequence| sequence >= self.roots_known_from)
+    fn is_sequenced_after_snapshot(&self, creator: Option<&TransactionRow>) -> bool {
+        creator.and_then(|creator| creator.log_position).is_some_and(|sequence| sequence >= self.roots_known_from)
     }
 
     /// Returns the id and state of the output with this origin and content. An unknown output is reported as absent.
-    pub(crate) fn look_up(&self, origin: &Origin, contract: &Contract) -> (OutputId, Fate) {
-        let creator = self.creator(origin).copied();
+    pub(crate) fn look_up_output(&self, origin: &Origin, contract: &Contract) -> (OutputId, Fate) {
+        let creator = self.creating_transaction(origin).copied();
         let slot = creator.and_then(|creator| Self::output_index(&creator, origin.index));
-        self.id_and_fate(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
+        self.resolve_output(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
     }
 
-    /// Returns the id and state of each output. This is a faster, batched form of [`Self::look_up`], whose tight loops
-    /// let the CPU overlap cache misses.
-    pub(crate) fn look_up_all<'a>(
+    /// Returns the id and state of each output. This is a faster, batched form of [`Self::look_up_output`], whose tight
+    /// loops let the CPU overlap cache misses.
+    pub(crate) fn look_up_outputs<'a>(
         &self,
         outputs: impl Iterator<Item = (&'a Origin, &'a Contract)>,
     ) -> Vec<(OutputId, Fate)> {
         let outputs: Vec<_> = outputs.collect();
         let creators: Vec<Option<TransactionRow>> =
-            outputs.iter().map(|(origin, _)| self.creator(origin).copied()).collect();
+            outputs.iter().map(|(origin, _)| self.creating_transaction(origin).copied()).collect();
         let row = |(creator, (origin, _)): (&Option<TransactionRow>, &(&Origin, &Contract))| {
             self.outputs.get(Self::output_index(creator.as_ref()?, origin.index)?)
         };
         let rows: Vec<Option<&OutputRow>> = creators.iter().zip(&outputs).map(row).collect();
         let found = creators.into_iter().zip(rows).zip(outputs);
-        found.map(|((creator, row), (origin, contract))| self.id_and_fate(creator, row, origin, contract)).collect()
+        found.map(|((creator, row), (origin, contract))| self.resolve_output(creator, row, origin, contract)).collect()
     }
 
-    fn id_and_fate(
+    fn resolve_output(
         &self,
         creator: Option<TransactionRow>,
         row: Option<&OutputRow>,
         origin: &Origin,
         contract: &Contract,
     ) -> (OutputId, Fate) {
-        match (creator.and_then(|creator| creator.sequence), row.map(|row| (row.id, row.fate))) {
-            (Some(created_at), Some((id, RowFate::Unspent(slot)))) if self.contracts.matches(slot, contract) => {
+        match (creator.and_then(|creator| creator.log_position), row.map(|row| (row.id, row.state))) {
+            (Some(created_at), Some((id, StoredOutputState::Unspent(slot))))
+                if self.contracts.matches(slot, contract) =>
+            {
                 (id, Fate::Live { created_at })
             }
-            (_, Some((spent, RowFate::Spent(by)))) => {
+            (_, Some((spent, StoredOutputState::Spent(by)))) => {
                 let id = origin.output_id(contract);
                 let is_retained = creator.is_some_and(|creator| self.is_spend_retained(&creator, by));
                 let by = self.transaction_id(by).filter(|_| id == spent && is_retained);
@@ -516,13 +530,13 @@ impl ReplayState {
             }
             _ => {
                 let id = origin.output_id(contract);
-                (id, self.archived_fate(origin, id))
+                (id, self.archived_output_state(origin, id))
             }
         }
     }
 
     /// Applies the effects of a verified chunk to the state, including the terms that the chunk settled. `located` is
-    /// the result of [`Self::locate`] for the chunk's outputs.
+    /// the result of [`Self::locate_outputs`] for the chunk's outputs.
     pub(crate) fn apply_chunk(
         &mut self,
         chunk: &Chunk,
@@ -530,9 +544,9 @@ impl ReplayState {
         settled: &BTreeMap<TermsId, TransactionId>,
     ) {
         self.policies.apply(chunk);
-        let rows: Vec<TransactionRow> = self.add_rows(chunk);
+        let rows: Vec<TransactionRow> = self.add_transaction_rows(chunk);
         for (terms, settled_by) in settled {
-            self.settled.extend(self.row_of(settled_by).map(|row| (*terms, row)));
+            self.settled_terms.extend(self.transaction_row_index(settled_by).map(|row| (*terms, row)));
         }
         let find_row = |id: &TransactionId, hint: usize| {
             let has_id = |slot: usize| chunk.entries.get(slot).is_some_and(|entry| entry.id() == *id);
@@ -552,79 +566,86 @@ impl ReplayState {
                 Self::output_index(&creator, output.origin.index)
             });
             let fate = match output.after {
-                Fate::Live { .. } => RowFate::Unspent(self.contracts.insert(&output.contract)),
+                Fate::Live { .. } => StoredOutputState::Unspent(self.contracts.insert(&output.contract)),
                 Fate::Spent { by } => match find_row(&by, consumer_hint) {
                     Some((hint, consumer)) => {
                         consumer_hint = hint;
-                        RowFate::Spent(consumer.row)
+                        StoredOutputState::Spent(consumer.row_index)
                     }
-                    None => RowFate::Unknown,
+                    None => StoredOutputState::Unknown,
                 },
-                Fate::Absent => RowFate::NotCreated,
+                Fate::Absent => StoredOutputState::NotCreated,
             };
             self.update_output(output, slot, fate);
         }
     }
 
-    fn add_rows(&mut self, chunk: &Chunk) -> Vec<TransactionRow> {
-        let mut created: IdMap<TransactionId, usize> = IdMap::default();
+    fn add_transaction_rows(&mut self, chunk: &Chunk) -> Vec<TransactionRow> {
+        let mut output_counts: IdMap<TransactionId, usize> = IdMap::default();
         let mut rows = Vec::with_capacity(chunk.entries.len());
         for entry in &chunk.entries {
             let outputs = match (&entry.received.transaction().body.intent, entry.outcome.is_committed()) {
                 (_, false) => 0,
                 (Intent::Movements(movements), true) => movements.outputs.len(),
                 (Intent::Command(_), true) => {
-                    if created.is_empty() {
+                    if output_counts.is_empty() {
                         for output in &chunk.touched {
-                            let count = created.entry(output.origin.transaction).or_default();
+                            let count = output_counts.entry(output.origin.transaction).or_default();
                             *count = count.saturating_add(1);
                         }
                     }
-                    created.get(&entry.id()).copied().unwrap_or_default()
+                    output_counts.get(&entry.id()).copied().unwrap_or_default()
                 }
             };
-            rows.push(self.add_row(entry.id(), Some(entry.sequence), outputs, RowFate::NotCreated));
+            rows.push(self.add_transaction_row(
+                entry.id(),
+                Some(entry.sequence),
+                outputs,
+                StoredOutputState::NotCreated,
+            ));
         }
         rows
     }
 
-    fn update_output(&mut self, output: &Touched, slot: Option<usize>, fate: RowFate) {
+    fn update_output(&mut self, output: &Touched, slot: Option<usize>, fate: StoredOutputState) {
         let row = slot.and_then(|slot| self.outputs.get_mut(slot));
-        let before = row.map(|row| std::mem::replace(row, OutputRow { id: output.id, fate }).fate);
-        if let Some(RowFate::Unspent(slot)) = before {
+        let before = row.map(|row| std::mem::replace(row, OutputRow { id: output.id, state: fate }).state);
+        if let Some(StoredOutputState::Unspent(slot)) = before {
             self.contracts.remove(slot);
         }
-        if let (Some(holdings), Some(held)) = (&mut self.holdings, selectable_position(output)) {
+        if let (Some(holdings), Some(held)) = (&mut self.position_index, selectable_position(output)) {
             if output.after.is_live() { holdings.add(held) } else { holdings.remove(&held) }
         }
     }
 
     /// Builds the index of unspent positions from which commands select their inputs, unless the index already exists.
-    pub(crate) fn collect_holdings(&mut self) {
-        if self.holdings.is_some() {
+    pub(crate) fn ensure_position_index(&mut self) {
+        if self.position_index.is_some() {
             return;
         }
         let mut holdings = PositionIndex::default();
         for transaction_id in self.transaction_ids.iter() {
             let Some(creator) = self.transactions.get(transaction_id) else { continue };
             for (index, row) in (0_u16..).zip(self.outputs.range(creator.output_indexes())) {
-                let RowFate::Unspent(slot) = row.fate else { continue };
+                let StoredOutputState::Unspent(slot) = row.state else { continue };
                 let origin = Origin { transaction: *transaction_id, index };
-                let held =
-                    self.contracts.get(slot).and_then(|contract| selectable_position_in(row.id, origin, &contract));
-                held.into_iter().for_each(|held| holdings.add(held));
+                let candidate = self
+                    .contracts
+                    .get(slot)
+                    .and_then(|contract| selectable_position_from_contract(row.id, origin, &contract));
+                candidate.into_iter().for_each(|candidate| holdings.add(candidate));
             }
         }
-        self.holdings = Some(holdings);
+        self.position_index = Some(holdings);
     }
 
     /// Returns the index of positions that commands select from, if it has been built.
-    pub(crate) const fn collected_holdings(&self) -> Option<&PositionIndex> {
-        self.holdings.as_ref()
+    pub(crate) const fn position_index(&self) -> Option<&PositionIndex> {
+        self.position_index.as_ref()
     }
 
     /// Returns the number of unspent outputs and the number of transactions in memory.
-    pub(crate) fn counts(&self) -> (usize, usize) {
+    pub(crate) fn utxo_and_transaction_counts(&self) -> (usize, usize) {
         (self.contracts.len(), self.transaction_ids.len())
     }
 }
@@ -635,16 +656,20 @@ pub(crate) struct HistoryMissing;
 
 /// Converts an output to a candidate input for commands. Returns `None` unless the output is a position with a positive
 /// quantity.
-pub(crate) fn selectable_position(output: &Touched) -> Option<HeldPosition> {
-    selectable_position_in(output.id, output.origin, &output.contract)
+pub(crate) fn selectable_position(output: &Touched) -> Option<SelectablePosition> {
+    selectable_position_from_contract(output.id, output.origin, &output.contract)
 }
 
 /// Builds a candidate input for commands from an output's id, origin and contract. Returns `None` unless the contract
 /// is a position with a positive quantity.
-pub(crate) fn selectable_position_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<HeldPosition> {
+pub(crate) fn selectable_position_from_contract(
+    id: OutputId,
+    origin: Origin,
+    contract: &Contract,
+) -> Option<SelectablePosition> {
     match contract {
         Contract::Position(position) if position.quantity.is_positive() => {
-            Some(HeldPosition { id, origin, position: *position })
+            Some(SelectablePosition { id, origin, position: *position })
         }
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     }
@@ -653,45 +678,51 @@ pub(crate) fn selectable_position_in(id: OutputId, origin: Origin, contract: &Co
 /// Unspent, positive positions by owner and asset, sorted by output id.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PositionIndex {
-    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, HeldPosition>>,
+    by_owner_and_asset: BTreeMap<(Party, AssetType), BTreeMap<OutputId, SelectablePosition>>,
 }
 
 impl PositionIndex {
-    fn add(&mut self, held: HeldPosition) {
-        self.by_owner.entry((held.position.owner, held.position.asset)).or_default().insert(held.id, held);
+    fn add(&mut self, candidate: SelectablePosition) {
+        self.by_owner_and_asset
+            .entry((candidate.position.owner, candidate.position.asset))
+            .or_default()
+            .insert(candidate.id, candidate);
     }
 
-    fn remove(&mut self, held: &HeldPosition) {
-        if let Some(positions) = self.by_owner.get_mut(&(held.position.owner, held.position.asset)) {
-            positions.remove(&held.id);
+    fn remove(&mut self, candidate: &SelectablePosition) {
+        if let Some(positions) = self.by_owner_and_asset.get_mut(&(candidate.position.owner, candidate.position.asset))
+        {
+            positions.remove(&candidate.id);
         }
     }
 }
 
 /// The positions that the current chunk has created or consumed, as an overlay on a [`PositionIndex`].
 #[derive(Debug, Default)]
-pub(crate) struct HoldingChanges {
+pub(crate) struct PositionChanges {
     /// Changed positions by owner and asset. `None` marks a consumed position.
-    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<HeldPosition>>>,
+    by_owner_and_asset: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<SelectablePosition>>>,
 }
 
 /// The data needed to undo one change to [`PositionChanges`]: the position, and its entry before the change.
-pub(crate) type HoldingUndo = (HeldPosition, Option<Option<HeldPosition>>);
+pub(crate) type PositionUndoRecord = (SelectablePosition, Option<Option<SelectablePosition>>);
 
-impl HoldingChanges {
+impl PositionChanges {
     /// Records that a position was created or consumed. Returns a record with which [`Self::undo`] can revert the
     /// change.
-    pub(crate) fn set(&mut self, held: HeldPosition, is_unspent: bool) -> HoldingUndo {
-        let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
-        (held, positions.insert(held.id, is_unspent.then_some(held)))
+    pub(crate) fn set(&mut self, candidate: SelectablePosition, is_unspent: bool) -> PositionUndoRecord {
+        let positions =
+            self.by_owner_and_asset.entry((candidate.position.owner, candidate.position.asset)).or_default();
+        (candidate, positions.insert(candidate.id, is_unspent.then_some(candidate)))
     }
 
     /// Reverts a change that [`Self::set`] recorded. Multiple changes must be reverted in reverse order.
-    pub(crate) fn undo(&mut self, (held, before): HoldingUndo) {
-        let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
+    pub(crate) fn undo(&mut self, (candidate, before): PositionUndoRecord) {
+        let positions =
+            self.by_owner_and_asset.entry((candidate.position.owner, candidate.position.asset)).or_default();
         match before {
-            Some(before) => positions.insert(held.id, before),
-            None => positions.remove(&held.id),
+            Some(before) => positions.insert(candidate.id, before),
+            None => positions.remove(&candidate.id),
         };
     }
 
@@ -701,17 +732,21 @@ impl HoldingChanges {
         base: Option<&PositionIndex>,
         owner: &(Party, AssetType),
         after: Option<OutputId>,
-    ) -> Option<HeldPosition> {
+    ) -> Option<SelectablePosition> {
         let start = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let changed = self.by_owner.get(owner);
-        let added = changed.and_then(|changed| changed.range(start).find_map(|(_, held)| *held));
-        let is_changed = |id: &OutputId| changed.is_some_and(|changed| changed.contains_key(id));
-        let unchanged = base.and_then(|base| base.by_owner.get(owner));
+        let changed_positions = self.by_owner_and_asset.get(owner);
+        let next_added =
+            changed_positions.and_then(|changed_positions| changed_positions.range(start).find_map(|(_, held)| *held));
+        let is_changed =
+            |id: &OutputId| changed_positions.is_some_and(|changed_positions| changed_positions.contains_key(id));
+        let unchanged = base.and_then(|base| base.by_owner_and_asset.get(owner));
         let unchanged = unchanged
             .and_then(|unchanged| unchanged.range(start).find(|(id, _)| !is_changed(id)).map(|(_, held)| *held));
-        match (added, unchanged) {
-            (Some(added), Some(unchanged)) => Some(if added.id < unchanged.id { added } else { unchanged }),
-            (added, unchanged) => added.or(unchanged),
+        match (next_added, unchanged) {
+            (Some(next_added), Some(unchanged)) => {
+                Some(if next_added.id < unchanged.id { next_added } else { unchanged })
+            }
+            (next_added, unchanged) => next_added.or(unchanged),
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::fmt;
 
 /// Whether this build supports bug injection.
-pub const COMPILED: bool = cfg!(feature = "injected-bugs");
+pub const IS_ENABLED: bool = cfg!(feature = "injected-bugs");
 
 macro_rules! injected_bugs {
     ($($(#[doc = $doc:literal])+ $name:ident;)+) => {
@@ -51,7 +51,7 @@ injected_bugs! {
     ReadWithoutWaiting;
     /// A node persists its applied log position before the corresponding state changes, instead of writing both
     /// atomically.
-    FlushInTwoSteps;
+    NonAtomicFlush;
     /// The in-memory filter that speeds up id lookups is left empty after a restart, so stored ids are reported as
     /// absent.
     KeyFilterStartsEmpty;
@@ -65,7 +65,7 @@ injected_bugs! {
     SubscriberSkipsBatch;
     /// A bundle that was checked in advance is applied without a new check, although the validator set has changed in
     /// the meantime.
-    PreparedUnderOldValidators;
+    BundleNotRecheckedAfterValidatorChange;
     /// The results of prefetched reads are used although later writes may have made them stale.
     StalePrefetchUsed;
     /// The precomputed effects of a log entry are applied to a different entry, or to a state that has since changed.
@@ -75,7 +75,7 @@ injected_bugs! {
     /// Inputs are validated against the state before the batch, ignoring earlier transactions in the same batch.
     StaleInputs;
     /// An allocation stays unspent after it has been refunded or settled.
-    AllocationStays;
+    AllocationNotConsumed;
     /// The same terms can settle more than once.
     TermsSettleAgain;
     /// A reference (idempotency key) that was used in an earlier batch can be used again.
@@ -85,9 +85,9 @@ injected_bugs! {
     /// When a transaction of an atomic group is rejected, the group's earlier transactions stay committed.
     GroupPartlyApplied;
     /// Log time follows the leader's clock even when that clock runs backwards.
-    LogTimeRunsBack;
+    LogTimeRunsBackwards;
     /// Log time stops advancing at the fiftieth batch.
-    LogTimeStandsStill;
+    LogTimeStopsAdvancing;
     /// Log time follows the leader's clock, however far that clock is from those of the other nodes.
     SingleClockTrusted;
     /// A replica produces outcomes in a random order.
@@ -99,7 +99,7 @@ injected_bugs! {
     /// Validation verdicts are shifted, so that each transaction gets the verdict of the previous transaction.
     VerdictsShifted;
     /// A gateway that times out waiting for an outcome reports that the submission had no effect.
-    UnknownIsRefused;
+    TimeoutReportedAsRefusal;
     /// Certificates that were issued under an earlier validator set are accepted.
     OldEpochAccepted;
     /// Expiry is checked against the local clock instead of log time.
@@ -107,11 +107,11 @@ injected_bugs! {
     /// An attestation is stored even if it does not chain to its prover's previous attestation.
     AttestationLinkUnchecked;
     /// Pruning deletes batches that the required provers have not attested.
-    UnattestedPruned;
+    UnattestedBatchesPruned;
     /// Batches that a prover has skipped are counted as proved by that prover.
     SkippedBatchesAttested;
     /// Pruning deletes batches that the archive has not confirmed.
-    UnarchivedPruned;
+    UnarchivedBatchesPruned;
     /// The backup process reports all batches up to its newest batch as archived, although earlier batches are missing
     /// from the archive.
     ArchiveGapConfirmed;
@@ -124,17 +124,17 @@ injected_bugs! {
     /// that would let it resume from a newer checkpoint.
     LateAttestationIgnored;
     /// A learner replaces a voter in one step, without majorities in both the old and the new membership.
-    MembersInOneStep;
+    JointConsensusSkipped;
     /// A restarted node applies and persists its whole log, including entries that no majority has synced.
-    StatePastLog;
+    UncommittedEntriesApplied;
     /// The dependency analysis finds no conflicts, so transactions that change the same output are resolved
     /// independently.
-    ConflictsUnlinked;
+    OutputConflictsIgnored;
     /// Peers fail to detect a rolled-back disk, because they do not check that it records the node restarts that they
     /// have seen.
-    StartsUnchecked;
+    ProcessStartsUnchecked;
     /// A rolled-back disk is accepted although it is missing entries that the member has acknowledged.
-    AcknowledgedUnchecked;
+    AcknowledgedEntriesUnchecked;
     /// A restored cluster reuses the incarnation of the original cluster.
     IncarnationReused;
     /// Messages between nodes are accepted without checking the id of the addressed or the responding node.
@@ -142,68 +142,68 @@ injected_bugs! {
     /// Messages between nodes are accepted from any ledger and any incarnation.
     ClusterUnchecked;
     /// Messages from a removed node are accepted, and the node is never notified of its removal.
-    RemovedUnchecked;
+    RemovedNodeAccepted;
     /// A node with an empty log votes for any candidate.
     EmptyNodeVotes;
     /// A newly started process is accepted as a member while another process still responds as that member.
-    SecondCopyUnchecked;
+    DuplicateProcessAccepted;
     /// A node whose disk was rejected by its peers loses the record of that exclusion when it restarts.
     ExclusionNotPersisted;
     /// Replicas compare their heads only if both are at the same batch, and skip the periodic comparison while the
     /// ledger is idle.
-    HeadsComparedAtOneBatch;
+    HeadsComparedOnlyAtSameBatch;
     /// A desk treats different spellings of one reference as different references.
-    SpellingsDiffer;
+    ReferencesNotNormalised;
     /// A desk reads an amount without a decimal point as whole units, even if the asset has been used in minor units.
-    DecimalsRescale;
+    MinorUnitsReadAsWholeUnits;
     /// Instructions with the same reference in one desk request can execute out of order.
-    ItemsOvertake;
+    SameReferenceItemsReordered;
     /// A dry run of a trade file executes the file's lines.
     DryRunSettles;
     /// A desk reports that an instruction had no effect although its outcome is unknown.
-    UnknownHasNoEffect;
+    UnknownOutcomeReportedAsNoEffect;
     /// When an instruction is put on hold, a desk reports `not due` but does not withdraw the instruction's open
     /// proposal.
-    HoldLeavesProposal;
+    HoldLeavesProposalOpen;
     /// A desk omits the counterparty's reference from a swap transaction, so that reference can be used again.
-    SwapHasOneReference;
+    SwapOmitsCounterpartyReference;
     /// A node accepts a read credential without verifying its signature.
     ReadCredentialUnverified;
     /// A private ledger reveals the status of any terms to any caller that has a read credential.
-    OthersTermsShown;
+    OtherPartiesTermsDisclosed;
     /// On a private ledger, updates include the outcome records of all parties.
-    OthersRecordsShown;
+    OtherPartiesRecordsDisclosed;
     /// On a private ledger, a client combines settlements with different counterparties in one transaction.
     CounterpartiesMixed;
     /// On a private ledger, a desk pays directly from one of its large positions, which reveals that position's amount
     /// to the counterparty.
-    BalanceShown;
+    BalanceRevealedToCounterparty;
     /// A desk lists all its settlements for a caller that has a party-scoped token.
     TokenScopeIgnored;
     /// A desk responds from its journal (its local copy of ledger events) without checking that the journal is up to
     /// date.
-    JournalTakenAsCurrent;
+    JournalFreshnessUnchecked;
     /// A desk continues to follow the ledger's events without detecting that the ledger was restored from a backup.
     RestoreUnnoticed;
     /// An event cursor is accepted even if it belongs to a different ledger history.
     ForeignCursorAccepted;
     /// A desk's event feed skips over missing events without reporting that they are missing.
-    GapUnreported;
+    EventGapUnreported;
     /// After a desk has missed ledger events, it does not reload the open proposals from the ledger's state.
     OldProposalsUnlisted;
     /// Balances omit the funds that are locked in open proposals.
     LockedFundsUncounted;
     /// A party signs a swap without checking the amounts that it receives.
-    SwapNetUnchecked;
+    SwapNetChangeUnchecked;
     /// A party abandons a swap that it has signed, and releases the reserved funds, while the counterparty can still
     /// submit the swap.
-    AcceptanceGivenUp;
+    SignedSwapAbandonedEarly;
     /// An unsigned configuration change takes effect on a governed ledger.
     UnsignedChangeApplied;
     /// The signature of one governor is enough, however many are required.
     OneGovernorSuffices;
     /// A governor-signed change takes effect in any epoch, instead of only the epoch for which it was signed.
-    ChangeOfAnyEpoch;
+    ChangeEpochUnchecked;
     /// Replicas apply membership changes that the governors have not signed.
     VotersUnchecked;
     /// A restored ledger resumes without its governors' approval.
@@ -213,29 +213,29 @@ injected_bugs! {
     /// A queued instruction settles before its date.
     SettledBeforeDate;
     /// A desk acknowledges a request to hold or cancel an instruction while that instruction is still being settled.
-    StopAcknowledgedEarly;
+    HoldOrCancelAcknowledgedEarly;
     /// The author of an instruction can approve it, although approval requires a second person.
-    AuthorApproves;
+    SelfApprovalAllowed;
     /// A desk does not record holds and cancellations on the ledger.
-    StopStaysLocal;
+    HoldOrCancelNotPublished;
     /// A desk executes an immediate (non-queued) instruction without checking the ledger for a hold or cancellation of
     /// its reference.
-    ImmediateIgnoresStop;
+    ImmediateInstructionIgnoresHold;
     /// A desk checks for holds and cancellations without first catching up with the ledger.
     CatchUpSkipped;
     /// A desk acknowledges an instruction's hold or cancellation without waiting for the other desks' read leases to
     /// expire, so they may still act on stale state.
     LeaseNotAwaited;
     /// When an instruction is put on hold again, the desk does not record the new hold on the ledger.
-    RepeatedHoldUnmarked;
+    RepeatedHoldNotPublished;
     /// When a queued trade file puts a trade on hold, the desk withdraws another desk's open offer for that trade, but
     /// leaves that desk's instruction active.
-    FileHoldStaysLocal;
+    TradeFileHoldNotPublished;
     /// When a desk reads an instruction's hold and cancellation records from the ledger, it stops at the first pruned
     /// record and misses later records.
-    MarkersEndAtPruned;
+    HoldScanEndsAtPrunedRecord;
     /// The SDK reports a failed write without checking whether an earlier call has used its reference.
-    RepeatNotLookedUp;
+    EarlierAttemptNotLookedUp;
     /// The SDK treats any call with an already used reference as a retry, without checking that the earlier call had
     /// the same content.
     RepeatContentUnchecked;
@@ -268,17 +268,17 @@ injected_bugs! {
     FundedLegNotReserved;
     /// A desk does not write a backup copy of its settings, so losing the instruction database also loses the approval
     /// thresholds.
-    SettingsNotMirrored;
+    DeskSettingsNotBackedUp;
     /// A desk does not record its cancelled instructions on the ledger again after a restore has lost those records.
-    StopsNotRepublished;
+    CancellationsNotRepublished;
     /// An instruction that settled despite a hold or cancellation is not reported.
-    ExceptionUnreported;
+    SettlementDespiteHoldUnreported;
     /// Trades match regardless of the difference between their cash amounts.
     ToleranceUnlimited;
     /// Each offer for a queued trade has different terms, so the trade can settle twice.
-    OfferHasOwnTerms;
+    RepeatedOfferChangesTerms;
     /// Incoming funds do not wake the instructions that are waiting for them.
-    ArrivalUnnoticed;
+    IncomingFundsUnnoticed;
     /// Small settlements use the funds that a large settlement is waiting for.
     LargeInstructionsStarve;
     /// A party signs a netted transaction without checking its net change.
@@ -304,16 +304,16 @@ injected_bugs! {
     /// The heartbeat timeout equals the heartbeat interval, regardless of the network latency to the receiver.
     HeartbeatTimeoutIsInterval;
     /// A gateway does not raise its limit on in-flight bundles to allow for the latency between sites.
-    WindowIgnoresDelay;
+    InFlightLimitIgnoresLatency;
     /// Leadership is transferred back to a preferred node as soon as that node responds, without a waiting period.
-    PreferenceWithoutDelay;
+    PreferredLeaderReturnsImmediately;
     /// A node does not issue a receipt until every cluster member has signed the head.
     ReceiptWaitsForAll;
     /// A new leader finds each follower's last matching entry by a binary search of the whole log, which takes many
     /// round trips.
     WholeLogBisected;
     /// A leader that receives no responses keeps sending heartbeats, which prevents elections.
-    DeafLeaderKeepsLeading;
+    IsolatedLeaderBlocksElections;
     /// A node that cannot connect to the leader does not relay its calls through a peer.
     NoRelayToLeader;
     /// A node that reaches too few validators does not ask its peers for certificates.
@@ -327,7 +327,7 @@ injected_bugs! {
     /// A node that has stepped down becomes the leader again while it is still faulty.
     FailedLeaderReturns;
     /// A stalled leader steps down without evidence that another voter would do better.
-    SharedFaultDeposesLeader;
+    LeaderStepsDownWithoutBetterCandidate;
     /// A call or stream times out although it is still transferring data.
     TimeoutIgnoresProgress;
     /// A gateway proposes a bundle again although the same leader is still processing the first proposal.
@@ -336,7 +336,7 @@ injected_bugs! {
     ElectionsWithoutBackoff;
     /// A leader stops sending heartbeats after a process pause, even if the pause was shorter than the election
     /// timeout.
-    PauseSilencesLeader;
+    ShortPauseStopsHeartbeats;
     /// A node that repairs its corrupt data accepts a peer's state that predates the start of its own Raft log.
     RepairFromStaleSource;
     /// A node that repairs its corrupt data retains log entries that conflict with the state that it copied from a
@@ -353,7 +353,7 @@ injected_bugs! {
     /// On a governed ledger, a node that repairs its corrupt data accepts a state that only one member has confirmed.
     RepairFromOneMember;
     /// A node accepts a single peer's claim that the node has been removed.
-    RemovalOnOneClaim;
+    SinglePeerRemovalClaimAccepted;
     /// A node with a different history can be added to the membership.
     JoinUnchecked;
     /// An audit dismisses a prover's REFUTED verdict as superseded, although that prover's key has not been removed.
@@ -370,7 +370,7 @@ injected_bugs! {
     /// A signing policy change takes effect only from the next batch, instead of from the next transaction.
     RotationWaitsForNextBatch;
     /// A single signature satisfies any quorum of a signing policy, regardless of the quorum's threshold.
-    ShortQuorumAccepted;
+    QuorumThresholdIgnored;
     /// Keys that are not among a signing policy's spending keys can authorise a transaction.
     ForeignKeysAccepted;
     /// The policy check stops at the first signer that has no policy.
@@ -390,7 +390,7 @@ injected_bugs! {
     /// A key recovery completes before its waiting period has elapsed.
     RecoveryDelayIgnored;
     /// A forward jump in log time counts fully towards the waiting period of a key recovery.
-    LeapCompletesRecovery;
+    ClockJumpCompletesRecovery;
     /// A key recovery stays pending after it has been vetoed.
     VetoIgnored;
     /// A read credential stays valid after the party's policy has changed.
@@ -402,14 +402,14 @@ injected_bugs! {
     UnauthorisedDuplicateDisclosed;
     /// A gateway reports a transaction signed with retired keys as definitely rejected, although the counterparty can
     /// still sign it with its new keys.
-    UnauthorisedIsFinal;
+    RetiredKeyRejectionReportedAsFinal;
     /// After a restart or a snapshot, a replica treats parties with a stored policy as having none.
     StoredPoliciesOverlooked;
     /// A restored cluster serves clients although the restore may have revived a revoked key.
-    RestoreNotHeld;
+    RestoredClusterOpensEarly;
     /// A desk cannot find its on-ledger hold and cancellation records after a key rotation, because it derives their
     /// lookup secret from the party's current keys.
-    MarkerSecretRederived;
+    HoldRecordsLostAfterKeyRotation;
 }
 
 impl fmt::Display for InjectedBug {
@@ -462,7 +462,7 @@ mod injected {
     }
 
     /// Returns the next number of a deterministic pseudo-random sequence (SplitMix64).
-    fn draw() -> u64 {
+    fn next_random_u64() -> u64 {
         let state = RANDOM_STATE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         RANDOM_STATE.set(state);
         let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -479,14 +479,14 @@ mod injected {
     /// Returns a pseudo-random Boolean, for injected bugs that behave randomly.
     #[must_use]
     pub fn random_bool() -> bool {
-        draw().is_multiple_of(2)
+        next_random_u64().is_multiple_of(2)
     }
 
     /// Returns the reading of a skewed local clock at `log_time`, both in milliseconds. The skew is pseudo-random,
     /// because the code that applies entries has no clock.
     #[must_use]
     pub fn local_clock(log_time: u64) -> u64 {
-        let error = draw() % (2 * LOCAL_CLOCK_ERROR_MS_MAX + 1);
+        let error = next_random_u64() % (2 * LOCAL_CLOCK_ERROR_MS_MAX + 1);
         log_time.saturating_add(error).saturating_sub(LOCAL_CLOCK_ERROR_MS_MAX)
     }
 

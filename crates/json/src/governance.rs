@@ -213,21 +213,21 @@ pub fn describe_effects(change: &GovernedChange) -> Vec<String> {
 
 fn describe_quorum_changes(role: &str, counted_items: &str, before: &Quorum, after: &Quorum) -> Vec<String> {
     let describe = |verb: &'static str| move |key: &Party| format!("{verb} {role} {key}");
-    let removed = before.keys.difference(&after.keys).map(describe("removes"));
-    let added = after.keys.difference(&before.keys).map(describe("adds"));
-    let required = (before.required != after.required)
+    let removals = before.keys.difference(&after.keys).map(describe("removes"));
+    let additions = after.keys.difference(&before.keys).map(describe("adds"));
+    let threshold_change = (before.required != after.required)
         .then(|| format!("sets the required {counted_items} from {} to {}", before.required, after.required));
-    removed.chain(added).chain(required).collect()
+    removals.chain(additions).chain(threshold_change).collect()
 }
 
 /// Formats a retention period without rounding, for use after the word "for": `400 days`, `1 day 12 hours` or `ever`.
 #[must_use]
 pub fn format_retention(retention_ms: Option<u64>) -> String {
-    const UNITS: [(&str, u64); 5] =
+    const TIME_UNITS_MS: [(&str, u64); 5] =
         [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000), ("millisecond", 1)];
     let Some(mut remaining_ms) = retention_ms else { return "ever".to_owned() };
     let mut parts = Vec::new();
-    for (unit, length_ms) in UNITS {
+    for (unit, length_ms) in TIME_UNITS_MS {
         match remaining_ms / length_ms {
             0 => {}
             1 => parts.push(format!("1 {unit}")),

@@ -1,7 +1,7 @@
 //! JSON representations of the cluster, its nodes and its validators.
 
 use ledger::Head;
-use proto::convert::{ProofStatus, canonical};
+use proto::convert::{ProofStatus, decode_canonical};
 use proto::wire;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -265,8 +265,11 @@ impl From<&wire::IntegrityStatus> for IntegrityView {
 
 impl From<&wire::NodeStatus> for NodeStatusView {
     fn from(status: &wire::NodeStatus) -> Self {
-        let coverage =
-            status.coverage.as_ref().and_then(|it| ledger::coverage::Coverage::try_from(it).ok()).unwrap_or_default();
+        let coverage = status
+            .coverage
+            .as_ref()
+            .and_then(|it| ledger::coverage::ProofCoverage::try_from(it).ok())
+            .unwrap_or_default();
         Self {
             node: status.node,
             role: status.role.clone(),
@@ -286,7 +289,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
                 batch => batch,
             },
             prunes_unattested: status.prunes_unattested,
-            archived_batch: coverage.archived_batch,
+            archived_batch: coverage.last_archived_batch,
             queued_transactions: status.queued_transactions,
             keep_history_ms: status.keep_history_ms,
             keep_references_ms: match status.protocol < u32::from(ledger::protocol::Protocol::REFERENCES.number()) {
@@ -311,7 +314,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
                 .collect(),
             integrity: status.integrity.as_ref().map(Into::into),
             leader: non_zero(status.leader),
-            head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
+            head: decode_canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
             members: to_views(&status.members),
             validators: status.validators.as_ref().map(Into::into),
             proofs: status

@@ -6,7 +6,7 @@ use ledger::head::HeadSignature;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, OutcomeRecord, RecordedOutcome, Rejection, SignedHead};
 use proto::convert::{Answer, Decision, SubmissionResult, TransactionStatus};
-use proto::problem::explain;
+use proto::problem::find_catalogue_entry;
 use rest::ProblemDetails;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -89,7 +89,8 @@ pub struct RejectionView {
 
 impl From<&Rejection> for RejectionView {
     fn from(reason: &Rejection) -> Self {
-        let (meaning, advice) = explain(reason.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+        let (meaning, advice) =
+            find_catalogue_entry(reason.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
         Self {
             code: reason.code(),
             name: reason.name(),
@@ -160,8 +161,8 @@ pub struct TransactionView {
 
 impl From<&TransactionStatus> for TransactionView {
     fn from(status: &TransactionStatus) -> Self {
-        let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let policy_transaction = received.filter(ReceivedTransaction::uses_policies);
+        let decoded_transaction = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let policy_transaction = decoded_transaction.filter(ReceivedTransaction::uses_policies);
         let signers =
             policy_transaction.iter().flat_map(|it| it.transaction().body.signers.iter().zip(it.authorizations()));
         Self {

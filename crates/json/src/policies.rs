@@ -169,7 +169,7 @@ impl From<&PolicyRecord> for PolicyRecordView {
             sequence: record.sequence.get(),
             log_time_ms: record.log_time.unix_millis(),
             policy_id: record.state.id.to_string(),
-            change: (&record.signed).into(),
+            change: (&record.signed_change).into(),
         }
     }
 }

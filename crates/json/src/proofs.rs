@@ -3,7 +3,7 @@
 use checker::attestation::ProofStatistics;
 use checker::attestation::Versions;
 use checker::{Attestation, Frontier};
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use proto::convert::{ProofStatus, ProverStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -234,10 +234,10 @@ pub fn batch_ranges(batches: &BatchSet) -> Vec<BatchRangeView> {
 impl ProofStatusView {
     /// Creates the view from the provers' progress and the ledger's proof gaps.
     #[must_use]
-    pub fn new(status: &ProofStatus, coverage: &Coverage) -> Self {
+    pub fn new(status: &ProofStatus, coverage: &ProofCoverage) -> Self {
         Self {
-            gaps: batch_ranges(&coverage.gaps),
-            acknowledged_gaps: batch_ranges(&coverage.acknowledged),
+            gaps: batch_ranges(&coverage.proof_gaps),
+            acknowledged_gaps: batch_ranges(&coverage.acknowledged_gaps),
             attestations: status.attestations,
             attested_batch: status.attested_batch,
             required: status.required,

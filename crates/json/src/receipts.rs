@@ -64,8 +64,8 @@ impl ReceiptView {
     /// Adds the canonical bytes of the receipt's transaction.
     #[must_use]
     pub fn with_transaction(self, receipt: &Receipt, transaction: Option<&[u8]>) -> Self {
-        let received = transaction.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let events = received.map(|received| receipt.record.events(&received));
+        let decoded_transaction = transaction.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let events = decoded_transaction.map(|decoded_transaction| receipt.record.events(&decoded_transaction));
         Self {
             transaction_canonical: transaction.map(hex::encode),
             events: to_views(&events.unwrap_or_default()),

@@ -10,7 +10,7 @@ use cryptoki_sys::{CK_SLOT_ID, CK_TOKEN_INFO, CKF_CLOCK_ON_TOKEN, CKR_OK, Pkcs11
 
 /// Calls `C_GetTokenInfo` of a module that the process has already loaded and initialised. Returns `None` if the call fails.
 #[must_use]
-pub fn read_without_clock(module: &Path, slot: CK_SLOT_ID) -> Option<CK_TOKEN_INFO> {
+pub fn read_token_info(module: &Path, slot: CK_SLOT_ID) -> Option<CK_TOKEN_INFO> {
     let (mut functions, mut token) = (ptr::null_mut(), CK_TOKEN_INFO::default());
     // SAFETY: the operator has named this file as a PKCS#11 module. It is already loaded, so no initialiser runs.
     let library = unsafe { Pkcs11::new(module) }.ok()?;

@@ -12,7 +12,7 @@ use crate::Fault;
 /// The maximum number of threads that calls to one unresponsive token can occupy.
 const THREADS_MAX: usize = 32;
 /// The delay before an unresponsive token is retried. It is multiplied by the number of calls that still hang.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs calls to one PKCS#11 token on detached threads, and tracks the calls in flight. Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -20,8 +20,8 @@ pub(crate) struct CallRunner(Arc<Mutex<CallState>>);
 
 #[derive(Debug, Default)]
 struct CallState {
-    deadlines: Vec<Instant>,
-    last_response: Option<Instant>,
+    call_deadlines: Vec<Instant>,
+    last_response_at: Option<Instant>,
 }
 
 impl CallState {
@@ -29,10 +29,10 @@ impl CallState {
     /// occasional retry is allowed, because a call on a lost connection may never return.
     fn allows_call(&self, now: Instant) -> bool {
         let is_unresponsive =
-            self.deadlines.iter().any(|deadline| self.last_response < Some(*deadline) && *deadline <= now);
-        let pause: Duration = self.deadlines.iter().map(|_| RETRY_PAUSE).sum();
-        let is_retry_due = self.deadlines.iter().all(|deadline| *deadline + pause <= now);
-        self.deadlines.len() < THREADS_MAX && (!is_unresponsive || is_retry_due)
+            self.call_deadlines.iter().any(|deadline| self.last_response_at < Some(*deadline) && *deadline <= now);
+        let pause: Duration = self.call_deadlines.iter().map(|_| RETRY_DELAY).sum();
+        let is_retry_due = self.call_deadlines.iter().all(|deadline| *deadline + pause <= now);
+        self.call_deadlines.len() < THREADS_MAX && (!is_unresponsive || is_retry_due)
     }
 }
 
@@ -51,18 +51,18 @@ impl CallRunner {
         let run = move || {
             let result = call();
             let mut state = shared.lock();
-            if let Some(index) = state.deadlines.iter().position(|deadline| *deadline == now + timeout) {
-                state.deadlines.swap_remove(index);
+            if let Some(index) = state.call_deadlines.iter().position(|deadline| *deadline == now + timeout) {
+                state.call_deadlines.swap_remove(index);
             }
-            state.last_response = Some(Instant::now());
+            state.last_response_at = Some(Instant::now());
             drop(state);
             deliver(result);
         };
         thread::Builder::new()
             .name("pkcs11".to_owned())
             .spawn(run)
-            .map_err(|error| Fault::Device(error.to_string()))?;
-        state.deadlines.push(now + timeout);
+            .map_err(|error| Fault::DeviceError(error.to_string()))?;
+        state.call_deadlines.push(now + timeout);
         Ok(())
     }
 
@@ -96,8 +96,8 @@ mod tests {
             (vec![10; THREADS_MAX], 11, 9_999, false),
         ] {
             let state = CallState {
-                deadlines: deadlines.into_iter().map(at).collect(),
-                last_response: Some(at(last_response)),
+                call_deadlines: deadlines.into_iter().map(at).collect(),
+                last_response_at: Some(at(last_response)),
             };
             assert_eq!(state.allows_call(at(now)), is_admitted, "at {now}: {state:?}");
         }

@@ -8,15 +8,15 @@ use cryptoki::error::{Error, RvError};
 pub enum Fault {
     /// The URI is malformed or incomplete.
     #[error("invalid PKCS#11 URI: {0}")]
-    Uri(String),
+    InvalidUri(String),
     /// The vendor's library cannot be loaded or initialised.
     #[error(
         "the PKCS#11 module cannot be loaded ({0}): check module-path, the libraries that the module needs, and its configuration"
     )]
-    Module(String),
+    ModuleUnavailable(String),
     /// No token matches the URI. Contains the labels of the tokens that are present.
     #[error("no token matches the URI (tokens present: {0:?}): connect the token, or correct the URI")]
-    NoToken(Vec<String>),
+    TokenNotFound(Vec<String>),
     /// The token did not respond to a call before the deadline.
     #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
     Unresponsive,
@@ -27,16 +27,16 @@ pub enum Fault {
     #[error(
         "no private key in the token matches the URI: correct object= or id=, or create the key with `seriatim key URI --algorithm ed25519`"
     )]
-    NoKey,
+    KeyNotFound,
     /// Several private keys match the URI.
     #[error("{0} private keys match the URI: select one with object= or id=")]
     AmbiguousKey(usize),
     /// The key cannot be used, for example because its algorithm is unsupported. Contains the reason.
     #[error("{0}")]
-    Unusable(&'static str),
+    UnusableKey(&'static str),
     /// The PIN is not available.
     #[error("the PIN cannot be read: {0}")]
-    NoPin(String),
+    PinUnavailable(String),
     /// The token has rejected the PIN.
     #[error("the token rejected the PIN: correct it, because repeated failures lock the token")]
     WrongPin,
@@ -46,7 +46,7 @@ pub enum Fault {
         "the token rejected the PIN earlier, so it was not sent again: save the correct PIN in its file, or permit one more attempt with `seriatim key --retry-pin URI`, which {}",
         .0.as_ref().map_or("requires a restart of this process".to_owned(), |file| format!("empties {}", file.display()))
     )]
-    WrongPinEarlier(Option<std::path::PathBuf>),
+    PinPreviouslyRejected(Option<std::path::PathBuf>),
     /// The token's PIN is locked or expired, or one more failed login would lock it.
     #[error(
         "the token's PIN is locked, expired or on its last attempt: log in or reset the PIN with the vendor's tool"
@@ -64,18 +64,21 @@ pub enum Fault {
     Refused(String),
     /// A call failed for another reason, such as a lost connection.
     #[error("the token failed ({0}): check the connection to the HSM and the module's log")]
-    Device(String),
+    DeviceError(String),
 }
 
 impl Fault {
     /// Whether a later attempt may succeed without a change of configuration.
     pub const fn is_transient(&self) -> bool {
-        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Unresponsive | Self::Device(_))
+        matches!(
+            self,
+            Self::ModuleUnavailable(_) | Self::TokenNotFound(_) | Self::Unresponsive | Self::DeviceError(_)
+        )
     }
 
     /// Whether the token has rejected the PIN, now or earlier.
     pub const fn is_rejected_pin(&self) -> bool {
-        matches!(self, Self::WrongPin | Self::WrongPinEarlier(_) | Self::PinLocked)
+        matches!(self, Self::WrongPin | Self::PinPreviouslyRejected(_) | Self::PinLocked)
     }
 }
 
@@ -86,7 +89,7 @@ impl From<Error> for Fault {
             DomainParamsInvalid, FunctionRejected, KeyFunctionNotPermitted, MechanismInvalid, PinExpired, PinIncorrect,
             PinInvalid, PinLenRange, PinLocked, TemplateInconsistent, TokenWriteProtected,
         };
-        let Error::Pkcs11(code, _) = &error else { return Self::Device(describe(&error)) };
+        let Error::Pkcs11(code, _) = &error else { return Self::DeviceError(describe_error(&error)) };
         #[expect(clippy::wildcard_enum_match_arm, reason = "PKCS#11 has about a hundred error codes")]
         match code {
             PinIncorrect | PinInvalid | PinLenRange => Self::WrongPin,
@@ -101,15 +104,15 @@ impl From<Error> for Fault {
             | KeyFunctionNotPermitted
             | MechanismInvalid
             | TemplateInconsistent
-            | TokenWriteProtected => Self::Refused(describe(&error)),
-            _ => Self::Device(describe(&error)),
+            | TokenWriteProtected => Self::Refused(describe_error(&error)),
+            _ => Self::DeviceError(describe_error(&error)),
         }
     }
 }
 
 /// Formats an error as the name of the PKCS#11 function and its return code, because the `cryptoki` crate's own message
 /// is a whole paragraph long.
-pub(crate) fn describe(error: &Error) -> String {
+pub(crate) fn describe_error(error: &Error) -> String {
     if let Error::Pkcs11(code, function) = error {
         return format!("C_{function:?} returned {code:?}");
     }

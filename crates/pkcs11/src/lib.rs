@@ -21,5 +21,5 @@ pub use key::{TEST_MESSAGE, TokenKey};
 pub use module::close_sessions;
 pub use object::Algorithm;
 pub use rejections::set_fallback_directory;
-pub use token::permit_login;
+pub use token::clear_rejected_pins;
 pub use uri::Uri;

@@ -16,7 +16,7 @@ use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
 use seams::sync::{Mutex, RwLock};
 
 use crate::calls::CallRunner;
-use crate::fault::describe;
+use crate::fault::describe_error;
 use crate::uri::{PinSource, trim_padding};
 use crate::{Fault, Uri};
 
@@ -29,7 +29,7 @@ const OTHER_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
 const RESET_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between library resets while other tokens are reachable. It is longer because a reset forces
 /// those tokens to log in again.
-const SHARED_RESET_INTERVAL: Duration = Duration::from_secs(60);
+const RESET_INTERVAL_WHILE_IN_USE: Duration = Duration::from_secs(60);
 
 /// The loaded modules, by process id and path. The key includes the process id because a forked child must not use or
 /// close its parent's sessions.
@@ -41,15 +41,15 @@ pub(crate) struct Module {
     library: OnceLock<Pkcs11>,
     /// Whether this crate initialised the PKCS#11 library. This crate never finalises a library that other code in the
     /// process initialised.
-    is_owned: AtomicBool,
+    owns_library: AtomicBool,
     /// Whether this crate initialised the library in a parent process, before a fork. If so, the child process
     /// finalises the library only to recover from a failure.
-    is_inherited: bool,
-    initialization: Mutex<()>,
+    is_inherited_from_parent: bool,
+    initialization_lock: Mutex<()>,
     /// Prevents the library from being finalised during a call. Calls take the read lock, and finalisation takes the
     /// write lock.
-    in_use: RwLock<()>,
-    last_reset: Mutex<Option<Instant>>,
+    finalization_lock: RwLock<()>,
+    last_reset_at: Mutex<Option<Instant>>,
     slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
     /// The idle sessions, by token URI.
     pub(crate) idle_sessions: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
@@ -59,7 +59,7 @@ pub(crate) struct Module {
 
 #[derive(Debug, Default)]
 pub(crate) struct SlotState {
-    searches: CallRunner,
+    token_search_runner: CallRunner,
     /// The PIN source that the last login to this slot used. The mutex is held throughout a login.
     pub(crate) login_pin_source: Mutex<Option<PinSource>>,
 }
@@ -69,7 +69,7 @@ pub(crate) struct SlotState {
 #[derive(Debug)]
 pub(crate) struct PooledSession {
     pub(crate) session: Session,
-    pub(crate) keys: BTreeMap<Uri, ObjectHandle>,
+    pub(crate) key_handles: BTreeMap<Uri, ObjectHandle>,
 }
 
 /// Closes this process's sessions, which some HSMs would otherwise keep after its exit. A key reconnects if it is used again.
@@ -90,21 +90,24 @@ impl Module {
     pub(crate) fn for_path(path: &Path) -> Arc<Self> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut modules = MODULES.lock();
-        let is_inherited = modules.values().any(|other| other.path == path && other.is_owned.load(Ordering::Relaxed));
+        let is_inherited =
+            modules.values().any(|other| other.path == path && other.owns_library.load(Ordering::Relaxed));
         let entry = modules.entry((process::id(), path.clone()));
-        Arc::clone(entry.or_insert_with(|| Arc::new(Self { path, is_inherited, ..Self::default() })))
+        Arc::clone(
+            entry.or_insert_with(|| Arc::new(Self { path, is_inherited_from_parent: is_inherited, ..Self::default() })),
+        )
     }
 
     /// Returns a guard that prevents a reset of the library until it is dropped.
     pub(crate) fn prevent_reset(&self) -> RwLockReadGuard<'_, ()> {
-        self.in_use.read()
+        self.finalization_lock.read()
     }
 
     pub(crate) fn library(&self) -> Result<&Pkcs11, Fault> {
         if let Some(library) = self.library.get() {
             return Ok(library);
         }
-        let library = Pkcs11::new(&self.path).map_err(|error| Fault::Module(describe(&error)))?;
+        let library = Pkcs11::new(&self.path).map_err(|error| Fault::ModuleUnavailable(describe_error(&error)))?;
         Ok(self.library.get_or_init(|| library))
     }
 
@@ -115,17 +118,17 @@ impl Module {
     /// Resets the library by finalising it, because many modules reconnect or detect tokens only during initialisation.
     /// Returns whether the library was reset. Skips the reset while a call is in flight, so that a hung token cannot
     /// block other tokens.
-    pub(crate) fn reset(&self) -> bool {
-        let Some(_exclusive) = self.in_use.try_write() else { return false };
-        let mut last = self.last_reset.lock();
+    pub(crate) fn try_reset(&self) -> bool {
+        let Some(_exclusive) = self.finalization_lock.try_write() else { return false };
+        let mut last_reset_at = self.last_reset_at.lock();
         let is_due = match self.reachable_tokens.lock().is_empty() {
-            true => last.is_none_or(|last| last.elapsed() >= RESET_INTERVAL),
-            false => last.get_or_insert_with(Instant::now).elapsed() >= SHARED_RESET_INTERVAL,
+            true => last_reset_at.is_none_or(|last_reset_at| last_reset_at.elapsed() >= RESET_INTERVAL),
+            false => last_reset_at.get_or_insert_with(Instant::now).elapsed() >= RESET_INTERVAL_WHILE_IN_USE,
         };
-        if !is_due || !(self.is_inherited || self.is_owned.load(Ordering::Relaxed)) {
+        if !is_due || !(self.is_inherited_from_parent || self.owns_library.load(Ordering::Relaxed)) {
             return false;
         }
-        *last = Some(Instant::now());
+        *last_reset_at = Some(Instant::now());
         self.finalize()
     }
 
@@ -135,8 +138,8 @@ impl Module {
         drop(reset_guard);
         // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
         let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
-        while self.is_owned.load(Ordering::Relaxed) && Instant::now() < deadline {
-            if let Some(_exclusive) = self.in_use.try_write() {
+        while self.owns_library.load(Ordering::Relaxed) && Instant::now() < deadline {
+            if let Some(_exclusive) = self.finalization_lock.try_write() {
                 self.finalize();
                 return;
             }
@@ -156,22 +159,22 @@ impl Module {
     }
 
     fn initialize(&self) -> Result<&Pkcs11, Fault> {
-        let (_guard, library) = (self.initialization.lock(), self.library()?);
+        let (_guard, library) = (self.initialization_lock.lock(), self.library()?);
         match library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) => {
-                self.is_owned.store(true, Ordering::Relaxed);
+                self.owns_library.store(true, Ordering::Relaxed);
                 self.close_idle_sessions();
                 Ok(library)
             }
             Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(library),
-            Err(error) => Err(Fault::Module(describe(&error))),
+            Err(error) => Err(Fault::ModuleUnavailable(describe_error(&error))),
         }
     }
 
     pub(crate) fn token_info(&self, slot: Slot) -> Result<TokenInfo, Fault> {
         match self.library()?.get_token_info(slot) {
             Err(error @ (Error::ParseInt(_) | Error::Utf8(_))) => {
-                Ok(pkcs11_token_info::read_without_clock(&self.path, slot.into()).ok_or(error)?.try_into()?)
+                Ok(pkcs11_token_info::read_token_info(&self.path, slot.into()).ok_or(error)?.try_into()?)
             }
             read => Ok(read?),
         }
@@ -189,8 +192,12 @@ impl Module {
                 let _reset_guard = module.prevent_reset();
                 Ok((slot, module.library()?.get_slot_info(slot)?, module.token_info(slot)?))
             };
-            faults
-                .extend(self.slot(slot).searches.start(uri.timeout, read, move |found| drop(sender.send(found))).err());
+            faults.extend(
+                self.slot(slot)
+                    .token_search_runner
+                    .start(uri.timeout, read, move |found| drop(sender.send(found)))
+                    .err(),
+            );
         }
         drop(sender);
         loop {
@@ -224,6 +231,6 @@ impl Module {
             return Err(Fault::AmbiguousToken(matching.len()));
         }
         labels.sort();
-        matching.pop().ok_or_else(|| faults.pop().unwrap_or(Fault::NoToken(labels)))
+        matching.pop().ok_or_else(|| faults.pop().unwrap_or(Fault::TokenNotFound(labels)))
     }
 }

@@ -20,7 +20,7 @@ const ED25519_LEGACY_OID: &[u8] = &[0x06, 0x09, 0x2b, 0x06, 0x01, 0x04, 0x01, 0x
 /// The DER encoding of the object identifier 1.2.840.10045.3.1.7 (RFC 5480).
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 const UNSUPPORTED_ALGORITHM: Fault =
-    Fault::Unusable("the key is neither an Ed25519 nor a P-256 key: select or create one that is");
+    Fault::UnusableKey("the key is neither an Ed25519 nor a P-256 key: select or create one that is");
 
 /// A signature algorithm that the ledger accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,13 +40,13 @@ impl Algorithm {
 }
 
 pub(crate) fn find_private_key(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
-    let private = find(session, uri, ObjectClass::PRIVATE_KEY)?;
+    let private = find_unique_object(session, uri, ObjectClass::PRIVATE_KEY)?;
     // Refuse a key that needs the PIN for every signature. Read errors are ignored, because not every module supports
     // this attribute.
     if let Ok([Attribute::AlwaysAuthenticate(true)]) =
         session.get_attributes(private, &[AttributeType::AlwaysAuthenticate]).as_deref()
     {
-        return Err(Fault::Unusable(
+        return Err(Fault::UnusableKey(
             "the key requires a PIN for every signature, which is not supported: create one without CKA_ALWAYS_AUTHENTICATE",
         ));
     }
@@ -55,14 +55,14 @@ pub(crate) fn find_private_key(session: &Session, uri: &Uri) -> Result<ObjectHan
 
 /// Returns the public key with the URI's label and id, if the token has exactly one such key visible.
 pub(crate) fn find_public_key(session: &Session, uri: &Uri) -> Option<PublicKey> {
-    let public = find(session, uri, ObjectClass::PUBLIC_KEY).ok()?;
+    let public = find_unique_object(session, uri, ObjectClass::PUBLIC_KEY).ok()?;
     let Attribute::EcPoint(point) = session.get_attributes(public, &[AttributeType::EcPoint]).ok()?.pop()? else {
         return None;
     };
-    decode_point(algorithm_of(session, public).ok()?, &point)
+    decode_point(read_key_algorithm(session, public).ok()?, &point)
 }
 
-fn algorithm_of(session: &Session, key: ObjectHandle) -> Result<Algorithm, Fault> {
+fn read_key_algorithm(session: &Session, key: ObjectHandle) -> Result<Algorithm, Fault> {
     match session.get_attributes(key, &[AttributeType::KeyType, AttributeType::EcParams])?.as_slice() {
         [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Ok(Algorithm::Ed25519),
         [_, Attribute::EcParams(curve)] if curve == P256_OID => Ok(Algorithm::P256),
@@ -70,11 +70,11 @@ fn algorithm_of(session: &Session, key: ObjectHandle) -> Result<Algorithm, Fault
     }
 }
 
-fn find(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle, Fault> {
+fn find_unique_object(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle, Fault> {
     let class = Some(Attribute::Class(class));
     let template = [class, uri.attribute("object").map(Attribute::Label), uri.attribute("id").map(Attribute::Id)];
     match session.find_objects(&template.into_iter().flatten().collect::<Vec<_>>())?.as_slice() {
-        [] => Err(Fault::NoKey),
+        [] => Err(Fault::KeyNotFound),
         [only] => Ok(*only),
         several => Err(Fault::AmbiguousKey(several.len())),
     }
@@ -82,8 +82,8 @@ fn find(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle
 
 /// Reads the public key that belongs to a private key. Depending on the tool that created them, the two objects share
 /// an id, a label or both.
-pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
-    let algorithm = algorithm_of(session, private)?;
+pub(crate) fn read_public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
+    let algorithm = read_key_algorithm(session, private)?;
     let mut identifiers = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
     identifiers.retain(|name| !matches!(name, Attribute::Id(value) | Attribute::Label(value) if value.is_empty()));
     for link in [identifiers.as_slice()].into_iter().chain(identifiers.chunks(1)) {
@@ -94,7 +94,7 @@ pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<Pub
             return decode_point(algorithm, point).ok_or(UNSUPPORTED_ALGORITHM);
         }
     }
-    Err(Fault::Unusable(
+    Err(Fault::UnusableKey(
         "the token has no unique public key for this private key: store one with the same id and label",
     ))
 }
@@ -113,18 +113,18 @@ fn decode_point(algorithm: Algorithm, encoded: &[u8]) -> Option<PublicKey> {
 }
 
 /// Generates a key pair whose private half can only sign, and cannot leave the token.
-pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Result<ObjectHandle, Fault> {
+pub(crate) fn generate_key_pair(session: &Session, uri: &Uri, algorithm: Algorithm) -> Result<ObjectHandle, Fault> {
     use Attribute::{
         Decrypt, Derive, EcParams, Extractable, Id, Label, Private, Sensitive, Sign, Token, Unwrap, Verify,
     };
     let label = uri.attribute("object").filter(|label| !label.is_empty());
-    let label = label.ok_or_else(|| Fault::Uri("name the new key with object=LABEL".to_owned()))?;
+    let label = label.ok_or_else(|| Fault::InvalidUri("name the new key with object=LABEL".to_owned()))?;
     let id = uri.attribute("id").map_or_else(|| session.generate_random_vec(16), Ok)?;
     let identifiers = [Label(label), Id(id)];
     // Refuse a label or id that is already in use, because a duplicate would make the existing key's URI ambiguous.
     for name in &identifiers {
         if !session.find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY), name.clone()])?.is_empty() {
-            return Err(Fault::Unusable("another key already has this label or id: choose a different one"));
+            return Err(Fault::UnusableKey("another key already has this label or id: choose a different one"));
         }
     }
     let (mechanism, curves): (_, &[_]) = match algorithm {

@@ -31,19 +31,19 @@ pub fn set_fallback_directory(directory: PathBuf) {
 /// The record of the PINs that a token has rejected. The file is locked while this value exists, so that concurrent
 /// processes see a rejection before they send the same PIN.
 pub(crate) struct RejectedPins {
-    name: String,
+    file_name: String,
     file: Option<(PathBuf, File)>,
 }
 
 impl RejectedPins {
-    pub(crate) fn lock(token: &TokenInfo) -> Self {
+    pub(crate) fn open_and_lock(token: &TokenInfo) -> Self {
         let identity = [token.manufacturer_id(), token.serial_number(), token.label()].join("\0");
         let name = hex::encode(&tagged_hash(b"seriatim hsm pin", &[identity.as_bytes()])[..8]);
         let user = fs::metadata("/proc/self").map(|process| process.uid()).ok();
-        let variable = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let path_from_env = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let directories = [
-            variable("XDG_STATE_HOME").map(|state| state.join("seriatim/rejected-pins")),
-            variable("HOME").map(|home| home.join(".local/state/seriatim/rejected-pins")),
+            path_from_env("XDG_STATE_HOME").map(|state| state.join("seriatim/rejected-pins")),
+            path_from_env("HOME").map(|home| home.join(".local/state/seriatim/rejected-pins")),
             FALLBACK_DIRECTORY.get().map(|directory| directory.join("rejected-pins")),
             user.map(|user| env::temp_dir().join(format!("seriatim-rejected-pins-{user}"))),
         ];
@@ -55,18 +55,18 @@ impl RejectedPins {
             let file = File::options().read(true).append(true).create(true).open(&path).ok()?;
             file.lock().ok().map(|()| (path, file))
         };
-        Self { file: directories.into_iter().flatten().find_map(open), name }
+        Self { file: directories.into_iter().flatten().find_map(open), file_name: name }
     }
 
     /// Fails if the token has already rejected this PIN. `version` comes from `pin_source_version`, and identifies the
     /// file or environment variable that supplies the PIN.
-    pub(crate) fn check(&mut self, version: &str) -> Result<(), Fault> {
-        if UNSAVED_REJECTIONS.lock().contains(&(self.name.clone(), version.to_owned())) {
-            return Err(Fault::WrongPinEarlier(None));
+    pub(crate) fn check_not_rejected(&mut self, version: &str) -> Result<(), Fault> {
+        if UNSAVED_REJECTIONS.lock().contains(&(self.file_name.clone(), version.to_owned())) {
+            return Err(Fault::PinPreviouslyRejected(None));
         }
         let (Some((path, file)), mut text) = (&mut self.file, String::new()) else { return Ok(()) };
         if file.read_to_string(&mut text).is_err() || text.lines().any(|line| line == version) {
-            return Err(Fault::WrongPinEarlier(Some(path.clone())));
+            return Err(Fault::PinPreviouslyRejected(Some(path.clone())));
         }
         Ok(())
     }
@@ -74,12 +74,12 @@ impl RejectedPins {
     pub(crate) fn add(self, version: String) {
         let append = |(_, mut file): (_, File)| writeln!(file, "{version}").and_then(|()| file.sync_all()).is_ok();
         if !self.file.is_some_and(append) {
-            UNSAVED_REJECTIONS.lock().insert((self.name, version));
+            UNSAVED_REJECTIONS.lock().insert((self.file_name, version));
         }
     }
 
     pub(crate) fn clear(self) -> io::Result<()> {
-        UNSAVED_REJECTIONS.lock().retain(|(name, _)| *name != self.name);
+        UNSAVED_REJECTIONS.lock().retain(|(name, _)| *name != self.file_name);
         self.file.map_or(Ok(()), |(_, file)| file.set_len(0))
     }
 }

@@ -19,7 +19,7 @@ use crate::{Fault, Uri};
 /// The maximum number of concurrent signatures, and of idle sessions, for one token. Small HSMs allow only 16 sessions
 /// for all their clients.
 const SESSIONS_MAX: usize = 4;
-const CONFLICTING_LOGIN: Fault = Fault::Unusable(
+const CONFLICTING_LOGIN_FAULT: Fault = Fault::UnusableKey(
     "another key has logged in to this token with a different PIN, and a process has one login for each token: use the same \
      PIN, or sign in separate processes",
 );
@@ -30,14 +30,14 @@ static TOKENS: Mutex<BTreeMap<(u32, Uri), Weak<Token>>> = Mutex::new(BTreeMap::n
 #[derive(Debug)]
 pub(crate) struct Token {
     uri: Uri,
-    process: u32,
+    process_id: u32,
     module: Arc<Module>,
-    pub(crate) calls: CallRunner,
-    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) call_runner: CallRunner,
+    pub(crate) signing_permits: Arc<Semaphore>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum SessionAccess {
     /// Access to public objects, which needs no login.
     Public,
     ReadOnly,
@@ -48,46 +48,52 @@ pub(crate) enum Access {
 ///
 /// # Errors
 /// If the token is not found, or the record cannot be changed.
-pub fn permit_login(uri: &Uri) -> Result<(), Fault> {
+pub fn clear_rejected_pins(uri: &Uri) -> Result<(), Fault> {
     let token = Token::for_key(uri);
     let clear = |_, token_info: &TokenInfo| {
-        RejectedPins::lock(token_info).clear().map_err(|error| Fault::NoPin(error.to_string()))
+        RejectedPins::open_and_lock(token_info).clear().map_err(|error| Fault::PinUnavailable(error.to_string()))
     };
-    token.calls.clone().run(uri.timeout, move || token.with_slot(clear))?
+    token.call_runner.clone().run(uri.timeout, move || token.with_slot(clear))?
 }
 
 impl Token {
     pub(crate) fn for_key(key: &Uri) -> Arc<Self> {
-        let (uri, process, module) = (key.without_key(), process::id(), Module::for_path(&key.module));
+        let (uri, process, module) = (key.without_key_attributes(), process::id(), Module::for_path(&key.module_path));
         let mut tokens = TOKENS.lock();
-        let cached = tokens.entry((process, uri.clone())).or_default();
-        cached.upgrade().unwrap_or_else(|| {
+        let cached_token = tokens.entry((process, uri.clone())).or_default();
+        cached_token.upgrade().unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
-            let token = Arc::new(Self { uri, process, module, calls: CallRunner::default(), permits });
-            *cached = Arc::downgrade(&token);
+            let token = Arc::new(Self {
+                uri,
+                process_id: process,
+                module,
+                call_runner: CallRunner::default(),
+                signing_permits: permits,
+            });
+            *cached_token = Arc::downgrade(&token);
             token
         })
     }
 
     /// Whether the token was opened before a fork.
-    pub(crate) fn is_inherited(&self) -> bool {
-        self.process != process::id()
+    pub(crate) fn is_inherited_from_parent(&self) -> bool {
+        self.process_id != process::id()
     }
 
     /// Runs `call` in an idle session. If there is none or the call fails, uses a new session.
     pub(crate) fn with_session<T>(
         &self,
-        access: Access,
+        access: SessionAccess,
         call: impl Fn(&mut PooledSession) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         let run = |mut pooled| {
             call(&mut pooled).inspect(|_| {
-                if access != Access::Public {
-                    self.release(pooled)
+                if access != SessionAccess::Public {
+                    self.release_session(pooled)
                 }
             })
         };
-        if access == Access::ReadOnly {
+        if access == SessionAccess::ReadOnly {
             let _reset_guard = self.module.prevent_reset();
             let idle = self.module.idle_sessions.lock().get_mut(&self.uri).and_then(Vec::pop);
             if let Some(Ok(result)) = idle.map(run) {
@@ -97,22 +103,22 @@ impl Token {
         self.with_slot(|slot, token| {
             self.close_lost_sessions();
             let library = self.module.library()?;
-            let session = if access == Access::ReadWrite {
+            let session = if access == SessionAccess::ReadWrite {
                 library.open_rw_session(slot)
             } else {
                 library.open_ro_session(slot)
             }?;
-            if access != Access::Public {
+            if access != SessionAccess::Public {
                 self.log_in(&session, slot, token)?;
             }
-            run(PooledSession { session, keys: BTreeMap::new() })
+            run(PooledSession { session, key_handles: BTreeMap::new() })
         })
     }
 
     /// Finds the token, and runs `call`. After a failure, resets the module and tries once more.
     pub(crate) fn with_slot<T>(&self, call: impl Fn(Slot, &TokenInfo) -> Result<T, Fault>) -> Result<T, Fault> {
         // Treat a missing key as a lost connection too, because some modules report a disconnected token as empty.
-        let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::NoKey;
+        let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::KeyNotFound;
         let attempt = || {
             let _reset_guard = self.module.prevent_reset();
             let result = self.module.find_token(&self.uri).and_then(|(slot, token)| call(slot, &token));
@@ -123,7 +129,7 @@ impl Token {
             result
         };
         match attempt() {
-            Err(fault) if is_lost(&fault) && self.module.reset() => attempt(),
+            Err(fault) if is_lost(&fault) && self.module.try_reset() => attempt(),
             result => result,
         }
     }
@@ -132,10 +138,10 @@ impl Token {
     /// could close a new session.
     fn close_lost_sessions(&self) {
         let idle = self.module.idle_sessions.lock().remove(&self.uri).unwrap_or_default();
-        idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release(pooled));
+        idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release_session(pooled));
     }
 
-    fn release(&self, pooled: PooledSession) {
+    fn release_session(&self, pooled: PooledSession) {
         let mut idle = self.module.idle_sessions.lock();
         let sessions = idle.entry(self.uri.clone()).or_default();
         if sessions.len() < SESSIONS_MAX {
@@ -147,23 +153,25 @@ impl Token {
         let state = self.module.slot(slot);
         let mut login = state.login_pin_source.lock();
         if is_logged_in(session) {
-            return match (&*login, &self.uri.pin) {
+            return match (&*login, &self.uri.pin_source) {
                 (Some(current), Some(requested)) if current != requested && current.read()? != requested.read()? => {
-                    Err(CONFLICTING_LOGIN)
+                    Err(CONFLICTING_LOGIN_FAULT)
                 }
                 _ => Ok(()),
             };
         }
-        let mut rejections = RejectedPins::lock(token);
-        let (version, pin) = match &self.uri.pin {
+        let mut rejections = RejectedPins::open_and_lock(token);
+        let (version, pin) = match &self.uri.pin_source {
             Some(source) => (Some(pin_source_version(source)), Some(AuthPin::from(source.read()?))),
             None if token.protected_authentication_path() => (None, None),
             None if !token.login_required() => return Ok(()),
             None => {
-                return Err(Fault::NoPin("add &pin-source=file:/PATH or &pin-source=env:NAME to the URI".to_owned()));
+                return Err(Fault::PinUnavailable(
+                    "add &pin-source=file:/PATH or &pin-source=env:NAME to the URI".to_owned(),
+                ));
             }
         };
-        version.as_deref().map_or(Ok(()), |version| rejections.check(version))?;
+        version.as_deref().map_or(Ok(()), |version| rejections.check_not_rejected(version))?;
         // Read the PIN flags again, because another process may have used up a login attempt while this process waited
         // for the lock.
         let token = self.module.token_info(slot)?;
@@ -172,7 +180,7 @@ impl Token {
         }
         let fault = match session.login(UserType::User, pin.as_ref()) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {
-                login.clone_from(&self.uri.pin);
+                login.clone_from(&self.uri.pin_source);
                 return Ok(());
             }
             Err(error) => Fault::from(error),
@@ -195,12 +203,12 @@ impl Token {
 
 impl Drop for Token {
     fn drop(&mut self) {
-        if self.is_inherited() {
+        if self.is_inherited_from_parent() {
             return;
         }
         self.module.reachable_tokens.lock().remove(&self.uri);
         let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
-        drop(self.calls.run(CLOSE_TIMEOUT, move || {
+        drop(self.call_runner.run(CLOSE_TIMEOUT, move || {
             let _reset_guard = module.prevent_reset();
             let sessions = module.idle_sessions.lock().remove(&uri);
             drop(sessions);

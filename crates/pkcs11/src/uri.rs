@@ -35,9 +35,9 @@ const PIN_PAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The location of a key: `pkcs11:token=LABEL;object=LABEL?module-path=/PATH&pin-source=file:/PATH`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Uri {
-    path: BTreeMap<&'static str, Vec<u8>>,
-    pub(crate) module: PathBuf,
-    pub(crate) pin: Option<PinSource>,
+    path_attributes: BTreeMap<&'static str, Vec<u8>>,
+    pub(crate) module_path: PathBuf,
+    pub(crate) pin_source: Option<PinSource>,
     pub(crate) timeout: Duration,
 }
 
@@ -56,28 +56,28 @@ impl Uri {
 
     /// Returns the token's name for use in messages to operators. The name omits the attributes that select a key.
     pub fn token_name(&self) -> String {
-        let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path.get(attribute));
+        let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path_attributes.get(attribute));
         name.map_or_else(
-            || format!("the token of {}", self.module.display()),
+            || format!("the token of {}", self.module_path.display()),
             |name| format!("token {:?}", String::from_utf8_lossy(name)),
         )
     }
 
     /// Returns the URI without the attributes that select a key. The result is the same for all keys that share a token
     /// and login settings.
-    pub(crate) fn without_key(&self) -> Self {
+    pub(crate) fn without_key_attributes(&self) -> Self {
         let mut token = self.clone();
-        token.path.retain(|name, _| !["object", "id", "type"].contains(name));
+        token.path_attributes.retain(|name, _| !["object", "id", "type"].contains(name));
         token
     }
 
     pub(crate) fn attribute(&self, name: &str) -> Option<Vec<u8>> {
-        self.path.get(name).cloned()
+        self.path_attributes.get(name).cloned()
     }
 
     /// Returns whether the URI either omits the attribute `name` or sets it to `value`.
     pub(crate) fn matches_attribute(&self, name: &str, value: &str) -> bool {
-        self.path.get(name).is_none_or(|expected| expected == trim_padding(value).as_bytes())
+        self.path_attributes.get(name).is_none_or(|expected| expected == trim_padding(value).as_bytes())
     }
 }
 
@@ -115,7 +115,7 @@ impl FromStr for Uri {
             None if pin.is_some() => DEFAULT_TIMEOUT,
             None => PIN_PAD_TIMEOUT,
         };
-        Ok(Self { path, module, pin, timeout })
+        Ok(Self { path_attributes: path, module_path: module, pin_source: pin, timeout })
     }
 }
 
@@ -132,13 +132,15 @@ impl PinSource {
 
     pub(crate) fn read(&self) -> Result<String, Fault> {
         let mut pin = match self {
-            Self::File(path) => tls::read_secret(path).map_err(|fault| Fault::NoPin(fault.to_string()))?,
+            Self::File(path) => tls::read_secret(path).map_err(|fault| Fault::PinUnavailable(fault.to_string()))?,
             Self::Environment(name) => std::env::var(name)
-                .map_err(|_may_quote_the_pin| Fault::NoPin(format!("set the environment variable {name}")))?,
+                .map_err(|_may_quote_the_pin| Fault::PinUnavailable(format!("set the environment variable {name}")))?,
         };
         pin.truncate(pin.trim_end_matches(['\r', '\n']).len());
         if pin.is_empty() || pin.contains('\n') {
-            return Err(Fault::NoPin("its source is empty or has several lines: store only the PIN there".to_owned()));
+            return Err(Fault::PinUnavailable(
+                "its source is empty or has several lines: store only the PIN there".to_owned(),
+            ));
         }
         Ok(pin)
     }
@@ -182,7 +184,7 @@ fn parse_attributes(
 }
 
 fn invalid_uri(reason: impl Into<String>) -> Fault {
-    Fault::Uri(reason.into())
+    Fault::InvalidUri(reason.into())
 }
 
 #[cfg(test)]
@@ -199,7 +201,10 @@ mod tests {
             let uri: Uri = text.parse().unwrap();
             assert!(uri.matches_attribute("token", "My bank") && !uri.matches_attribute("token", "My"));
             assert!(uri.matches_attribute("library-version", "2.0") && uri.matches_attribute("serial", "any"));
-            assert_eq!((uri.attribute("id"), uri.pin), (Some(vec![0, 255]), Some(PinSource::File("/run/pin".into()))));
+            assert_eq!(
+                (uri.attribute("id"), uri.pin_source),
+                (Some(vec![0, 255]), Some(PinSource::File("/run/pin".into())))
+            );
         }
     }
 

@@ -8,6 +8,6 @@ pub const Z3_DIRECTORY: Option<&str> = option_env!("SERIATIM_Z3_FOLDER");
 
 /// Tells Cargo to rerun the calling build script only when `build.rs` changes. Build scripts call this function to make
 /// their crate depend on the prerequisite check.
-pub fn wait() {
+pub fn depend_on_prerequisite_check() {
     println!("cargo:rerun-if-changed=build.rs");
 }

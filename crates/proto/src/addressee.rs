@@ -10,11 +10,11 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::{ConversionFault, Problem, ProblemKind, convert, wire};
 
 /// The metadata key for the hash of the ledger's name, in hexadecimal.
-const LEDGER_KEY: &str = "seriatim-ledger";
+const LEDGER_METADATA_KEY: &str = "seriatim-ledger";
 /// The metadata key for the ledger's incarnation, in hexadecimal.
-const INCARNATION_KEY: &str = "seriatim-incarnation";
+const INCARNATION_METADATA_KEY: &str = "seriatim-incarnation";
 /// The tag in an error's [`Problem::resource`] field that identifies the error as a [`LedgerMismatch`].
-const MISMATCH_RESOURCE: &str = "ledger-mismatch";
+const MISMATCH_RESOURCE_KIND: &str = "ledger-mismatch";
 
 /// The target of a call: a ledger and, if known, its incarnation. A cluster gets a new incarnation when it is formed or
 /// restored. Clusters have no incarnation before protocol version 6.
@@ -63,9 +63,9 @@ impl Addressee {
                 metadata.insert(key, value);
             }
         };
-        insert(LEDGER_KEY, self.ledger.to_string());
+        insert(LEDGER_METADATA_KEY, self.ledger.to_string());
         if let Some(incarnation) = self.incarnation {
-            insert(INCARNATION_KEY, hex::encode(incarnation));
+            insert(INCARNATION_METADATA_KEY, hex::encode(incarnation));
         }
     }
 
@@ -74,10 +74,12 @@ impl Addressee {
     /// # Errors
     /// If a value is malformed, or there is an incarnation without a ledger.
     pub fn named_in(metadata: &MetadataMap) -> Result<Option<Self>, Problem> {
-        match (read_hex_value(metadata, LEDGER_KEY)?, read_hex_value(metadata, INCARNATION_KEY)?) {
+        match (read_hex_value(metadata, LEDGER_METADATA_KEY)?, read_hex_value(metadata, INCARNATION_METADATA_KEY)?) {
             (Some(ledger), incarnation) => Ok(Some(Self { ledger: ClusterId::from_bytes(ledger), incarnation })),
             (None, None) => Ok(None),
-            (None, Some(_)) => Err(Problem::bad_request(LEDGER_KEY, format!("is required with {INCARNATION_KEY}"))),
+            (None, Some(_)) => {
+                Err(Problem::bad_request(LEDGER_METADATA_KEY, format!("is required with {INCARNATION_METADATA_KEY}")))
+            }
         }
     }
 
@@ -126,7 +128,7 @@ impl LedgerMismatch {
     /// Extracts the ledger mismatch from an error, or returns `None` for any other error.
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
-        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == MISMATCH_RESOURCE)?;
+        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == MISMATCH_RESOURCE_KIND)?;
         [Self::OtherLedger, Self::OtherIncarnation, Self::SeveralLedgers].into_iter().find(|it| it.name() == name)
     }
 
@@ -134,7 +136,7 @@ impl LedgerMismatch {
     #[must_use]
     pub fn problem(self, kind: ProblemKind, message: String) -> Problem {
         Problem {
-            resource: Some((MISMATCH_RESOURCE.to_owned(), self.name().to_owned())),
+            resource: Some((MISMATCH_RESOURCE_KIND.to_owned(), self.name().to_owned())),
             ..Problem::new(kind, message)
         }
     }
@@ -163,23 +165,23 @@ mod tests {
     use super::*;
     use crate::problem::{Effect, Retry};
 
-    fn ledger(name: &str, incarnation: Option<u8>) -> Addressee {
+    fn test_addressee(name: &str, incarnation: Option<u8>) -> Addressee {
         Addressee::new(ClusterId::of_name(name), incarnation.map(|byte| [byte; 16]))
     }
 
     #[test]
     fn a_node_admits_only_calls_for_its_own_ledger() {
         let rows = [
-            (Some(1), ledger("venue", Some(1)), Ok(())),
-            (Some(1), ledger("venue", None), Ok(())),
-            (None, ledger("venue", None), Ok(())),
-            (None, ledger("venue", Some(1)), Err(None)),
-            (Some(1), ledger("venue", Some(2)), Err(Some(LedgerMismatch::OtherIncarnation))),
-            (Some(1), ledger("other", Some(1)), Err(Some(LedgerMismatch::OtherLedger))),
-            (None, ledger("other", None), Err(Some(LedgerMismatch::OtherLedger))),
+            (Some(1), test_addressee("venue", Some(1)), Ok(())),
+            (Some(1), test_addressee("venue", None), Ok(())),
+            (None, test_addressee("venue", None), Ok(())),
+            (None, test_addressee("venue", Some(1)), Err(None)),
+            (Some(1), test_addressee("venue", Some(2)), Err(Some(LedgerMismatch::OtherIncarnation))),
+            (Some(1), test_addressee("other", Some(1)), Err(Some(LedgerMismatch::OtherLedger))),
+            (None, test_addressee("other", None), Err(Some(LedgerMismatch::OtherLedger))),
         ];
         for (served, requested, expected) in rows {
-            let admitted = ledger("venue", served).admit("venue", &requested).map_err(|problem| {
+            let admitted = test_addressee("venue", served).admit("venue", &requested).map_err(|problem| {
                 let problem = Problem::from(tonic::Status::from(problem));
                 assert_eq!((problem.retry(), problem.effect()), (Retry::Elsewhere, Effect::None));
                 LedgerMismatch::of(&problem)
@@ -192,13 +194,13 @@ mod tests {
     fn an_addressee_round_trips_through_metadata_and_malformed_metadata_is_refused() {
         let mut metadata = MetadataMap::new();
         assert_eq!(Addressee::named_in(&metadata), Ok(None));
-        for addressee in [ledger("venue", None), ledger("venue", Some(7))] {
+        for addressee in [test_addressee("venue", None), test_addressee("venue", Some(7))] {
             addressee.name_in(&mut metadata);
             assert_eq!(Addressee::named_in(&metadata), Ok(Some(addressee)));
         }
-        metadata.insert(LEDGER_KEY, MetadataValue::from_static("venue"));
+        metadata.insert(LEDGER_METADATA_KEY, MetadataValue::from_static("venue"));
         assert_eq!(Addressee::named_in(&metadata).unwrap_err().kind, ProblemKind::BadRequest);
-        metadata.remove(LEDGER_KEY);
+        metadata.remove(LEDGER_METADATA_KEY);
         assert_eq!(Addressee::named_in(&metadata).unwrap_err().kind, ProblemKind::BadRequest);
     }
 }

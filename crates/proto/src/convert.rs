@@ -14,13 +14,13 @@ mod proofs;
 mod coverage;
 
 pub use assets::{AssetStatus, UndescribedUse};
-pub use books::{Balances, BatchChanges, LogPosition, REFERENCES_MAX};
+pub use books::{Balances, BatchChanges, LogPosition, REFERENCES_PER_LOOKUP_MAX};
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
-pub use coverage::{batch_ranges, batch_set};
+pub use coverage::{batch_set_from_wire, batch_set_to_wire};
 pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire, reference, reference_to_wire};
-pub use fields::{Identifier, canonical, identifier, parse_field};
-pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, submission_members};
-pub use outputs::{Consumed, Proposal, unspent_output, unspent_output_to_wire};
+pub use fields::{Identifier, decode_canonical, identifier, parse_field};
+pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, submission_transactions};
+pub use outputs::{Consumed, Proposal, unspent_output_from_wire, unspent_output_to_wire};
 pub use proofs::{ProofStatus, ProverStatus};
 pub use reads::{Consistency, Holdings, Proposals, TermsStatus, Update, parties};
 

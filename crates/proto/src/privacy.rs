@@ -5,15 +5,15 @@ use ledger::Party;
 use crate::{Problem, ProblemKind};
 
 /// The tag in an error's [`Problem::resource`] field that identifies the error as a refusal of read credentials.
-const CREDENTIAL_RESOURCE: &str = "pass";
-const RESUME_PREFIX: &str = "resume-at-";
-const BLOCKED_RESOURCE: &str = "blocked-party";
+const CREDENTIAL_RESOURCE_KIND: &str = "pass";
+const RESUME_BATCH_PREFIX: &str = "resume-at-";
+const BLOCKED_PARTY_RESOURCE_KIND: &str = "blocked-party";
 
 /// The reason why a node refused a caller's read credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CredentialRefusal {
     /// The ledger is private, and the call has no read credential.
-    Needed,
+    Missing,
     /// A read credential has expired, is forged, or is for another ledger.
     Invalid,
     /// A stream was closed because its read credential is no longer valid, or because the ledger became private.
@@ -25,11 +25,11 @@ impl CredentialRefusal {
     /// Extracts the credential refusal from an error, or returns `None` for any other error.
     #[must_use]
     pub fn from_problem(problem: &Problem) -> Option<Self> {
-        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == CREDENTIAL_RESOURCE)?;
+        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == CREDENTIAL_RESOURCE_KIND)?;
         match name.as_str() {
-            "needed" => Some(Self::Needed),
+            "needed" => Some(Self::Missing),
             "invalid" => Some(Self::Invalid),
-            other => other.strip_prefix(RESUME_PREFIX)?.parse().ok().map(Self::StreamEnded),
+            other => other.strip_prefix(RESUME_BATCH_PREFIX)?.parse().ok().map(Self::StreamEnded),
         }
     }
 
@@ -37,12 +37,12 @@ impl CredentialRefusal {
     #[must_use]
     pub fn into_problem(self, message: impl Into<String>) -> Problem {
         let name = match self {
-            Self::Needed => "needed".to_owned(),
+            Self::Missing => "needed".to_owned(),
             Self::Invalid => "invalid".to_owned(),
-            Self::StreamEnded(batch) => format!("{RESUME_PREFIX}{batch}"),
+            Self::StreamEnded(batch) => format!("{RESUME_BATCH_PREFIX}{batch}"),
         };
         Problem {
-            resource: Some((CREDENTIAL_RESOURCE.to_owned(), name)),
+            resource: Some((CREDENTIAL_RESOURCE_KIND.to_owned(), name)),
             ..Problem::new(ProblemKind::Unauthenticated, message)
         }
     }
@@ -58,15 +58,15 @@ pub fn blocked_party_problem(party: &Party) -> Problem {
         party.address()
     );
     Problem {
-        resource: Some((BLOCKED_RESOURCE.to_owned(), party.to_string())),
+        resource: Some((BLOCKED_PARTY_RESOURCE_KIND.to_owned(), party.to_string())),
         ..Problem::new(ProblemKind::Forbidden, message)
     }
 }
 
 /// Extracts the party from an error that [`blocked_party_problem`] created.
 #[must_use]
-pub fn blocked_party(problem: &Problem) -> Option<Party> {
-    problem.resource.as_ref().filter(|(kind, _)| kind == BLOCKED_RESOURCE)?.1.parse().ok()
+pub fn blocked_party_from_problem(problem: &Problem) -> Option<Party> {
+    problem.resource.as_ref().filter(|(kind, _)| kind == BLOCKED_PARTY_RESOURCE_KIND)?.1.parse().ok()
 }
 
 #[cfg(test)]
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_refusal_round_trips_through_grpc() {
-        for refusal in [CredentialRefusal::Needed, CredentialRefusal::Invalid, CredentialRefusal::StreamEnded(17)] {
+        for refusal in [CredentialRefusal::Missing, CredentialRefusal::Invalid, CredentialRefusal::StreamEnded(17)] {
             assert_eq!(
                 CredentialRefusal::from_problem(&Problem::from(tonic::Status::from(refusal.into_problem("why")))),
                 Some(refusal)

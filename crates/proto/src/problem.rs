@@ -8,7 +8,7 @@ mod abridge;
 mod status;
 mod wallet;
 
-pub use abridge::{MESSAGE_BYTES_MAX, REPORT_BYTES_MAX, abridged};
+pub use abridge::{MESSAGE_BYTES_MAX, REPORT_BYTES_MAX, shorten_message};
 pub use status::ERROR_DOMAIN;
 pub use wallet::codes;
 
@@ -66,7 +66,7 @@ macro_rules! problems {
             /// Returns the catalogue entry for this kind of error.
             #[must_use]
             pub fn entry(self) -> &'static ProblemEntry {
-                let position = match self { $(Self::$name => $code - FIRST_CODE,)+ };
+                let position = match self { $(Self::$name => $code - FIRST_PROBLEM_CODE,)+ };
                 CATALOGUE.get(position).expect("a test shows that the catalogue has no gaps")
             }
         }
@@ -75,11 +75,11 @@ macro_rules! problems {
 
 /// The error code of `ValidityTooLong`. This rejection is a special case: it depends on log time, but the transaction
 /// is not sequenced.
-const VALIDITY_TOO_LONG: u16 = 201;
+const VALIDITY_TOO_LONG_CODE: u16 = 201;
 /// The tag in an error's [`Problem::resource`] field that indicates that a transaction's outcome has been pruned.
-const OUTCOME_RESOURCE: &str = "outcome";
+const PRUNED_OUTCOME_RESOURCE_KIND: &str = "outcome";
 /// The lowest code of a node or network error. Lower codes are rejections by the ledger.
-const FIRST_CODE: usize = 300;
+const FIRST_PROBLEM_CODE: usize = 300;
 
 /// The catalogue entry that describes one kind of node or network error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -219,7 +219,7 @@ pub struct Problem {
 impl Problem {
     /// Creates an error of the given kind, and shortens `message` if it exceeds the size limit.
     pub fn new(kind: ProblemKind, message: impl Into<String>) -> Self {
-        let message = abridged(message.into(), MESSAGE_BYTES_MAX);
+        let message = shorten_message(message.into(), MESSAGE_BYTES_MAX);
         Self { kind, message, retry_after: None, earliest_batch: None, violations: Vec::new(), resource: None }
     }
 
@@ -231,7 +231,8 @@ impl Problem {
 
     /// Creates a `BadRequest` error for one invalid field.
     pub fn bad_request(field: impl Into<String>, description: impl Into<String>) -> Self {
-        let [field, description] = [field.into(), description.into()].map(|text| abridged(text, MESSAGE_BYTES_MAX));
+        let [field, description] =
+            [field.into(), description.into()].map(|text| shorten_message(text, MESSAGE_BYTES_MAX));
         let violation = Violation { field, description };
         let message = format!("{}: {}", violation.field, violation.description);
         Self { violations: vec![violation], ..Self::new(ProblemKind::BadRequest, message) }
@@ -239,7 +240,7 @@ impl Problem {
 
     /// Creates a `NotFound` error for the resource with this `kind` and `name`.
     pub fn not_found(kind: impl Into<String>, name: impl Into<String>) -> Self {
-        let (kind, name) = (kind.into(), abridged(name.into(), MESSAGE_BYTES_MAX));
+        let (kind, name) = (kind.into(), shorten_message(name.into(), MESSAGE_BYTES_MAX));
         let message = format!("no {kind} {name}");
         Self { resource: Some((kind, name)), ..Self::new(ProblemKind::NotFound, message) }
     }
@@ -267,7 +268,7 @@ impl Problem {
     #[must_use]
     pub fn effect(&self) -> Effect {
         let is_pruned_outcome = self.kind == ProblemKind::PositionUnavailable
-            && self.resource.as_ref().is_some_and(|(kind, _)| kind == OUTCOME_RESOURCE);
+            && self.resource.as_ref().is_some_and(|(kind, _)| kind == PRUNED_OUTCOME_RESOURCE_KIND);
         if is_pruned_outcome { Effect::Unknown } else { self.kind.entry().effect }
     }
 
@@ -279,7 +280,7 @@ impl Problem {
         if self.kind == ProblemKind::OutcomeUnknown {
             self
         } else if self.kind == ProblemKind::PositionUnavailable {
-            Self { resource: Some((OUTCOME_RESOURCE.to_owned(), "pruned".to_owned())), ..self }
+            Self { resource: Some((PRUNED_OUTCOME_RESOURCE_KIND.to_owned(), "pruned".to_owned())), ..self }
         } else {
             let message = format!("the request may have taken effect. The last attempt failed with {self}");
             Self { kind: ProblemKind::OutcomeUnknown, message, ..self }
@@ -289,7 +290,7 @@ impl Problem {
     /// Decodes a problem from its wire form. An unrecognised code becomes a [`ProblemKind::DoubtfulAnswer`].
     #[must_use]
     pub fn from_wire(wire: &wire::Problem) -> Self {
-        let received = match ProblemKind::from_code(wire.code) {
+        let decoded_problem = match ProblemKind::from_code(wire.code) {
             Some(kind) => Self::new(kind, wire.message.clone()),
             None => {
                 let message = format!("unknown problem {} {}: {}", wire.code, wire.name, wire.message);
@@ -305,7 +306,7 @@ impl Problem {
             retry_after: Some(retry_after).filter(|pause| !pause.is_zero()),
             earliest_batch: Some(wire.earliest_batch).filter(|batch| *batch > 0),
             violations: wire.violations.iter().map(violation).collect(),
-            ..received
+            ..decoded_problem
         }
     }
 
@@ -341,15 +342,15 @@ fn retry_delay_ms(pause: Duration) -> u32 {
 
 /// The category of an error in the catalogue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Family {
+pub enum ErrorFamily {
     /// A rejection before sequencing, caused by the sender's mistake. The transaction has no log position.
-    Stateless,
+    StatelessRejection,
     /// A rejection after sequencing. The transaction has a log position but no effect.
-    Stateful,
+    StatefulRejection,
     /// The failure of a node or of the network.
-    Problem,
+    NodeOrNetwork,
     /// A refusal by a wallet, before any transaction was submitted.
-    Wallet,
+    WalletRefusal,
 }
 
 /// An entry in the catalogue of all errors: ledger rejections, node and network errors, and wallet refusals.
@@ -364,15 +365,15 @@ pub struct CatalogueEntry {
     /// Advice for the caller or the operator.
     pub advice: &'static str,
     /// The error's category.
-    pub family: Family,
+    pub family: ErrorFamily,
     /// Whether a retry with the same bytes can help.
     pub retry: Retry,
     /// Whether the failed request took effect.
     pub effect: Effect,
     /// The gRPC status code, for errors that are reported as a status.
-    pub grpc: Code,
+    pub grpc_code: Code,
     /// The error's HTTP status code.
-    pub http: u16,
+    pub http_status: u16,
 }
 
 /// Returns all errors, sorted by code: the ledger's rejections, node and network errors, and refusals by wallets.
@@ -386,29 +387,39 @@ pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
 
 /// Returns the catalogue entry for an error code.
 #[must_use]
-pub fn explain(code: u16) -> Option<CatalogueEntry> {
+pub fn find_catalogue_entry(code: u16) -> Option<CatalogueEntry> {
     catalogue().find(|entry| entry.code == code)
 }
 
 impl CatalogueEntry {
     fn from_rejection(entry: &rejection::RejectionEntry) -> Self {
         let (family, grpc, http) = match entry.code {
-            ..200 => (Family::Stateless, Code::InvalidArgument, 422),
+            ..200 => (ErrorFamily::StatelessRejection, Code::InvalidArgument, 422),
             // Classify `ValidityTooLong` as stateless, because the transaction has no log position and may still be
             // sequenced later.
-            VALIDITY_TOO_LONG => (Family::Stateless, Code::Aborted, 409),
-            200.. => (Family::Stateful, Code::Aborted, 409),
+            VALIDITY_TOO_LONG_CODE => (ErrorFamily::StatelessRejection, Code::Aborted, 409),
+            200.. => (ErrorFamily::StatefulRejection, Code::Aborted, 409),
         };
         let (meaning, advice) = (entry.meaning.trim_ascii(), entry.advice);
-        let retry = if entry.code == VALIDITY_TOO_LONG { Retry::Later } else { Retry::Never };
+        let retry = if entry.code == VALIDITY_TOO_LONG_CODE { Retry::Later } else { Retry::Never };
         let effect = Effect::None;
-        Self { code: entry.code, name: entry.name, meaning, advice, family, retry, effect, grpc, http }
+        Self {
+            code: entry.code,
+            name: entry.name,
+            meaning,
+            advice,
+            family,
+            retry,
+            effect,
+            grpc_code: grpc,
+            http_status: http,
+        }
     }
 
     fn from_problem(entry: &ProblemEntry) -> Self {
         let ProblemEntry { code, name, meaning, advice, retry, effect, grpc, http, .. } = *entry;
-        let (meaning, family) = (meaning.trim_ascii(), Family::Problem);
-        Self { code, name, meaning, advice, family, retry, effect, grpc, http }
+        let (meaning, family) = (meaning.trim_ascii(), ErrorFamily::NodeOrNetwork);
+        Self { code, name, meaning, advice, family, retry, effect, grpc_code: grpc, http_status: http }
     }
 }
 
@@ -421,7 +432,7 @@ mod tests {
     #[test]
     fn problems_are_numbered_without_gaps_and_found_by_their_kind() {
         for (position, entry) in CATALOGUE.iter().enumerate() {
-            assert_eq!(usize::from(entry.code), FIRST_CODE + position, "{}", entry.name);
+            assert_eq!(usize::from(entry.code), FIRST_PROBLEM_CODE + position, "{}", entry.name);
             assert_eq!(entry.kind.entry(), entry);
             assert_eq!(ProblemKind::from_code(u32::from(entry.code)), Some(entry.kind));
         }
@@ -434,9 +445,9 @@ mod tests {
         let names: std::collections::BTreeSet<&str> = entries.iter().map(|entry| entry.name).collect();
         assert_eq!(names.len(), entries.len());
         assert!(entries.iter().all(|entry| !entry.meaning.is_empty() && !entry.advice.is_empty()));
-        assert_eq!(explain(206).unwrap().name, "InputSpent");
-        assert_eq!(explain(300).unwrap().name, "Overloaded");
-        assert_eq!(explain(299), None);
+        assert_eq!(find_catalogue_entry(206).unwrap().name, "InputSpent");
+        assert_eq!(find_catalogue_entry(300).unwrap().name, "Overloaded");
+        assert_eq!(find_catalogue_entry(299), None);
     }
 
     #[test]

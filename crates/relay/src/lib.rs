@@ -9,6 +9,6 @@ mod owner;
 mod server;
 
 pub use links::SiteLinks;
-pub use owner::connection_owner;
+pub use owner::find_connection_owner;
 pub use server::Relay;
 pub use topology::Topology;

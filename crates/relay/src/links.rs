@@ -16,14 +16,14 @@ const QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub struct SiteLinks {
     topology: Topology,
-    busy_until: Mutex<BTreeMap<(usize, usize), Instant>>,
+    busy_until_by_link: Mutex<BTreeMap<(usize, usize), Instant>>,
 }
 
 impl SiteLinks {
     /// Creates the links of `topology` with empty queues.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
-        Self { topology, busy_until: Mutex::default() }
+        Self { topology, busy_until_by_link: Mutex::default() }
     }
 
     /// Returns the topology, which defines the latency and bandwidth of each link.
@@ -35,7 +35,7 @@ impl SiteLinks {
     pub fn enqueue(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let mut sent_at = Instant::now();
         if let Some(rate) = self.topology.bandwidth(from, to) {
-            let mut links = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut links = self.busy_until_by_link.lock().unwrap_or_else(PoisonError::into_inner);
             let busy_until = links.entry((from, to)).or_insert(sent_at);
             let nanos = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000_000) / rate;
             sent_at = sent_at.max(*busy_until) + Duration::from_nanos(nanos);

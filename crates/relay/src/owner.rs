@@ -6,7 +6,7 @@ use procfs::process::{FDTarget, Process};
 
 /// Finds the process that opened the connection from `peer` to `local`. `processes` pairs each candidate's process id
 /// with a value, and the matching value is returned. Blocks while it reads `/proc`.
-pub fn connection_owner<T>(
+pub fn find_connection_owner<T>(
     peer: SocketAddr,
     local: SocketAddr,
     processes: impl IntoIterator<Item = (u32, T)>,

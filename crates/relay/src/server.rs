@@ -12,23 +12,23 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::{SiteLinks, Topology, connection_owner};
+use crate::{SiteLinks, Topology, find_connection_owner};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of chunks in flight in one direction of a connection. Their total size exceeds every HTTP/2
 /// window that the cluster uses.
-const CHUNKS_MAX: usize = 4_096;
+const IN_FLIGHT_CHUNKS_MAX: usize = 4_096;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A set of TCP relays that delay traffic between emulated sites. Dropping the value closes the listening ports.
 #[derive(Debug)]
 pub struct Relay {
-    shared: Arc<RelayShared>,
+    state: Arc<RelayState>,
     listeners: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct RelayShared {
+struct RelayState {
     links: SiteLinks,
     sites_by_pid: Mutex<BTreeMap<u32, usize>>,
 }
@@ -37,15 +37,15 @@ impl Relay {
     /// Creates a relay that does not yet listen on any port.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
-        let shared = RelayShared { links: SiteLinks::new(topology), sites_by_pid: Mutex::default() };
-        Self { shared: Arc::new(shared), listeners: JoinSet::new() }
+        let relay_state = RelayState { links: SiteLinks::new(topology), sites_by_pid: Mutex::default() };
+        Self { state: Arc::new(relay_state), listeners: JoinSet::new() }
     }
 
     /// Records that the process `pid` runs the node or validator number `index`, which determines its emulated site.
     /// Unregistered processes belong to the first site.
-    pub fn register(&self, pid: u32, index: usize) {
-        let site = self.shared.links.topology().site_of(index);
-        self.shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
+    pub fn register_process(&self, pid: u32, index: usize) {
+        let site = self.state.links.topology().site_for_index(index);
+        self.state.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
     }
 
     /// Starts relaying connections from `listen` to `target`, and returns the bound address. `index` identifies the
@@ -57,12 +57,12 @@ impl Relay {
         let listener = std::net::TcpListener::bind(listen)?;
         listener.set_nonblocking(true)?;
         let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
-        let (shared, site) = (Arc::clone(&self.shared), self.shared.links.topology().site_of(index));
+        let (shared, site) = (Arc::clone(&self.state), self.state.links.topology().site_for_index(index));
         self.listeners.spawn(async move {
             loop {
                 match listener.accept().await {
                     // Errors can be ignored, because both peers see the connection close.
-                    Ok((client, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), client, target, site))),
+                    Ok((client, _)) => drop(tokio::spawn(relay_connection(Arc::clone(&shared), client, target, site))),
                     Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 }
             }
@@ -71,10 +71,15 @@ impl Relay {
     }
 }
 
-async fn connect(shared: Arc<RelayShared>, mut client: TcpStream, target: SocketAddr, to: usize) -> io::Result<()> {
+async fn relay_connection(
+    shared: Arc<RelayState>,
+    mut client: TcpStream,
+    target: SocketAddr,
+    to: usize,
+) -> io::Result<()> {
     let (peer, local, mut server) = (client.peer_addr()?, client.local_addr()?, TcpStream::connect(target).await?);
     let sites = shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let from = spawn_blocking(move || connection_owner(peer, local, sites)).await?.unwrap_or(0);
+    let from = spawn_blocking(move || find_connection_owner(peer, local, sites)).await?.unwrap_or(0);
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let ((client_in, client_out), (server_in, server_out), links) = (client.split(), server.split(), &shared.links);
     tokio::try_join!(
@@ -92,8 +97,8 @@ async fn forward_with_delay(
     mut input: impl AsyncRead + Unpin,
     mut output: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (in_flight, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
-    let reading = async move {
+    let (in_flight, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(IN_FLIGHT_CHUNKS_MAX);
+    let read_loop = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = input.read(&mut buffer).await {
             let arrival = links.transmit(from, to, count).await;
@@ -101,7 +106,7 @@ async fn forward_with_delay(
         }
         Ok(())
     };
-    let writing = async {
+    let write_loop = async {
         while let Some((arrival, chunk)) = arriving.recv().await {
             // Skip the timer if the data is already due, because a timer rounds even a past instant up to the next
             // millisecond.
@@ -112,7 +117,7 @@ async fn forward_with_delay(
         }
         output.shutdown().await
     };
-    tokio::try_join!(reading, writing).map(drop)
+    tokio::try_join!(read_loop, write_loop).map(drop)
 }
 
 #[cfg(test)]
@@ -149,6 +154,9 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let processes = [(u32::MAX, "other"), (std::process::id(), "own")];
-        assert_eq!(connection_owner(client.local_addr().unwrap(), client.peer_addr().unwrap(), processes), Some("own"));
+        assert_eq!(
+            find_connection_owner(client.local_addr().unwrap(), client.peer_addr().unwrap(), processes),
+            Some("own")
+        );
     }
 }

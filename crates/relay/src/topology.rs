@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-const SITES_DEFAULT: usize = 3;
+const SITE_COUNT_DEFAULT: usize = 3;
 const SITES_MAX: usize = 5;
 const RTT_MAX: Duration = Duration::from_millis(500);
 /// The minimum bandwidth of an emulated link, in bytes per second. A slower link cannot carry the cluster's heartbeats.
@@ -18,11 +18,11 @@ pub struct Topology {
     /// Emulate sites with this round-trip time, up to 500ms: 70ms for all links, or 70ms,1-2=10ms with an exception for
     /// sites 1 and 2. Nodes and validators are assigned to the sites in turn. The default is three sites.
     /// To add site 4 or 5, specify a link to it
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, parse_round_trip))]
-    rtt: Option<PerLink<Duration>>,
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLinkSetting::parse(text, parse_round_trip))]
+    rtt: Option<PerLinkSetting<Duration>>,
     /// Limit the bandwidth in each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLink::parse(text, parse_bandwidth))]
-    bandwidth: Option<PerLink<NonZeroU64>>,
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLinkSetting::parse(text, parse_bandwidth))]
+    bandwidth: Option<PerLinkSetting<NonZeroU64>>,
 }
 
 impl Topology {
@@ -33,30 +33,31 @@ impl Topology {
 
     /// Returns the emulated site that hosts the node or validator with this index. Sites are assigned round-robin.
     #[must_use]
-    pub fn site_of(&self, index: usize) -> usize {
-        let delayed = self.rtt.iter().flat_map(|rtt| rtt.pairs.keys());
-        let site_pairs = delayed.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.pairs.keys()));
-        index % site_pairs.map(|(_, higher)| higher + 1).fold(SITES_DEFAULT, usize::max)
+    pub fn site_for_index(&self, index: usize) -> usize {
+        let rtt_site_pairs = self.rtt.iter().flat_map(|rtt| rtt.values_by_site_pair.keys());
+        let site_pairs =
+            rtt_site_pairs.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.values_by_site_pair.keys()));
+        index % site_pairs.map(|(_, higher)| higher + 1).fold(SITE_COUNT_DEFAULT, usize::max)
     }
 
     /// The longest round trip in milliseconds, if any is emulated.
     pub fn rtt_max_ms(&self) -> Option<u128> {
         let rtt = self.rtt.as_ref()?;
-        rtt.pairs.values().chain(&rtt.default).max().map(Duration::as_millis)
+        rtt.values_by_site_pair.values().chain(&rtt.default).max().map(Duration::as_millis)
     }
 
     /// Returns the name and value of the `--rtt` and `--bandwidth` flags, for each flag that was given.
     pub fn flags(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let rtt = self.rtt.iter().map(|rtt| ("rtt", rtt.text.clone()));
-        rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.text.clone())))
+        let rtt = self.rtt.iter().map(|rtt| ("rtt", rtt.flag_text.clone()));
+        rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.flag_text.clone())))
     }
 
     pub(crate) fn one_way_delay(&self, from: usize, to: usize) -> Duration {
-        self.rtt.as_ref().and_then(|rtt| rtt.between(from, to)).unwrap_or_default() / 2
+        self.rtt.as_ref().and_then(|rtt| rtt.value_for_link(from, to)).unwrap_or_default() / 2
     }
 
     pub(crate) fn bandwidth(&self, from: usize, to: usize) -> Option<NonZeroU64> {
-        self.bandwidth.as_ref()?.between(from, to)
+        self.bandwidth.as_ref()?.value_for_link(from, to)
     }
 
     /// Parses a topology from the values of `--rtt` and `--bandwidth`.
@@ -64,20 +65,20 @@ impl Topology {
     /// # Errors
     /// Returns a message that explains why a value is invalid.
     pub fn parse(rtt: &str, bandwidth: Option<&str>) -> Result<Self, String> {
-        let bandwidth = bandwidth.map(|text| PerLink::parse(text, parse_bandwidth)).transpose()?;
-        Ok(Self { rtt: Some(PerLink::parse(rtt, parse_round_trip)?), bandwidth })
+        let bandwidth = bandwidth.map(|text| PerLinkSetting::parse(text, parse_bandwidth)).transpose()?;
+        Ok(Self { rtt: Some(PerLinkSetting::parse(rtt, parse_round_trip)?), bandwidth })
     }
 }
 
 #[derive(Debug, Clone)]
-struct PerLink<T> {
+struct PerLinkSetting<T> {
     default: Option<T>,
     /// The values for specific links, keyed by site pair with the lower site first.
-    pairs: BTreeMap<(usize, usize), T>,
-    text: String,
+    values_by_site_pair: BTreeMap<(usize, usize), T>,
+    flag_text: String,
 }
 
-impl<T: Copy> PerLink<T> {
+impl<T: Copy> PerLinkSetting<T> {
     fn parse(text: &str, value: fn(&str) -> Result<T, String>) -> Result<Self, String> {
         let (mut default, mut pairs, text) = (None, BTreeMap::new(), text.split_whitespace().collect::<String>());
         for item in text.split(',') {
@@ -92,11 +93,11 @@ impl<T: Copy> PerLink<T> {
                 ));
             }
         }
-        Ok(Self { default, pairs, text })
+        Ok(Self { default, values_by_site_pair: pairs, flag_text: text })
     }
 
-    fn between(&self, from: usize, to: usize) -> Option<T> {
-        self.pairs.get(&(from.min(to), from.max(to))).copied().or(self.default).filter(|_| from != to)
+    fn value_for_link(&self, from: usize, to: usize) -> Option<T> {
+        self.values_by_site_pair.get(&(from.min(to), from.max(to))).copied().or(self.default).filter(|_| from != to)
     }
 }
 
@@ -143,12 +144,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_overrides_the_general_value_in_both_directions() {
+    fn a_site_pair_setting_overrides_the_default_in_both_directions() {
         let topology = Topology::parse("70, 3-1=250 ms", Some("1-2=8Mbit/s")).unwrap();
         let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way_delay(from, to).as_millis());
         assert_eq!((delays, topology.rtt_max_ms()), ([0, 35, 125, 125], Some(250)));
         assert_eq!((topology.bandwidth(1, 0), topology.bandwidth(0, 2)), (NonZeroU64::new(1_000_000), None));
-        assert_eq!((topology.site_of(4), Topology::parse("1-5=9", None).unwrap().site_of(4)), (1, 4));
+        assert_eq!((topology.site_for_index(4), Topology::parse("1-5=9", None).unwrap().site_for_index(4)), (1, 4));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use proto::Problem;
-use proto::problem::{CatalogueEntry, Family, catalogue, explain};
+use proto::problem::{CatalogueEntry, ErrorFamily, catalogue, find_catalogue_entry};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -30,7 +30,8 @@ pub struct CatalogueView {
 
 impl From<&CatalogueEntry> for CatalogueView {
     fn from(entry: &CatalogueEntry) -> Self {
-        let CatalogueEntry { code, name, meaning, advice, family, retry, effect, grpc, http } = *entry;
+        let CatalogueEntry { code, name, meaning, advice, family, retry, effect, grpc_code: grpc, http_status: http } =
+            *entry;
         let (family, retry, effect) = (family_name(family), retry_name(retry), effect_name(effect));
         Self { code, name, meaning, advice, family, retry, effect, grpc: format!("{grpc:?}"), http }
     }
@@ -47,17 +48,17 @@ pub(crate) async fn list_errors() -> Json<Vec<CatalogueView>> {
 #[utoipa::path(get, path = "/v1/errors/{code}", tag = "errors", security(()), params(("code" = u16, Path, example = 206)),
     responses((status = 200, description = "The error's meaning and remedy", body = CatalogueView)))]
 pub(crate) async fn explain_error(PathParameter(code): PathParameter) -> Result<Json<CatalogueView>, HttpFailure> {
-    let entry = code.parse().ok().and_then(explain);
+    let entry = code.parse().ok().and_then(find_catalogue_entry);
     Ok(Json((&entry.ok_or_else(|| Problem::not_found("error", code))?).into()))
 }
 
 /// Returns the name of an error category, as shown in the JSON field `family`.
 #[must_use]
-pub const fn family_name(family: Family) -> &'static str {
+pub const fn family_name(family: ErrorFamily) -> &'static str {
     match family {
-        Family::Stateless => "order-free rejection",
-        Family::Stateful => "order-bound rejection",
-        Family::Problem => "problem",
-        Family::Wallet => "wallet refusal",
+        ErrorFamily::StatelessRejection => "order-free rejection",
+        ErrorFamily::StatefulRejection => "order-bound rejection",
+        ErrorFamily::NodeOrNetwork => "problem",
+        ErrorFamily::WalletRefusal => "wallet refusal",
     }
 }

@@ -2,7 +2,7 @@
 //! handler runs.
 //!
 //! An API route declares its inputs in the OpenAPI document. A route without a declaration accepts no inputs, so the
-//! check cannot be omitted by accident. JSON fields are checked during parsing, by [`crate::json_body`].
+//! check cannot be omitted by accident. JSON fields are checked during parsing, by [`crate::parse_json_body`].
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use proto::Problem;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::names::{truncate_name, unknown_name};
+use crate::names::{truncate_name, unknown_name_problem};
 use crate::problem::HttpFailure;
 
 /// The size limit of a form body, in bytes. It must be large enough for a hex-encoded transaction.
@@ -35,7 +35,7 @@ pub enum DeclaredBody {
     /// A form with these fields. A trailing `*` matches every field name with that prefix.
     Form(&'static [&'static str]),
     /// A body that the route's handler reads and validates.
-    Other,
+    CheckedByHandler,
 }
 
 /// The query parameters and bodies that each route of a router accepts.
@@ -82,7 +82,11 @@ impl DeclaredRoutes {
                     path: path.clone(),
                     parameters: in_query.clone().filter_map(name).collect(),
                     repeatable_parameters: in_query.filter(is_list).filter_map(name).collect(),
-                    body: if operation["requestBody"].is_null() { DeclaredBody::None } else { DeclaredBody::Other },
+                    body: if operation["requestBody"].is_null() {
+                        DeclaredBody::None
+                    } else {
+                        DeclaredBody::CheckedByHandler
+                    },
                 });
             }
         }
@@ -108,10 +112,15 @@ impl DeclaredRoutes {
         let route = self.find_route(&parts.method, parts.uri.path());
         let (parameters, repeatable_parameters) =
             route.map_or((&[][..], &[][..]), |route| (&route.parameters, &route.repeatable_parameters));
-        check_pairs("parameter", parts.uri.query().unwrap_or_default().as_bytes(), parameters, repeatable_parameters)?;
+        check_url_encoded_pairs(
+            "parameter",
+            parts.uri.query().unwrap_or_default().as_bytes(),
+            parameters,
+            repeatable_parameters,
+        )?;
         check_headers(&parts.headers)?;
         let body = match route.map_or(DeclaredBody::None, |route| route.body) {
-            DeclaredBody::Other => body,
+            DeclaredBody::CheckedByHandler => body,
             DeclaredBody::None if body.is_end_stream() => body,
             DeclaredBody::None => {
                 match read_body(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
@@ -127,7 +136,7 @@ impl DeclaredRoutes {
             DeclaredBody::Form(fields) => {
                 let form = read_body(body, FORM_BYTES_MAX).await;
                 let form = form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB or is incomplete"))?;
-                check_pairs("field", &form, fields, &[])?;
+                check_url_encoded_pairs("field", &form, fields, &[])?;
                 form.into()
             }
         };
@@ -152,24 +161,24 @@ async fn read_body(body: Body, bytes_max: usize) -> Option<Bytes> {
 }
 
 /// Checks a URL-encoded query or form for unknown names, duplicates and invalid UTF-8.
-fn check_pairs(
+fn check_url_encoded_pairs(
     kind: &str,
     encoded: &[u8],
     known: &[impl AsRef<str>],
     repeatable_parameters: &[String],
 ) -> Result<(), Problem> {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen_names = std::collections::BTreeSet::new();
     for pair in encoded.split(|byte| *byte == b'&') {
         let Some((name, _)) = form_urlencoded::parse(pair).next() else { continue };
         let matches_name = |known: &str| known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start));
         if !known.iter().map(AsRef::as_ref).any(matches_name) {
-            return Err(unknown_name(kind, &name, known));
+            return Err(unknown_name_problem(kind, &name, known));
         }
         // Refuse invalid UTF-8, which would otherwise be decoded with replacement characters.
         if percent_encoding::percent_decode(pair).decode_utf8().is_err() {
             return Err(Problem::bad_request(truncate_name(&name), "is not UTF-8: for example, encode ü as %C3%BC"));
         }
-        if !repeatable_parameters.iter().any(|list| *list == name) && !seen.insert(name.clone()) {
+        if !repeatable_parameters.iter().any(|list| *list == name) && !seen_names.insert(name.clone()) {
             return Err(Problem::bad_request(truncate_name(&name), "is given more than once: remove the duplicates"));
         }
     }

@@ -24,7 +24,7 @@ const SWAGGER_UI_CSP: &str =
 
 #[derive(OpenApi)]
 #[openapi(paths(catalogue::list_errors, catalogue::explain_error), components(schemas(ProblemDetails)))]
-struct SharedDocument;
+struct ErrorCatalogueApi;
 
 /// Returns the routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called on the first request for the
 /// OpenAPI document.
@@ -35,7 +35,7 @@ pub fn documentation_routes<S: Clone + Send + Sync + 'static>(document: fn() -> 
         .route("/v1/errors/{code}", get(catalogue::explain_error));
     // The remaining routes serve files and accept any query, because browsers and code generators add their own
     // parameters.
-    refuse_undeclared_inputs(errors, || DeclaredRoutes::from_openapi(&SharedDocument::openapi()))
+    refuse_undeclared_inputs(errors, || DeclaredRoutes::from_openapi(&ErrorCatalogueApi::openapi()))
         .route(
             "/openapi.json",
             get(async move || ([(header::CONTENT_TYPE, "application/json")], Bytes::clone(&text))),
@@ -48,7 +48,7 @@ pub fn documentation_routes<S: Clone + Send + Sync + 'static>(document: fn() -> 
 /// Adds the error catalogue's routes to the document, gives every operation a default error response, and serialises
 /// the result.
 fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
-    document.merge(SharedDocument::openapi());
+    document.merge(ErrorCatalogueApi::openapi());
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     let failure = ResponseBuilder::new().description("A numbered error").content(PROBLEM_JSON, problem).build();
     for path in document.paths.paths.values_mut() {
@@ -60,9 +60,9 @@ fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
     let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
     let operations = operations.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut());
     let parameters = operations.filter_map(|operation| operation.get_mut("parameters")?.as_array_mut()).flatten();
-    parameters.filter_map(|parameter| parameter.get_mut("schema")).for_each(widen_unsigned);
+    parameters.filter_map(|parameter| parameter.get_mut("schema")).for_each(widen_unsigned_schema);
     if let Some(schemas) = document["components"]["schemas"].as_object_mut() {
-        name_array_alternatives(schemas);
+        extract_inline_array_schemas(schemas);
     }
     format!("{document:#}").into()
 }
@@ -70,15 +70,16 @@ fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
 /// Replaces each inline array in a `oneOf` with a reference to an equivalent schema named `<Item>Array`. This works
 /// around OpenAPI Generator's `native` Java library, which emits the invalid expression `List<Item>.class` for inline
 /// arrays.
-fn name_array_alternatives(schemas: &mut Map<String, Value>) {
-    const PREFIX: &str = "#/components/schemas/";
+fn extract_inline_array_schemas(schemas: &mut Map<String, Value>) {
+    const SCHEMA_REF_PREFIX: &str = "#/components/schemas/";
     let mut arrays = Map::new();
     for alternative in schemas.values_mut().filter_map(|schema| schema.get_mut("oneOf")?.as_array_mut()).flatten() {
-        let Some(item) = alternative["items"]["$ref"].as_str().and_then(|path| path.strip_prefix(PREFIX)) else {
+        let Some(item) = alternative["items"]["$ref"].as_str().and_then(|path| path.strip_prefix(SCHEMA_REF_PREFIX))
+        else {
             continue;
         };
         let name = format!("{item}Array");
-        let mut array = std::mem::replace(alternative, json!({ "$ref": format!("{PREFIX}{name}") }));
+        let mut array = std::mem::replace(alternative, json!({ "$ref": format!("{SCHEMA_REF_PREFIX}{name}") }));
         // Set this extension to stop OpenAPI Generator from inlining the array again.
         array["x-generate-alias-as-model"] = true.into();
         arrays.insert(name, array);
@@ -88,7 +89,7 @@ fn name_array_alternatives(schemas: &mut Map<String, Value>) {
 
 /// Corrects the format and maximum of an unsigned integer schema. utoipa uses the signed formats, which cover only half
 /// of the range.
-fn widen_unsigned(schema: &mut Value) {
+fn widen_unsigned_schema(schema: &mut Value) {
     if schema["minimum"] != 0 || schema.get("maximum").is_some() {
         return;
     }

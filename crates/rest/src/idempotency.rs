@@ -16,36 +16,36 @@ use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::problem::Transient;
+use crate::problem::TransientResponse;
 
 /// The name of the `Idempotency-Key` request header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The response header which indicates that the request repeats an already completed request.
 const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The minimum time for which a key is cached, unless the memory limit is reached first.
-const RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const KEY_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The memory limit, in bytes, of each of the idempotency cache's two maps (current and previous). It fits 100,000 keys
 /// without cached responses.
-const GENERATION_BYTES: usize = 100_000 * KEY_BYTES;
+const CACHE_MAP_BYTES_MAX: usize = 100_000 * BYTES_PER_CACHED_KEY;
 /// The estimated memory use of one cached idempotency key, in bytes.
-const KEY_BYTES: usize = 256;
+const BYTES_PER_CACHED_KEY: usize = 256;
 /// The size limit of a cached response, in bytes. If the response is larger, a repeated request is executed again.
 const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
 
 /// A server's cache of recently used idempotency keys.
 #[derive(Debug)]
-pub struct IdempotencyKeys(Mutex<KeyGenerations>);
+pub struct IdempotencyKeys(Mutex<RotatingKeyCache>);
 
 #[derive(Debug)]
-struct KeyGenerations {
-    current: HashMap<blake3::Hash, FirstUse>,
-    previous: HashMap<blake3::Hash, FirstUse>,
-    bytes: usize,
-    started_at: Instant,
+struct RotatingKeyCache {
+    current_keys: HashMap<blake3::Hash, CachedRequest>,
+    previous_keys: HashMap<blake3::Hash, CachedRequest>,
+    current_keys_bytes: usize,
+    rotated_at: Instant,
 }
 
 #[derive(Debug, Clone)]
-struct FirstUse {
+struct CachedRequest {
     payload_hash: blake3::Hash,
     has_responded: bool,
     response: Option<(StatusCode, HeaderMap, Bytes)>,
@@ -53,15 +53,20 @@ struct FirstUse {
 
 /// A request that has an idempotency key, with the cached record of the first request that used the key.
 #[derive(Debug)]
-pub struct KeyUse {
+pub struct IdempotentRequest {
     key: blake3::Hash,
-    first_use: FirstUse,
+    first_request: CachedRequest,
 }
 
 impl Default for IdempotencyKeys {
     fn default() -> Self {
         let (current, previous) = Default::default();
-        Self(Mutex::new(KeyGenerations { current, previous, bytes: 0, started_at: Instant::now() }))
+        Self(Mutex::new(RotatingKeyCache {
+            current_keys: current,
+            previous_keys: previous,
+            current_keys_bytes: 0,
+            rotated_at: Instant::now(),
+        }))
     }
 }
 
@@ -70,7 +75,12 @@ impl IdempotencyKeys {
     ///
     /// # Errors
     /// If the client has sent the key with another payload.
-    pub fn bind(&self, client: &str, headers: &HeaderMap, payload: &[&[u8]]) -> Result<Option<KeyUse>, Problem> {
+    pub fn bind(
+        &self,
+        client: &str,
+        headers: &HeaderMap,
+        payload: &[&[u8]],
+    ) -> Result<Option<IdempotentRequest>, Problem> {
         let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes()).filter(|key| !key.is_empty()) else {
             return Ok(None);
         };
@@ -78,65 +88,68 @@ impl IdempotencyKeys {
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
         let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
         let mut keys = self.0.lock();
-        let cached = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
-        if cached.as_ref().is_some_and(|first_use| first_use.payload_hash != payload) {
+        let cached_request = keys.current_keys.get(&key).or_else(|| keys.previous_keys.get(&key)).cloned();
+        if cached_request.as_ref().is_some_and(|first_request| first_request.payload_hash != payload) {
             let message = "this Idempotency-Key was already used with a different payload";
             return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
         }
-        let first_use = cached.unwrap_or_else(|| {
-            keys.insert(key, FirstUse { payload_hash: payload, has_responded: false, response: None })
+        let first_request = cached_request.unwrap_or_else(|| {
+            keys.insert(key, CachedRequest { payload_hash: payload, has_responded: false, response: None })
         });
-        Ok(Some(KeyUse { key, first_use }))
+        Ok(Some(IdempotentRequest { key, first_request }))
     }
 
-    /// Caches the response for repeats of the request, unless the response is large, streamed or [`Transient`].
-    pub async fn cache_response(&self, key_use: KeyUse, response: Response) -> Response {
+    /// Caches the response for repeats of the request, unless the response is large, streamed or [`TransientResponse`].
+    pub async fn cache_response(&self, request: IdempotentRequest, response: Response) -> Response {
         let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
-        if !is_small || response.extensions().get::<Transient>().is_some() {
+        if !is_small || response.extensions().get::<TransientResponse>().is_some() {
             return response;
         }
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
-        self.0.lock().insert(key_use.key, FirstUse { response, has_responded: true, ..key_use.first_use });
+        self.0.lock().insert(request.key, CachedRequest { response, has_responded: true, ..request.first_request });
         Response::from_parts(parts, Body::from(body))
     }
 
     /// Adds the `Idempotent-Replayed` header if an earlier request with this idempotency key has completed. Transient
     /// responses are left unchanged. Used by servers that recompute the result instead of caching responses.
-    pub fn mark_repeat(&self, key_use: &KeyUse, response: &mut Response) {
-        if response.extensions().get::<Transient>().is_some() {
+    pub fn mark_if_replayed(&self, request: &IdempotentRequest, response: &mut Response) {
+        if response.extensions().get::<TransientResponse>().is_some() {
             return;
         }
-        if key_use.first_use.has_responded {
+        if request.first_request.has_responded {
             response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         let keys = &mut *self.0.lock();
-        if let Some(first_use) = keys.current.get_mut(&key_use.key).or_else(|| keys.previous.get_mut(&key_use.key)) {
-            first_use.has_responded = true;
+        if let Some(first_request) =
+            keys.current_keys.get_mut(&request.key).or_else(|| keys.previous_keys.get_mut(&request.key))
+        {
+            first_request.has_responded = true;
         }
     }
 }
 
-impl KeyUse {
+impl IdempotentRequest {
     /// Returns the cached response to the first request with this key, if any, marked as replayed.
     pub fn cached_response(&self) -> Option<Response> {
-        self.first_use
+        self.first_request
             .response
             .clone()
-            .map(|first_use| ([(REPLAYED_HEADER, "true")], first_use.into_response()).into_response())
+            .map(|response| ([(REPLAYED_HEADER, "true")], response.into_response()).into_response())
     }
 }
 
-impl KeyGenerations {
-    fn insert(&mut self, key: blake3::Hash, first_use: FirstUse) -> FirstUse {
-        if self.bytes >= GENERATION_BYTES || self.started_at.elapsed() >= RETENTION {
-            self.previous = std::mem::take(&mut self.current);
-            (self.bytes, self.started_at) = (0, Instant::now());
+impl RotatingKeyCache {
+    fn insert(&mut self, key: blake3::Hash, first_request: CachedRequest) -> CachedRequest {
+        if self.current_keys_bytes >= CACHE_MAP_BYTES_MAX || self.rotated_at.elapsed() >= KEY_RETENTION {
+            self.previous_keys = std::mem::take(&mut self.current_keys);
+            (self.current_keys_bytes, self.rotated_at) = (0, Instant::now());
         }
-        self.bytes += KEY_BYTES + first_use.response.as_ref().map_or(0, |(_, _, body)| KEY_BYTES + body.len());
-        self.current.insert(key, first_use.clone());
-        first_use
+        self.current_keys_bytes += BYTES_PER_CACHED_KEY
+            + first_request.response.as_ref().map_or(0, |(_, _, body)| BYTES_PER_CACHED_KEY + body.len());
+        self.current_keys.insert(key, first_request.clone());
+        first_request
     }
 }
 
@@ -155,7 +168,7 @@ mod tests {
     use super::*;
     use crate::HttpFailure;
 
-    fn bind(keys: &IdempotencyKeys, client: &str, key: &str, payload: &str) -> Result<KeyUse, u16> {
+    fn bind(keys: &IdempotencyKeys, client: &str, key: &str, payload: &str) -> Result<IdempotentRequest, u16> {
         let headers = HeaderMap::from_iter([(IDEMPOTENCY_KEY, key.parse().unwrap())]);
         keys.bind(client, &headers, &[payload.as_bytes()]).map(Option::unwrap).map_err(|problem| problem.kind.code())
     }

@@ -13,25 +13,25 @@ use crate::request::deserialization_problem;
 
 /// The maximum number of JSON values in a request body, including nested values. It is more than twice the number in
 /// the largest valid request to a node.
-const VALUES_MAX: usize = 200_000;
+const JSON_VALUES_MAX: usize = 200_000;
 
 /// Parses a request body that contains a JSON object.
 ///
 /// # Errors
 /// If the body is not UTF-8, is not JSON, does not match `T`, or has too many values.
-pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+pub fn parse_json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let bytes = strip_byte_order_mark(bytes)?;
     // Refuse arrays, because serde would map their items to struct fields by position.
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::bad_request("body", "is an array: send an object"));
     }
-    if bytes.len() > VALUES_MAX && count_commas(bytes) >= VALUES_MAX {
-        let message = format!("the body has more than {VALUES_MAX} values: send several requests");
+    if bytes.len() > JSON_VALUES_MAX && count_commas(bytes) >= JSON_VALUES_MAX {
+        let message = format!("the body has more than {JSON_VALUES_MAX} values: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message));
     }
     // Parse again with field-path tracking only after an error, because tracking is slower.
     serde_json::from_slice(bytes).or_else(|_without_path| {
-        expect_utf8(bytes)?;
+        check_utf8(bytes)?;
         Ok(Json::from_bytes(bytes)
             .map_err(|rejection| deserialization_problem::<serde_json::Error>("body", &rejection))?
             .0)
@@ -42,9 +42,9 @@ pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 ///
 /// # Errors
 /// If the body is not UTF-8, not JSON, or not an array.
-pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, Problem> {
+pub fn split_json_array(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, Problem> {
     let bytes = strip_byte_order_mark(body)?;
-    expect_utf8(bytes)?;
+    check_utf8(bytes)?;
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let items = reader.deserialize_seq(BoundedArrayVisitor(items_max)).and_then(|items| reader.end().map(|()| items));
     let items = items.map_err(|fault| Problem::bad_request("body", fault.to_string()))?;
@@ -89,15 +89,15 @@ fn strip_byte_order_mark(bytes: &[u8]) -> Result<&[u8], Problem> {
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
 }
 
-fn expect_utf8(bytes: &[u8]) -> Result<(), Problem> {
+fn check_utf8(bytes: &[u8]) -> Result<(), Problem> {
     std::str::from_utf8(bytes).map(drop).map_err(|fault| Problem::bad_request("body", format!("is not UTF-8: {fault}")))
 }
 
 /// Counts the commas in `json` to estimate its number of values. The slower scan that excludes commas inside strings
-/// runs only if the plain count reaches `VALUES_MAX`.
+/// runs only if the plain count reaches `JSON_VALUES_MAX`.
 fn count_commas(json: &[u8]) -> usize {
     let total = json.iter().filter(|byte| **byte == b',').count();
-    if total < VALUES_MAX {
+    if total < JSON_VALUES_MAX {
         return total;
     }
     let (mut separators, mut is_in_string, mut bytes) = (0, false, json.iter());
@@ -120,10 +120,10 @@ mod tests {
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Tree {
+    struct NestedTestBody {
         #[serde(default, deserialize_with = "null_as_default")]
         names: Vec<String>,
-        inner: Option<Box<Tree>>,
+        inner: Option<Box<NestedTestBody>>,
     }
 
     #[test]
@@ -135,22 +135,25 @@ mod tests {
             (r#"{"names": []} x"#, "trailing characters"),
             (r#"[["a"], null]"#, "is an array"),
         ] {
-            let message = json_body::<Tree>(body.as_bytes()).unwrap_err().message;
+            let message = parse_json_body::<NestedTestBody>(body.as_bytes()).unwrap_err().message;
             assert!(message.contains(refusal), "{body}: {message}");
         }
-        let tree: Tree = json_body(br#"{"names": null, "inner": null}"#).unwrap();
+        let tree: NestedTestBody = parse_json_body(br#"{"names": null, "inner": null}"#).unwrap();
         assert!(tree.names.is_empty() && tree.inner.is_none());
     }
 
     #[test]
     fn a_body_with_too_many_values_is_refused() {
-        let many_values = format!(r#"{{"names": [{}""]}}"#, r#""","#.repeat(VALUES_MAX));
-        assert_eq!(json_body::<Tree>(many_values.as_bytes()).unwrap_err().kind, ProblemKind::MessageTooLarge);
-        let single_value = format!(r#"{{"names": ["\"{}"]}}"#, ",".repeat(VALUES_MAX));
-        assert_eq!(json_body::<Tree>(single_value.as_bytes()).unwrap().names.len(), 1);
+        let many_values = format!(r#"{{"names": [{}""]}}"#, r#""","#.repeat(JSON_VALUES_MAX));
+        assert_eq!(
+            parse_json_body::<NestedTestBody>(many_values.as_bytes()).unwrap_err().kind,
+            ProblemKind::MessageTooLarge
+        );
+        let single_value = format!(r#"{{"names": ["\"{}"]}}"#, ",".repeat(JSON_VALUES_MAX));
+        assert_eq!(parse_json_body::<NestedTestBody>(single_value.as_bytes()).unwrap().names.len(), 1);
         let array = Bytes::from("\u{feff} [{}, [1, 2], 3]\n");
-        assert_eq!(json_items(&array, 3).unwrap().unwrap(), ["{}", "[1, 2]", "3"]);
-        assert_eq!(json_items(&array, 2).unwrap(), None);
-        assert!(json_items(&Bytes::from("[{}] x"), 2).is_err());
+        assert_eq!(split_json_array(&array, 3).unwrap().unwrap(), ["{}", "[1, 2]", "3"]);
+        assert_eq!(split_json_array(&array, 2).unwrap(), None);
+        assert!(split_json_array(&Bytes::from("[{}] x"), 2).is_err());
     }
 }

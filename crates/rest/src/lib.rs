@@ -16,11 +16,12 @@ mod document;
 pub use catalogue::{CatalogueView, family_name};
 pub use declared::{DeclaredBody, DeclaredRoutes, refuse_undeclared_inputs};
 pub use document::documentation_routes;
-pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, KeyUse};
-pub use json::{json_body, json_items, null_as_default};
+pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, IdempotentRequest};
+pub use json::{null_as_default, parse_json_body, split_json_array};
 pub use names::normalize_name;
 pub use problem::{
-    HttpFailure, ProblemDetails, Transient, ViolationView, effect_name, no_such_method, no_such_path, retry_name,
+    HttpFailure, ProblemDetails, TransientResponse, ViolationView, effect_name, handle_unknown_path,
+    handle_unsupported_method, retry_name,
 };
 pub use request::{ClientAddress, PathParameter, QueryParameters, parse_field};
 pub use time::parse_time;

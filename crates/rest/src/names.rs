@@ -6,20 +6,22 @@ use proto::Problem;
 const NAME_CHARACTERS_MAX: usize = 64;
 
 /// Creates the error for an unknown parameter or field name, and suggests the closest known name.
-pub(crate) fn unknown_name(kind: &str, name: &str, known: &[impl AsRef<str>]) -> Problem {
+pub(crate) fn unknown_name_problem(kind: &str, name: &str, known_names: &[impl AsRef<str>]) -> Problem {
     let name = truncate_name(name);
-    let advice = suggest_name(&name, known);
+    let advice = suggest_name(&name, known_names);
     Problem::bad_request(name, format!("unknown {kind}: {advice}"))
 }
 
-pub(crate) fn suggest_name(name: &str, known: &[impl AsRef<str>]) -> String {
-    let known: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
-    let supported = if known.is_empty() { "none".to_owned() } else { format!("`{}`", known.join("`, `")) };
+pub(crate) fn suggest_name(name: &str, known_names: &[impl AsRef<str>]) -> String {
+    let known_names: Vec<&str> = known_names.iter().map(AsRef::as_ref).collect();
+    let supported_names =
+        if known_names.is_empty() { "none".to_owned() } else { format!("`{}`", known_names.join("`, `")) };
     let name = normalize_name(&truncate_name(name));
-    let distances = known.iter().map(|known| (strsim::osa_distance(&name, &normalize_name(known)), known));
+    let distances =
+        known_names.iter().map(|known_names| (strsim::osa_distance(&name, &normalize_name(known_names)), known_names));
     match distances.min().filter(|(distance, _)| *distance <= name.len().div_ceil(3)) {
-        Some((_, nearest)) => format!("did you mean `{nearest}`? Supported: {supported}"),
-        None => format!("supported: {supported}"),
+        Some((_, nearest)) => format!("did you mean `{nearest}`? Supported: {supported_names}"),
+        None => format!("supported: {supported_names}"),
     }
 }
 

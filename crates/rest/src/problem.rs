@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ledger::Rejection;
-use proto::problem::{Effect, REPORT_BYTES_MAX, Retry, abridged, explain};
+use proto::problem::{Effect, REPORT_BYTES_MAX, Retry, find_catalogue_entry, shorten_message};
 use proto::{Problem, ProblemKind};
 use seams::saturating;
 use serde::Serialize;
@@ -80,7 +80,7 @@ pub struct ResourceView {
 /// Marks a response as transient: a retry may have a different result, so the response is not cached for an
 /// `Idempotency-Key`.
 #[derive(Debug, Clone, Copy)]
-pub struct Transient;
+pub struct TransientResponse;
 
 impl ProblemDetails {
     /// Returns whether the error concerns a resource of this kind.
@@ -94,12 +94,12 @@ impl ProblemDetails {
     /// # Panics
     /// If `code` is not in the catalogue.
     pub fn from_code(code: u16, detail: impl Into<String>) -> Self {
-        let entry = explain(code).expect("every error code that the binary uses is in the catalogue");
+        let entry = find_catalogue_entry(code).expect("every error code that the binary uses is in the catalogue");
         Self {
             kind: format!("/v1/errors/{code}"),
             title: entry.meaning,
-            status: entry.http,
-            detail: abridged(detail.into(), REPORT_BYTES_MAX),
+            status: entry.http_status,
+            detail: shorten_message(detail.into(), REPORT_BYTES_MAX),
             code,
             name: entry.name,
             advice: entry.advice,
@@ -187,7 +187,7 @@ impl IntoResponse for HttpFailure {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
         }
         if self.0.is_transient() {
-            response.extensions_mut().insert(Transient);
+            response.extensions_mut().insert(TransientResponse);
         }
         // Attach the error, so that middleware can render it in another format.
         response.extensions_mut().insert(self);
@@ -196,12 +196,12 @@ impl IntoResponse for HttpFailure {
 }
 
 /// The fallback handler for unknown paths, which responds with 404.
-pub async fn no_such_path(uri: Uri) -> HttpFailure {
+pub async fn handle_unknown_path(uri: Uri) -> HttpFailure {
     Problem::not_found("path", uri.path().to_owned()).into()
 }
 
 /// The fallback handler for unsupported methods, which responds with 405. The router adds the `Allow` header.
-pub async fn no_such_method(method: Method, uri: Uri) -> HttpFailure {
+pub async fn handle_unsupported_method(method: Method, uri: Uri) -> HttpFailure {
     let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not support {method}", uri.path()));
     // Tell the client not to retry, because no other node supports this method either.
     ProblemDetails { status: 405, retry: retry_name(Retry::Never), ..(&problem).into() }.into()

@@ -41,8 +41,8 @@ impl<S: Send + Sync> FromRequestParts<S> for PathParameter {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpFailure> {
-        let extracted = Path::from_request_parts(parts, state).await;
-        Ok(Self(extracted.map_err(|rejection| Problem::bad_request("path", rejection.body_text()))?.0))
+        let path_result = Path::from_request_parts(parts, state).await;
+        Ok(Self(path_result.map_err(|rejection| Problem::bad_request("path", rejection.body_text()))?.0))
     }
 }
 
@@ -75,8 +75,8 @@ fn with_suggestion(reason: String) -> String {
     let rewrite = |kind: &str, prefix: &str| {
         let rest = reason.strip_prefix(prefix)?;
         let (name, expected) = rest.rsplit_once("`, expected ")?;
-        let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
-        Some(format!("unknown {kind}: {}", suggest_name(name, &known)))
+        let known_names: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
+        Some(format!("unknown {kind}: {}", suggest_name(name, &known_names)))
     };
     rewrite("field", "unknown field `").or_else(|| rewrite("value", "unknown variant `")).unwrap_or(reason)
 }

@@ -10,8 +10,8 @@ use std::ptr::null_mut;
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB, Options};
 
-/// RocksDB's name for the checksum that [`enable`] selects.
-const CRC32C: &CStr = c"FileChecksumCrc32c";
+/// RocksDB's name for the checksum that [`enable_file_checksums`] selects.
+const CRC32C_FUNCTION_NAME: &CStr = c"FileChecksumCrc32c";
 
 /// An SST file, as the database's MANIFEST describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,12 +20,13 @@ pub struct TableFile {
     pub name: String,
     /// The length in bytes.
     pub length: u64,
-    /// The CRC32C of the whole file, computed while it was written. `None` if it was written without [`enable`].
+    /// The CRC32C of the whole file, computed while it was written. `None` if it was written without
+    /// [`enable_file_checksums`].
     pub crc32c: Option<u32>,
 }
 
 /// Makes a database record the CRC32C of every SST file that it writes.
-pub fn enable(options: &mut Options) {
+pub fn enable_file_checksums(options: &mut Options) {
     // SAFETY: `options` is borrowed exclusively. It copies the factory's shared pointer, so the wrapper can be destroyed.
     unsafe {
         let factory = ffi::rocksdb_file_checksum_gen_crc32c_factory_create();
@@ -82,7 +83,7 @@ unsafe fn file_at(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usi
         TableFile {
             name: name.to_string_lossy().into_owned(),
             length: ffi::rocksdb_livefiles_storage_info_size(list, index),
-            crc32c: (function == CRC32C).then(|| u32::from_be_bytes(checksum.cast::<[u8; 4]>().read())),
+            crc32c: (function == CRC32C_FUNCTION_NAME).then(|| u32::from_be_bytes(checksum.cast::<[u8; 4]>().read())),
         }
     }
 }

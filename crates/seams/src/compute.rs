@@ -38,15 +38,18 @@ pub trait Compute: Send + Sync + Debug + 'static {
 /// # Panics
 /// If the job panics, the panic is propagated to the caller.
 pub async fn offload<T: Send + 'static>(compute: &dyn Compute, job: impl FnOnce() -> T + Send + 'static) -> T {
-    let result = offload_erased(compute, Box::new(move || Box::new(job()))).await;
+    let result = offload_type_erased(compute, Box::new(move || Box::new(job()))).await;
     *result.downcast().unwrap_or_else(|_| unreachable!("the job returns a value of this type"))
 }
 
-type AnyResult = Box<dyn Any + Send>;
+type TypeErasedResult = Box<dyn Any + Send>;
 
 /// The type-erased implementation of [`offload`]. It avoids compiling the channel and the panic handling once per job
 /// type.
-async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
+async fn offload_type_erased(
+    compute: &dyn Compute,
+    job: Box<dyn FnOnce() -> TypeErasedResult + Send>,
+) -> TypeErasedResult {
     let (sender, receiver) = oneshot::channel();
     compute.execute(Box::new(move || {
         let result = catch_unwind(AssertUnwindSafe(job));
@@ -64,7 +67,7 @@ async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResul
 
 /// The production [`Compute`]. It runs jobs on tokio's blocking threads, and parallel loops on one thread per core.
 pub struct ThreadPool {
-    loop_pool: rayon::ThreadPool,
+    parallel_loop_pool: rayon::ThreadPool,
 }
 
 impl ThreadPool {
@@ -78,19 +81,19 @@ impl ThreadPool {
         // Lower the priority, so that I/O threads and short tasks run before long computations when cores are scarce.
         let builder = builder.start_handler(|_| Priority::Reduced.apply_to_thread());
         let loop_pool = builder.build().map_err(std::io::Error::other)?;
-        Ok(ThreadPool { loop_pool })
+        Ok(ThreadPool { parallel_loop_pool: loop_pool })
     }
 }
 
 impl Debug for ThreadPool {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ThreadPool({} threads)", self.loop_pool.current_num_threads())
+        write!(formatter, "ThreadPool({} threads)", self.parallel_loop_pool.current_num_threads())
     }
 }
 
 impl Compute for ThreadPool {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {
-        let stage = stages::current();
+        let stage = stages::current_stage();
         drop(tokio::task::spawn_blocking(move || stages::run_in_stage(stage, job)));
     }
 
@@ -100,10 +103,10 @@ impl Compute for ThreadPool {
         if count == 1 {
             return job(0);
         }
-        let stage = stages::current();
+        let stage = stages::current_stage();
         let run_iterations = || (0..count).into_par_iter().for_each(|index| stages::run_in_stage(stage, || job(index)));
         // Exclude this wait from the pipeline stage metrics, because the iterations record their own time.
-        stages::run_in_stage(None, || self.loop_pool.install(run_iterations));
+        stages::run_in_stage(None, || self.parallel_loop_pool.install(run_iterations));
     }
 }
 
@@ -164,13 +167,13 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "broken")]
-    async fn a_panic_of_a_job_reaches_its_caller() {
+    async fn a_panic_in_a_job_propagates_to_the_caller() {
         let pool = ThreadPool::new(1).unwrap();
         offload(&pool, || panic!("broken")).await
     }
 
     #[tokio::test]
-    async fn inline_runs_in_order() {
+    async fn inline_compute_runs_iterations_in_order() {
         let order = crate::sync::Mutex::new(Vec::new());
         Inline.for_each(3, &|index| order.lock().push(index));
         assert_eq!(*order.lock(), [0, 1, 2]);

@@ -66,7 +66,7 @@ pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Re
 /// # Errors
 /// If the file cannot be read or written, or `change` fails.
 pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
-    let (target, mut locked) = lock_target(path, mode)?;
+    let (target, mut locked) = open_and_lock(path, mode)?;
     let (metadata, mut old) = (locked.metadata()?, Vec::new());
     locked.read_to_end(&mut old)?;
     let new = change(&old)?;
@@ -79,7 +79,7 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
     if metadata.nlink() > 1 {
         return overwrite();
     }
-    let replaced = replace_by(&target, 0o600, |file| {
+    let replace_result = replace_by(&target, 0o600, |file| {
         // Preserve the owner and group if permitted, or else only the group. Only root may change a file's owner, and
         // other users may choose only a group that they belong to.
         drop(
@@ -93,11 +93,11 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
         use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
         matches!(fault.kind(), ResourceBusy | PermissionDenied | ReadOnlyFilesystem)
     };
-    replaced.or_else(|fault| if is_irreplaceable(&fault) { overwrite() } else { Err(fault) })
+    replace_result.or_else(|fault| if is_irreplaceable(&fault) { overwrite() } else { Err(fault) })
 }
 
 /// Opens and locks the file at `path`, creating it if it is missing. Returns the canonical path and the locked file.
-fn lock_target(path: &Path, mode: u32) -> io::Result<(PathBuf, File)> {
+fn open_and_lock(path: &Path, mode: u32) -> io::Result<(PathBuf, File)> {
     loop {
         // Try to open the file for writing first, because some network file systems cannot lock a read-only handle.
         let writable = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(mode).open(path);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_attempt_keeps_the_old_content() {
+    fn a_failed_replacement_preserves_the_old_content() {
         let directory = tempfile::tempdir().unwrap();
         // Make the replacement fail by targeting a directory, which a file cannot replace.
         let path = directory.path().join("taken");

@@ -33,7 +33,7 @@ const BOUND_COUNT: usize = 17;
 /// The number of histogram buckets: one per bound, plus one for durations above the last bound.
 const BUCKET_COUNT: usize = BOUND_COUNT + 1;
 
-fn bucket_of(duration: Duration) -> usize {
+fn bucket_index(duration: Duration) -> usize {
     BOUNDS.partition_point(|bound| *bound < duration)
 }
 
@@ -47,7 +47,7 @@ pub struct Distribution {
 impl Distribution {
     /// Records one duration in the histogram.
     pub fn record(&mut self, duration: Duration) {
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(duration)) {
+        if let Some(bucket) = self.buckets.get_mut(bucket_index(duration)) {
             *bucket = bucket.wrapping_add(1);
         }
         self.sum_nanos = self.sum_nanos.wrapping_add(saturating::nanos(duration));
@@ -83,7 +83,7 @@ pub struct Durations {
 impl Durations {
     /// Records one duration in the histogram.
     pub fn record(&self, duration: Duration) {
-        if let Some(bucket) = self.buckets.get(bucket_of(duration)) {
+        if let Some(bucket) = self.buckets.get(bucket_index(duration)) {
             bucket.fetch_add(1, Ordering::Relaxed);
         }
         self.sum_nanos.fetch_add(saturating::nanos(duration), Ordering::Relaxed);

@@ -55,15 +55,15 @@ impl Priority {
     /// If `work` panics, the panic is propagated to the caller.
     pub fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
         let (mut work, mut result) = (Some(work), None);
-        self.run_erased(&mut || result = work.take().map(|work| work()));
+        self.run_type_erased(&mut || result = work.take().map(|work| work()));
         result.expect("the work runs exactly once")
     }
 
-    fn run_erased(self, work: &mut (dyn FnMut() + Send)) {
+    fn run_type_erased(self, work: &mut (dyn FnMut() + Send)) {
         if !IS_ENABLED.load(Ordering::Relaxed) {
             return work();
         }
-        let stage = stages::current();
+        let stage = stages::current_stage();
         let run_lowered = || {
             self.apply_to_thread();
             stages::run_in_stage(stage, &mut *work);

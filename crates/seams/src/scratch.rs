@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{OsEntropy, next_u64};
 
-const PREFIX: &str = "seriatim-scratch-";
+const DIRECTORY_NAME_PREFIX: &str = "seriatim-scratch-";
 
 /// A temporary directory that only the current user can read. A file lock marks the directory as in use.
 #[derive(Debug)]
@@ -25,12 +25,12 @@ impl ScratchDirectory {
     pub fn below(parent: &Path) -> io::Result<Self> {
         fs::create_dir_all(parent)?;
         for entry in fs::read_dir(parent)?.flatten() {
-            if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
+            if entry.file_name().to_string_lossy().starts_with(DIRECTORY_NAME_PREFIX) && is_abandoned(&entry.path()) {
                 // Ignore errors, because the directory may belong to another user.
                 drop(fs::remove_dir_all(entry.path()));
             }
         }
-        let path = parent.join(format!("{PREFIX}{:016x}", next_u64(&OsEntropy)));
+        let path = parent.join(format!("{DIRECTORY_NAME_PREFIX}{:016x}", next_u64(&OsEntropy)));
         DirBuilder::new().mode(0o700).create(&path)?;
         let lock = File::open(&path)?;
         lock.lock()?;

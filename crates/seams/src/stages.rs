@@ -79,23 +79,23 @@ struct StageTotals {
 /// every poll would slow a single client by 4 %, because reading a thread's CPU time is a system call.
 const POLL_SAMPLING_WEIGHT: u32 = 32;
 /// The sampling period for [`Stage::sample`]: one in 16 calls is timed while calls are less than
-/// [`FREQUENT_STEP_INTERVAL`] apart. Less frequent calls are always timed.
-const STEP_SAMPLING_WEIGHT: u32 = 16;
-const FREQUENT_STEP_INTERVAL: Duration = Duration::from_millis(5);
+/// [`FREQUENT_CALL_INTERVAL`] apart. Less frequent calls are always timed.
+const FREQUENT_CALL_SAMPLING_WEIGHT: u32 = 16;
+const FREQUENT_CALL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A timer that measures how long a thread has spent in its current pipeline stage.
 #[derive(Clone, Copy)]
 struct StageTimer {
     stage: Stage,
     /// The sampling weight by which the measured time is multiplied. 0 means that the time is not measured.
-    weight: u32,
+    sampling_weight: u32,
     /// The wall-clock time and the thread's CPU time when the thread entered the stage, or `None` if this run is not
     /// being timed.
-    started: Option<(Instant, Duration)>,
+    start_times: Option<(Instant, Duration)>,
 }
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
-static ACTIVITIES: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
+static RUNNING_ACTIVITIES: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
 thread_local! {
     static CURRENT: Cell<Option<StageTimer>> = const { Cell::new(None) };
     static LAST_STEP: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -119,22 +119,22 @@ impl Stage {
     pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
         let weight = || {
             let is_frequent =
-                LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_STEP_INTERVAL);
-            if is_frequent { sample_weight(STEP_SAMPLING_WEIGHT) } else { 1 }
+                LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_CALL_INTERVAL);
+            if is_frequent { draw_sampling_weight(FREQUENT_CALL_SAMPLING_WEIGHT) } else { 1 }
         };
-        run_weighted(Some(self), weight, step)
+        run_with_sampling_weight(Some(self), weight, step)
     }
 
     /// Awaits `future`, and attributes the time spent polling it to this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let weight = || sample_weight(POLL_SAMPLING_WEIGHT);
-        poll_fn(|context| run_weighted(Some(self), weight, || future.as_mut().poll(context))).await
+        let weight = || draw_sampling_weight(POLL_SAMPLING_WEIGHT);
+        poll_fn(|context| run_with_sampling_weight(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
     /// Adds `waited` to this stage's wait time, for a task that has waited in a queue or for another process.
     pub fn add_wait(self, waited: Duration) {
-        add(&self.totals().wait_ns, waited);
+        add_duration(&self.totals().wait_ns, waited);
     }
 
     /// Registers a potentially blocking operation, so that [`activities`] lists it until the returned guard is dropped.
@@ -191,39 +191,40 @@ pub fn activities() -> Vec<Activity> {
     lock_activities().values().copied().collect()
 }
 
-pub(crate) fn current() -> Option<Stage> {
+pub(crate) fn current_stage() -> Option<Stage> {
     CURRENT.get().map(|timer| timer.stage)
 }
 
 /// Runs `work`, and attributes its time to `stage` instead of the thread's current pipeline stage.
 pub(crate) fn run_in_stage<T>(stage: Option<Stage>, work: impl FnOnce() -> T) -> T {
-    run_weighted(stage, || 1, work)
+    run_with_sampling_weight(stage, || 1, work)
 }
 
-fn sample_weight(weight: u32) -> u32 {
+fn draw_sampling_weight(weight: u32) -> u32 {
     if rand::random_ratio(1, weight) { weight } else { 0 }
 }
 
 /// Runs `work` and attributes its time to `stage`. The time is multiplied by `weight` to account for the calls that
 /// sampling skipped. A nested stage inherits the weight of the outermost stage.
-fn run_weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
-    let outer = current();
+fn run_with_sampling_weight<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
+    let outer = current_stage();
     let is_measured = stage != outer && IS_ENABLED.load(Ordering::Relaxed);
-    let weight = is_measured.then(|| CURRENT.get().map_or_else(weight, |timer| timer.weight));
-    weight.inspect(|weight| switch_to(stage, *weight));
+    let weight = is_measured.then(|| CURRENT.get().map_or_else(weight, |timer| timer.sampling_weight));
+    weight.inspect(|weight| switch_stage(stage, *weight));
     let result = work();
-    weight.inspect(|weight| switch_to(outer, *weight));
+    weight.inspect(|weight| switch_stage(outer, *weight));
     result
 }
 
-fn switch_to(next: Option<Stage>, weight: u32) {
+fn switch_stage(next: Option<Stage>, weight: u32) {
     let started = (weight > 0).then(|| (Instant::now(), thread_cpu_time()));
-    if let Some(previous) = CURRENT.replace(next.map(|stage| StageTimer { stage, weight, started }))
-        && let Some(((entered, cpu_before), (now, cpu))) = previous.started.zip(started)
+    if let Some(previous) =
+        CURRENT.replace(next.map(|stage| StageTimer { stage, sampling_weight: weight, start_times: started }))
+        && let Some(((entered, cpu_before), (now, cpu))) = previous.start_times.zip(started)
     {
         let cpu_used = cpu.saturating_sub(cpu_before);
-        add(&previous.stage.totals().cpu_ns, cpu_used * previous.weight);
-        previous.stage.add_wait((now - entered).saturating_sub(cpu_used) * previous.weight);
+        add_duration(&previous.stage.totals().cpu_ns, cpu_used * previous.sampling_weight);
+        previous.stage.add_wait((now - entered).saturating_sub(cpu_used) * previous.sampling_weight);
     }
 }
 
@@ -231,12 +232,12 @@ fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-fn add(total_ns: &AtomicU64, time: Duration) {
+fn add_duration(total_ns: &AtomicU64, time: Duration) {
     total_ns.fetch_add(u64::try_from(time.as_nanos()).unwrap_or_default(), Ordering::Relaxed);
 }
 
 fn lock_activities() -> MutexGuard<'static, BTreeMap<u64, Activity>> {
-    ACTIVITIES.lock()
+    RUNNING_ACTIVITIES.lock()
 }
 
 #[cfg(test)]
@@ -266,14 +267,14 @@ mod tests {
         enable();
         let pool = Arc::new(ThreadPool::new(2).unwrap());
         let cores = Arc::clone(&pool);
-        let job = move || cores.for_each(2, &|_| assert_eq!(current(), Some(Stage::Prepare)));
+        let job = move || cores.for_each(2, &|_| assert_eq!(current_stage(), Some(Stage::Prepare)));
         let task = Stage::Prepare.measure(|| tasks::spawn(async move { offload(&*pool, job).await }));
         task.await.unwrap();
-        assert_eq!(current(), None);
+        assert_eq!(current_stage(), None);
     }
 
     #[test]
-    fn an_activity_is_listed_while_it_lasts() {
+    fn an_activity_is_listed_until_its_guard_is_dropped() {
         enable();
         let [first, second] = ["first", "second"].map(|name| Stage::Apply.activity(name));
         drop(first);

@@ -32,7 +32,7 @@ impl<T: ?Sized> Mutex<T> {
 
     /// Acquires the mutex, or returns `None` if that would block.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        unless_blocked(self.0.try_lock())
+        guard_if_acquired(self.0.try_lock())
     }
 
     /// Borrows the value without locking.
@@ -75,12 +75,12 @@ impl<T> RwLock<T> {
 
     /// Acquires shared access, or returns `None` if that would block.
     pub fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
-        unless_blocked(self.0.try_read())
+        guard_if_acquired(self.0.try_read())
     }
 
     /// Acquires exclusive access, or returns `None` if that would block.
     pub fn try_write(&self) -> Option<RwLockWriteGuard<'_, T>> {
-        unless_blocked(self.0.try_write())
+        guard_if_acquired(self.0.try_write())
     }
 
     /// Borrows the value without locking.
@@ -145,7 +145,7 @@ fn ignore_poison<G>(result: LockResult<G>) -> G {
     result.unwrap_or_else(PoisonError::into_inner)
 }
 
-fn unless_blocked<G>(result: Result<G, TryLockError<G>>) -> Option<G> {
+fn guard_if_acquired<G>(result: Result<G, TryLockError<G>>) -> Option<G> {
     match result {
         Ok(guard) => Some(guard),
         Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),

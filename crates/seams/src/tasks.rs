@@ -24,35 +24,35 @@ tokio::task_local! {
 /// A set of tasks that are aborted together. Clones refer to the same group.
 #[derive(Debug, Clone, Default)]
 pub struct TaskGroup {
-    shared: Arc<TaskGroupInner>,
+    inner: Arc<TaskGroupInner>,
 }
 
 #[derive(Debug)]
 struct TaskGroupInner {
     /// The number of polls remaining before the group pauses. Every poll reads this value, but updates it only while a
     /// limit is set.
-    polls_left: AtomicU64,
+    polls_until_pause: AtomicU64,
     members: Mutex<GroupTasks>,
 }
 
-/// The value of `polls_left` which means that the task group is not scheduled to pause.
+/// The value of `polls_until_pause` which means that the task group is not scheduled to pause.
 const UNLIMITED_POLLS: u64 = u64::MAX;
 
 impl Default for TaskGroupInner {
     fn default() -> Self {
-        Self { polls_left: AtomicU64::new(UNLIMITED_POLLS), members: Mutex::default() }
+        Self { polls_until_pause: AtomicU64::new(UNLIMITED_POLLS), members: Mutex::default() }
     }
 }
 
 #[derive(Debug, Default)]
 struct GroupTasks {
-    aborted: bool,
+    is_aborted: bool,
     spawned_count: u64,
     /// The running tasks, in spawn order. A task removes itself when it finishes. The handle is `None` while the task
     /// is being spawned.
-    running: BTreeMap<u64, Option<AbortHandle>>,
+    running_tasks: BTreeMap<u64, Option<AbortHandle>>,
     /// The wakers of the tasks that were polled while the group was paused, in spawn order.
-    paused: BTreeMap<u64, Waker>,
+    paused_task_wakers: BTreeMap<u64, Waker>,
 }
 
 /// Removes a task from its group when the task ends, whether it returned, panicked or was aborted.
@@ -63,9 +63,9 @@ struct TaskGuard {
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        let mut members = self.group.members();
-        members.running.remove(&self.task_id);
-        members.paused.remove(&self.task_id);
+        let mut members = self.group.lock_members();
+        members.running_tasks.remove(&self.task_id);
+        members.paused_task_wakers.remove(&self.task_id);
     }
 }
 
@@ -73,11 +73,11 @@ impl TaskGuard {
     /// Whether the group is paused. If so, the task is woken when the group resumes.
     fn is_paused(&self, waker: &Waker) -> bool {
         // A separate load and store are safe, because only the single-threaded simulator counts polls.
-        let polls_left = &self.group.shared.polls_left;
+        let polls_left = &self.group.inner.polls_until_pause;
         match polls_left.load(Ordering::Relaxed) {
             UNLIMITED_POLLS => false,
             0 => {
-                self.group.members().paused.insert(self.task_id, waker.clone());
+                self.group.lock_members().paused_task_wakers.insert(self.task_id, waker.clone());
                 true
             }
             left => {
@@ -130,10 +130,10 @@ impl TaskGroup {
             })
             .await
         }));
-        let mut members = self.members();
-        if members.aborted {
+        let mut members = self.lock_members();
+        if members.is_aborted {
             task.abort();
-        } else if let Some(slot) = members.running.get_mut(&task_id) {
+        } else if let Some(slot) = members.running_tasks.get_mut(&task_id) {
             *slot = Some(task.abort_handle());
         }
         drop(members);
@@ -141,22 +141,22 @@ impl TaskGroup {
     }
 
     fn reserve_task_id(&self) -> u64 {
-        let mut members = self.members();
+        let mut members = self.lock_members();
         members.spawned_count += 1;
         let task_id = members.spawned_count;
-        members.running.insert(task_id, None);
+        members.running_tasks.insert(task_id, None);
         task_id
     }
 
     /// Aborts every task of the group, in the order of spawning, and every task that is spawned into it later.
     /// A task stops at its next await.
     pub fn abort_all(&self) {
-        let running = {
-            let mut members = self.members();
-            members.aborted = true;
-            std::mem::take(&mut members.running)
+        let running_tasks = {
+            let mut members = self.lock_members();
+            members.is_aborted = true;
+            std::mem::take(&mut members.running_tasks)
         };
-        running.into_values().flatten().for_each(|task| task.abort());
+        running_tasks.into_values().flatten().for_each(|task| task.abort());
     }
 
     /// Pauses all tasks of the group until [`Self::go_on`] resumes them. Call this only in a single-threaded simulator,
@@ -169,7 +169,7 @@ impl TaskGroup {
     pub fn stand_still_after(&self, polls: u64) -> bool {
         let was_running = !self.stands_still();
         if was_running {
-            self.shared.polls_left.store(polls, Ordering::Relaxed);
+            self.inner.polls_until_pause.store(polls, Ordering::Relaxed);
         }
         was_running
     }
@@ -177,25 +177,25 @@ impl TaskGroup {
     /// Whether the group is paused.
     #[must_use]
     pub fn stands_still(&self) -> bool {
-        self.shared.polls_left.load(Ordering::Relaxed) == 0
+        self.inner.polls_until_pause.load(Ordering::Relaxed) == 0
     }
 
     /// Resumes the task group, and cancels any scheduled pause. Tasks that became ready during the pause now run in
     /// spawn order.
     pub fn go_on(&self) {
-        self.shared.polls_left.store(UNLIMITED_POLLS, Ordering::Relaxed);
-        let paused = std::mem::take(&mut self.members().paused);
-        paused.into_values().for_each(Waker::wake);
+        self.inner.polls_until_pause.store(UNLIMITED_POLLS, Ordering::Relaxed);
+        let paused_wakers = std::mem::take(&mut self.lock_members().paused_task_wakers);
+        paused_wakers.into_values().for_each(Waker::wake);
     }
 
     /// Returns the number of unfinished tasks in the group.
     #[must_use]
     pub fn running(&self) -> usize {
-        self.members().running.len()
+        self.lock_members().running_tasks.len()
     }
 
-    fn members(&self) -> MutexGuard<'_, GroupTasks> {
-        self.shared.members.lock()
+    fn lock_members(&self) -> MutexGuard<'_, GroupTasks> {
+        self.inner.members.lock()
     }
 }
 
@@ -205,7 +205,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     let mut future: BoxFuture<'static, F::Output> = Box::pin(future);
-    if let Some(stage) = crate::stages::current() {
+    if let Some(stage) = crate::stages::current_stage() {
         future = Box::pin(stage.poll(future));
     }
     match TaskGroup::current() {
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_outside_any_group_is_ordinary() {
+    async fn spawn_works_outside_a_task_group() {
         assert!(TaskGroup::current().is_none());
         assert_eq!(spawn(async { 5 }).await.unwrap(), 5);
     }

@@ -50,9 +50,9 @@ impl Parent {
         if !are_on() {
             return Self::default();
         }
-        let extracted =
+        let extracted_context =
             global::get_text_map_propagator(|it| it.extract_with_context(&Context::new(), &HeaderExtractor(headers)));
-        Self(Some(extracted).filter(Context::has_active_span))
+        Self(Some(extracted_context).filter(Context::has_active_span))
     }
 
     /// Writes the context of this span into a request's headers.

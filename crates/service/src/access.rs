@@ -11,8 +11,8 @@ use crate::connections::Caller;
 /// in-process caller may put its own `Peer` in the extensions.
 #[must_use]
 pub fn request_peer(extensions: &Extensions) -> Peer {
-    let connected = extensions.get::<Caller>().map(|caller| caller.peer.peer());
-    connected.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
+    let connection_peer = extensions.get::<Caller>().map(|caller| caller.peer.peer());
+    connection_peer.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
 }
 
 /// Checks that `peer` may administer the cluster. Operators may, and so may nodes, because they forward admin calls to
@@ -22,10 +22,10 @@ pub fn request_peer(extensions: &Extensions) -> Peer {
 /// Fails if a TLS peer is neither an operator nor a node.
 pub fn require_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
-        Peer::Plain | Peer::Known(Role::Operator | Role::Node(_)) => Ok(()),
-        Peer::Unknown
+        Peer::Plain | Peer::WithRole(Role::Operator | Role::Node(_)) => Ok(()),
+        Peer::WithoutCertificate
         | Peer::WithoutRole
-        | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
+        | Peer::WithRole(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
             Err(access_denied(peer, "cluster administration", "an operator"))
         }
     }
@@ -36,10 +36,11 @@ pub fn require_admin(peer: Peer) -> Result<(), Problem> {
 #[must_use]
 pub const fn has_full_read_access(peer: Peer) -> bool {
     match peer {
-        Peer::Known(Role::Node(_) | Role::Operator | Role::Prover | Role::Auditor) => true,
-        Peer::Plain | Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Client | Role::Desk) => {
-            false
-        }
+        Peer::WithRole(Role::Node(_) | Role::Operator | Role::Prover | Role::Auditor) => true,
+        Peer::Plain
+        | Peer::WithoutCertificate
+        | Peer::WithoutRole
+        | Peer::WithRole(Role::Validator | Role::Client | Role::Desk) => false,
     }
 }
 
@@ -63,9 +64,11 @@ pub fn require_full_read_access(peer: Peer, resource: &str) -> Result<(), Proble
 #[must_use]
 pub fn access_denied(peer: Peer, action: &str, permitted_roles: &str) -> Problem {
     let (kind, cause) = match peer {
-        Peer::Plain | Peer::Unknown => (ProblemKind::Unauthenticated, "no certificate was presented".to_owned()),
+        Peer::Plain | Peer::WithoutCertificate => {
+            (ProblemKind::Unauthenticated, "no certificate was presented".to_owned())
+        }
         Peer::WithoutRole => (ProblemKind::Forbidden, "the certificate has no role".to_owned()),
-        Peer::Known(role) => (ProblemKind::Forbidden, format!("the certificate belongs to {role}")),
+        Peer::WithRole(role) => (ProblemKind::Forbidden, format!("the certificate belongs to {role}")),
     };
     Problem::new(kind, format!("{action} is restricted to {permitted_roles}: {cause}"))
 }
@@ -77,22 +80,24 @@ mod tests {
     use super::*;
 
     const UNPRIVILEGED_PEERS: [Peer; 4] =
-        [Peer::Unknown, Peer::WithoutRole, Peer::Known(Role::Prover), Peer::Known(Role::Client)];
+        [Peer::WithoutCertificate, Peer::WithoutRole, Peer::WithRole(Role::Prover), Peer::WithRole(Role::Client)];
 
     #[test]
     fn administration_is_for_operators_and_nodes() {
-        for peer in [Peer::Plain, Peer::Known(Role::Operator), Peer::Known(Role::Node(2))] {
+        for peer in [Peer::Plain, Peer::WithRole(Role::Operator), Peer::WithRole(Role::Node(2))] {
             assert!(require_admin(peer).is_ok());
         }
-        for peer in UNPRIVILEGED_PEERS.into_iter().chain([Peer::Known(Role::Validator), Peer::Known(Role::Auditor)]) {
+        for peer in
+            UNPRIVILEGED_PEERS.into_iter().chain([Peer::WithRole(Role::Validator), Peer::WithRole(Role::Auditor)])
+        {
             assert!(require_admin(peer).is_err(), "{peer:?}");
         }
     }
 
     #[test]
     fn a_refusal_says_whether_a_certificate_is_missing_or_wrong() {
-        assert_eq!(require_admin(Peer::Unknown).unwrap_err().kind, ProblemKind::Unauthenticated);
-        let refused = require_admin(Peer::Known(Role::Validator)).unwrap_err();
+        assert_eq!(require_admin(Peer::WithoutCertificate).unwrap_err().kind, ProblemKind::Unauthenticated);
+        let refused = require_admin(Peer::WithRole(Role::Validator)).unwrap_err();
         assert_eq!(refused.kind, ProblemKind::Forbidden);
         assert!(refused.message.contains("belongs to a validator"), "{refused}");
     }

@@ -26,8 +26,8 @@ use tonic::transport::server::Connected;
 
 use table::{ConnectionHandle, ConnectionPermit};
 
-pub use requests::TrackCalls;
-pub(crate) use requests::track_http;
+pub use requests::CallTrackingService;
+pub(crate) use requests::track_http_requests;
 pub use table::SUBSCRIPTIONS_PER_CONNECTION_MAX;
 pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
 
@@ -51,9 +51,10 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Raises this process's limit of open files to the maximum that it may set, and returns the limit.
 pub fn raise_open_file_limit() -> usize {
     let limits = getrlimit(Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: limits.maximum, ..limits };
-    let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { limits.maximum } else { limits.current };
-    allowed.map_or(OPEN_FILES_DEFAULT, saturating::to_usize)
+    let raised_limits = rustix::process::Rlimit { current: limits.maximum, ..limits };
+    let effective_limit =
+        if setrlimit(Resource::Nofile, raised_limits).is_ok() { limits.maximum } else { limits.current };
+    effective_limit.map_or(OPEN_FILES_DEFAULT, saturating::to_usize)
 }
 
 /// How many connections one server accepts, given the process's limit of open files.
@@ -67,7 +68,7 @@ pub fn connections_max(open_files: usize) -> usize {
 pub struct LimitedListener {
     listener: TcpListener,
     preface_bytes: usize,
-    table: Arc<ConnectionTable>,
+    connection_table: Arc<ConnectionTable>,
     tls: Option<(Identity, ApplicationProtocol)>,
 }
 
@@ -76,11 +77,11 @@ impl LimitedListener {
     /// `preface_bytes` within [`PREFACE_TIMEOUT`].
     #[must_use]
     pub fn new(listener: TcpListener, connections_max: usize, preface_bytes: usize) -> Self {
-        Self { listener, preface_bytes, table: ConnectionTable::new(connections_max), tls: None }
+        Self { listener, preface_bytes, connection_table: ConnectionTable::new(connections_max), tls: None }
     }
 
-    pub(crate) fn table(&self) -> Arc<ConnectionTable> {
-        Arc::clone(&self.table)
+    pub(crate) fn connection_table(&self) -> Arc<ConnectionTable> {
+        Arc::clone(&self.connection_table)
     }
 
     /// Requires TLS on every connection, using the certificate in `identity`. With `None`, connections remain
@@ -101,7 +102,7 @@ impl LimitedListener {
                     continue;
                 }
             };
-            let Some(permit) = self.table.admit(address.ip()) else {
+            let Some(permit) = self.connection_table.admit(address.ip()) else {
                 tracing::debug!(%address, "connection closed: too many connections");
                 continue;
             };
@@ -218,18 +219,18 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.enforce_write_timeout(context, polled)
+        let poll_result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.enforce_write_timeout(context, poll_result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_flush(context);
-        self.enforce_write_timeout(context, polled)
+        let poll_result = Pin::new(&mut self.stream).poll_flush(context);
+        self.enforce_write_timeout(context, poll_result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.enforce_write_timeout(context, polled)
+        let poll_result = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.enforce_write_timeout(context, poll_result)
     }
 
     fn poll_write_vectored(
@@ -237,8 +238,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.enforce_write_timeout(context, polled)
+        let poll_result = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.enforce_write_timeout(context, poll_result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -320,7 +321,7 @@ mod tests {
                 tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await });
             if shuts_down {
                 tokio::task::yield_now().await;
-                connections.table().close_all();
+                connections.connection_table().close_all();
             }
             assert_eq!(writing.await.unwrap().unwrap_err().kind(), expected);
         }

@@ -23,7 +23,7 @@ use std::time::Duration;
 pub(crate) use disk::DiskSpace;
 pub(crate) use incidents::IncidentCounter;
 pub use process::ProcessHealth;
-pub use report::{Condition, HealthReport, Severity};
+pub use report::{HealthCondition, HealthReport, Severity};
 
 /// The interval at which health conditions are checked for changes to log.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,13 +32,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// their state.
 #[derive(Clone)]
 pub struct HealthMonitor {
-    process: ProcessHealth,
+    process_health: ProcessHealth,
     role_checks: Arc<dyn Fn(&mut HealthReport) + Send + Sync>,
 }
 
 impl fmt::Debug for HealthMonitor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("HealthMonitor").field(&self.process).finish()
+        formatter.debug_tuple("HealthMonitor").field(&self.process_health).finish()
     }
 }
 
@@ -46,18 +46,18 @@ impl HealthMonitor {
     /// Creates a monitor. `role_checks` adds the conditions of the process's role. The callback runs for every probe,
     /// so it must not block.
     pub fn new(process: ProcessHealth, role_checks: impl Fn(&mut HealthReport) + Send + Sync + 'static) -> Self {
-        Self { process, role_checks: Arc::new(role_checks) }
+        Self { process_health: process, role_checks: Arc::new(role_checks) }
     }
 
     /// Runs the common and role-specific health checks, and returns the resulting report.
     pub fn report(&self) -> HealthReport {
-        let mut report = self.process.report();
+        let mut report = self.process_health.report();
         (self.role_checks)(&mut report);
         report
     }
 
-    pub(crate) const fn process(&self) -> &ProcessHealth {
-        &self.process
+    pub(crate) const fn process_health(&self) -> &ProcessHealth {
+        &self.process_health
     }
 
     /// Logs each condition once when it is raised and once when it clears. Never returns.
@@ -67,7 +67,7 @@ impl HealthMonitor {
             tokio::time::sleep(LOG_INTERVAL).await;
             let report = self.report();
             has_been_ready |= report.is_ready();
-            for Condition { name, severity, message } in
+            for HealthCondition { name, severity, message } in
                 report.active_conditions().filter(|it| !logged.contains(it.name))
             {
                 match severity {

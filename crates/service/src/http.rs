@@ -33,18 +33,18 @@ pub fn with_probes_and_metrics<M: Metrics>(
         .route("/health/startup", get(liveness))
         .merge(readiness_router(health.clone()))
         .route("/metrics", get(move || async move { metrics_response(render_metrics(role, &health, metrics())) }))
-        .fallback(rest::no_such_path)
-        .method_not_allowed_fallback(rest::no_such_method)
+        .fallback(rest::handle_unknown_path)
+        .method_not_allowed_fallback(rest::handle_unsupported_method)
 }
 
 /// Returns a router that serves an index page at `/`, with links to the health probes, the metrics and each
 /// `(path, description)` in `links`.
 pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str, &str)]) -> Router<S> {
-    let shared =
+    let common_links =
         [("health/ready", "readiness"), ("health/conditions", "health conditions"), ("metrics", "Prometheus metrics")];
     let items: String = links
         .iter()
-        .chain(&shared)
+        .chain(&common_links)
         .map(|(path, description)| format!("<li><a href=\"{path}\">/{path}</a>: {description}\n"))
         .collect();
     let page = format!(
@@ -56,22 +56,25 @@ pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str
 
 /// Returns a router that serves `/health/ready` and `/health/conditions`.
 pub fn readiness_router<S: Clone + Send + Sync + 'static>(health: HealthMonitor) -> Router<S> {
-    Router::new().route("/health/ready", get(ready)).route("/health/conditions", get(conditions)).with_state(health)
+    Router::new()
+        .route("/health/ready", get(handle_readiness_probe))
+        .route("/health/conditions", get(list_health_conditions))
+        .with_state(health)
 }
 
-async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
+async fn handle_readiness_probe(State(health): State<HealthMonitor>) -> (StatusCode, String) {
     let report = health.report();
     if report.is_ready() {
         return (StatusCode::OK, "ready".to_owned());
     }
     // Also list DNS lookup problems. They do not fail readiness themselves, but may explain why the process is not
     // ready.
-    let blocking = report.blocking_conditions().map(|condition| condition.message.to_owned());
-    let reasons: Vec<String> = blocking.chain(tls::lookup_problems()).collect();
+    let blocking_messages = report.blocking_conditions().map(|condition| condition.message.to_owned());
+    let reasons: Vec<String> = blocking_messages.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))
 }
 
-async fn conditions(State(health): State<HealthMonitor>) -> Json<Value> {
+async fn list_health_conditions(State(health): State<HealthMonitor>) -> Json<Value> {
     let report = health.report();
     Json(json!({ "ready": report.is_ready(), "conditions": report.active_conditions().collect::<Vec<_>>() }))
 }

@@ -9,7 +9,7 @@ use ledger::signature::SigningKey;
 use seams::{Entropy, OsEntropy};
 use tls::{KeyFault, read_seed, write_seed};
 
-use crate::lost_state::{Inventory, LostState, refuse_unless_accepted};
+use crate::lost_state::{LostState, StateInventory, check_losses_accepted};
 
 /// The file with a process's private key.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +19,7 @@ pub struct KeyFile<'a> {
     /// The value of `--accept-lost`, with which the operator can allow a lost key to be replaced.
     pub accept_lost: Option<&'a str>,
     /// A description of the consequences of replacing a lost key. See [`LostState::consequence`].
-    pub consequence: &'static str,
+    pub loss_consequence: &'static str,
 }
 
 impl KeyFile<'_> {
@@ -36,13 +36,13 @@ impl KeyFile<'_> {
                  this process under a different key",
             )?),
         };
-        let lost = (seed.is_none() && had_key()?).then(|| LostState {
+        let lost_key = (seed.is_none() && had_key()?).then(|| LostState {
             name: "key",
             description: format!("the key file {}", self.path.display()),
-            consequence: self.consequence,
+            consequence: self.loss_consequence,
         });
-        refuse_unless_accepted(lost.as_slice(), self.accept_lost)?;
-        Ok(SigningKey::from_seed(seed.map_or_else(|| create(self.path), Ok)?))
+        check_losses_accepted(lost_key.as_slice(), self.accept_lost)?;
+        Ok(SigningKey::from_seed(seed.map_or_else(|| create_key_file(self.path), Ok)?))
     }
 
     /// Returns whether this key has been used before, according to the inventory file (the list of previously used
@@ -50,15 +50,15 @@ impl KeyFile<'_> {
     ///
     /// # Errors
     /// If the inventory cannot be read.
-    pub fn is_recorded(self) -> anyhow::Result<bool> {
-        let (inventory, entry) = Inventory::for_path(self.path);
+    pub fn is_in_inventory(self) -> anyhow::Result<bool> {
+        let (inventory, entry) = StateInventory::for_path(self.path);
         Ok(inventory.entries()?.contains(&entry))
     }
 
     /// Adds the key to the inventory file (the list of previously used state) in its directory, so that a later loss of
     /// the key is detected.
-    pub fn record(self) {
-        let (inventory, entry) = Inventory::for_path(self.path);
+    pub fn add_to_inventory(self) {
+        let (inventory, entry) = StateInventory::for_path(self.path);
         // Ignore a read-only directory, such as a mounted secret, because no replacement key can be created there
         // either.
         if let Err(error) = inventory.record(&entry)
@@ -69,7 +69,7 @@ impl KeyFile<'_> {
     }
 }
 
-fn create(path: &Path) -> anyhow::Result<[u8; 32]> {
+fn create_key_file(path: &Path) -> anyhow::Result<[u8; 32]> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let error_context = || format!("creating key file {}", path.display());
     fs::create_dir_all(parent).with_context(error_context)?;
@@ -91,10 +91,10 @@ mod tests {
     fn a_key_file_is_created_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sub/node.key");
-        let file = KeyFile { path: &path, accept_lost: None, consequence: "" };
-        let open = |file: KeyFile<'_>| file.open(|| file.is_recorded()).map(|key| key.party());
+        let file = KeyFile { path: &path, accept_lost: None, loss_consequence: "" };
+        let open = |file: KeyFile<'_>| file.open(|| file.is_in_inventory()).map(|key| key.party());
         let created = open(file).unwrap();
-        file.record();
+        file.add_to_inventory();
         assert_eq!(open(file).unwrap(), created);
 
         fs::remove_file(&path).unwrap();

@@ -31,20 +31,21 @@ pub struct LostState {
 #[error("{0}")]
 pub struct LostStateFault(String);
 
-/// Checks that the operator has accepted the loss of every item in `lost`. `accepted` is the comma-separated value of
-/// `--accept-lost`.
+/// Checks that the operator has accepted the loss of every item in `lost`. `accepted_names` is the comma-separated
+/// value of `--accept-lost`.
 ///
 /// # Errors
 /// If any loss is not accepted. The message names all such losses.
-pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Result<(), LostStateFault> {
-    let accepted = trim_quotes(accepted.unwrap_or_default()).split(',').map(str::trim);
-    let accepted: BTreeSet<&str> = accepted.filter(|name| !name.is_empty()).collect();
-    let needed: BTreeSet<&str> = lost.iter().map(|state| state.name).collect();
-    if !needed.is_subset(&accepted) {
-        let refused = || lost.iter().filter(|state| !accepted.contains(state.name));
-        let missing = Vec::from_iter(refused().map(|state| state.description.as_str())).join("; ");
-        let consequences = Vec::from_iter(BTreeSet::from_iter(refused().map(|state| state.consequence))).join(". ");
-        let names = Vec::from_iter(needed).join(",");
+pub fn check_losses_accepted(lost: &[LostState], accepted_names: Option<&str>) -> Result<(), LostStateFault> {
+    let accepted_names = trim_quotes(accepted_names.unwrap_or_default()).split(',').map(str::trim);
+    let accepted_names: BTreeSet<&str> = accepted_names.filter(|name| !name.is_empty()).collect();
+    let lost_names: BTreeSet<&str> = lost.iter().map(|state| state.name).collect();
+    if !lost_names.is_subset(&accepted_names) {
+        let unaccepted_losses = || lost.iter().filter(|state| !accepted_names.contains(state.name));
+        let missing = Vec::from_iter(unaccepted_losses().map(|state| state.description.as_str())).join("; ");
+        let consequences =
+            Vec::from_iter(BTreeSet::from_iter(unaccepted_losses().map(|state| state.consequence))).join(". ");
+        let names = Vec::from_iter(lost_names).join(",");
         return Err(LostStateFault(format!(
             "state that was in use before is missing: {missing}. Check the path and that the volume is mounted, or restore it \
              from a backup. To continue without it, run once with `--accept-lost {names}`. {consequences}"
@@ -53,7 +54,7 @@ pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Res
     for LostState { description, consequence, .. } in lost {
         tracing::warn!("starting without {description}, as --accept-lost permits. {consequence}");
     }
-    for name in accepted.difference(&needed) {
+    for name in accepted_names.difference(&lost_names) {
         tracing::warn!("--accept-lost {name} matches nothing that is missing. Remove it, or it may hide a later loss");
     }
     Ok(())
@@ -62,9 +63,9 @@ pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Res
 /// A text file that lists the keys and other state that have been used, one per line, so that their loss can be
 /// detected. Several processes may share the file.
 #[derive(Debug, Clone)]
-pub struct Inventory(PathBuf);
+pub struct StateInventory(PathBuf);
 
-impl Inventory {
+impl StateInventory {
     /// Returns a handle to the inventory file (the list of previously used state) in `directory`. Neither the directory
     /// nor the file need exist yet.
     #[must_use]
@@ -86,9 +87,9 @@ impl Inventory {
     /// If the file exists and cannot be read.
     pub fn entries(&self) -> io::Result<BTreeSet<String>> {
         match seams::files::read_text(&self.0) {
-            Ok(text) => Ok(parse(&text)),
+            Ok(text) => Ok(parse_entries(&text)),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(BTreeSet::new()),
-            Err(error) => Err(self.with_path(&error)),
+            Err(error) => Err(self.add_path_to_error(&error)),
         }
     }
 
@@ -116,19 +117,21 @@ impl Inventory {
             return Ok(());
         }
         let rewrite = |_: &[u8]| {
-            let entries = apply_change(parse(&seams::files::read_text(&self.0)?));
+            let entries = apply_change(parse_entries(&seams::files::read_text(&self.0)?));
             Ok(entries.iter().fold(INVENTORY_HEADER.to_owned(), |text, entry| text + entry + "\n").into_bytes())
         };
-        let created = self.0.parent().map_or(Ok(()), std::fs::create_dir_all);
-        created.and_then(|()| seams::files::edit(&self.0, 0o644, rewrite)).map_err(|error| self.with_path(&error))
+        let create_result = self.0.parent().map_or(Ok(()), std::fs::create_dir_all);
+        create_result
+            .and_then(|()| seams::files::edit(&self.0, 0o644, rewrite))
+            .map_err(|error| self.add_path_to_error(&error))
     }
 
-    fn with_path(&self, error: &io::Error) -> io::Error {
+    fn add_path_to_error(&self, error: &io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("{}: {error}", self.0.display()))
     }
 }
 
-fn parse(text: &str) -> BTreeSet<String> {
+fn parse_entries(text: &str) -> BTreeSet<String> {
     text.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).map(str::to_owned).collect()
 }
 
@@ -143,17 +146,17 @@ mod tests {
         let lost =
             ["keys", "tokens"].map(|name| LostState { name, description: format!("the {name}"), consequence: "" });
         for accepted in [None, Some(""), Some("keys"), Some("true")] {
-            let refusal = refuse_unless_accepted(&lost, accepted).unwrap_err().to_string();
+            let refusal = check_losses_accepted(&lost, accepted).unwrap_err().to_string();
             assert!(refusal.contains("the tokens") && refusal.contains("--accept-lost keys,tokens"), "{refusal}");
         }
-        refuse_unless_accepted(&lost, Some("tokens, keys")).unwrap();
-        refuse_unless_accepted(&[], None).unwrap();
+        check_losses_accepted(&lost, Some("tokens, keys")).unwrap();
+        check_losses_accepted(&[], None).unwrap();
     }
 
     #[test]
     fn concurrent_writers_keep_each_others_entries() {
         let directory = tempfile::tempdir().unwrap();
-        let inventory = &Inventory::in_directory(&directory.path().join("new"));
+        let inventory = &StateInventory::in_directory(&directory.path().join("new"));
         std::thread::scope(|scope| {
             for number in 0..8 {
                 scope.spawn(move || inventory.record(&format!("{number}.key")).unwrap());

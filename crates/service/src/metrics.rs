@@ -20,14 +20,14 @@ use health::HealthMetrics;
 use process::ProcessMetrics;
 use standard::StandardMetrics;
 
-pub use calls::CountCalls;
-pub use writer::{Labels, MetricsWriter, Series, count};
+pub use calls::CallMetricsService;
+pub use writer::{Labels, MetricsWriter, Series, to_metric_value};
 
 /// The media type of the metrics response.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The name prefix of Seriatim's own metrics.
-const PREFIX: &str = "seriatim";
+const METRIC_NAME_PREFIX: &str = "seriatim";
 
 /// A snapshot of a set of metric values.
 pub trait Metrics: fmt::Debug + Send + Sync + 'static {
@@ -42,10 +42,11 @@ pub trait Metrics: fmt::Debug + Send + Sync + 'static {
 pub fn render_metrics(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(MetricsCollector(StandardMetrics::read())));
-    let prefixed = registry.sub_registry_with_prefix(PREFIX);
-    prefixed.register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process().identity()))));
-    prefixed.register_collector(Box::new(MetricsCollector(HealthMetrics::read(health))));
-    prefixed.register_collector(Box::new(MetricsCollector(metrics)));
+    let prefixed_registry = registry.sub_registry_with_prefix(METRIC_NAME_PREFIX);
+    prefixed_registry
+        .register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process_health().identity()))));
+    prefixed_registry.register_collector(Box::new(MetricsCollector(HealthMetrics::read(health))));
+    prefixed_registry.register_collector(Box::new(MetricsCollector(metrics)));
     let mut exposition = String::new();
     text::encode(&mut exposition, &registry)?;
     Ok(exposition)

@@ -6,13 +6,13 @@ use std::path::Path;
 
 /// Returns the number of CPU cores available to the process, taking its CPU quota into account.
 #[must_use]
-pub fn cores() -> NonZeroUsize {
+pub fn available_cores() -> NonZeroUsize {
     std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
 }
 
 /// Returns the memory that the process may use, in bytes, if the kernel reports it.
 #[must_use]
-pub fn memory_bytes() -> Option<usize> {
+pub fn memory_limit_bytes() -> Option<usize> {
     read_memory_limit(|path| fs::read_to_string(path).ok())
 }
 

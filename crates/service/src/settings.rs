@@ -16,17 +16,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
-pub use lists::{AddressList, MemberList, list_in_file, list_items};
-pub use sizes::{byte_count, byte_count_in_file};
+pub use lists::{AddressList, MemberList, deserialize_list, split_list};
+pub use sizes::{deserialize_byte_count, parse_byte_count};
 
-const CLUSTER_DEFAULT: &str = "local";
+const CLUSTER_NAME_DEFAULT: &str = "local";
 
 /// An error in a process's configuration. The message says how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFault {
     /// The configuration file cannot be read.
     #[error("configuration file {path}: {source}")]
-    File {
+    UnreadableFile {
         /// The path of the configuration file.
         path: PathBuf,
         /// The error from the operating system.
@@ -34,7 +34,7 @@ pub enum ConfigFault {
     },
     /// The configuration file is not valid TOML, or contains an unknown key or an invalid value.
     #[error("configuration file {path}: {source}")]
-    Syntax {
+    InvalidSyntax {
         /// The path of the configuration file.
         path: PathBuf,
         /// The TOML parser's error, which includes the line number.
@@ -42,7 +42,7 @@ pub enum ConfigFault {
     },
     /// Settings are missing or contradict one another.
     #[error("{0}")]
-    Settings(String),
+    InvalidSettings(String),
 }
 
 /// The format of log lines.
@@ -66,7 +66,7 @@ pub fn check_range<T: PartialOrd + Display>(
     range: RangeInclusive<T>,
 ) -> Result<Option<T>, ConfigFault> {
     match setting {
-        Some(value) if !range.contains(&value) => Err(ConfigFault::Settings(format!(
+        Some(value) if !range.contains(&value) => Err(ConfigFault::InvalidSettings(format!(
             "{flag} {value} is out of range: use {} to {}",
             range.start(),
             range.end()
@@ -107,14 +107,15 @@ macro_rules! settings {
 /// # Errors
 /// If the file cannot be read, is not valid TOML, or has an unknown key.
 pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFault> {
-    let text =
-        seams::files::read_text(path).map_err(|source| ConfigFault::File { path: path.to_path_buf(), source })?;
-    toml::from_str(&text).map_err(|source| ConfigFault::Syntax { path: path.to_path_buf(), source: Box::new(source) })
+    let text = seams::files::read_text(path)
+        .map_err(|source| ConfigFault::UnreadableFile { path: path.to_path_buf(), source })?;
+    toml::from_str(&text)
+        .map_err(|source| ConfigFault::InvalidSyntax { path: path.to_path_buf(), source: Box::new(source) })
 }
 
 /// Returns the loopback address with this port.
 #[must_use]
-pub fn loopback(port: u16) -> SocketAddr {
+pub fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
@@ -142,7 +143,7 @@ pub fn trim_quotes(text: &str) -> &str {
 pub fn trim_setting(flag: &str, setting: Option<String>) -> Result<Option<String>, ConfigFault> {
     let Some(text) = setting.as_deref().map(trim_padding) else { return Ok(None) };
     if text.chars().any(char::is_control) {
-        return Err(ConfigFault::Settings(format!("{flag} {text:?} has control characters: remove them")));
+        return Err(ConfigFault::InvalidSettings(format!("{flag} {text:?} has control characters: remove them")));
     }
     Ok(Some(text.to_owned()))
 }
@@ -152,9 +153,9 @@ pub fn trim_setting(flag: &str, setting: Option<String>) -> Result<Option<String
 /// # Errors
 /// If the name is empty or has control characters.
 pub fn cluster_name(setting: Option<String>) -> Result<String, ConfigFault> {
-    let cluster = trim_setting("--cluster", setting)?.unwrap_or_else(|| CLUSTER_DEFAULT.to_owned());
+    let cluster = trim_setting("--cluster", setting)?.unwrap_or_else(|| CLUSTER_NAME_DEFAULT.to_owned());
     if cluster.is_empty() {
-        return Err(ConfigFault::Settings("--cluster is empty: set the ledger's name".to_owned()));
+        return Err(ConfigFault::InvalidSettings("--cluster is empty: set the ledger's name".to_owned()));
     }
     Ok(cluster)
 }
@@ -176,7 +177,7 @@ pub fn tls_files(
         _ => {
             let message = "--tls-ca, --tls-certificate and --tls-key must be used together: set all three, or none to leave \
                  connections unsecured";
-            Err(ConfigFault::Settings(message.to_owned()))
+            Err(ConfigFault::InvalidSettings(message.to_owned()))
         }
     }
 }

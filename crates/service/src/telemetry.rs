@@ -38,12 +38,12 @@ pub const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 
 /// The active log filter directives, and the handle for changing them at run time. `None` until [`init`] has set up
 /// logging.
-static LOG_LEVEL: Mutex<Option<(String, reload::Handle<EnvFilter, Registry>)>> = Mutex::new(None);
+static ACTIVE_LOG_FILTER: Mutex<Option<(String, reload::Handle<EnvFilter, Registry>)>> = Mutex::new(None);
 
 /// The queue of log lines. It buffers 1 MiB (several thousand lines) while standard error is blocked.
-static QUEUE: LogQueue = LogQueue::new(1 << 20);
+static LOG_QUEUE: LogQueue = LogQueue::new(1 << 20);
 /// Whether the background thread that writes queued log lines to standard error has started. Unset before [`init`].
-static HAS_WRITER: OnceLock<bool> = OnceLock::new();
+static HAS_WRITER_THREAD: OnceLock<bool> = OnceLock::new();
 /// The maximum time that [`flush`] waits for queued log lines to be written, in case the log collector has stalled.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,7 +52,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn init(format: LogFormat) {
     let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
     let filter = build_filter(&text);
-    let ignored = filter.as_ref().err().map(ToString::to_string);
+    let filter_error = filter.as_ref().err().map(ToString::to_string);
     let filter = filter.unwrap_or_else(|_| EnvFilter::new(FILTER_DEFAULT));
     let (filter, handle) = reload::Layer::new(filter);
     let (registry, lines) = (
@@ -60,17 +60,17 @@ pub fn init(format: LogFormat) {
         tracing_subscriber::fmt::layer().with_writer(log_writer()),
     );
     // Install the subscriber. This fails if the process already has a subscriber, as a test may.
-    let installed = match format {
+    let init_result = match format {
         LogFormat::Text => registry.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
     };
-    if installed.is_ok() {
-        let level = if text.is_empty() || ignored.is_some() { "info" } else { &text };
-        *LOG_LEVEL.lock() = Some((level.to_owned(), handle));
+    if init_result.is_ok() {
+        let level = if text.is_empty() || filter_error.is_some() { "info" } else { &text };
+        *ACTIVE_LOG_FILTER.lock() = Some((level.to_owned(), handle));
     }
-    if let Some(error) = ignored {
+    if let Some(error) = filter_error {
         tracing::warn!("{FILTER_VARIABLE}={text} is ignored: {error}. For example: info,node::gateway=debug");
-    } else if let Some(word) = mistyped_level(&text) {
+    } else if let Some(word) = find_mistyped_level(&text) {
         tracing::warn!(
             "{FILTER_VARIABLE}: \"{word}\" is treated as a module name. Levels are error, warn, info, debug and trace"
         );
@@ -79,22 +79,26 @@ pub fn init(format: LogFormat) {
 
 fn log_writer() -> BoxMakeWriter {
     let write_forever = || loop {
-        QUEUE.write_next(&mut std::io::stderr());
+        LOG_QUEUE.write_next(&mut std::io::stderr());
     };
     let spawn = || std::thread::Builder::new().name("log-writer".to_owned()).spawn(write_forever).is_ok();
-    if *HAS_WRITER.get_or_init(spawn) { BoxMakeWriter::new(|| &QUEUE) } else { BoxMakeWriter::new(std::io::stderr) }
+    if *HAS_WRITER_THREAD.get_or_init(spawn) {
+        BoxMakeWriter::new(|| &LOG_QUEUE)
+    } else {
+        BoxMakeWriter::new(std::io::stderr)
+    }
 }
 
 /// Waits until all log lines are written, but only briefly if standard error is blocked.
 pub fn flush() {
-    QUEUE.wait_until_written(FLUSH_TIMEOUT);
+    LOG_QUEUE.wait_until_written(FLUSH_TIMEOUT);
 }
 
 /// Prints the last message of a process to standard error, after its log. Unlike `eprintln!`, it returns even if the log
 /// collector has stalled.
 pub fn print_exit_message(message: &str) {
-    if HAS_WRITER.get() == Some(&true) {
-        QUEUE.push(format!("{message}\n").into_bytes());
+    if HAS_WRITER_THREAD.get() == Some(&true) {
+        LOG_QUEUE.push(format!("{message}\n").into_bytes());
         flush();
     } else {
         // Ignore a write error, because there is nowhere else to report it.
@@ -103,15 +107,15 @@ pub fn print_exit_message(message: &str) {
 }
 
 pub(crate) fn dropped_lines() -> &'static IncidentCounter {
-    &QUEUE.dropped
+    &LOG_QUEUE.dropped_lines
 }
 
 /// Returns the log filter directives, after replacing them with `new` if given. The change lasts until the process
 /// exits.
-pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
+pub(crate) fn get_or_set_log_level(new: Option<&str>) -> Result<String, Problem> {
     let not_reloadable = || Problem::new(ProblemKind::Unsupported, "the log level of this process cannot be changed");
-    let mut installed = LOG_LEVEL.lock();
-    let (level, handle) = installed.as_mut().ok_or_else(not_reloadable)?;
+    let mut active_filter = ACTIVE_LOG_FILTER.lock();
+    let (level, handle) = active_filter.as_mut().ok_or_else(not_reloadable)?;
     if let Some(new) = new.map(str::trim) {
         // Require a level in each directive, because the filter would treat a mistyped level as a module name.
         let has_level = |directive: &str| {
@@ -134,13 +138,13 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
 }
 
 /// Returns the first directive that is a bare word but not a valid log level.
-fn mistyped_level(text: &str) -> Option<&str> {
+fn find_mistyped_level(text: &str) -> Option<&str> {
     text.split(',').map(str::trim).find(|word| !word.contains([':', '=']) && word.parse::<LevelFilter>().is_err())
 }
 
 /// Combines the default filter with directives, which take precedence.
 fn build_filter(text: &str) -> Result<EnvFilter, ParseError> {
-    let text = targets::with_current_targets(text);
+    let text = targets::expand_moved_targets(text);
     // Skip empty directives, which would otherwise parse as a level.
     let levels = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let global_level = levels.filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -215,9 +219,9 @@ mod tests {
 
     #[test]
     fn a_mistyped_level_is_noticed() {
-        assert_eq!(mistyped_level("h2=trace, dbug"), Some("dbug"));
+        assert_eq!(find_mistyped_level("h2=trace, dbug"), Some("dbug"));
         for valid in ["", "DEBUG", "info,node::gateway"] {
-            assert_eq!(mistyped_level(valid), None);
+            assert_eq!(find_mistyped_level(valid), None);
         }
     }
 }

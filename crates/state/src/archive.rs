@@ -15,11 +15,11 @@ use storage::{RowExpiry, ScratchTable};
 #[derive(Debug)]
 struct DiskArchive {
     table: ScratchTable,
-    horizon: Arc<Mutex<HistoryHorizon>>,
+    history_horizon: Arc<Mutex<HistoryHorizon>>,
     /// A negative cache of the keys that a prefetch found to be absent from the table.
     absent_keys: Mutex<HashSet<FactKey>>,
     /// A lock that prevents rows from being added during a prefetch, which would make `absent_keys` stale.
-    add_lock: RwLock<()>,
+    prefetch_lock: RwLock<()>,
 }
 
 /// Opens the checker's on-disk store of replay history under `parent`, starting from the copy in `saved` if given. Both
@@ -29,21 +29,21 @@ struct DiskArchive {
 /// The saved archive is missing or corrupt.
 pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
     let horizon = Arc::<Mutex<HistoryHorizon>>::default();
-    let shared = Arc::clone(&horizon);
-    let expiry = RowExpiry::Where(Box::new(move |key, value| {
-        let horizon = *shared.lock();
-        decode(key, value).is_ok_and(|fact| !horizon.includes(&fact))
+    let shared_horizon = Arc::clone(&horizon);
+    let expiry = RowExpiry::Predicate(Box::new(move |key, value| {
+        let horizon = *shared_horizon.lock();
+        decode_fact(key, value).is_ok_and(|fact| !horizon.includes(&fact))
     }));
     Ok(Arc::new(DiskArchive {
         table: ScratchTable::open(parent, saved, expiry)?,
-        horizon,
+        history_horizon: horizon,
         absent_keys: Mutex::default(),
-        add_lock: RwLock::default(),
+        prefetch_lock: RwLock::default(),
     }))
 }
 
 /// Decodes a replay history record from a table row. The record's encoding is the row's key followed by its value.
-fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
+fn decode_fact(key: &[u8], value: &[u8]) -> io::Result<Fact> {
     borsh::from_reader(&mut io::Read::chain(key, value))
 }
 
@@ -53,26 +53,26 @@ impl Archive for DiskArchive {
             return Ok(None);
         }
         let key = canonical_bytes(key);
-        self.table.get(&key)?.map(|value| decode(&key, &value)).transpose()
+        self.table.get(&key)?.map(|value| decode_fact(&key, &value)).transpose()
     }
 
     fn prefetch(&self, keys: &[FactKey]) {
-        let Some(_unchanged) = self.add_lock.try_read() else { return };
-        let mut unknown: Vec<FactKey> = {
+        let Some(_unchanged) = self.prefetch_lock.try_read() else { return };
+        let mut uncached_keys: Vec<FactKey> = {
             let absent_keys = self.absent_keys.lock();
             keys.iter().filter(|key| !absent_keys.contains(key)).copied().collect()
         };
         // Ignore read errors, because the replay repeats the read and reports the error in log order.
-        unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
-        self.absent_keys.lock().extend(unknown);
+        uncached_keys.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
+        self.absent_keys.lock().extend(uncached_keys);
     }
 
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
-        let _adding = self.add_lock.write();
+        let _adding = self.prefetch_lock.write();
         if !is_injected(InjectedBug::StalePrefetchUsed) {
             self.absent_keys.lock().clear();
         }
-        *self.horizon.lock() = horizon;
+        *self.history_horizon.lock() = horizon;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(facts.len()));
         for fact in facts {
             let start = bytes.len();
@@ -83,7 +83,7 @@ impl Archive for DiskArchive {
     }
 
     fn facts(&self) -> Box<dyn Iterator<Item = io::Result<Fact>> + '_> {
-        Box::new(self.table.rows().map(|row| row.and_then(|(key, value)| decode(&key, &value))))
+        Box::new(self.table.rows().map(|row| row.and_then(|(key, value)| decode_fact(&key, &value))))
     }
 
     fn save(&self, directory: &Path) -> io::Result<()> {

@@ -26,7 +26,7 @@ pub struct AssetRecord {
     pub description: Option<(Sequence, AssetDescription)>,
     /// Whether an output of the asset was created before, or in, the transaction that declared the asset's name and
     /// decimal places. `None` if unknown, because an older release had already pruned that transaction.
-    pub used_undescribed: Option<bool>,
+    pub was_used_before_description: Option<bool>,
 }
 
 fn description_prefix(asset: &AssetType) -> Vec<u8> {
@@ -39,21 +39,21 @@ pub(super) fn description_key(asset: &AssetType, sequence: Sequence) -> Vec<u8> 
 
 /// If `key` belongs to an asset description row in the `Meta` table, returns the key prefix that all descriptions of
 /// that asset share.
-pub(super) fn description_prefix_of(key: &[u8]) -> Option<&[u8]> {
+pub(super) fn description_prefix_from_key(key: &[u8]) -> Option<&[u8]> {
     key.split_last_chunk::<8>().map(|(prefix, _position)| prefix).filter(|prefix| prefix.starts_with(ASSET_KEY_PREFIX))
 }
 
 impl LedgerState {
     /// Returns the first description (name and decimal places) that the asset's issuer published, if any.
-    pub fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
-        Ok(self.query(|view| view.description(asset))?.map(|(_, description)| description))
+    pub fn asset_description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
+        Ok(self.query(|view| view.asset_description(asset))?.map(|(_, description)| description))
     }
 
     /// Returns the name and decimal places that the asset's issuer first declared, and whether the asset was used
     /// before then.
-    pub fn asset(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
+    pub fn asset_record(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
         self.query(|view| {
-            let (description, first_use) = (view.description(asset)?, view.first_use(asset)?);
+            let (description, first_use) = (view.asset_description(asset)?, view.first_use_position(asset)?);
             let used_undescribed = match &description {
                 None => Some(first_use.is_some()),
                 Some((described, _)) if first_use.is_some_and(|first| first <= *described) => Some(true),
@@ -64,13 +64,13 @@ impl LedgerState {
                 }
                 Some(_) => Some(false),
             };
-            Ok(AssetRecord { description, used_undescribed })
+            Ok(AssetRecord { description, was_used_before_description: used_undescribed })
         })
     }
 }
 
 impl View<'_> {
-    fn description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
+    fn asset_description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
         if let Some((key, row)) = self.store.scan(Table::Meta, &description_prefix(asset), &[], 1)?.first() {
             let position = key.last_chunk().map(|position| Sequence::new(u64::from_be_bytes(*position)));
             return position
@@ -79,6 +79,6 @@ impl View<'_> {
                 .ok_or(StateFault::UnreadableRow("meta/asset"));
         }
         // Take the last match to get the earliest description, because the in-memory overlays are ordered newest first.
-        Ok(self.overlays().filter_map(|overlay| overlay.descriptions.get(asset)).last().cloned())
+        Ok(self.overlays().filter_map(|overlay| overlay.asset_descriptions.get(asset)).last().cloned())
     }
 }

@@ -13,12 +13,12 @@ use super::{LedgerState, StateFault};
 /// A paged scan that sums a holder's outputs into balances.
 #[derive(Debug)]
 pub struct BalanceScan {
-    prefix: Vec<u8>,
+    key_prefix: Vec<u8>,
     now: LogTime,
-    sums: AssetBalances,
+    balances: AssetBalances,
     /// The pages of outputs scanned so far, excluding the final page. Each entry is the batch number at which the page
     /// was read, and the page's last key.
-    pages: Vec<(u64, OwnerKey)>,
+    scanned_pages: Vec<(u64, OwnerKey)>,
 }
 
 impl BalanceScan {
@@ -33,47 +33,48 @@ impl BalanceScan {
                 prefix.to_vec()
             },
         );
-        Self { prefix, now, sums: AssetBalances::new(), pages: Vec::new() }
+        Self { key_prefix: prefix, now, balances: AssetBalances::new(), scanned_pages: Vec::new() }
     }
 
     /// Returns the balances accumulated so far.
-    pub const fn sums(&self) -> &AssetBalances {
-        &self.sums
+    pub const fn balances(&self) -> &AssetBalances {
+        &self.balances
     }
 
     /// Reads up to `limit` further outputs. After the last page, returns the head that the sums reflect.
     ///
     /// # Errors
     /// The store fails, or a batch was pruned during the scan.
-    pub fn advance(&mut self, state: &LedgerState, limit: usize) -> Result<Option<Head>, StateFault> {
-        let page = state.outputs_with_prefix(&self.prefix, self.pages.last().map(|(_, last)| *last), limit)?;
-        page.outputs.iter().for_each(|output| self.add(output, true));
-        if let Some(next) = page.next {
-            self.pages.push((page.head.batch, next.0));
+    pub fn scan_next_page(&mut self, state: &LedgerState, limit: usize) -> Result<Option<Head>, StateFault> {
+        let page =
+            state.outputs_with_prefix(&self.key_prefix, self.scanned_pages.last().map(|(_, last)| *last), limit)?;
+        page.outputs.iter().for_each(|output| self.apply_output_change(output, true));
+        if let Some(next) = page.next_cursor {
+            self.scanned_pages.push((page.head.batch, next.0));
             return Ok(None);
         }
-        let mut until = page.head.batch;
-        while let Some((read_at, last)) = self.pages.pop() {
-            for number in read_at + 1..=until {
+        let mut last_batch_to_apply = page.head.batch;
+        while let Some((read_at, last)) = self.scanned_pages.pop() {
+            for number in read_at + 1..=last_batch_to_apply {
                 let update = state
                     .batch(number)?
                     .ok_or(StateFault::UnreadableRow("batches (missing)"))?
                     .update(state.limits())?;
-                let consumed = update.consumed.iter().map(|(output, _)| (output, false));
-                for (output, is_created) in update.created.iter().map(|output| (output, true)).chain(consumed) {
+                let consumed_outputs = update.consumed.iter().map(|(output, _)| (output, false));
+                for (output, is_created) in update.created.iter().map(|output| (output, true)).chain(consumed_outputs) {
                     let key = OwnerKey::from_output(output);
-                    if key <= last && key.as_bytes().starts_with(&self.prefix) {
-                        self.add(output, is_created);
+                    if key <= last && key.as_bytes().starts_with(&self.key_prefix) {
+                        self.apply_output_change(output, is_created);
                     }
                 }
             }
-            until = read_at;
+            last_batch_to_apply = read_at;
         }
         Ok(Some(page.head))
     }
 
-    fn add(&mut self, output: &LiveOutput, is_created: bool) {
+    fn apply_output_change(&mut self, output: &LiveOutput, is_created: bool) {
         let value = AssetBalance::from_contract(&output.contract, self.now);
-        add_to_balance(&mut self.sums, output.contract.asset(), if is_created { value } else { -value });
+        add_to_balance(&mut self.balances, output.contract.asset(), if is_created { value } else { -value });
     }
 }

@@ -15,13 +15,13 @@ use ledger::protocol::Protocol;
 use ledger::view::{LedgerView, ViewFault};
 use ledger::{BundleDigest, Head, LogTime};
 
-use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, MemoryState, StateFault};
+use super::{AppliedEntry, BatchRecord, CoreMetadata, EntryResult, LedgerState, MemoryState, StateFault};
 
 /// The effects of applying a bundle: transaction outcomes, changes to outputs, and changes to signing policies.
 #[derive(Debug)]
 pub(super) struct BundleEffects {
-    batch: BatchEffects,
-    policies: PolicyEffects,
+    batch_effects: BatchEffects,
+    policy_effects: PolicyEffects,
     /// For each signing policy change in the batch, whether the party had a pending key recovery before the batch.
     had_pending_recovery: Vec<bool>,
 }
@@ -35,9 +35,13 @@ impl BundleEffects {
         decoded: &DecodedBundle,
     ) -> Result<Self, ViewFault> {
         let (batch, policies) = apply::apply_with_policies(view, before, threads, context, decoded)?;
-        let states = policies.records.iter().map(|record| before.policy(&record.signed.change.party));
+        let states = policies.records.iter().map(|record| before.policy(&record.signed_change.change.party));
         let had_pending_recovery = states.map(|state| Ok(state?.is_some_and(|state| state.pending.is_some())));
-        Ok(Self { had_pending_recovery: had_pending_recovery.collect::<Result<_, ViewFault>>()?, batch, policies })
+        Ok(Self {
+            had_pending_recovery: had_pending_recovery.collect::<Result<_, ViewFault>>()?,
+            batch_effects: batch,
+            policy_effects: policies,
+        })
     }
 }
 
@@ -49,48 +53,55 @@ impl LedgerState {
         leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        let verified = self.verified.take(&certified.certificates);
-        let admitted = match self.admit(&self.configuration(), &certified, &verified) {
-            Ok(admitted) => admitted,
+        let verified_certificates = self.verified_certificates.take(&certified.certificates);
+        let admitted_bundle = match self.admit_bundle(&self.configuration(), &certified, &verified_certificates) {
+            Ok(admitted_bundle) => admitted_bundle,
             Err(fault) => {
                 // Unpack the refused bundle, because the gateway identifies a bundle by the digest of its unpacked
                 // bytes.
                 let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
                 let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
                 let head = self.write_position(position);
-                return Ok(AppliedEntry { bundle, result: EntryResult::NotAdmitted(fault), head });
+                return Ok(AppliedEntry { bundle_digest: bundle, result: EntryResult::BundleNotAdmitted(fault), head });
             }
         };
-        let log_time = next_log_time(&self.read().core, leader_time);
-        let effects = self.apply_view(|view| self.effects(&view, &view.memory.core, threads, &admitted, log_time))?;
-        let digest = admitted.layout().digest();
-        let (result, head) = self.write().install(effects, certified.bundle, log_time, &position);
-        Ok(AppliedEntry { bundle: Some(digest), result, head })
+        let log_time = next_log_time(&self.read_memory().core_metadata, leader_time);
+        let effects = self.with_direct_view(|view| {
+            self.compute_bundle_effects(&view, &view.memory.core_metadata, threads, &admitted_bundle, log_time)
+        })?;
+        let digest = admitted_bundle.layout().digest();
+        let (result, head) = self.write_memory().apply_bundle_effects(effects, certified.bundle, log_time, &position);
+        Ok(AppliedEntry { bundle_digest: Some(digest), result, head })
     }
 
-    pub(super) fn admit<'a>(
+    pub(super) fn admit_bundle<'a>(
         &self,
         configuration: &Configuration,
         certified: &'a CertifiedBundle,
         verified: &[Certificate],
     ) -> Result<AdmittedBundle<'a>, AdmissionFault> {
-        let admitted = AdmittedBundle::admit_knowing(certified, &configuration.validators, &self.limits, verified)?;
-        if configuration.protocol >= Protocol::GOVERNORS { admitted.of_ledger(&self.identity) } else { Ok(admitted) }
+        let admitted_bundle =
+            AdmittedBundle::admit_knowing(certified, &configuration.validators, &self.limits, verified)?;
+        if configuration.protocol >= Protocol::GOVERNORS {
+            admitted_bundle.of_ledger(&self.identity)
+        } else {
+            Ok(admitted_bundle)
+        }
     }
 
-    pub(super) fn effects(
+    pub(super) fn compute_bundle_effects(
         &self,
         view: &(impl LedgerView + PolicyView),
-        core: &CoreRow,
+        core: &CoreMetadata,
         threads: &dyn Parallel,
         admitted: &AdmittedBundle<'_>,
         log_time: LogTime,
     ) -> Result<BundleEffects, ViewFault> {
         let decoded = DecodedBundle::decode(admitted, threads, core.configuration.protocol);
-        BundleEffects::compute(view, view, threads, &self.context(core, log_time), &decoded)
+        BundleEffects::compute(view, view, threads, &self.batch_context(core, log_time), &decoded)
     }
 
-    pub(super) fn context<'a>(&'a self, core: &'a CoreRow, log_time: LogTime) -> BatchContext<'a> {
+    pub(super) fn batch_context<'a>(&'a self, core: &'a CoreMetadata, log_time: LogTime) -> BatchContext<'a> {
         BatchContext {
             next: core.commitments.head().size,
             log_time,
@@ -102,11 +113,11 @@ impl LedgerState {
     }
 }
 
-pub(super) fn next_log_time(core: &CoreRow, leader_time: LogTime) -> LogTime {
+pub(super) fn next_log_time(core: &CoreMetadata, leader_time: LogTime) -> LogTime {
     let head = core.commitments.head();
-    if is_injected(InjectedBug::LogTimeRunsBack) {
+    if is_injected(InjectedBug::LogTimeRunsBackwards) {
         leader_time
-    } else if is_injected(InjectedBug::LogTimeStandsStill) && head.batch >= 50 {
+    } else if is_injected(InjectedBug::LogTimeStopsAdvancing) && head.batch >= 50 {
         head.log_time
     } else {
         leader_time.max(head.log_time)
@@ -114,9 +125,9 @@ pub(super) fn next_log_time(core: &CoreRow, leader_time: LogTime) -> LogTime {
 }
 
 impl MemoryState {
-    pub(super) fn install(
+    pub(super) fn apply_bundle_effects(
         &mut self,
-        BundleEffects { batch: effects, policies, had_pending_recovery }: BundleEffects,
+        BundleEffects { batch_effects: effects, policy_effects: policies, had_pending_recovery }: BundleEffects,
         bundle: Vec<u8>,
         log_time: LogTime,
         position: &Bytes,
@@ -128,42 +139,46 @@ impl MemoryState {
                 effects.created.is_empty() && effects.consumed.is_empty(),
                 "only sequenced transactions change outputs"
             );
-            let result = EntryResult::Applied { results: effects.results, batch: None, refusals };
-            return (result, *self.core.commitments.head());
+            let result =
+                EntryResult::BundleApplied { results: effects.results, batch: None, policy_refusals: refusals };
+            return (result, *self.core_metadata.commitments.head());
         };
         assert_eq!(
             first.sequence,
-            self.core.commitments.head().size,
+            self.core_metadata.commitments.head().size,
             "the state has not moved since the effects were computed"
         );
         assert_eq!(effects.leaves.len(), effects.records.len(), "every outcome enters the Merkle log");
-        let epoch = self.core.configuration.validators.epoch;
-        self.core.advance_history(log_time, effects.expired_by);
-        self.core.advance_recovery_clock(log_time);
+        let epoch = self.core_metadata.configuration.validators.epoch;
+        self.core_metadata.advance_history(log_time, effects.expired_by);
+        self.core_metadata.advance_recovery_clock(log_time);
         for (record, was_pending) in changes.into_iter().zip(had_pending_recovery) {
             self.add_policy_change(record, was_pending);
         }
-        let tiles: Vec<(TileId, Vec<u8>)> = self.core.commitments.advance(&effects, log_time, epoch);
-        let head = *self.core.commitments.head();
-        self.core.unspent_count = unspent_count_after(self.core.unspent_count, &effects);
-        self.current.add_effects(self.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
-        self.current.add_settled(head.batch, &effects.settled);
-        self.current.refunds.extend(effects.refunds.iter().copied());
-        self.current.first_uses.add_effects(&effects);
+        let tiles: Vec<(TileId, Vec<u8>)> = self.core_metadata.commitments.advance(&effects, log_time, epoch);
+        let head = *self.core_metadata.commitments.head();
+        self.core_metadata.unspent_count = unspent_count_after(self.core_metadata.unspent_count, &effects);
+        self.current_overlay.add_effects(self.flushed_overlay.as_ref().map(|flushed| &*flushed.changes), &effects);
+        self.current_overlay.add_settled_terms(head.batch, &effects.settled);
+        self.current_overlay.refunds.extend(effects.refunds.iter().copied());
+        self.current_overlay.asset_first_uses.add_effects(&effects);
         for (description, sequence) in &effects.descriptions {
-            self.current.descriptions.entry(description.asset).or_insert_with(|| (*sequence, description.clone()));
+            self.current_overlay
+                .asset_descriptions
+                .entry(description.asset)
+                .or_insert_with(|| (*sequence, description.clone()));
         }
         let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
-        let batch = self.current.add_batch(record, tiles);
-        (EntryResult::Applied { results, batch: Some(batch), refusals }, head)
+        let batch = self.current_overlay.add_batch(record, tiles);
+        (EntryResult::BundleApplied { results, batch: Some(batch), policy_refusals: refusals }, head)
     }
 }
 
 fn unspent_count_after(before: u64, effects: &BatchEffects) -> u64 {
-    let created = effects.created.len();
+    let created_count = effects.created.len();
     let consumed = effects.consumed.iter().filter(|consumed| !consumed.born_in_batch).count();
-    let added = before.checked_add(u64::try_from(created).expect("batches are small"));
-    added
+    let count_with_created = before.checked_add(u64::try_from(created_count).expect("batches are small"));
+    count_with_created
         .and_then(|sum| sum.checked_sub(u64::try_from(consumed).expect("batches are small")))
         .expect("only unspent outputs are consumed")
 }

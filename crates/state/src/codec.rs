@@ -8,9 +8,9 @@ use ledger::view::{LiveOutput, Place};
 use ledger::{AssetType, Contract, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
 /// The length of an [`OwnerKey`] without its output id: the holder, issuer, symbol and contract kind.
-const PREFIX_BYTES: usize = 32 + 32 + 16 + 1;
-pub(super) type OwnerPrefix = [u8; PREFIX_BYTES];
-const OWNER_KEY_BYTES: usize = PREFIX_BYTES + 32;
+const OWNER_PREFIX_BYTES: usize = 32 + 32 + 16 + 1;
+pub(super) type OwnerPrefix = [u8; OWNER_PREFIX_BYTES];
+const OWNER_KEY_BYTES: usize = OWNER_PREFIX_BYTES + 32;
 const _: () = assert!(ledger::asset::SYMBOL_BYTES_MAX == 16, "keys on disk have 16 bytes for the symbol");
 
 /// A key of the `Owners` table, which indexes unspent outputs by holder, asset, contract kind and output id.
@@ -48,12 +48,12 @@ impl OwnerKey {
             Contract::Grant(_) => KIND_GRANT,
             Contract::Allocation(_) => KIND_ALLOCATION,
         };
-        Self::new(&prefix(&output.contract.holder(), &output.contract.asset(), kind), &output.id)
+        Self::new(&owner_prefix(&output.contract.holder(), &output.contract.asset(), kind), &output.id)
     }
 
     pub(super) fn new(prefix: &OwnerPrefix, output: &OutputId) -> Self {
         let mut bytes = [0; OWNER_KEY_BYTES];
-        let (front, id) = bytes.split_at_mut(PREFIX_BYTES);
+        let (front, id) = bytes.split_at_mut(OWNER_PREFIX_BYTES);
         front.copy_from_slice(prefix);
         id.copy_from_slice(output.as_bytes());
         Self(bytes)
@@ -71,7 +71,7 @@ impl OwnerKey {
 
     /// Whether the output is an allocation.
     pub(super) const fn is_allocation(&self) -> bool {
-        self.0[PREFIX_BYTES - 1] == KIND_ALLOCATION
+        self.0[OWNER_PREFIX_BYTES - 1] == KIND_ALLOCATION
     }
 
     pub(super) const fn as_bytes(&self) -> &[u8] {
@@ -89,14 +89,14 @@ impl OwnerKey {
         Some(Self(bytes.try_into().ok()?))
     }
 
-    pub(super) fn output(&self) -> OutputId {
+    pub(super) fn output_id(&self) -> OutputId {
         let id = self.0.last_chunk::<32>().expect("the key ends with the output's id");
         OutputId::from_bytes(*id)
     }
 }
 
-fn prefix(holder: &Party, asset: &AssetType, kind: u8) -> OwnerPrefix {
-    let mut bytes = [kind; PREFIX_BYTES];
+fn owner_prefix(holder: &Party, asset: &AssetType, kind: u8) -> OwnerPrefix {
+    let mut bytes = [kind; OWNER_PREFIX_BYTES];
     let (parties, rest) = bytes.split_at_mut(64);
     let (holders, issuers) = parties.split_at_mut(32);
     let (symbols, _kind) = rest.split_at_mut(16);
@@ -108,7 +108,7 @@ fn prefix(holder: &Party, asset: &AssetType, kind: u8) -> OwnerPrefix {
 
 /// Key prefix of an owner's positive positions in one asset.
 pub(super) fn positions_prefix(owner: &Party, asset: &AssetType) -> OwnerPrefix {
-    prefix(owner, asset, KIND_POSITION)
+    owner_prefix(owner, asset, KIND_POSITION)
 }
 
 /// The stored form of an unspent output: a value of the `Live` table.
@@ -119,12 +119,12 @@ struct UnspentRow {
     contract: Contract,
 }
 
-pub(super) fn append_unspent(value: &mut Vec<u8>, output: &LiveOutput) {
+pub(super) fn append_unspent_row(value: &mut Vec<u8>, output: &LiveOutput) {
     let row = UnspentRow { origin: output.origin, sequence: output.place.sequence.get(), contract: output.contract };
     ledger::identifier::append_canonical_bytes(value, &row);
 }
 
-pub(super) fn read_unspent(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
+pub(super) fn decode_unspent_row(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
     let row = UnspentRow::try_from_slice(value).ok()?;
     let position = Place { sequence: Sequence::new(row.sequence), index: row.origin.index };
     Some(LiveOutput { id, origin: row.origin, place: position, contract: row.contract })
@@ -136,9 +136,9 @@ pub(super) fn read_unspent(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
 /// transaction's log position. Finding an output's spender therefore reads at most 256 rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SpentKey {
-    creator: Sequence,
-    group: u8,
-    spender: Sequence,
+    creator_position: Sequence,
+    output_index_high_byte: u8,
+    spender_position: Sequence,
 }
 
 const SPENT_PREFIX_BYTES: usize = 8 + 1;
@@ -148,7 +148,7 @@ impl SpentKey {
     /// transactions that created and spent the output. Each block of 256 consecutive indexes shares one key.
     pub(super) const fn new(creator: Sequence, index: u16, spender: Sequence) -> Self {
         let [group, _] = index.to_be_bytes();
-        Self { creator, group, spender }
+        Self { creator_position: creator, output_index_high_byte: group, spender_position: spender }
     }
 
     /// Returns the lowest key for outputs of the transaction at `creator`. The keys of later transactions sort after
@@ -160,9 +160,9 @@ impl SpentKey {
     /// Returns the key without the spender. All rows for the same creating transaction and group of 256 outputs share
     /// this prefix.
     pub(super) fn prefix(&self) -> [u8; SPENT_PREFIX_BYTES] {
-        let mut bytes = [self.group; SPENT_PREFIX_BYTES];
+        let mut bytes = [self.output_index_high_byte; SPENT_PREFIX_BYTES];
         let (creator, _group) = bytes.split_at_mut(8);
-        creator.copy_from_slice(&self.creator.get().to_be_bytes());
+        creator.copy_from_slice(&self.creator_position.get().to_be_bytes());
         bytes
     }
 
@@ -170,7 +170,7 @@ impl SpentKey {
         let mut bytes = [0; SPENT_PREFIX_BYTES + 8];
         let (prefix, spender) = bytes.split_at_mut(SPENT_PREFIX_BYTES);
         prefix.copy_from_slice(&self.prefix());
-        spender.copy_from_slice(&self.spender.get().to_be_bytes());
+        spender.copy_from_slice(&self.spender_position.get().to_be_bytes());
         bytes
     }
 }
@@ -180,27 +180,27 @@ impl SpentKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct SpentOutputRef {
     pub(super) index: u16,
-    id: [u8; 8],
+    id_prefix: [u8; 8],
 }
 
 const SPENT_OUTPUT_REF_BYTES: usize = 2 + 8;
 
 impl SpentOutputRef {
     pub(super) fn new(index: u16, id: &OutputId) -> Self {
-        Self { index, id: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
+        Self { index, id_prefix: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
     }
 
     fn encode(self) -> [u8; SPENT_OUTPUT_REF_BYTES] {
         let mut bytes = [0; SPENT_OUTPUT_REF_BYTES];
         let (index, id) = bytes.split_at_mut(2);
         index.copy_from_slice(&self.index.to_be_bytes());
-        id.copy_from_slice(&self.id);
+        id.copy_from_slice(&self.id_prefix);
         bytes
     }
 }
 
 /// Appends a value of the `Spent` table: the spending transaction's id, followed by the outputs that it consumed.
-pub(super) fn append_spent(
+pub(super) fn append_spent_row(
     value: &mut Vec<u8>,
     spender: &TransactionId,
     outputs: impl Iterator<Item = SpentOutputRef>,
@@ -210,7 +210,7 @@ pub(super) fn append_spent(
 }
 
 /// Decodes a value of the `Spent` table. Returns the spending transaction, and whether it consumed `output`.
-pub(super) fn read_spent(value: &[u8], output: SpentOutputRef) -> Option<(TransactionId, bool)> {
+pub(super) fn decode_spent_row(value: &[u8], output: SpentOutputRef) -> Option<(TransactionId, bool)> {
     let (spender, rest) = value.split_first_chunk::<32>()?;
     let (outputs, left_over) = rest.as_chunks::<SPENT_OUTPUT_REF_BYTES>();
     left_over.is_empty().then(|| (TransactionId::from_bytes(*spender), outputs.contains(&output.encode())))
@@ -224,7 +224,7 @@ pub(super) const fn settlement_key(terms: &TermsId) -> TransactionId {
 
 /// Appends a value of the `Transactions` table: log position, batch number and outcome. Storing the outcome lets a node
 /// respond to a resubmitted transaction without reading the batch.
-pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
+pub(super) fn append_transaction_row(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
     value.extend_from_slice(&encode_location(sequence, batch));
     ledger::identifier::append_canonical_bytes(value, outcome);
 }
@@ -236,7 +236,7 @@ pub(super) fn encode_location(sequence: Sequence, batch: u64) -> [u8; LOCATION_B
     encode_pair(sequence.get(), batch)
 }
 
-pub(super) fn read_transaction(value: &[u8]) -> Option<(Sequence, u64)> {
+pub(super) fn read_transaction_location(value: &[u8]) -> Option<(Sequence, u64)> {
     read_location(value.first_chunk::<16>()?)
 }
 

@@ -17,7 +17,7 @@ use seams::sync::Mutex;
 use storage::{DetachedTables, Table};
 
 use super::retained_references::{FIRST_RETAINED_BATCH_KEY, RetainedReferences};
-use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, parts, prune, tables};
+use super::{AttestationState, CoreMetadata, StateFault, StatePart, assets, codec, parts, prune, tables};
 
 /// The target size of an exported chunk: rows are added until their keys and values reach this size. The value is part
 /// of the export format and must not change.
@@ -50,7 +50,7 @@ impl ChunkEntry {
 
 /// Computes the hash of one section of the exported state from the lengths and hashes of its chunks.
 #[must_use]
-pub fn part_hash(part: StatePart, chunks: &[ChunkEntry]) -> Hash {
+pub fn hash_state_part(part: StatePart, chunks: &[ChunkEntry]) -> Hash {
     Hash::from_bytes(tagged_hash(b"seriatim state 1", &[&canonical_bytes(&(part, chunks))]))
 }
 
@@ -64,7 +64,7 @@ pub(super) struct RowChunk {
 #[derive(Debug)]
 pub struct StateExport {
     tables: Box<dyn DetachedTables>,
-    core: CoreRow,
+    core_metadata: CoreMetadata,
     limits: Limits,
     progress: Mutex<ExportProgress>,
     chunks: OnceLock<Vec<(ChunkStart, ChunkEntry)>>,
@@ -82,13 +82,13 @@ struct ExportProgress {
     /// Whether the rows have been rewritten into the canonical form that is identical on every replica.
     is_normalized: bool,
     /// A stack of the tables that remain to be hashed, each with the key at which its next chunk starts.
-    pending: Vec<ChunkStart>,
+    pending_chunks: Vec<ChunkStart>,
     hashed_chunks: Vec<(ChunkStart, ChunkEntry)>,
 }
 
 struct ScannedChunk {
     bytes: Vec<u8>,
-    next: Option<Vec<u8>>,
+    next_chunk_key: Option<Vec<u8>>,
     scanned_bytes: usize,
 }
 
@@ -98,61 +98,65 @@ impl StateExport {
         identity: &LedgerIdentity,
         limits: Limits,
     ) -> Result<Self, StateFault> {
-        let core = tables::read_core_from(&|key| parts::get(&*tables, Table::Meta, key), identity)?;
+        let core = tables::read_core_metadata_with(&|key| parts::get_row(&*tables, Table::Meta, key), identity)?;
         let starts = StatePart::ALL.into_iter().flat_map(|part| part.tables().iter().map(move |table| (part, *table)));
         // Export the tables of old batches for provers only if the protocol version retains such batches. Even an empty
         // table produces a chunk, which would change the state hashes of earlier protocol versions.
-        let evidence =
-            core.evidence.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
-        let pending = starts.chain(evidence).rev().map(|(part, table)| {
-            let first =
-                if part.holds_evidence_in(table) { core.evidence_boundary() } else { core.history.beginning().into() };
-            ChunkStart { part, table, key: parts::first_key(first, table) }
+        let evidence_tables =
+            core.evidence_retention.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
+        let pending = starts.chain(evidence_tables).rev().map(|(part, table)| {
+            let first_retained_batch = if part.has_prover_evidence_in(table) {
+                core.evidence_pruning_boundary()
+            } else {
+                core.history.beginning().into()
+            };
+            ChunkStart { part, table, key: parts::first_retained_key(first_retained_batch, table) }
         });
-        let progress = Mutex::new(ExportProgress { pending: pending.collect(), ..ExportProgress::default() });
-        Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
+        let progress = Mutex::new(ExportProgress { pending_chunks: pending.collect(), ..ExportProgress::default() });
+        Ok(Self { tables, core_metadata: core, limits, progress, chunks: OnceLock::new() })
     }
 
     /// Returns the position of the last log entry included in the export, as the opaque bytes that were supplied when
     /// the entry was applied.
     pub fn position(&self) -> Option<Bytes> {
-        self.core.position.clone().map(Bytes::from)
+        self.core_metadata.position.clone().map(Bytes::from)
     }
 
     /// Returns the ledger head of the exported state.
     pub const fn head(&self) -> Head {
-        *self.core.commitments.head()
+        *self.core_metadata.commitments.head()
     }
 
     /// Performs the next step of computing [`Self::hashes`]. Returns the number of bytes hashed in this step.
-    pub fn advance(&self) -> Result<u64, StateFault> {
+    pub fn advance_hashing(&self) -> Result<u64, StateFault> {
         let mut progress = self.progress.lock();
         if !progress.is_normalized {
-            progress.is_normalized = self.normalize()?;
+            progress.is_normalized = self.advance_normalization()?;
             return Ok(0);
         }
-        let Some(start) = progress.pending.last().cloned() else {
+        let Some(start) = progress.pending_chunks.last().cloned() else {
             self.chunks.get_or_init(|| std::mem::take(&mut progress.hashed_chunks));
             return Ok(0);
         };
-        let ScannedChunk { bytes, next, scanned_bytes } = self.scan(&start)?;
+        let ScannedChunk { bytes, next_chunk_key: next, scanned_bytes } = self.scan_chunk(&start)?;
         if scanned_bytes > SCANNED_BYTES_MAX {
             self.tables
-                .write(&|changes| changes.put(Table::Meta, &scratch_key(progress.hashed_chunks.len()), &bytes))?;
+                .write(&|changes| changes.put(Table::Meta, &cached_chunk_key(progress.hashed_chunks.len()), &bytes))?;
         }
-        progress.pending.pop();
-        progress.pending.extend(next.map(|key| ChunkStart { key, ..start }));
+        progress.pending_chunks.pop();
+        progress.pending_chunks.extend(next.map(|key| ChunkStart { key, ..start }));
         let entry = ChunkEntry::from_chunk(&bytes);
         progress.hashed_chunks.push((start, entry));
         Ok(entry.length)
     }
 
-    /// Returns the hash of every section of the exported state, or `None` until [`Self::advance`] has finished hashing.
+    /// Returns the hash of every section of the exported state, or `None` until [`Self::advance_hashing`] has finished
+    /// hashing.
     pub fn hashes(&self) -> Option<StateHashes> {
-        StatePart::ALL.into_iter().map(|part| Some((part, part_hash(part, &self.chunks(part)?)))).collect()
+        StatePart::ALL.into_iter().map(|part| Some((part, hash_state_part(part, &self.chunks(part)?)))).collect()
     }
 
-    /// Returns the chunk list of `part`, or `None` until [`Self::advance`] has finished hashing.
+    /// Returns the chunk list of `part`, or `None` until [`Self::advance_hashing`] has finished hashing.
     #[must_use]
     pub fn chunks(&self, part: StatePart) -> Option<ChunkList> {
         Some(self.chunks.get()?.iter().filter(|(start, _)| start.part == part).map(|(_, entry)| *entry).collect())
@@ -160,12 +164,12 @@ impl StateExport {
 
     /// Returns the encoded chunk with index `number` in `part`, or `None` if there is no such chunk.
     pub fn chunk(&self, part: StatePart, number: usize) -> Result<Option<Bytes>, StateFault> {
-        let all = self.chunks.get().into_iter().flatten().enumerate();
-        let Some((index, (start, _))) = all.filter(|(_, (start, _))| start.part == part).nth(number) else {
+        let all_chunks = self.chunks.get().into_iter().flatten().enumerate();
+        let Some((index, (start, _))) = all_chunks.filter(|(_, (start, _))| start.part == part).nth(number) else {
             return Ok(None);
         };
-        let cached = parts::get(&*self.tables, Table::Meta, &scratch_key(index))?;
-        cached.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
+        let cached_chunk = parts::get_row(&*self.tables, Table::Meta, &cached_chunk_key(index))?;
+        cached_chunk.map_or_else(|| Ok(self.scan_chunk(start)?.bytes.into()), Ok).map(Some)
     }
 
     /// Performs one step of rewriting the rows into a canonical form that is identical on every replica. Returns
@@ -173,13 +177,14 @@ impl StateExport {
     ///
     /// Each step copies the payment references of some pruned batches into their own rows. The last step also moves the
     /// log position and the provers' progress into separate rows.
-    fn normalize(&self) -> Result<bool, StateFault> {
-        let get = |table, key: &[u8]| parts::get(&*self.tables, table, key);
+    fn advance_normalization(&self) -> Result<bool, StateFault> {
+        let get = |table, key: &[u8]| parts::get_row(&*self.tables, table, key);
         let claimed_at = |terms: &TermsId| {
             let row = get(Table::Transactions, terms.as_bytes())?;
-            Ok(row.and_then(|row| codec::read_transaction(&row)).map(|(position, _)| position))
+            Ok(row.and_then(|row| codec::read_transaction_location(&row)).map(|(position, _)| position))
         };
-        let (references_start, history_start) = (self.core.references_retained_from(), self.core.history.beginning());
+        let (references_start, history_start) =
+            (self.core_metadata.references_retained_from(), self.core_metadata.history.beginning());
         let mut retained_references =
             RetainedReferences::resume_from(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let mut bytes = 0;
@@ -189,9 +194,9 @@ impl StateExport {
             let row =
                 get(Table::Batches, &retained_references.first_retained_batch(references_start).batch.to_be_bytes())?;
             let row = row.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-            retained_references.add(
+            retained_references.add_batch(
                 &tables::read_batch(&row)?,
-                self.core.references.as_ref(),
+                self.core_metadata.reference_retention.as_ref(),
                 &claimed_at,
                 &self.limits,
             )?;
@@ -199,31 +204,37 @@ impl StateExport {
         }
         let is_last = retained_references.first_retained_batch(references_start).batch >= history_start.batch;
         self.tables.write(&|changes| {
-            retained_references.emit(references_start, changes);
+            retained_references.write_to(references_start, changes);
             if is_last {
                 let mut row = Vec::new();
-                CoreRow { position: None, proofs: Proofs::default(), ..self.core.clone() }.encode_into(&mut row);
-                changes.put(Table::Meta, tables::CORE_KEY, &row);
-                changes.put(Table::Meta, parts::POSITION_KEY, &canonical_bytes(&self.core.position));
-                changes.put(Table::Meta, parts::PROOFS_KEY, &canonical_bytes(&self.core.proofs));
+                CoreMetadata {
+                    position: None,
+                    attestation_state: AttestationState::default(),
+                    ..self.core_metadata.clone()
+                }
+                .encode_into(&mut row);
+                changes.put(Table::Meta, tables::CORE_METADATA_KEY, &row);
+                changes.put(Table::Meta, parts::POSITION_KEY, &canonical_bytes(&self.core_metadata.position));
+                changes.put(Table::Meta, parts::PROOFS_KEY, &canonical_bytes(&self.core_metadata.attestation_state));
             }
         })?;
         Ok(is_last)
     }
 
-    fn scan(&self, ChunkStart { part, table, key }: &ChunkStart) -> Result<ScannedChunk, StateFault> {
+    fn scan_chunk(&self, ChunkStart { part, table, key }: &ChunkStart) -> Result<ScannedChunk, StateFault> {
         let page = if matches!(table, Table::Batches | Table::Attestations) { 16 } else { 1_024 };
         let mut chunk = RowChunk { table: table.name().to_owned(), rows: Vec::new() };
         let (mut next, mut bytes, mut scanned_bytes) = (Some(key.clone()), 0, 0);
-        let evidence_end =
-            part.holds_evidence_in(*table).then(|| parts::first_key(self.core.history.beginning().into(), *table));
+        let evidence_end = part
+            .has_prover_evidence_in(*table)
+            .then(|| parts::first_retained_key(self.core_metadata.history.beginning().into(), *table));
         while let Some(from) = next.take_if(|_| bytes < CHUNK_BYTES) {
             let rows = self.tables.scan(*table, &[], &from, page)?;
-            let mut last = None;
+            let mut last_key = None;
             for (key, value) in
                 rows.iter().take_while(|(key, _)| evidence_end.as_ref().is_none_or(|end| key[..] < end[..]))
             {
-                (last, scanned_bytes) = (Some(key), scanned_bytes + key.len() + value.len());
+                (last_key, scanned_bytes) = (Some(key), scanned_bytes + key.len() + value.len());
                 let is_in_part = evidence_end.is_some() || StatePart::for_row(*table, key) == Some(*part);
                 if is_in_part && self.is_exported(*table, key, value)? {
                     bytes += key.len() + value.len();
@@ -233,21 +244,21 @@ impl StateExport {
                     break;
                 }
             }
-            next = last.map(|last| [last.as_ref(), &[0]].concat());
+            next = last_key.map(|last_key| [last_key.as_ref(), &[0]].concat());
         }
-        Ok(ScannedChunk { bytes: canonical_bytes(&chunk), next, scanned_bytes })
+        Ok(ScannedChunk { bytes: canonical_bytes(&chunk), next_chunk_key: next, scanned_bytes })
     }
 
     fn is_exported(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
-        match assets::description_prefix_of(key).filter(|_| table == Table::Meta) {
+        match assets::description_prefix_from_key(key).filter(|_| table == Table::Meta) {
             // Export only an asset's first description, because the presence of later descriptions depends on when the
             // replica flushed.
             Some(asset) => Ok(self.tables.scan(table, asset, &[], 1)?.first().is_some_and(|(first, _)| first == key)),
-            None => parts::is_retained(&self.core, table, key, value),
+            None => parts::is_retained(&self.core_metadata, table, key, value),
         }
     }
 }
 
-fn scratch_key(index: usize) -> Vec<u8> {
-    [parts::SCRATCH_PREFIX, &index.to_be_bytes()].concat()
+fn cached_chunk_key(index: usize) -> Vec<u8> {
+    [parts::EXPORT_CACHE_PREFIX, &index.to_be_bytes()].concat()
 }

@@ -24,30 +24,30 @@ use storage::{KvChanges, KvStore, Table, WriteOptions};
 
 use super::query::StoreReader;
 use super::tables::{self, View};
-use super::{CoreRow, StateFault, codec, proposals};
+use super::{CoreMetadata, StateFault, codec, proposals};
 
 const FIRST_USE_PREFIX: &[u8] = b"used";
 const INDEXED_HEAD_KEY: &[u8] = b"uses-reflected";
-const GAP_KEY: &[u8] = b"uses-gap";
+const UNINDEXED_RANGE_KEY: &[u8] = b"uses-gap";
 
 /// The earliest log position at which each asset occurs in a set of outputs.
 #[derive(Debug, Default)]
-pub(super) struct FirstUses(HashMap<AssetType, Sequence>);
+pub(super) struct AssetFirstUses(HashMap<AssetType, Sequence>);
 
-impl FirstUses {
+impl AssetFirstUses {
     pub(super) fn add_effects(&mut self, effects: &BatchEffects) {
         let short_lived = effects.consumed.iter().filter(|consumed| consumed.born_in_batch);
         short_lived.map(|consumed| &consumed.output).chain(&effects.created).for_each(|output| self.add(output));
     }
 
     fn add(&mut self, output: &LiveOutput) {
-        let first = self.0.entry(output.contract.asset()).or_insert(output.place.sequence);
-        *first = output.place.sequence.min(*first);
+        let first_position = self.0.entry(output.contract.asset()).or_insert(output.place.sequence);
+        *first_position = output.place.sequence.min(*first_position);
     }
 
     /// Returns the rows to write, omitting assets for which the store already has the same or an earlier log position.
     pub(super) fn new_rows(&self, kv: &dyn KvStore) -> Result<FirstUseRows, StateFault> {
-        let mut rows = BTreeMap::from_iter(self.0.iter().map(|(asset, first)| (key(asset), *first)));
+        let mut rows = BTreeMap::from_iter(self.0.iter().map(|(asset, first)| (first_use_key(asset), *first)));
         let keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
         let stored = kv.get_many(Table::Meta, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
         for (key, row) in keys.iter().zip(stored) {
@@ -66,7 +66,7 @@ pub(super) struct FirstUseRows(BTreeMap<Vec<u8>, Sequence>);
 
 impl FirstUseRows {
     /// Adds the rows to `changes`, and records that the index is up to date as of `head`.
-    pub(super) fn emit(&self, head: &Head, changes: &mut dyn KvChanges) {
+    pub(super) fn write_to(&self, head: &Head, changes: &mut dyn KvChanges) {
         for (key, first) in &self.0 {
             changes.put(Table::Meta, key, &canonical_bytes(first));
         }
@@ -74,38 +74,39 @@ impl FirstUseRows {
     }
 }
 
-fn key(asset: &AssetType) -> Vec<u8> {
+fn first_use_key(asset: &AssetType) -> Vec<u8> {
     [FIRST_USE_PREFIX, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
 /// Returns whether a key of the `Meta` table belongs to the index that records when each asset was first used.
 pub(super) fn is_index_key(key: &[u8]) -> bool {
-    key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == GAP_KEY
+    key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == UNINDEXED_RANGE_KEY
 }
 
 fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
     T::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("meta/used"))
 }
 
-fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Option<T>, StateFault> {
+fn read_index_row<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Option<T>, StateFault> {
     store.get(Table::Meta, key)?.as_deref().map(decode).transpose()
 }
 
 /// Returns the range of log positions that were pruned before they could be indexed. The first use of an asset in this
 /// range may be missing from the index.
 pub(super) fn unindexed_range(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
-    Ok(read::<(Sequence, Sequence)>(store, GAP_KEY)?.map(|(start, end)| start..end))
+    Ok(read_index_row::<(Sequence, Sequence)>(store, UNINDEXED_RANGE_KEY)?.map(|(start, end)| start..end))
 }
 
 /// Updates the index of when each asset was first used, by scanning the batches that it does not cover yet. `core` must
 /// be the ledger metadata that is stored in `kv`.
-pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
+pub(super) fn update_index(kv: &dyn KvStore, core: &CoreMetadata, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
-    let (indexed_batch, size): (u64, Sequence) = read(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
+    let (indexed_batch, size): (u64, Sequence) =
+        read_index_row(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
     if indexed_batch == head.batch {
         return Ok(());
     }
-    let mut uses = FirstUses::default();
+    let mut uses = AssetFirstUses::default();
     for number in beginning.batch.max(indexed_batch + 1)..=head.batch {
         let row = kv.get(Table::Batches, &number.to_be_bytes())?.ok_or(StateFault::UnreadableRow("batches (void)"))?;
         let update = tables::read_batch(&row)?.update(limits)?;
@@ -115,23 +116,25 @@ pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Res
     if size < beginning.sequence {
         widened_gap =
             Some((unindexed_range(StoreReader::direct(kv))?.map_or(size, |earlier| earlier.start), beginning.sequence));
-        proposals::scan(kv, Table::Live, &[], &mut |key, row| {
+        proposals::visit_rows_with_prefix(kv, Table::Unspent, &[], &mut |key, row| {
             let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
-            uses.add(&codec::read_unspent(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?);
+            uses.add(
+                &codec::decode_unspent_row(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?,
+            );
             Ok(())
         })?;
     }
     let rows = uses.new_rows(kv)?;
     kv.write(WriteOptions::default(), &|changes| {
-        rows.emit(head, changes);
-        widened_gap.iter().for_each(|gap| changes.put(Table::Meta, GAP_KEY, &canonical_bytes(gap)));
+        rows.write_to(head, changes);
+        widened_gap.iter().for_each(|gap| changes.put(Table::Meta, UNINDEXED_RANGE_KEY, &canonical_bytes(gap)));
     })?;
     Ok(kv.sync()?)
 }
 
 impl View<'_> {
-    pub(super) fn first_use(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
-        let recent = self.overlays().filter_map(|overlay| overlay.first_uses.0.get(asset).copied());
-        Ok(recent.chain(read::<Sequence>(self.store, &key(asset))?).min())
+    pub(super) fn first_use_position(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
+        let recent = self.overlays().filter_map(|overlay| overlay.asset_first_uses.0.get(asset).copied());
+        Ok(recent.chain(read_index_row::<Sequence>(self.store, &first_use_key(asset))?).min())
     }
 }

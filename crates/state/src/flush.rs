@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, TransactionId};
 use seams::stages::Stage;
-use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
+use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WriteProgress};
 
 use super::overlay::Overlay;
 use super::retained_references::RetainedReferences;
 use super::{
-    DurableState, FlushSize, FlushedOverlay, FrozenChanges, LedgerState, OverlayMetrics, StateFault, percent,
+    DurableState, FlushThresholds, FlushedOverlay, FrozenChanges, LedgerState, OverlayMetrics, StateFault, percent,
     proposals, prune, tables,
 };
 
@@ -22,75 +22,75 @@ use super::{
 const TARGET_FILL_PERCENT: usize = 50;
 /// The maximum number of pauses that a background flush makes after writing each chunk of rows. Each pause lasts as
 /// long as the chunk took to write, up to [`PAUSE_DURATION_MAX`].
-const PAUSES_MAX: u32 = 8;
+const CONSECUTIVE_PAUSES_MAX: u32 = 8;
 /// The longest single pause of a background flush, so that the flush soon notices a waiting caller.
 const PAUSE_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl LedgerState {
     /// Returns the size of the unflushed changes as a percentage of the threshold that triggers a flush.
-    pub fn fill_percent(&self) -> usize {
-        let entries = self.read().current.entries;
-        self.memory_percent().max(percent(entries, self.flush_size.entries))
+    pub fn overlay_fill_percent(&self) -> usize {
+        let entries = self.read_memory().current_overlay.entry_count;
+        self.overlay_memory_percent().max(percent(entries, self.flush_thresholds.entry_count))
     }
 
     /// Returns the size of the unflushed changes as a percentage of their row or byte limit, whichever percentage is
-    /// higher. Unlike [`Self::fill_percent`], this ignores the number of log entries.
-    pub fn memory_percent(&self) -> usize {
-        let memory = self.read();
-        let FlushSize { rows, bytes, .. } = self.flush_size;
-        percent(memory.current.rows(), rows).max(percent(memory.current.bytes(), bytes))
+    /// higher. Unlike [`Self::overlay_fill_percent`], this ignores the number of log entries.
+    pub fn overlay_memory_percent(&self) -> usize {
+        let memory = self.read_memory();
+        let FlushThresholds { row_count: rows, bytes, .. } = self.flush_thresholds;
+        percent(memory.current_overlay.row_count(), rows).max(percent(memory.current_overlay.size_bytes(), bytes))
     }
 
     /// Returns metrics on the size of the unflushed in-memory changes and on the duration of flushes.
     pub fn overlay_metrics(&self) -> OverlayMetrics {
-        let memory_percent = self.memory_percent();
-        let memory = self.read();
-        let (rows, bytes) = (memory.current.rows(), memory.current.bytes());
-        OverlayMetrics { rows, bytes, memory_percent, flush_times: self.flush_times.distribution() }
+        let memory_percent = self.overlay_memory_percent();
+        let memory = self.read_memory();
+        let (rows, bytes) = (memory.current_overlay.row_count(), memory.current_overlay.size_bytes());
+        OverlayMetrics { row_count: rows, bytes, memory_percent, flush_times: self.flush_times.distribution() }
     }
 
     /// Writes the net in-memory changes and their log position to disk, atomically and durably. Entries can still be
     /// applied and queries served during the flush.
     pub fn flush(&self) -> Result<(), StateFault> {
-        self.flush_locked(self.lock_flushing_urgently(), false, &|| {})
+        self.flush_with_lock_held(self.acquire_flush_lock_urgently(), false, &|| {})
     }
 
     /// Makes the running flush and all later flushes run without pauses. Called at shutdown, which has to wait for a
     /// running flush.
     pub fn stop_pacing(&self) {
-        self.flush_waiters.fetch_add(1, Ordering::Relaxed);
+        self.flush_waiter_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Acquires the flush lock. If a background flush holds the lock, that flush stops pausing so that it finishes
     /// sooner.
-    pub(super) fn lock_flushing_urgently(&self) -> MutexGuard<'_, ()> {
-        self.flush_waiters.fetch_add(1, Ordering::Relaxed);
-        let flushing = self.flushing.lock();
-        self.flush_waiters.fetch_sub(1, Ordering::Relaxed);
-        flushing
+    pub(super) fn acquire_flush_lock_urgently(&self) -> MutexGuard<'_, ()> {
+        self.flush_waiter_count.fetch_add(1, Ordering::Relaxed);
+        let flush_guard = self.flush_lock.lock();
+        self.flush_waiter_count.fetch_sub(1, Ordering::Relaxed);
+        flush_guard
     }
 
     /// Flushes the in-memory changes at a throttled rate, using only the CPU time needed to keep up with new changes.
     /// Use [`Self::flush`] instead if a caller is waiting.
     pub fn flush_paced(&self) -> Result<(), StateFault> {
-        self.flush_locked(self.flushing.lock(), true, &|| {})
+        self.flush_with_lock_held(self.flush_lock.lock(), true, &|| {})
     }
 
     /// Runs a throttled flush for a caller that is waiting for free memory. A flush that is already running first
     /// completes at full speed. `on_room_available` is called as soon as new changes can be accepted, before the old
     /// changes are written.
-    pub fn flush_for_room(&self, on_room_available: &dyn Fn()) -> Result<(), StateFault> {
-        self.flush_locked(self.lock_flushing_urgently(), true, on_room_available)
+    pub fn flush_to_free_memory(&self, on_room_available: &dyn Fn()) -> Result<(), StateFault> {
+        self.flush_with_lock_held(self.acquire_flush_lock_urgently(), true, on_room_available)
     }
 
-    pub(super) fn flush_locked(
+    pub(super) fn flush_with_lock_held(
         &self,
         _flushing: MutexGuard<'_, ()>,
         paced: bool,
         on_room_available: &dyn Fn(),
     ) -> Result<(), StateFault> {
         let _activity = Stage::Flush.activity("flushing");
-        let flush = || Stage::Flush.measure(|| self.flush_oldest(paced, on_room_available));
+        let flush = || Stage::Flush.measure(|| self.flush_oldest_overlay(paced, on_room_available));
         if flush()? {
             flush()?;
         }
@@ -99,11 +99,13 @@ impl LedgerState {
 
     /// Writes the oldest unflushed changes to disk. If changes were frozen for a state export, writes only those,
     /// creates the export and returns `true`. Otherwise writes the current changes and returns `false`.
-    fn flush_oldest(&self, paced: bool, on_room_available: &dyn Fn()) -> Result<bool, StateFault> {
-        if let Some(fault) = self.read().flushed.as_ref().and_then(|flushed| flushed.read_fault.clone()) {
+    fn flush_oldest_overlay(&self, paced: bool, on_room_available: &dyn Fn()) -> Result<bool, StateFault> {
+        if let Some(fault) =
+            self.read_memory().flushed_overlay.as_ref().and_then(|flushed_overlay| flushed_overlay.read_fault.clone())
+        {
             return Err(fault.into());
         }
-        if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.is_stored) {
+        if self.read_memory().flushed_overlay.as_ref().is_some_and(|flushed_overlay| !flushed_overlay.is_stored) {
             // The previous flush failed, so its changes exist only in memory and must not be replaced. `sync` returns
             // the error that caused the failure.
             return Ok(self.kv.sync().map(|()| false)?);
@@ -111,18 +113,19 @@ impl LedgerState {
         let started_at = Instant::now();
         // Find the rows to delete first, while a failed read can still be retried. Once the in-memory changes are taken
         // below, they must be written.
-        let retention = self.read().core_of_next_flush().attestation_retention();
+        let retention = self.read_memory().metadata_for_next_flush().attestation_retention();
         let deletions = prune::Deletions::find(&*self.kv, retention)?;
-        let retained_references = RetainedReferences::find(self)?;
+        let retained_references = RetainedReferences::extract(self)?;
         let (overlay, core, previous, is_frozen, stored_ids) = {
-            let mut memory = self.write();
-            let is_frozen = memory.frozen.is_some();
-            let FrozenChanges { changes, core } = memory.frozen.take().unwrap_or_else(|| memory.freeze_current());
+            let mut memory = self.write_memory();
+            let is_frozen = memory.frozen_changes.is_some();
+            let FrozenChanges { changes, core_metadata: core } =
+                memory.frozen_changes.take().unwrap_or_else(|| memory.freeze_current_overlay());
             let overlay = Arc::new(changes);
-            let flushed = FlushedOverlay { changes: Arc::clone(&overlay), is_stored: false, read_fault: None };
-            let previous = memory.flushed.replace(flushed);
-            memory.generation = Arc::default();
-            (overlay, core, previous, is_frozen, Arc::clone(&memory.stored_ids))
+            let flushed_overlay = FlushedOverlay { changes: Arc::clone(&overlay), is_stored: false, read_fault: None };
+            let previous = memory.flushed_overlay.replace(flushed_overlay);
+            memory.overlay_version = Arc::default();
+            (overlay, core, previous, is_frozen, Arc::clone(&memory.stored_id_filter))
         };
         if !is_frozen {
             on_room_available();
@@ -131,68 +134,84 @@ impl LedgerState {
             previous.as_ref().is_none_or(|previous| previous.is_stored),
             "an overlay leaves memory only once it is stored"
         );
-        let batches = self.durable.lock().head.batch + 1..core.commitments.head().batch + 1;
+        let batches = self.durable_state.lock().head.batch + 1..core.commitments.head().batch + 1;
         assert!(
             overlay.batches.keys().copied().eq(batches),
             "a flush writes exactly the batches between the durable head and its own"
         );
         // If this flush writes older changes that were set aside for a state export, postpone the references extracted
         // from pruned batches. They were computed from a newer state than the export's.
-        let retained_references = if is_frozen { retained_references.postponed() } else { retained_references };
+        let retained_references =
+            if is_frozen { retained_references.defer_to_next_flush() } else { retained_references };
         // Drop the previously flushed changes outside the lock, because freeing them is slow.
         drop(previous);
         let indexes = proposals::ProposalChanges::from_overlay(&*self.kv, &overlay, &self.limits)
-            .and_then(|proposals| Ok((proposals, overlay.first_uses.new_rows(&*self.kv)?)));
+            .and_then(|proposals| Ok((proposals, overlay.asset_first_uses.new_rows(&*self.kv)?)));
         let (proposals, first_uses) = indexes.inspect_err(|fault| {
-            if let (StateFault::Storage(fault), Some(flushed)) = (fault, &mut self.write().flushed) {
-                flushed.read_fault = Some(fault.clone());
+            if let (StateFault::Storage(fault), Some(flushed_overlay)) =
+                (fault, &mut self.write_memory().flushed_overlay)
+            {
+                flushed_overlay.read_fault = Some(fault.clone());
             }
         })?;
-        if is_injected(InjectedBug::FlushInTwoSteps) {
-            self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
+        if is_injected(InjectedBug::NonAtomicFlush) {
+            self.kv.write(WriteOptions::default(), &|changes| {
+                tables::emit_overlay_rows(&Overlay::default(), &core, changes)
+            })?;
         }
-        let new_ids =
-            stored_ids.add(overlay.transactions.keys().map(TransactionId::as_bytes).chain(retained_references.ids()));
+        let new_ids = stored_ids
+            .add(overlay.transaction_locations.keys().map(TransactionId::as_bytes).chain(retained_references.ids()));
         let references_start = core.references_retained_from();
         let emit = |changes: &mut dyn KvChanges| {
-            deletions.emit(core.history.beginning(), changes);
-            proposals.emit(core.commitments.head().batch, changes);
-            first_uses.emit(core.commitments.head(), changes);
-            tables::emit(&overlay, &core, changes);
-            retained_references.emit(references_start, changes);
+            deletions.write_to(core.history.beginning(), changes);
+            proposals.write_to(core.commitments.head().batch, changes);
+            first_uses.write_to(core.commitments.head(), changes);
+            tables::emit_overlay_rows(&overlay, &core, changes);
+            retained_references.write_to(references_start, changes);
         };
-        let estimated_bytes =
-            deletions.bytes() + proposals.bytes() + retained_references.bytes() + overlay.estimated_write_bytes();
-        let pause = |part: WrittenPart| {
+        let estimated_bytes = deletions.size_bytes()
+            + proposals.size_bytes()
+            + retained_references.size_bytes()
+            + overlay.estimated_write_bytes();
+        let pause = |part: WriteProgress| {
             if paced && !is_frozen {
-                self.pause(&part, percent(part.written_bytes, estimated_bytes).min(100));
+                self.throttle_flush(&part, percent(part.written_bytes, estimated_bytes).min(100));
             }
         };
-        self.kv.write(WriteOptions { estimated_bytes, pause: &pause }, &emit)?;
-        let syncing = Stage::Flush.activity("writing table files");
+        self.kv.write(WriteOptions { estimated_bytes, pause_between_chunks: &pause }, &emit)?;
+        let sync_activity = Stage::Flush.activity("writing table files");
         self.kv.sync()?;
         stored_ids.save(&*self.kv, new_ids);
-        drop(syncing);
+        drop(sync_activity);
         {
-            let mut memory = self.write();
-            let flushed = memory.flushed.as_mut().filter(|flushed| Arc::ptr_eq(&flushed.changes, &overlay));
-            flushed.expect("no other flush or restore runs during a flush").is_stored = true;
+            let mut memory = self.write_memory();
+            let flushed_overlay = memory
+                .flushed_overlay
+                .as_mut()
+                .filter(|flushed_overlay| Arc::ptr_eq(&flushed_overlay.changes, &overlay));
+            flushed_overlay.expect("no other flush or restore runs during a flush").is_stored = true;
         }
-        *self.durable.lock() = DurableState::from_core(&core);
+        *self.durable_state.lock() = DurableState::from_core(&core);
         self.flush_times.record(started_at.elapsed());
         prune::expire_before(
             &*self.kv,
             retained_references.first_retained_batch(references_start),
-            core.evidence_boundary(),
+            core.evidence_pruning_boundary(),
             references_start.sequence,
         )?;
         if is_frozen {
             self.retain_export(self.open_export(DetachedContent::Current)?);
         } else if paced {
             let _activity = Stage::Compaction.activity("rebuilding the history filter");
-            let is_awaited = || self.flush_waiters.load(Ordering::Relaxed) > 0 || self.memory_percent() >= 100;
+            let is_awaited =
+                || self.flush_waiter_count.load(Ordering::Relaxed) > 0 || self.overlay_memory_percent() >= 100;
             Stage::Compaction.measure(|| {
-                stored_ids.build_due_shards(&*self.kv, overlay.transactions.len(), self.filter_bytes_max, is_awaited)
+                stored_ids.build_missing_or_full_shards(
+                    &*self.kv,
+                    overlay.transaction_locations.len(),
+                    self.filter_bytes_max,
+                    is_awaited,
+                )
             })?;
         }
         Ok(is_frozen)
@@ -200,13 +219,13 @@ impl LedgerState {
 
     /// Sleeps while the flush is progressing faster than new changes accumulate, unless a caller is waiting for the
     /// flush.
-    pub(super) fn pause(&self, part: &WrittenPart, written_percent: usize) {
-        for _ in 0..PAUSES_MAX {
-            let is_ahead = written_percent > percent(self.memory_percent(), TARGET_FILL_PERCENT);
-            if !is_ahead || self.flush_waiters.load(Ordering::Relaxed) > 0 {
+    pub(super) fn throttle_flush(&self, part: &WriteProgress, written_percent: usize) {
+        for _ in 0..CONSECUTIVE_PAUSES_MAX {
+            let is_ahead = written_percent > percent(self.overlay_memory_percent(), TARGET_FILL_PERCENT);
+            if !is_ahead || self.flush_waiter_count.load(Ordering::Relaxed) > 0 {
                 break;
             }
-            std::thread::sleep(part.duration.min(PAUSE_DURATION_MAX));
+            std::thread::sleep(part.chunk_duration.min(PAUSE_DURATION_MAX));
         }
     }
 
@@ -218,10 +237,10 @@ impl LedgerState {
     /// Takes a snapshot like [`Self::snapshot`], and also returns the snapshot's ledger head.
     pub fn snapshot_with_head(&self) -> Result<(Arc<dyn SnapshotSource>, Head), StateFault> {
         self.flush()?;
-        let flush_guard = self.lock_flushing_urgently();
+        let flush_guard = self.acquire_flush_lock_urgently();
         let (label, head) = {
-            let durable = self.durable.lock();
-            (durable.position.clone().unwrap_or_default(), durable.head)
+            let durable_state = self.durable_state.lock();
+            (durable_state.position.clone().unwrap_or_default(), durable_state.head)
         };
         // Release the flush lock as soon as the checkpoint exists. Hashing its files is slow, and a blocked flush would
         // stall the log.

@@ -24,10 +24,10 @@ use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use storage::Table;
 
 use super::query::{ReadKey, read_all};
-use super::{CoreRow, CoverageSettings, LedgerState, StateFault};
+use super::{CoreMetadata, CoverageSettings, LedgerState, StateFault};
 
 /// The maximum number of signed changes in one response.
-pub const PAGE_CHANGES_MAX: usize = 64;
+pub const CHANGES_PER_PAGE_MAX: usize = 64;
 
 /// The settings that the governors signed most recently, and the number of signed changes so far.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
@@ -40,31 +40,31 @@ pub(super) struct Governance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChangeSource {
     /// The change comes from this cluster's Raft log.
-    Log,
+    RaftLog,
     /// The change comes from a replayed batch record, which may have been written before the cluster was restored.
-    Record,
+    ReplayedBatch,
 }
 
 /// A validated configuration change, with the settings that result from it.
 #[derive(Debug)]
 pub(super) struct AcceptedChange {
     /// The configuration after the change.
-    pub(super) next: Configuration,
+    pub(super) new_configuration: Configuration,
     /// The reference retention period after the change.
-    keep_references_ms: Option<u64>,
+    reference_retention_ms: Option<u64>,
     is_private: bool,
-    prunes_unattested: bool,
-    coverage: CoverageSettings,
-    signed: Option<SignedChange>,
+    may_prune_unattested_batches: bool,
+    coverage_settings: CoverageSettings,
+    signed_change: Option<SignedChange>,
 }
 
 pub(super) fn signed_change_key(number: u64) -> Vec<u8> {
     [b"change".as_slice(), &number.to_be_bytes()].concat()
 }
 
-impl CoreRow {
-    fn keep_references_ms(&self) -> Option<u64> {
-        self.references.as_ref().and_then(ReferenceMemory::keep_ms)
+impl CoreMetadata {
+    fn reference_retention_ms(&self) -> Option<u64> {
+        self.reference_retention.as_ref().and_then(ReferenceMemory::keep_ms)
     }
 
     fn incarnation(&self) -> [u8; 16] {
@@ -72,7 +72,7 @@ impl CoreRow {
     }
 
     /// Returns whether the ledger was restored from a backup and its governors have not yet approved the restore.
-    pub(super) fn awaits_governors(&self) -> bool {
+    pub(super) fn awaits_restore_approval(&self) -> bool {
         self.governance.as_ref().is_some_and(|governance| governance.settings.incarnation != self.incarnation())
             && !is_injected(InjectedBug::RestoreUnapproved)
     }
@@ -83,22 +83,22 @@ impl CoreRow {
         let (head, incarnation) = (*self.commitments.head(), self.incarnation());
         let Some(Governance { settings, change_count }) = self.governance.clone() else {
             let mut settings =
-                GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
+                GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.reference_retention_ms());
             settings.is_private = self.is_private;
-            settings.prunes_unattested = self.prunes_unattested;
-            settings.waits_for_archive = self.coverage_settings.waits_for_archive;
+            settings.prunes_unattested = self.may_prune_unattested_batches;
+            settings.waits_for_archive = self.coverage_settings.pruning_waits_for_archive;
             settings.acknowledged_gaps = self.coverage_settings.acknowledged_gaps.clone();
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
         let mut status = GovernanceStatus::new(head, settings, incarnation, change_count);
-        status.restored = self.restored.filter(|_| status.awaits_governors());
+        status.restored = self.last_restore.filter(|_| status.awaits_governors());
         status
     }
 
-    fn check_signed(&self, signed: &SignedChange, source: ChangeSource) -> Result<(), ChangeFault> {
+    fn check_signed_change(&self, signed: &SignedChange, source: ChangeSource) -> Result<(), ChangeFault> {
         let GovernedChange { before, after, .. } = &signed.change;
         let mut status = self.governance_status(before.voters.keys().copied());
-        if source == ChangeSource::Record {
+        if source == ChangeSource::ReplayedBatch {
             (status.incarnation, status.restored) = (after.incarnation, None);
             if self.governance.is_none() {
                 status.settings.incarnation = after.incarnation;
@@ -130,28 +130,28 @@ impl CoreRow {
     pub(super) fn accept_change(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
         let decoded = DecodedChange::decode(self.configuration.protocol, change);
         let governance = self.governance.as_ref().filter(|_| !is_injected(InjectedBug::UnsignedChangeApplied));
-        let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
-        let (mut is_private, mut prunes_unattested) = (self.is_private, self.prunes_unattested);
+        let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.reference_retention_ms());
+        let (mut is_private, mut prunes_unattested) = (self.is_private, self.may_prune_unattested_batches);
         let mut coverage = self.coverage_settings.clone();
         match (&decoded, governance, change) {
-            (DecodedChange::Signed(signed), ..) => {
-                self.check_signed(signed, source).ok()?;
+            (DecodedChange::GovernorSigned(signed), ..) => {
+                self.check_signed_change(signed, source).ok()?;
                 let after = signed.change.after.clone();
                 (next.validators.required, next.validators.keys) = (after.validators.required, after.validators.keys);
                 (next.provers.required, next.provers.keys) = (after.provers.required, after.provers.keys);
                 (next.keep_history_ms, keep_references_ms) = (after.keep_history_ms, after.keep_references_ms);
                 (next.protocol, is_private) = (after.protocol, after.is_private);
                 prunes_unattested = after.prunes_unattested;
-                (coverage.waits_for_archive, coverage.acknowledged_gaps) =
+                (coverage.pruning_waits_for_archive, coverage.acknowledged_gaps) =
                     (after.waits_for_archive, after.acknowledged_gaps);
             }
             // On a governed ledger, the only unsigned change allowed is the key registration of a voter that the
             // governors have approved.
-            (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
+            (DecodedChange::Ordinary(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
                 // Refuse the change while a restore awaits approval. The governors sign the restored head, so the head
                 // must not advance until they have approved it.
-                let is_early = source == ChangeSource::Log && self.awaits_governors();
-                if is_early
+                let awaits_approval = source == ChangeSource::RaftLog && self.awaits_restore_approval();
+                if awaits_approval
                     || governance.settings.voters.get(node) != Some(key)
                     || next.nodes.insert(*node, *key).is_some()
                 {
@@ -159,7 +159,7 @@ impl CoreRow {
                 }
             }
             (_, Some(_), _) => return None,
-            (_, None, _) => match (decoded.clone().setting(), &self.references) {
+            (_, None, _) => match (decoded.clone().into_setting(), &self.reference_retention) {
                 (Some(Setting::KeepReferences(keep_ms)), Some(references)) => {
                     keep_references_ms = references.keeping(keep_ms)?.keep_ms();
                 }
@@ -167,8 +167,8 @@ impl CoreRow {
                 (Some(Setting::PruneUnattested(is_allowed)), _) if is_allowed != prunes_unattested => {
                     prunes_unattested = is_allowed
                 }
-                (Some(Setting::PruneUnarchived(is_allowed)), _) if is_allowed == coverage.waits_for_archive => {
-                    coverage.waits_for_archive = !is_allowed;
+                (Some(Setting::PruneUnarchived(is_allowed)), _) if is_allowed == coverage.pruning_waits_for_archive => {
+                    coverage.pruning_waits_for_archive = !is_allowed;
                 }
                 (Some(Setting::AcknowledgeGap { first_batch, last_batch }), _)
                     if coverage.acknowledged_gaps.first_missing(first_batch) <= last_batch =>
@@ -184,35 +184,43 @@ impl CoreRow {
         }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
         Some(AcceptedChange {
-            next,
-            keep_references_ms,
+            new_configuration: next,
+            reference_retention_ms: keep_references_ms,
             is_private,
-            prunes_unattested,
-            coverage,
-            signed: decoded.signed(),
+            may_prune_unattested_batches: prunes_unattested,
+            coverage_settings: coverage,
+            signed_change: decoded.into_signed_change(),
         })
     }
 
     /// Applies an accepted change. If governors signed it, returns its number and the signed change, for storage.
     pub(super) fn activate_change(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
-        let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, coverage, signed } = accepted;
-        self.proofs.clear_alarms_of_removed_provers(&next);
-        if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
-            self.references = Some(references);
+        let AcceptedChange {
+            new_configuration: next,
+            reference_retention_ms: keep_references_ms,
+            is_private,
+            may_prune_unattested_batches: prunes_unattested,
+            coverage_settings: coverage,
+            signed_change: signed,
+        } = accepted;
+        self.attestation_state.clear_alarms_of_removed_provers(&next);
+        if let Some(references) = self.reference_retention.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
+            self.reference_retention = Some(references);
         }
         if next.protocol >= Protocol::REFERENCES {
             let batch = self.commitments.head().batch + 1;
-            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
+            self.reference_retention.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
         }
-        (self.configuration, self.is_private, self.prunes_unattested) = (next, is_private, prunes_unattested);
+        (self.configuration, self.is_private, self.may_prune_unattested_batches) =
+            (next, is_private, prunes_unattested);
         self.coverage_settings = coverage;
         self.activate_evidence_retention();
-        self.activate_coverage();
-        self.release_evidence();
+        self.start_tracking_coverage();
+        self.advance_evidence_boundary();
         let signed = signed?;
         let change_count = self.governance.as_ref().map_or(0, |governance| governance.change_count) + 1;
         assert_eq!(
-            self.keep_references_ms(),
+            self.reference_retention_ms(),
             signed.change.after.keep_references_ms,
             "signed settings take effect whole"
         );
@@ -225,35 +233,36 @@ impl LedgerState {
     /// Returns the active settings and the governance state. `voters` lists the Raft voters, and is used only on a
     /// ledger without governors.
     #[must_use]
-    pub fn governance(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
-        self.read().core.governance_status(voters)
+    pub fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
+        self.read_memory().core_metadata.governance_status(voters)
     }
 
     /// The settings that the governors have signed last; `None` on a ledger without governors.
     pub fn governed_settings(&self) -> Option<GovernedSettings> {
-        self.read().core.governance.as_ref().map(|governance| governance.settings.clone())
+        self.read_memory().core_metadata.governance.as_ref().map(|governance| governance.settings.clone())
     }
 
     /// Whether the ledger is private, so that each party can read only its own data.
     pub fn is_private(&self) -> bool {
-        self.read().core.is_private
+        self.read_memory().core_metadata.is_private
     }
 
     /// Returns whether the ledger is waiting for its governors to approve a restore. No transaction is applied until
     /// they do.
-    pub fn awaits_governors(&self) -> bool {
-        self.read().core.awaits_governors()
+    pub fn awaits_restore_approval(&self) -> bool {
+        self.read_memory().core_metadata.awaits_restore_approval()
     }
 
     /// Checks that a signed change would take effect now.
     pub fn check_change(&self, signed: &SignedChange) -> Result<(), ChangeFault> {
-        self.read().core.check_signed(signed, ChangeSource::Log)
+        self.read_memory().core_metadata.check_signed_change(signed, ChangeSource::RaftLog)
     }
 
     /// Returns up to `count` signed changes in order, starting at number `first`. Changes are numbered from 1.
     pub fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, StateFault> {
         self.query(|view| {
-            let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.change_count);
+            let last_change_number =
+                view.memory.core_metadata.governance.as_ref().map_or(0, |governance| governance.change_count);
             let read = |number| match view.overlays().find_map(|overlay| overlay.signed_changes.get(&number)) {
                 Some(signed) => Ok(signed.clone()),
                 None => view.store.load(ReadKey::Derived("signed change", signed_change_key(number)), move |kv| {
@@ -262,7 +271,7 @@ impl LedgerState {
                         .ok_or(StateFault::UnreadableRow("meta/change"))
                 }),
             };
-            read_all((first.max(1)..=last).take(count).map(read))
+            read_all((first.max(1)..=last_change_number).take(count).map(read))
         })
     }
 }

@@ -27,7 +27,7 @@ pub struct HoldingsPage {
     pub head: Head,
     /// An opaque cursor for the next page, or `None` on the last page. The cursor stays valid even if outputs are
     /// created or consumed between requests.
-    pub next: Option<HoldingsCursor>,
+    pub next_cursor: Option<HoldingsCursor>,
 }
 
 /// A position in a holder's list of outputs: the last output of a page.
@@ -64,7 +64,7 @@ impl LedgerState {
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
-    pub fn evidence(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+    pub fn batch_for_provers(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         self.query(|view| view.check_evidence_retained(number).and_then(|()| view.unpruned_batch(number)))
     }
 
@@ -84,17 +84,17 @@ impl LedgerState {
 
     /// Returns the first retained batch. Earlier batches were pruned.
     pub fn earliest_batch(&self) -> u64 {
-        self.read().core.history.beginning().batch
+        self.read_memory().core_metadata.history.beginning().batch
     }
 
     /// Returns the log time by which all pruned transactions had expired, or zero if nothing was pruned.
-    pub fn pruned_until(&self) -> LogTime {
-        self.read().core.history.beginning().expired_by
+    pub fn pruned_until_time(&self) -> LogTime {
+        self.read_memory().core_metadata.history.beginning().expired_by
     }
 
     /// The batch of a sequenced transaction, and its position among that batch's records.
     pub fn transaction(&self, id: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
-        let found = self.locate(id)?;
+        let found = self.locate_transaction(id)?;
         // Confirm that `id` is a transaction id, because the `Transactions` table also indexes the ids of terms.
         Ok(found
             .filter(|(batch, position)| batch.records.get(*position).is_some_and(|record| record.transaction == *id)))
@@ -103,37 +103,37 @@ impl LedgerState {
     /// Returns the terms with this id and the transaction that settled them, if that transaction is in the retained
     /// history.
     pub fn settlement(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
-        let Some((batch, position)) = self.locate(&codec::settlement_key(terms))? else { return Ok(None) };
-        let received = self.decode_transaction(&batch, position)?;
-        let settled_by = received.id();
+        let Some((batch, position)) = self.locate_transaction(&codec::settlement_key(terms))? else { return Ok(None) };
+        let decoded_transaction = self.decode_transaction(&batch, position)?;
+        let settled_by = decoded_transaction.id();
         // Check that the id belongs to settlement terms. The `Transactions` table also indexes transactions and their
         // notes (references and asset descriptions) by id.
-        let is_note = received.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
+        let is_note = decoded_transaction.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
         if settled_by == codec::settlement_key(terms) || is_note {
             return Ok(None);
         }
-        let revealed = match received.into_transaction().body.intent {
+        let transaction_terms = match decoded_transaction.into_transaction().body.intent {
             Intent::Movements(movements) => movements.terms.into_iter().map(|entry| entry.terms).collect(),
             Intent::Command(Command::Settle { terms }) => vec![terms],
             Intent::Command(Command::Transfer { .. }) => Vec::new(),
         };
-        let found = revealed.into_iter().find(|revealed| revealed.id() == *terms);
+        let found = transaction_terms.into_iter().find(|transaction_terms| transaction_terms.id() == *terms);
         Ok(Some((found.ok_or(StateFault::UnreadableRow("transactions (terms)"))?, settled_by)))
     }
 
     fn decode_transaction(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
         let bytes = batch.transaction_bytes(position, &self.limits);
-        let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
-        received.ok_or(StateFault::UnreadableRow("batches (transaction)"))
+        let decoded_transaction = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
+        decoded_transaction.ok_or(StateFault::UnreadableRow("batches (transaction)"))
     }
 
-    fn locate(&self, index_key: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
+    fn locate_transaction(&self, index_key: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         self.query(|view| {
-            let Some((sequence, number)) = view.transaction(index_key)? else { return Ok(None) };
+            let Some((sequence, number)) = view.transaction_location(index_key)? else { return Ok(None) };
             let batch = view.batch(number)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-            let first = batch.records.first().map(|record| record.sequence.get()).unwrap_or_default();
-            let position =
-                usize::try_from(sequence.get() - first).map_err(|_reason| StateFault::UnreadableRow("transactions"))?;
+            let first_position = batch.records.first().map(|record| record.sequence.get()).unwrap_or_default();
+            let position = usize::try_from(sequence.get() - first_position)
+                .map_err(|_reason| StateFault::UnreadableRow("transactions"))?;
             Ok(Some((batch, position)))
         })
     }
@@ -151,19 +151,22 @@ impl LedgerState {
 
     /// The changes that a batch made to the unspent set.
     pub fn batch_update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
-        self.batch(number)?.map(|batch| self.update_from_record(&batch)).transpose()
+        self.batch(number)?.map(|batch| self.batch_update_from_record(&batch)).transpose()
     }
 
     /// Returns the changes to the unspent set made by a batch whose record is already loaded.
-    pub fn update_from_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
+    pub fn batch_update_from_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
         // Look up the terms of each refunded allocation in the transaction that created it, because a refund
         // transaction does not contain the terms.
-        let unnamed = update.consumed.iter().map(|(output, _)| *output);
-        let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
-        let named =
-            find_allocation_terms(unnamed, |position| self.query(|view| view.batch_at(position)), &self.limits)?;
-        update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
+        let outputs_without_terms = update.consumed.iter().map(|(output, _)| *output);
+        let outputs_without_terms = outputs_without_terms.filter(|output| !update.revealed.contains_key(&output.id));
+        let outputs_with_terms = find_allocation_terms(
+            outputs_without_terms,
+            |position| self.query(|view| view.batch_at(position)),
+            &self.limits,
+        )?;
+        update.revealed.extend(outputs_with_terms.into_iter().map(|(output, terms)| (output.id, terms.parties())));
         // On a private ledger, also look up the parties of allocations whose batch was pruned, so that those parties
         // see the refund. Other ledgers skip this, because their readers can request all refunds with unknown parties.
         if self.is_private() {
@@ -215,10 +218,11 @@ impl LedgerState {
             let more = keys.len() > limit;
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);
-            let output =
-                |key: &OwnerKey| view.unspent_output(&key.output())?.ok_or(StateFault::UnreadableRow("owners (void)"));
+            let output = |key: &OwnerKey| {
+                view.unspent_output(&key.output_id())?.ok_or(StateFault::UnreadableRow("owners (void)"))
+            };
             let outputs = read_all(keys.iter().map(output))?;
-            Ok(HoldingsPage { outputs, head: *view.memory.core.commitments.head(), next })
+            Ok(HoldingsPage { outputs, head: *view.memory.core_metadata.commitments.head(), next_cursor: next })
         })
     }
 
@@ -231,8 +235,8 @@ impl LedgerState {
             return Ok(None);
         }
         let inclusion = self.query(|view| {
-            let log = view.memory.core.commitments.log();
-            log.inclusion_proof(view, record.sequence.get(), head.head.size.get()).map_err(log_fault)
+            let log = view.memory.core_metadata.commitments.log();
+            log.inclusion_proof(view, record.sequence.get(), head.head.size.get()).map_err(convert_merkle_log_fault)
         })?;
         Ok(Some(Receipt { record: record.clone(), inclusion, head: head.clone() }))
     }
@@ -241,33 +245,35 @@ impl LedgerState {
     ///
     /// # Errors
     /// The store fails, the log does not have these sizes, or the older one was pruned.
-    pub fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, StateFault> {
+    pub fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistencyProof, StateFault> {
         self.query(|view| {
-            if (Sequence::new(1)..view.memory.core.evidence_boundary().sequence).contains(&old) {
+            if (Sequence::new(1)..view.memory.core_metadata.evidence_pruning_boundary().sequence).contains(&old) {
                 return Err(StateFault::Pruned { earliest_batch: view.history_start().batch });
             }
-            let log = view.memory.core.commitments.log();
-            Ok(LogConsistency {
-                proof: log.consistency_proof(view, old.get(), new.get()).map_err(log_fault)?,
-                old_root: log.root_at(view, old.get()).map_err(log_fault)?,
-                new_root: log.root_at(view, new.get()).map_err(log_fault)?,
+            let log = view.memory.core_metadata.commitments.log();
+            Ok(LogConsistencyProof {
+                proof: log.consistency_proof(view, old.get(), new.get()).map_err(convert_merkle_log_fault)?,
+                old_root: log.root_at(view, old.get()).map_err(convert_merkle_log_fault)?,
+                new_root: log.root_at(view, new.get()).map_err(convert_merkle_log_fault)?,
             })
         })
     }
 
     /// Returns the root hash of each requested subtree of the Merkle log, or `None` if the subtree is pruned or
     /// incomplete. Only the lowest level of Merkle tiles is ever pruned.
-    pub fn subtrees(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
+    pub fn subtree_roots(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
         self.query(|view| {
-            let log = view.memory.core.commitments.log();
-            let (mut reader, first_tile) =
-                (log.reader(view), view.memory.core.evidence_boundary().sequence.get() >> TILE_HEIGHT);
+            let log = view.memory.core_metadata.commitments.log();
+            let (mut reader, first_tile) = (
+                log.reader(view),
+                view.memory.core_metadata.evidence_pruning_boundary().sequence.get() >> TILE_HEIGHT,
+            );
             let root = |subtree: &Subtree| {
                 let is_retained = subtree.leaves().is_some_and(|leaves| {
                     leaves.end <= log.size()
                         && (subtree.height >= TILE_HEIGHT || leaves.start >> TILE_HEIGHT >= first_tile)
                 });
-                is_retained.then(|| reader.subtree_root(*subtree).map_err(log_fault)).transpose()
+                is_retained.then(|| reader.subtree_root(*subtree).map_err(convert_merkle_log_fault)).transpose()
             };
             read_all(subtrees.iter().map(root))
         })
@@ -276,7 +282,7 @@ impl LedgerState {
 
 /// Proof that one log extends another.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogConsistency {
+pub struct LogConsistencyProof {
     /// Hashes as in RFC 6962, section 2.1.2.
     pub proof: Vec<ledger::Hash>,
     /// Root of the smaller log.
@@ -285,7 +291,7 @@ pub struct LogConsistency {
     pub new_root: ledger::Hash,
 }
 
-fn log_fault(fault: LogFault<StateFault>) -> StateFault {
+fn convert_merkle_log_fault(fault: LogFault<StateFault>) -> StateFault {
     match fault {
         LogFault::Source(fault) => fault,
         LogFault::TileMissing(_) | LogFault::TileCorrupt(_) => StateFault::UnreadableRow("tiles"),

@@ -19,34 +19,34 @@ use super::{LedgerState, StateFault, StatePart, codec, parts, policies, tables};
 #[derive(Debug)]
 pub struct StateImport {
     tables: Box<dyn DetachedTables>,
-    evidence: Mutex<ImportedEvidence>,
+    evidence_bounds: Mutex<ImportedEvidenceBounds>,
 }
 
 /// The highest row keys among the old batches imported for provers ([`StatePart::Proofs`]). The governors do not sign
 /// these rows, so the import uses the keys to check that every row is older than the retained history.
 #[derive(Debug, Default)]
-struct ImportedEvidence {
-    last_keys: BTreeMap<Table, Vec<u8>>,
+struct ImportedEvidenceBounds {
+    highest_key_by_table: BTreeMap<Table, Vec<u8>>,
     /// The highest batch number among the imported ledger heads. It is tracked separately because heads are sorted by
     /// log size, so the highest key need not have the highest batch number.
-    last_head_batch: u64,
+    highest_batch_number: u64,
 }
 
-impl ImportedEvidence {
+impl ImportedEvidenceBounds {
     fn add(&mut self, table: Table, key: &[u8]) {
-        let last = self.last_keys.entry(table).or_default();
-        if key > last.as_slice() {
-            *last = key.to_vec();
+        let highest_key = self.highest_key_by_table.entry(table).or_default();
+        if key > highest_key.as_slice() {
+            *highest_key = key.to_vec();
         }
         if table == Table::Heads {
             let batch = codec::read_head_key(key).map_or(u64::MAX, |(_, batch)| batch);
-            self.last_head_batch = self.last_head_batch.max(batch);
+            self.highest_batch_number = self.highest_batch_number.max(batch);
         }
     }
 
-    fn is_before(&self, history: FirstRetainedBatch) -> bool {
-        self.last_head_batch < history.batch
-            && self.last_keys.iter().all(|(table, last)| *last < parts::first_key(history, *table))
+    fn predates_history(&self, history: FirstRetainedBatch) -> bool {
+        self.highest_batch_number < history.batch
+            && self.highest_key_by_table.iter().all(|(table, last)| *last < parts::first_retained_key(history, *table))
     }
 }
 
@@ -55,12 +55,12 @@ impl StateImport {
     ///
     /// # Errors
     /// The bytes are not a chunk of `part`, or the store fails.
-    pub fn add(&self, part: StatePart, chunk: &[u8]) -> Result<(), StateFault> {
+    pub fn add_chunk(&self, part: StatePart, chunk: &[u8]) -> Result<(), StateFault> {
         let wrong_part = || StateFault::ImportRefused("a chunk does not belong to its part");
         let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| wrong_part())?;
         let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(wrong_part)?;
-        if part.holds_evidence_in(table) {
-            let mut evidence = self.evidence.lock();
+        if part.has_prover_evidence_in(table) {
+            let mut evidence = self.evidence_bounds.lock();
             rows.iter().for_each(|(key, _)| evidence.add(table, key));
         } else if rows.iter().any(|(key, _)| StatePart::for_row(table, key) != Some(part)) {
             return Err(wrong_part());
@@ -69,7 +69,7 @@ impl StateImport {
     }
 
     fn read_meta_field<T: BorshDeserialize>(&self, key: &[u8]) -> Result<T, StateFault> {
-        let field = parts::get(&*self.tables, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
+        let field = parts::get_row(&*self.tables, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
         field.ok_or(StateFault::ImportRefused("a part is incomplete"))
     }
 }
@@ -91,7 +91,10 @@ impl SnapshotSink for StateImport {
 impl LedgerState {
     /// Starts to import another node's state export. The current state stays in use.
     pub fn begin_import(&self) -> Result<StateImport, StateFault> {
-        Ok(StateImport { tables: self.kv.detach(DetachedContent::Empty)?, evidence: Mutex::default() })
+        Ok(StateImport {
+            tables: self.kv.create_detached_tables(DetachedContent::Empty)?,
+            evidence_bounds: Mutex::default(),
+        })
     }
 
     /// Validates the imported rows and prepares them for [`Self::finish_restore`], which rebuilds omitted indexes as
@@ -100,14 +103,15 @@ impl LedgerState {
     /// # Errors
     /// This node cannot continue from the imported state, or the store fails.
     pub fn complete_import(&self, import: &StateImport) -> Result<Bytes, StateFault> {
-        let mut core = tables::read_core_from(&|key| parts::get(&*import.tables, Table::Meta, key), &self.identity)?;
-        core.check_protocol(self.protocol_newest)?;
+        let mut core =
+            tables::read_core_metadata_with(&|key| parts::get_row(&*import.tables, Table::Meta, key), &self.identity)?;
+        core.check_protocol(self.newest_supported_protocol)?;
         if core.commitments.head().batch < self.head().batch.max(1) {
             return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
         let history = core.history.beginning().into();
-        if !import.evidence.lock().is_before(history)
-            || core.evidence.as_ref().is_some_and(|it| !it.is_consistent_with(history))
+        if !import.evidence_bounds.lock().predates_history(history)
+            || core.evidence_retention.as_ref().is_some_and(|it| !it.is_consistent_with(history))
         {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
         }
@@ -118,13 +122,13 @@ impl LedgerState {
             }
             loaded => drop(loaded?),
         }
-        (core.position, core.proofs) =
+        (core.position, core.attestation_state) =
             (import.read_meta_field(parts::POSITION_KEY)?, import.read_meta_field(parts::PROOFS_KEY)?);
         let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
         import.tables.write(&|changes| {
             let mut row = Vec::new();
             core.encode_into(&mut row);
-            changes.put(Table::Meta, tables::CORE_KEY, &row);
+            changes.put(Table::Meta, tables::CORE_METADATA_KEY, &row);
             changes.put(
                 Table::Meta,
                 FIRST_RETAINED_BATCH_KEY,

@@ -21,8 +21,8 @@ fn disk_read_needed<T>() -> Result<T, ViewFault> {
 }
 
 impl InMemoryView<'_> {
-    fn is_recent(&self, id: &TransactionId) -> bool {
-        self.0.overlays().any(|overlay| overlay.transactions.contains_key(id))
+    fn is_in_memory(&self, id: &TransactionId) -> bool {
+        self.0.overlays().any(|overlay| overlay.transaction_locations.contains_key(id))
     }
 }
 
@@ -46,7 +46,7 @@ impl LedgerView for InMemoryView<'_> {
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
-        let is_known = self.is_recent(id) || !self.0.memory.stored_ids.may_contain(id.as_bytes());
+        let is_known = self.is_in_memory(id) || !self.0.memory.stored_id_filter.may_contain(id.as_bytes());
         if is_known { self.0.outcome(id) } else { disk_read_needed() }
     }
 
@@ -55,10 +55,10 @@ impl LedgerView for InMemoryView<'_> {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        let in_memory_from = self.0.in_memory_from();
+        let in_memory_from = self.0.first_position_in_memory();
         let may_have_settled = |(terms, since): &(TermsId, Sequence)| {
-            self.is_recent(&codec::settlement_key(terms))
-                || (*since < in_memory_from && self.0.memory.stored_ids.may_contain(terms.as_bytes()))
+            self.is_in_memory(&codec::settlement_key(terms))
+                || (*since < in_memory_from && self.0.memory.stored_id_filter.may_contain(terms.as_bytes()))
         };
         if terms.iter().any(may_have_settled) { disk_read_needed() } else { Ok(None) }
     }

@@ -25,14 +25,14 @@ const INLINE_BUNDLE_BYTES_MAX: usize = 24 * 1024;
 pub(super) struct PrecomputedEntry {
     entry: Bytes,
     /// The log position of the state that the effects were computed from.
-    position: Option<Vec<u8>>,
+    base_position: Option<Vec<u8>>,
     /// The bundle's effects, or `None` if the bundle cannot be applied inline.
-    computed: Option<ComputedBundle>,
+    computed_bundle: Option<ComputedBundle>,
 }
 
 #[derive(Debug)]
 struct ComputedBundle {
-    certified: CertifiedBundle,
+    certified_bundle: CertifiedBundle,
     digest: BundleDigest,
     log_time: LogTime,
     effects: BundleEffects,
@@ -43,22 +43,22 @@ impl LedgerState {
     /// read and the state lock is free. Otherwise changes nothing and returns `None`.
     #[must_use]
     pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
-        let precomputed = self.precomputed.lock().take();
-        let mut memory = self.memory.try_write().filter(|memory| !memory.core.awaits_governors())?;
+        let precomputed_entry = self.precomputed_entry.lock().take();
+        let mut memory = self.memory.try_write().filter(|memory| !memory.core_metadata.awaits_restore_approval())?;
         let is_valid = |it: &PrecomputedEntry| {
-            (it.entry == entry && it.position == memory.core.position)
+            (it.entry == entry && it.base_position == memory.core_metadata.position)
                 || is_injected(InjectedBug::StalePrecomputedEffects)
         };
-        let computed = if let Some(precomputed) = precomputed.filter(is_valid) {
-            precomputed.computed?
+        let computed_bundle = if let Some(precomputed_entry) = precomputed_entry.filter(is_valid) {
+            precomputed_entry.computed_bundle?
         } else {
             let (certified, leader_time) = self.decode_small_bundle(entry)?;
-            let verified = self.verified.take(&certified.certificates);
-            self.compute_in_memory(&memory, certified, leader_time, &verified)?
+            let verified_certificates = self.verified_certificates.take(&certified.certificates);
+            self.compute_in_memory(&memory, certified, leader_time, &verified_certificates)?
         };
-        let ComputedBundle { certified, digest, log_time, effects } = computed;
-        let (result, head) = memory.install(effects, certified.bundle, log_time, &position);
-        Some(AppliedEntry { bundle: Some(digest), result, head })
+        let ComputedBundle { certified_bundle: certified, digest, log_time, effects } = computed_bundle;
+        let (result, head) = memory.apply_bundle_effects(effects, certified.bundle, log_time, &position);
+        Some(AppliedEntry { bundle_digest: Some(digest), result, head })
     }
 
     /// Computes the effects of the entry that is expected next, for [`Self::try_apply`], without changing the state or
@@ -66,16 +66,16 @@ impl LedgerState {
     pub fn precompute(&self, entry: Bytes) {
         let Some((certified, leader_time)) = self.decode_small_bundle(&entry) else { return };
         let Some(memory) = self.memory.try_read() else { return };
-        let verified = self.verified.take(&certified.certificates);
-        if !verified.is_empty() {
-            let computed = self.compute_in_memory(&memory, certified, leader_time, &verified);
-            *self.precomputed.lock() =
-                Some(PrecomputedEntry { entry, position: memory.core.position.clone(), computed });
+        let verified_certificates = self.verified_certificates.take(&certified.certificates);
+        if !verified_certificates.is_empty() {
+            let computed_bundle = self.compute_in_memory(&memory, certified, leader_time, &verified_certificates);
+            *self.precomputed_entry.lock() =
+                Some(PrecomputedEntry { entry, base_position: memory.core_metadata.position.clone(), computed_bundle });
         }
     }
 
     fn decode_small_bundle(&self, entry: &[u8]) -> Option<(CertifiedBundle, LogTime)> {
-        let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
+        let LogEntry { log_time, payload } = LogEntry::decode(entry, self.newest_supported_protocol).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
         (bundle::unpacked_bytes(&certified.bundle) <= INLINE_BUNDLE_BYTES_MAX).then_some((certified, log_time))
     }
@@ -87,13 +87,15 @@ impl LedgerState {
         leader_time: LogTime,
         verified: &[Certificate],
     ) -> Option<ComputedBundle> {
-        let admitted = self.admit(&memory.core.configuration, &certified, verified).ok()?;
-        let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, leader_time));
+        let admitted_bundle = self.admit_bundle(&memory.core_metadata.configuration, &certified, verified).ok()?;
+        let (digest, log_time) = (admitted_bundle.layout().digest(), next_log_time(&memory.core_metadata, leader_time));
         let view = InMemoryView(View { store: StoreReader::direct(&*self.kv), memory });
-        let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
-            self.verified.add(&certified.certificates);
+        let Ok(effects) =
+            self.compute_bundle_effects(&view, &memory.core_metadata, &Serial, &admitted_bundle, log_time)
+        else {
+            self.verified_certificates.add(&certified.certificates);
             return None;
         };
-        Some(ComputedBundle { certified, digest, log_time, effects })
+        Some(ComputedBundle { certified_bundle: certified, digest, log_time, effects })
     }
 }

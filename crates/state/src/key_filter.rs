@@ -24,8 +24,8 @@ use super::StateFault;
 
 type Id = [u8; 32];
 
-const SHARD_BITS: u32 = 10;
-const SHARDS: u16 = 1 << SHARD_BITS;
+const SHARD_INDEX_BITS: u32 = 10;
+const SHARD_COUNT: u16 = 1 << SHARD_INDEX_BITS;
 /// The number of ids per 64-bit word in a newly built Bloom filter shard. The shard is rebuilt when it holds four times
 /// as many ids, by which time its false positive rate has risen from 0.1% to 3%.
 const IDS_PER_WORD: usize = 2;
@@ -34,12 +34,12 @@ const GROWTH_FACTOR: usize = 4;
 /// [`GROWTH_FACTOR`] times this value, so that the shards do not all fill up and need rebuilding at once.
 const SHARD_IDS_MIN: usize = 64;
 /// The number of bits of an id that select a 64-bit word within its Bloom filter shard.
-const WORD_BITS: u32 = 24;
+const WORD_INDEX_BITS: u32 = 24;
 /// The default memory limit of the Bloom filter of stored ids, in bytes.
 pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
 /// The number of rows that each flush may read to build Bloom filter shards. In addition, the flush may read two rows
 /// for each row that it wrote.
-const ROWS_PER_FLUSH: usize = 1 << 16;
+const REBUILD_ROWS_PER_FLUSH: usize = 1 << 16;
 /// The factor by which missing Bloom filter shards are built faster than overfull shards are rebuilt. Missing shards
 /// are more urgent, because each lookup in them has to search all table files.
 const MISSING_SHARD_SPEEDUP: usize = 4;
@@ -65,7 +65,7 @@ impl KeyFilter {
     pub(super) fn open(kv: &dyn KvStore) -> Result<Self, StateFault> {
         let (journal, mut shards) = Journal::open(kv)?;
         if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_injected(InjectedBug::KeyFilterStartsEmpty) {
-            shards = (0..SHARDS).map(|number| Some(Shard::build(number, &[], usize::MAX))).collect();
+            shards = (0..SHARD_COUNT).map(|number| Some(Shard::build(number, &[], usize::MAX))).collect();
         }
         Ok(Self { shards: shards.into_iter().map(RwLock::new).collect(), journal: Mutex::new(journal) })
     }
@@ -75,7 +75,7 @@ impl KeyFilter {
     pub(super) fn may_contain(&self, id: &Id) -> bool {
         let id = Fingerprint::from_id(id);
         self.shard(id.shard()).as_ref().is_none_or(|shard| {
-            let (word, bits) = shard.bits(id);
+            let (word, bits) = shard.word_and_mask(id);
             word.load(Ordering::Relaxed) & bits == bits
         })
     }
@@ -83,11 +83,11 @@ impl KeyFilter {
     /// Adds ids to the filter, which must happen before their rows are written. Returns the ids' fingerprints, to be
     /// passed to [`Self::save`].
     pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a Id>) -> Vec<Fingerprint> {
-        let added: Vec<_> = ids.map(Fingerprint::from_id).collect();
-        for id in &added {
+        let fingerprints: Vec<_> = ids.map(Fingerprint::from_id).collect();
+        for id in &fingerprints {
             self.shard(id.shard()).iter().for_each(|shard| shard.add(*id));
         }
-        added
+        fingerprints
     }
 
     /// Appends the ids that a flush added to the filter's on-disk journal. Call this once the flushed rows are durable.
@@ -96,23 +96,24 @@ impl KeyFilter {
     }
 
     /// Returns the memory used by the shards, in bytes, and the percentage of shards that are built.
-    pub(super) fn size(&self) -> (usize, usize) {
-        let words: Vec<_> = (0..SHARDS).filter_map(|number| Some(self.shard(number).as_ref()?.words.len())).collect();
-        (words.iter().sum::<usize>() * size_of::<u64>(), super::percent(words.len(), SHARDS.into()))
+    pub(super) fn memory_bytes_and_percent_built(&self) -> (usize, usize) {
+        let words: Vec<_> =
+            (0..SHARD_COUNT).filter_map(|number| Some(self.shard(number).as_ref()?.words.len())).collect();
+        (words.iter().sum::<usize>() * size_of::<u64>(), super::percent(words.len(), SHARD_COUNT.into()))
     }
 
     /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added to the
     /// filter meanwhile, so the work stops after the current shard once `is_flush_waiting` returns true.
-    pub(super) fn build_due_shards(
+    pub(super) fn build_missing_or_full_shards(
         &self,
         kv: &dyn KvStore,
         written_rows: usize,
         bytes_max: usize,
         is_flush_waiting: impl Fn() -> bool,
     ) -> Result<(), StateFault> {
-        let words_max = (bytes_max / size_of::<u64>() / usize::from(SHARDS)).clamp(1, 1 << WORD_BITS);
-        let mut budget = 2 * written_rows + ROWS_PER_FLUSH;
-        for number in 0..SHARDS {
+        let words_max = (bytes_max / size_of::<u64>() / usize::from(SHARD_COUNT)).clamp(1, 1 << WORD_INDEX_BITS);
+        let mut budget = 2 * written_rows + REBUILD_ROWS_PER_FLUSH;
+        for number in 0..SHARD_COUNT {
             let spare_capacity = self.shard(number).as_ref().map(|shard| {
                 if shard.words.len() > words_max { 0 } else { shard.spare_capacity.load(Ordering::Relaxed) }
             });
@@ -137,7 +138,8 @@ impl KeyFilter {
 
 impl Shard {
     fn build(number: u16, ids: &[Fingerprint], words_max: usize) -> Self {
-        let ids_min = SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARDS);
+        let ids_min =
+            SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARD_COUNT);
         let capacity = ids.len().max(ids_min);
         let words = capacity.div_ceil(IDS_PER_WORD).min(words_max);
         // Let the number of ids at least double before the next rebuild. A shard at the memory limit cannot grow, so
@@ -155,15 +157,15 @@ impl Shard {
     /// Adds an id to the shard. A separate atomic load and store lose no bits, because the running flush is the only
     /// writer.
     fn add(&self, id: Fingerprint) {
-        let (word, bits) = self.bits(id);
+        let (word, bits) = self.word_and_mask(id);
         word.store(word.load(Ordering::Relaxed) | bits, Ordering::Relaxed);
         self.spare_capacity.store(self.spare_capacity.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
     }
 
-    fn bits(&self, Fingerprint(id): Fingerprint) -> (&AtomicU64, u64) {
+    fn word_and_mask(&self, Fingerprint(id): Fingerprint) -> (&AtomicU64, u64) {
         let bits = (0..5).fold(0, |set, index| set | 1 << (id >> (6 * index) & 63));
-        let word = usize::try_from(id << SHARD_BITS >> (u64::BITS - WORD_BITS)).expect("24 bits fit");
-        (&self.words[(word * self.words.len()) >> WORD_BITS], bits)
+        let word = usize::try_from(id << SHARD_INDEX_BITS >> (u64::BITS - WORD_INDEX_BITS)).expect("24 bits fit");
+        (&self.words[(word * self.words.len()) >> WORD_INDEX_BITS], bits)
     }
 }
 
@@ -179,18 +181,19 @@ impl Fingerprint {
     }
 
     fn shard(self) -> u16 {
-        u16::try_from(self.0 >> (u64::BITS - SHARD_BITS)).expect("10 bits fit")
+        u16::try_from(self.0 >> (u64::BITS - SHARD_INDEX_BITS)).expect("10 bits fit")
     }
 }
 
 /// Returns the stored ids in a shard's key range, and the number of rows in that range. Keys that are not ids are
 /// skipped.
 fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize), StateFault> {
-    let first = number << (u16::BITS - SHARD_BITS);
+    let first_key_prefix = number << (u16::BITS - SHARD_INDEX_BITS);
     let mut ids = Vec::new();
-    let ([prefix, _], [_, last]) = (first.to_be_bytes(), (first | u16::MAX >> SHARD_BITS).to_be_bytes());
+    let ([prefix, _], [_, last]) =
+        (first_key_prefix.to_be_bytes(), (first_key_prefix | u16::MAX >> SHARD_INDEX_BITS).to_be_bytes());
     // Start with a small page, because most shards are small and a large page would read rows of the following shards.
-    let (mut from, mut page, mut read) = (first.to_be_bytes().to_vec(), 16, 0);
+    let (mut from, mut page, mut read) = (first_key_prefix.to_be_bytes().to_vec(), 16, 0);
     loop {
         let rows = kv.scan(Table::Transactions, &[prefix], &from, page)?;
         let inside = rows.partition_point(|(key, _)| key.get(1).is_none_or(|second| *second <= last));
@@ -223,7 +226,7 @@ mod tests {
     use super::*;
 
     /// Generates ids that fall into four shards: the first, the last, and two adjacent ones.
-    fn ids(numbers: Range<u32>) -> Vec<Id> {
+    fn generate_ids(numbers: Range<u32>) -> Vec<Id> {
         let id = |number: u32| {
             let mut id = tagged_hash(b"ids of this test", &[&number.to_be_bytes()]);
             let [first, second] = [[0, 0], [0xff, 0xc0], [7, 0x40], [7, 0x80]][usize::from(id[31] % 4)];
@@ -238,13 +241,13 @@ mod tests {
         kv.write(WriteOptions::default(), &|rows| {
             for id in ids {
                 rows.put(Table::Transactions, id, &[]);
-                rows.put(Table::Meta, crate::tables::CORE_KEY, id);
+                rows.put(Table::Meta, crate::tables::CORE_METADATA_KEY, id);
                 rows.put(Table::Transactions, &[id.as_slice(), b"r"].concat(), &[]);
             }
         })
         .unwrap();
         filter.save(kv, added);
-        filter.build_due_shards(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
+        filter.build_missing_or_full_shards(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
     }
 
     fn count_matches(filter: &KeyFilter, ids: &[Id]) -> usize {
@@ -255,7 +258,7 @@ mod tests {
     fn the_filter_has_no_false_negatives_and_few_false_positives_across_growth_and_restart() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        let (stored, absent) = (ids(0..20_000), ids(20_000..22_000));
+        let (stored, absent) = (generate_ids(0..20_000), generate_ids(20_000..22_000));
         let filter = KeyFilter::open(&kv).unwrap();
         assert_eq!(count_matches(&filter, &absent), 0);
         for end in (500..=stored.len()).step_by(500) {
@@ -263,10 +266,10 @@ mod tests {
             assert_eq!(count_matches(&filter, &stored[..end]), end);
             assert!(count_matches(&filter, &absent) < 100, "{} of 2,000 at {end}", count_matches(&filter, &absent));
         }
-        journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
+        journal::FILE_NAMES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
         let restarted = KeyFilter::open(&kv).unwrap();
         assert_eq!(count_matches(&restarted, &absent), absent.len(), "no shard is built yet");
-        restarted.build_due_shards(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
+        restarted.build_missing_or_full_shards(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
         assert!(
             (1_400..1_600).contains(&count_matches(&restarted, &absent)),
             "a waiting flush stops it after one shard"
@@ -280,33 +283,36 @@ mod tests {
     fn a_restart_at_any_flush_loads_the_whole_filter_from_a_bounded_journal() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        let (stored, absent) = (ids(0..120_000), ids(120_000..122_000));
+        let (stored, absent) = (generate_ids(0..120_000), generate_ids(120_000..122_000));
         let mut filter = KeyFilter::open(&kv).unwrap();
         for (number, new) in stored.chunks(4_000).enumerate() {
             flush(&filter, &kv, new);
             let restarted = KeyFilter::open(&kv).unwrap();
-            assert_eq!((restarted.size().1, count_matches(&restarted, new)), (100, new.len()));
+            assert_eq!(
+                (restarted.memory_bytes_and_percent_built().1, count_matches(&restarted, new)),
+                (100, new.len())
+            );
             if number % 3 == 2 {
                 flush(&filter, &kv, &[]);
                 filter = KeyFilter::open(&kv).unwrap();
             }
         }
         assert!(count_matches(&filter, &stored) == stored.len() && count_matches(&filter, &absent) < 100);
-        let bytes = journal::FILES.map(|file| kv.read_cache_file(file, 0, 1 << 30).unwrap().len());
-        assert!(bytes[0] + bytes[1] < 4 * filter.size().0, "{bytes:?}");
-        filter.build_due_shards(&kv, stored.len(), 64 << 10, || false).unwrap();
+        let bytes = journal::FILE_NAMES.map(|file| kv.read_cache_file(file, 0, 1 << 30).unwrap().len());
+        assert!(bytes[0] + bytes[1] < 4 * filter.memory_bytes_and_percent_built().0, "{bytes:?}");
+        filter.build_missing_or_full_shards(&kv, stored.len(), 64 << 10, || false).unwrap();
         assert_eq!(
-            (filter.size().0, count_matches(&filter, &stored)),
+            (filter.memory_bytes_and_percent_built().0, count_matches(&filter, &stored)),
             (64 << 10, stored.len()),
             "a lower limit applies"
         );
     }
 
     #[test]
-    fn a_corrupt_truncated_or_spliced_journal_hides_no_id() {
+    fn a_corrupt_truncated_or_spliced_journal_causes_no_false_negatives() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        let (stored, filter, file) = (ids(0..300), KeyFilter::open(&kv).unwrap(), journal::FILES[0]);
+        let (stored, filter, file) = (generate_ids(0..300), KeyFilter::open(&kv).unwrap(), journal::FILE_NAMES[0]);
         let after_flush = |new| {
             flush(&filter, &kv, new);
             kv.read_cache_file(file, 0, 1 << 30).unwrap().to_vec()
@@ -322,10 +328,13 @@ mod tests {
             .flat_map(|start| [0, 7, 20, 50, 500].map(|at| flipped(start + at)));
         let spliced = [&first, &complete[second.len()..]].concat();
         for corrupt in flips.chain([second.clone(), complete[..second.len() + 100].to_vec(), spliced]) {
-            journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
+            journal::FILE_NAMES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
             kv.write_cache_file(file, 0, &corrupt).unwrap();
             let restarted = KeyFilter::open(&kv).unwrap();
-            assert!(count_matches(&restarted, &stored) == stored.len() && restarted.size().1 < 100);
+            assert!(
+                count_matches(&restarted, &stored) == stored.len()
+                    && restarted.memory_bytes_and_percent_built().1 < 100
+            );
         }
     }
 }

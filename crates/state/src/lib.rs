@@ -7,7 +7,8 @@
 //! always holds the state of exactly one log position.
 //!
 //! Invariants: the rows on disk, overlaid by the flushed and then by the current overlay, are the state after the last
-//! applied entry. `durable` is never ahead of the synced data. The digest equals the sum over all unspent outputs.
+//! applied entry. `durable_state` is never ahead of the synced data. The digest equals the sum over all unspent
+//! outputs.
 //!
 //! Deliberately absent: Raft, and the rules of the ledger (see crate `ledger`).
 
@@ -73,9 +74,9 @@ use storage::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Tab
 
 pub use archive::open_archive;
 pub use assets::AssetRecord;
-use attestations::Proofs;
+use attestations::AttestationState;
 pub use attestations::{
-    ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_ATTESTATIONS_MAX as ATTESTATIONS_MAX, ProofProgress,
+    ATTESTATION_BYTES_MAX, ATTESTATIONS_PER_PAGE_MAX as ATTESTATIONS_MAX, Alarm, AttestationRefusal, ProofProgress,
     ProverProgress,
 };
 pub use balances::BalanceScan;
@@ -83,10 +84,10 @@ pub use coverage::ArchiveConfirmation;
 use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;
 pub use evidence::ProofGap;
-pub use export::{ChunkEntry, ChunkList, StateExport, StateHashes, part_hash};
-pub use governance::PAGE_CHANGES_MAX as SIGNED_CHANGES_MAX;
+pub use export::{ChunkEntry, ChunkList, StateExport, StateHashes, hash_state_part};
+pub use governance::CHANGES_PER_PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
-pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
+pub use history::{HoldingsCursor, HoldingsPage, LogConsistencyProof};
 pub use import::StateImport;
 pub use key_filter::FILTER_BYTES_DEFAULT;
 use key_filter::KeyFilter;
@@ -96,31 +97,31 @@ pub use parts::StatePart;
 use policies::PolicyIndex;
 pub use policies::{PolicyCheckpoint, PolicySummary};
 pub use prepared::PreparedBundle;
-pub use proposals::{OpenProposal, OpenProposals, PAGE_PROPOSALS_MAX as PROPOSALS_MAX};
+pub use proposals::{OpenProposal, OpenProposals, PROPOSALS_PER_PAGE_MAX as PROPOSALS_MAX};
 pub use registry::{DiskLineage, DiskRecord, Incarnation, NodeStart, Registry, RegistryUpdate, StaleDisk};
-pub use restore_hold::{HoldUpdate, RestoreHold};
+pub use restore_hold::{RestoreHold, RestoreHoldUpdate};
 use snapshot_point::FrozenChanges;
 pub use snapshot_point::SNAPSHOT_POINT_ENTRY;
 use verified::VerifiedCertificates;
 
 /// The limits on unflushed changes. Reaching any one of them triggers a flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FlushSize {
+pub struct FlushThresholds {
     /// The number of changed rows that triggers a flush.
-    pub rows: usize,
+    pub row_count: usize,
     /// The total size of unflushed batches that triggers a flush, in bytes. These batches stay in memory for readers of
     /// recent history.
     pub bytes: usize,
     /// The number of unflushed log entries that triggers a flush. A restarted replica has to apply these entries again.
-    pub entries: usize,
+    pub entry_count: usize,
 }
 
-impl Default for FlushSize {
+impl Default for FlushThresholds {
     /// Returns thresholds that use about 100 MiB of memory. They are high enough that short-lived outputs are spent
     /// before a flush, and low enough that a restart reapplies the unflushed entries in about a second. Scaling them by
     /// 0.25, 2 or 4 raised the 95th percentile latency.
     fn default() -> Self {
-        Self { rows: 200_000, bytes: 64 * 1024 * 1024, entries: 3_000 }
+        Self { row_count: 200_000, bytes: 64 * 1024 * 1024, entry_count: 3_000 }
     }
 }
 
@@ -145,7 +146,7 @@ pub enum StateFault {
     },
     /// A look-up failed while a batch was applied.
     #[error(transparent)]
-    View(#[from] ViewFault),
+    LookupFailed(#[from] ViewFault),
     /// A proof was requested for a log size that does not exist.
     #[error("the log never had this size")]
     OutOfRange,
@@ -157,17 +158,17 @@ pub enum StateFault {
     },
     /// The unspent outputs on disk differ from those that the head commits to.
     #[error(
-        "the {rows} unspent outputs on disk do not add up to the head of batch {batch}, which commits to {expected}. \
+        "the {found_count} unspent outputs on disk do not add up to the head of batch {batch}, which commits to {expected_count}. \
          This replica cannot be trusted: keep the node stopped, set its data directory aside, and add it to the \
          cluster as a new node under a new node id"
     )]
-    Inconsistent {
+    UnspentSetMismatch {
         /// The batch number of the head that the outputs were checked against.
         batch: u64,
         /// The number of unspent outputs found on disk.
-        rows: u64,
+        found_count: u64,
         /// The expected number of unspent outputs.
-        expected: u64,
+        expected_count: u64,
     },
     /// A row of the signing policies is missing or altered.
     #[error(
@@ -177,14 +178,14 @@ pub enum StateFault {
     PoliciesCorrupt(&'static str),
     /// The ledger's protocol version is newer than this binary supports.
     #[error(
-        "the ledger uses protocol version {active}, but this binary supports versions up to {newest}: start a newer \
+        "the ledger uses protocol version {active_version}, but this binary supports versions up to {newest_supported}: start a newer \
          binary"
     )]
     NewerProtocol {
         /// The active version.
-        active: Protocol,
+        active_version: Protocol,
         /// The newest version that this binary supports.
-        newest: Protocol,
+        newest_supported: Protocol,
     },
     /// Replaying a recorded batch produced a result that differs from its record.
     #[error("the record of batch {batch} is inconsistent with the preceding ledger state")]
@@ -201,13 +202,13 @@ pub enum StateFault {
     /// An internal signal that a query must be retried after a disk read outside the state lock. No public method
     /// returns it.
     #[error("a query was not resumed after a read. This is a bug: please report it")]
-    Deferred,
+    ReadDeferred,
 }
 
 impl StateFault {
     /// Whether the tables are corrupt, so that a repair would help.
     pub fn is_corruption(&self) -> bool {
-        if let Self::View(ViewFault(source)) = self {
+        if let Self::LookupFailed(ViewFault(source)) = self {
             return source.downcast_ref().is_some_and(Self::is_corruption);
         }
         matches!(self, Self::PoliciesCorrupt(_)) || matches!(self, Self::Storage(fault) if fault.is_corruption())
@@ -224,7 +225,7 @@ impl From<BatchFault> for StateFault {
 #[derive(Debug, Clone)]
 pub struct AppliedEntry {
     /// The digest of the bundle in the entry, if there was one.
-    pub bundle: Option<BundleDigest>,
+    pub bundle_digest: Option<BundleDigest>,
     /// The effect of the entry.
     pub result: EntryResult,
     /// The head after the entry.
@@ -235,28 +236,29 @@ pub struct AppliedEntry {
 #[derive(Debug, Clone)]
 pub enum EntryResult {
     /// A bundle was applied. `batch` is `None` if none of its transactions was sequenced.
-    Applied {
+    BundleApplied {
         /// The result of each transaction in the bundle.
         results: Vec<MemberResult>,
         /// The resulting batch.
         batch: Option<Arc<BatchRecord>>,
         /// The reason for each transaction that a signing policy refused, by the transaction's index in the bundle.
-        refusals: BTreeMap<usize, PolicyRefusal>,
+        policy_refusals: BTreeMap<usize, PolicyRefusal>,
     },
     /// The bundle failed the admission checks, such as the check of its validator certificates, and had no effect.
-    NotAdmitted(AdmissionFault),
+    BundleNotAdmitted(AdmissionFault),
     /// A configuration change was processed.
-    Configured {
+    ConfigurationProcessed {
         /// False if the change had no effect.
-        changed: bool,
+        has_changed: bool,
     },
     /// An attestation was either stored, possibly raising an alarm, or refused.
-    Attested(Result<Option<Alarm>, AttestationRefusal>),
+    AttestationProcessed(Result<Option<Alarm>, AttestationRefusal>),
     /// The entry updated the registry, which records the cluster's unique id and the state of its members' disks.
     RegistryUpdated,
-    /// The entry has no result to report. This applies to an empty entry, a [`SNAPSHOT_POINT_ENTRY`], a [`HoldUpdate`],
-    /// an [`ArchiveConfirmation`], and a bundle sequenced while a restore awaits the governors' approval.
-    Nothing,
+    /// The entry has no result to report. This applies to an empty entry, a [`SNAPSHOT_POINT_ENTRY`], a
+    /// [`RestoreHoldUpdate`], an [`ArchiveConfirmation`], and a bundle sequenced while a restore awaits the governors'
+    /// approval.
+    NothingToReport,
 }
 
 /// The replicated state of one ledger on one node.
@@ -270,16 +272,16 @@ pub struct LedgerState {
     /// writer waiting on `memory` itself would block new readers.
     compute_lock: Mutex<()>,
     /// The lock that ensures that only one flush runs at a time.
-    flushing: Mutex<()>,
+    flush_lock: Mutex<()>,
     /// Number of callers waiting for the flush lock. While there are any, flushes do not pause.
-    flush_waiters: AtomicUsize,
-    durable: Mutex<DurableState>,
+    flush_waiter_count: AtomicUsize,
+    durable_state: Mutex<DurableState>,
     filter_bytes_max: usize,
-    flush_size: FlushSize,
-    protocol_newest: Protocol,
+    flush_thresholds: FlushThresholds,
+    newest_supported_protocol: Protocol,
     flush_times: Durations,
-    verified: VerifiedCertificates,
-    precomputed: Mutex<Option<inline::PrecomputedEntry>>,
+    verified_certificates: VerifiedCertificates,
+    precomputed_entry: Mutex<Option<inline::PrecomputedEntry>>,
     /// State exports that are available to other nodes, oldest first.
     exports: Mutex<VecDeque<Arc<StateExport>>>,
 }
@@ -288,7 +290,7 @@ pub struct LedgerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OverlayMetrics {
     /// Approximate number of rows changed since the last flush began.
-    pub rows: usize,
+    pub row_count: usize,
     /// Total size of the batches applied since the last flush began.
     pub bytes: usize,
     /// The memory used by unflushed changes, as a percentage of the threshold that triggers a flush.
@@ -305,7 +307,7 @@ struct DurableState {
 }
 
 impl DurableState {
-    fn from_core(core: &CoreRow) -> Self {
+    fn from_core(core: &CoreMetadata) -> Self {
         Self { position: core.position.clone().map(Bytes::from), head: *core.commitments.head() }
     }
 }
@@ -313,42 +315,42 @@ impl DurableState {
 /// The part of the state that is held in memory.
 #[derive(Debug)]
 struct MemoryState {
-    core: CoreRow,
+    core_metadata: CoreMetadata,
     /// Changes since the last flush began.
-    current: Overlay,
-    /// Unflushed changes that were set aside for a state export. They are older than the changes in `current`. The next
-    /// flush writes only these changes and then exports the state.
-    frozen: Option<FrozenChanges>,
+    current_overlay: Overlay,
+    /// Unflushed changes that were set aside for a state export. They are older than the changes in `current_overlay`.
+    /// The next flush writes only these changes and then exports the state.
+    frozen_changes: Option<FrozenChanges>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
-    flushed: Option<FlushedOverlay>,
+    flushed_overlay: Option<FlushedOverlay>,
     /// A Bloom filter of the ids in the store's `Transactions` table.
-    stored_ids: Arc<KeyFilter>,
+    stored_id_filter: Arc<KeyFilter>,
     policy_index: PolicyIndex,
     /// A version token for the in-memory layers of changes, used to detect stale cached reads. It is compared by
     /// pointer, and replaced whenever a layer is dropped from memory.
-    generation: Arc<()>,
+    overlay_version: Arc<()>,
 }
 
 impl MemoryState {
     /// Builds the in-memory state, with no unflushed changes, from a store and its ledger metadata `core`.
-    fn load(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
+    fn load(kv: &dyn KvStore, core: CoreMetadata) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::open(kv)?);
         Ok(Self {
             policy_index: policies::load(&|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit), &core)?,
-            current: Overlay::new(&core.history),
-            core,
-            frozen: None,
-            flushed: None,
-            stored_ids,
-            generation: Arc::default(),
+            current_overlay: Overlay::new(&core.history),
+            core_metadata: core,
+            frozen_changes: None,
+            flushed_overlay: None,
+            stored_id_filter: stored_ids,
+            overlay_version: Arc::default(),
         })
     }
 
     /// Records the log position of a newly applied entry, and increments the number of unflushed entries.
     fn advance_position(&mut self, position: &Bytes) {
-        self.core.position = Some(position.to_vec());
-        self.current.entries += 1;
+        self.core_metadata.position = Some(position.to_vec());
+        self.current_overlay.entry_count += 1;
     }
 }
 
@@ -364,12 +366,12 @@ struct FlushedOverlay {
 
 /// The ledger-wide metadata that every flush writes along with the changed rows.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
-struct CoreRow {
+struct CoreMetadata {
     commitments: Commitments,
     configuration: Configuration,
     unspent_count: u64,
     history: KeptHistory,
-    proofs: Proofs,
+    attestation_state: AttestationState,
     /// The Raft log position of the last applied entry, as opaque bytes supplied by the caller.
     position: Option<Vec<u8>>,
     /// The cluster's unique id (its incarnation) and the records of its members' disks. They are stored in a separate
@@ -380,31 +382,31 @@ struct CoreRow {
     /// Tracks how long payment and trade references are retained. Present from protocol version 7, and stored in a
     /// separate row.
     #[borsh(skip)]
-    references: Option<ReferenceMemory>,
+    reference_retention: Option<ReferenceMemory>,
     /// The settings signed by the governors, if the ledger has any. Stored in a separate row.
     #[borsh(skip)]
     governance: Option<Governance>,
     /// The last restore of a governed ledger. Stored in a separate row.
     #[borsh(skip)]
-    restored: Option<RestorePoint>,
+    last_restore: Option<RestorePoint>,
     /// Whether the ledger is private, so that each party can read only its own data. A separate row is stored if it is.
     #[borsh(skip)]
     is_private: bool,
     /// Tracks the old batches that are retained because provers still need them. Present from protocol version 10, and
     /// stored in a separate row.
     #[borsh(skip)]
-    evidence: Option<EvidenceRetention>,
+    evidence_retention: Option<EvidenceRetention>,
     /// Whether batches may be pruned before the provers have attested them. Stored in a separate row from protocol 10
     /// on.
     #[borsh(skip)]
-    prunes_unattested: bool,
+    may_prune_unattested_batches: bool,
     /// The summary of all signing policies, from protocol 11 on. Stored in a separate row.
     #[borsh(skip)]
-    policies: Option<PolicySummary>,
+    policy_summary: Option<PolicySummary>,
     /// The restrictions on parties after a restore from a backup, if the ledger has ever had any. Stored in a separate
     /// row.
     #[borsh(skip)]
-    hold: Option<Arc<RestoreHold>>,
+    restore_hold: Option<Arc<RestoreHold>>,
     /// Which batches are proved and archived, from protocol 12 on. Stored in a separate row.
     #[borsh(skip)]
     coverage: Option<CoverageRow>,
@@ -414,7 +416,7 @@ struct CoreRow {
     coverage_settings: CoverageSettings,
 }
 
-impl CoreRow {
+impl CoreMetadata {
     /// Returns the metadata of an empty ledger.
     fn genesis(identity: &LedgerIdentity) -> Self {
         let commitments = Commitments::genesis(identity.cluster, identity.group);
@@ -423,17 +425,17 @@ impl CoreRow {
             configuration: Configuration::genesis(),
             unspent_count: 0,
             history: KeptHistory::default(),
-            proofs: Proofs::default(),
+            attestation_state: AttestationState::default(),
             position: None,
             registry: None,
-            references: None,
+            reference_retention: None,
             governance: None,
-            restored: None,
+            last_restore: None,
             is_private: false,
-            evidence: None,
-            prunes_unattested: false,
-            policies: None,
-            hold: None,
+            evidence_retention: None,
+            may_prune_unattested_batches: false,
+            policy_summary: None,
+            restore_hold: None,
             coverage: None,
             coverage_settings: CoverageSettings::default(),
         }
@@ -442,7 +444,9 @@ impl CoreRow {
     /// Checks that a binary that supports protocol versions up to `newest` can continue from this state.
     fn check_protocol(&self, newest: Protocol) -> Result<(), StateFault> {
         match self.configuration.protocol {
-            active if active > newest => Err(StateFault::NewerProtocol { active, newest }),
+            active if active > newest => {
+                Err(StateFault::NewerProtocol { active_version: active, newest_supported: newest })
+            }
             _ => Ok(()),
         }
     }
@@ -456,12 +460,12 @@ impl CoreRow {
             row.push(self.configuration.protocol.number());
         }
         debug_assert!(
-            Self::read(&row[start..]).is_some_and(|read| read.configuration == self.configuration),
+            Self::decode(&row[start..]).is_some_and(|read| read.configuration == self.configuration),
             "a core row can be read again"
         );
     }
 
-    fn read(row: &[u8]) -> Option<Self> {
+    fn decode(row: &[u8]) -> Option<Self> {
         let mut rest = row;
         let mut core = Self::deserialize(&mut rest).ok()?;
         core.configuration.protocol = match rest {
@@ -478,16 +482,19 @@ impl CoreRow {
         let next = (head.batch + 1, head.size, log_time);
         let before = self.history.beginning();
         self.history.advance_under(self.configuration.protocol, next, expired_by, self.configuration.keep_history_ms);
-        let beginning = self.history.beginning();
-        assert!(beginning == before || beginning.expired_by <= log_time, "only expired transactions are pruned");
-        if let Some(references) = &mut self.references {
+        let history_start = self.history.beginning();
+        assert!(
+            history_start == before || history_start.expired_by <= log_time,
+            "only expired transactions are pruned"
+        );
+        if let Some(references) = &mut self.reference_retention {
             references.advance(next, &self.history);
         }
         assert!(
-            self.references_retained_from().batch <= beginning.batch,
+            self.references_retained_from().batch <= history_start.batch,
             "references are retained at least as long as history"
         );
-        if beginning != before {
+        if history_start != before {
             self.defer_pruning(next.0);
         }
     }
@@ -495,7 +502,7 @@ impl CoreRow {
     /// Returns the point in the log from which payment and trade references are retained. Earlier references are
     /// pruned.
     fn references_retained_from(&self) -> Mark {
-        self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
+        self.reference_retention.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
     }
 }
 
@@ -506,12 +513,12 @@ impl LedgerState {
     /// # Errors
     /// The store fails, holds another ledger, or does not match its head.
     pub fn open(kv: Arc<dyn KvStore>, identity: LedgerIdentity, limits: Limits) -> Result<Self, StateFault> {
-        let core = tables::read_core(&*kv, &identity)?;
+        let core = tables::read_core_metadata(&*kv, &identity)?;
         core.check_protocol(Protocol::NEWEST)?;
         tables::check_unspent(&*kv, &core)?;
-        proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
-        first_use::catch_up(&*kv, &core, &limits)?;
-        let durable = DurableState::from_core(&core);
+        proposals::rebuild_index_if_stale(&*kv, core.commitments.head().batch, &limits)?;
+        first_use::update_index(&*kv, &core, &limits)?;
+        let durable_state = DurableState::from_core(&core);
         let memory = RwLock::new(MemoryState::load(&*kv, core)?);
         Ok(Self {
             kv,
@@ -519,65 +526,65 @@ impl LedgerState {
             limits,
             memory,
             compute_lock: Mutex::default(),
-            flushing: Mutex::default(),
-            flush_waiters: AtomicUsize::new(0),
-            durable: Mutex::new(durable),
+            flush_lock: Mutex::default(),
+            flush_waiter_count: AtomicUsize::new(0),
+            durable_state: Mutex::new(durable_state),
             filter_bytes_max: FILTER_BYTES_DEFAULT,
-            flush_size: FlushSize::default(),
-            protocol_newest: Protocol::NEWEST,
+            flush_thresholds: FlushThresholds::default(),
+            newest_supported_protocol: Protocol::NEWEST,
             flush_times: Durations::default(),
-            verified: VerifiedCertificates::default(),
-            precomputed: Mutex::default(),
+            verified_certificates: VerifiedCertificates::default(),
+            precomputed_entry: Mutex::default(),
             exports: Mutex::default(),
         })
     }
 
     /// Sets the thresholds that trigger a flush.
     #[must_use]
-    pub fn with_flush_size(self, flush_size: FlushSize) -> Self {
-        Self { flush_size, ..self }
+    pub fn with_flush_thresholds(self, flush_thresholds: FlushThresholds) -> Self {
+        Self { flush_thresholds, ..self }
     }
 
     /// Sets the memory limit of the Bloom filter of stored ids, in bytes.
     #[must_use]
-    pub fn with_filter_bytes(self, filter_bytes_max: usize) -> Self {
+    pub fn with_filter_bytes_max(self, filter_bytes_max: usize) -> Self {
         Self { filter_bytes_max, ..self }
     }
 
     /// Returns the memory used by the Bloom filter of stored ids, in bytes, and the percentage of the filter that is
     /// built.
-    pub fn filter_size(&self) -> (usize, usize) {
-        let filter = Arc::clone(&self.read().stored_ids);
-        filter.size()
+    pub fn filter_bytes_and_percent_built(&self) -> (usize, usize) {
+        let filter = Arc::clone(&self.read_memory().stored_id_filter);
+        filter.memory_bytes_and_percent_built()
     }
 
     /// Limits the protocol versions that this binary accepts.
     ///
     /// # Errors
     /// A newer version is already active.
-    pub fn with_protocol_newest(self, newest: Protocol) -> Result<Self, StateFault> {
-        self.read().core.check_protocol(newest)?;
-        Ok(Self { protocol_newest: newest, ..self })
+    pub fn with_newest_supported_protocol(self, newest: Protocol) -> Result<Self, StateFault> {
+        self.read_memory().core_metadata.check_protocol(newest)?;
+        Ok(Self { newest_supported_protocol: newest, ..self })
     }
 
     /// The newest protocol version that this binary supports. [`Self::configuration`] has the active version.
-    pub const fn protocol_newest(&self) -> Protocol {
-        self.protocol_newest
+    pub const fn newest_supported_protocol(&self) -> Protocol {
+        self.newest_supported_protocol
     }
 
     /// Returns the ledger head after the last applied batch.
     pub fn head(&self) -> Head {
-        *self.read().core.commitments.head()
+        *self.read_memory().core_metadata.commitments.head()
     }
 
     /// The active replicated configuration.
     pub fn configuration(&self) -> Configuration {
-        self.read().core.configuration.clone()
+        self.read_memory().core_metadata.configuration.clone()
     }
 
     /// The active protocol version.
     pub fn protocol(&self) -> Protocol {
-        self.read().core.configuration.protocol
+        self.read_memory().core_metadata.configuration.protocol
     }
 
     /// Returns the cluster id and the Raft group number that identify this ledger.
@@ -592,23 +599,23 @@ impl LedgerState {
 
     /// Returns the number of unspent outputs.
     pub fn unspent_count(&self) -> u64 {
-        self.read().core.unspent_count
+        self.read_memory().core_metadata.unspent_count
     }
 
     /// Returns the opaque log position that the caller supplied with the last applied entry.
     pub fn position(&self) -> Option<Bytes> {
-        self.read().core.position.clone().map(Bytes::from)
+        self.read_memory().core_metadata.position.clone().map(Bytes::from)
     }
 
     /// Reads [`Self::position`] and [`Self::head`] atomically.
     pub fn position_and_head(&self) -> (Option<Bytes>, Head) {
-        let core = &self.read().core;
+        let core = &self.read_memory().core_metadata;
         (core.position.clone().map(Bytes::from), *core.commitments.head())
     }
 
     /// Returns the opaque log position of the last entry whose effects are synced to disk.
     pub fn durable_position(&self) -> Option<Bytes> {
-        self.durable.lock().position.clone()
+        self.durable_state.lock().position.clone()
     }
 
     /// Returns the disk space used by the state and its snapshots, in bytes.
@@ -633,48 +640,55 @@ impl LedgerState {
     ) -> Result<AppliedEntry, StateFault> {
         let Some(bytes) = entry else {
             let head = self.write_position(position);
-            return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
+            return Ok(AppliedEntry { bundle_digest: None, result: EntryResult::NothingToReport, head });
         };
-        if bytes == SNAPSHOT_POINT_ENTRY && self.protocol_newest >= Protocol::GOVERNORS {
+        if bytes == SNAPSHOT_POINT_ENTRY && self.newest_supported_protocol >= Protocol::GOVERNORS {
             let head = self.write_position(position);
             self.mark_snapshot_point();
-            return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
+            return Ok(AppliedEntry { bundle_digest: None, result: EntryResult::NothingToReport, head });
         }
-        let unreadable = |source| StateFault::UnreadableEntry { index, source };
-        if let Some(update) = RegistryUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::REGISTRY) {
-            return Ok(self.update_registry(&update.map_err(unreadable)?, &position));
-        }
-        if let Some(update) = HoldUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::POLICIES) {
-            return self.update_hold(&update.map_err(unreadable)?, &position);
-        }
-        if let Some(update) = ArchiveConfirmation::decode(bytes).filter(|_| self.protocol_newest >= Protocol::COVERAGE)
+        let unreadable_entry_fault = |source| StateFault::UnreadableEntry { index, source };
+        if let Some(update) =
+            RegistryUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::REGISTRY)
         {
-            return Ok(self.confirm_archive(&update.map_err(unreadable)?, &position));
+            return Ok(self.update_registry(&update.map_err(unreadable_entry_fault)?, &position));
         }
-        let entry = LogEntry::decode(bytes, self.protocol_newest).map_err(unreadable)?;
+        if let Some(update) =
+            RestoreHoldUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::POLICIES)
+        {
+            return self.update_restore_hold(&update.map_err(unreadable_entry_fault)?, &position);
+        }
+        if let Some(update) =
+            ArchiveConfirmation::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::COVERAGE)
+        {
+            return Ok(self.apply_archive_confirmation(&update.map_err(unreadable_entry_fault)?, &position));
+        }
+        let entry = LogEntry::decode(bytes, self.newest_supported_protocol).map_err(unreadable_entry_fault)?;
         match entry.payload {
-            LogPayload::Bundle(_) if self.awaits_governors() => {
-                Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head: self.write_position(position) })
-            }
+            LogPayload::Bundle(_) if self.awaits_restore_approval() => Ok(AppliedEntry {
+                bundle_digest: None,
+                result: EntryResult::NothingToReport,
+                head: self.write_position(position),
+            }),
             LogPayload::Bundle(certified) => self.apply_bundle(threads, certified, entry.log_time, position),
             LogPayload::Configure(change) => {
-                self.apply_configuration_change(&change, ChangeSource::Log, entry.log_time, position)
+                self.apply_configuration_change(&change, ChangeSource::RaftLog, entry.log_time, position)
             }
             LogPayload::Attest(attestation) => self.apply_attestation(attestation, position),
         }
     }
 
     fn apply_attestation(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
-        let admitted = self.apply_view(|view| attestations::admit(&view, &self.identity, &bytes))?;
-        let mut memory = self.write();
+        let admission = self.with_direct_view(|view| attestations::admit_attestation(&view, &self.identity, &bytes))?;
+        let mut memory = self.write_memory();
         memory.advance_position(&position);
-        let result = admitted.map(|admitted| {
-            memory.core.record_attestation(&admitted);
-            memory.current.add_attestation(admitted.rows);
-            admitted.raised_alarm
+        let result = admission.map(|admission| {
+            memory.core_metadata.record_attestation(&admission);
+            memory.current_overlay.add_attestation(admission.rows);
+            admission.raised_alarm
         });
-        let head = *memory.core.commitments.head();
-        Ok(AppliedEntry { bundle: None, result: EntryResult::Attested(result), head })
+        let head = *memory.core_metadata.commitments.head();
+        Ok(AppliedEntry { bundle_digest: None, result: EntryResult::AttestationProcessed(result), head })
     }
 
     fn apply_configuration_change(
@@ -684,36 +698,47 @@ impl LedgerState {
         leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        let accepted = self.read().core.accept_change(change, source);
+        let accepted_change = self.read_memory().core_metadata.accept_change(change, source);
         // Check that this binary supports the protocol version that the change activates. The check cannot happen
         // during decoding, because the first byte of a signed change does not show that version.
-        if let Some(active) = accepted.as_ref().map(|it| it.next.protocol).filter(|it| *it > self.protocol_newest) {
-            return Err(StateFault::NewerProtocol { active, newest: self.protocol_newest });
+        if let Some(active) = accepted_change
+            .as_ref()
+            .map(|it| it.new_configuration.protocol)
+            .filter(|it| *it > self.newest_supported_protocol)
+        {
+            return Err(StateFault::NewerProtocol {
+                active_version: active,
+                newest_supported: self.newest_supported_protocol,
+            });
         }
-        let mut memory = self.write();
+        let mut memory = self.write_memory();
         memory.advance_position(&position);
-        let changed = accepted.is_some();
-        if let Some(accepted) = accepted {
-            let log_time = leader_time.max(memory.core.commitments.head().log_time);
-            let epoch = accepted.next.validators.epoch;
-            assert_eq!(epoch, memory.core.configuration.validators.epoch + 1, "every change begins the next epoch");
-            memory.core.advance_history(log_time, LogTime::ZERO);
-            let signed = memory.core.activate_change(accepted);
-            memory.core.advance_recovery_clock(log_time);
-            memory.current.signed_changes.extend(signed);
-            let tiles = memory.core.commitments.advance(&BatchEffects::default(), log_time, epoch);
+        let has_changed = accepted_change.is_some();
+        if let Some(accepted_change) = accepted_change {
+            let log_time = leader_time.max(memory.core_metadata.commitments.head().log_time);
+            let epoch = accepted_change.new_configuration.validators.epoch;
+            assert_eq!(
+                epoch,
+                memory.core_metadata.configuration.validators.epoch + 1,
+                "every change begins the next epoch"
+            );
+            memory.core_metadata.advance_history(log_time, LogTime::ZERO);
+            let signed = memory.core_metadata.activate_change(accepted_change);
+            memory.core_metadata.advance_recovery_clock(log_time);
+            memory.current_overlay.signed_changes.extend(signed);
+            let tiles = memory.core_metadata.commitments.advance(&BatchEffects::default(), log_time, epoch);
             assert!(tiles.is_empty(), "a change of the configuration adds no leaf");
-            let head = *memory.core.commitments.head();
-            memory.current.add_batch(BatchRecord::of_configuration(head, change.clone()), Vec::new());
+            let head = *memory.core_metadata.commitments.head();
+            memory.current_overlay.add_batch(BatchRecord::of_configuration(head, change.clone()), Vec::new());
         }
-        let head = *memory.core.commitments.head();
-        Ok(AppliedEntry { bundle: None, result: EntryResult::Configured { changed }, head })
+        let head = *memory.core_metadata.commitments.head();
+        Ok(AppliedEntry { bundle_digest: None, result: EntryResult::ConfigurationProcessed { has_changed }, head })
     }
 
     fn write_position(&self, position: Bytes) -> Head {
-        let mut memory = self.write();
+        let mut memory = self.write_memory();
         memory.advance_position(&position);
-        *memory.core.commitments.head()
+        *memory.core_metadata.commitments.head()
     }
 
     /// Bytes that each table occupies on disk.
@@ -740,27 +765,27 @@ impl LedgerState {
         // Prepare the received snapshot before taking the locks. This can take minutes, and the node must still respond
         // to health probes.
         sink.prepare()?;
-        let _no_flush = self.lock_flushing_urgently();
-        let mut memory = self.write();
+        let _no_flush = self.acquire_flush_lock_urgently();
+        let mut memory = self.write_memory();
         sink.finish()?;
-        let core = tables::read_core(&*self.kv, &self.identity)?;
-        core.check_protocol(self.protocol_newest)?;
+        let core = tables::read_core_metadata(&*self.kv, &self.identity)?;
+        core.check_protocol(self.newest_supported_protocol)?;
         // Verify the unspent outputs against the head, because a faulty replica can send a wrong state whose files
         // match their manifest.
         tables::check_unspent(&*self.kv, &core)?;
-        proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
-        first_use::catch_up(&*self.kv, &core, &self.limits)?;
+        proposals::rebuild_index_if_stale(&*self.kv, core.commitments.head().batch, &self.limits)?;
+        first_use::update_index(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *memory = MemoryState::load(&*self.kv, core)?;
-        *self.durable.lock() = DurableState::from_core(&memory.core);
+        *self.durable_state.lock() = DurableState::from_core(&memory.core_metadata);
         Ok(position)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, MemoryState> {
+    fn read_memory(&self) -> RwLockReadGuard<'_, MemoryState> {
         self.memory.read()
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, MemoryState> {
+    fn write_memory(&self) -> RwLockWriteGuard<'_, MemoryState> {
         let _computing = self.compute_lock.lock();
         self.memory.write()
     }

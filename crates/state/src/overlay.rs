@@ -18,7 +18,7 @@ use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequ
 use seams::sync::Mutex;
 
 use super::codec::{self, OwnerKey, OwnerPrefix};
-use super::first_use::FirstUses;
+use super::first_use::AssetFirstUses;
 use super::owners::{OwnerChanges, OwnerIndex};
 use super::policies::RecentPolicies;
 use super::proposed::{ProposalIndex, find_allocation_terms};
@@ -30,51 +30,51 @@ use super::{BatchRecord, StateFault};
 /// The deliberately injected bugs that let a batch spend an output twice. They disable this module's double-spend
 /// assertion, so that the simulator's own checks have to detect them.
 const DOUBLE_SPEND_BUGS: [InjectedBug; 3] =
-    [InjectedBug::StaleInputs, InjectedBug::ConflictsUnlinked, InjectedBug::NoDeduplication];
+    [InjectedBug::StaleInputs, InjectedBug::OutputConflictsIgnored, InjectedBug::NoDeduplication];
 
 /// The changes since the last flush began, by table.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    pub(super) unspent: HashMap<OutputId, UnspentChange>,
+    pub(super) unspent_changes: HashMap<OutputId, UnspentChange>,
     /// An index of `unspent` by owner, built at the first query.
-    owners: OnceLock<OwnerIndex>,
-    owners_queried: AtomicBool,
+    owner_index: OnceLock<OwnerIndex>,
+    was_owner_index_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
     proposal_index: OnceLock<Arc<Mutex<ProposalIndex>>>,
-    pub(super) spent: SpentOutputs,
+    pub(super) spent_outputs: SpentOutputs,
     /// The log position and batch number of each transaction, by transaction id. The ids of the terms that it settled
     /// and of the notes that it carries map to the same location.
-    pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
+    pub(super) transaction_locations: HashMap<TransactionId, (Sequence, u64)>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
     /// The first description of each asset in this overlay, with its log position.
-    pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
-    pub(super) first_uses: FirstUses,
+    pub(super) asset_descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
+    pub(super) asset_first_uses: AssetFirstUses,
     pub(super) policies: RecentPolicies,
     /// The configuration changes that the governors signed, by change number.
     pub(super) signed_changes: BTreeMap<u64, SignedChange>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
     /// The Merkle root after each batch, keyed by log size and batch number.
-    pub(super) heads: BTreeMap<(Sequence, u64), [u8; 32]>,
-    pub(super) tiles: BTreeMap<TileId, Vec<u8>>,
+    pub(super) merkle_roots: BTreeMap<(Sequence, u64), [u8; 32]>,
+    pub(super) merkle_tiles: BTreeMap<TileId, Vec<u8>>,
     /// New rows of the `Attestations` table, by key.
     pub(super) attestations: BTreeMap<Vec<u8>, Bytes>,
     /// Number of log entries applied.
-    pub(super) entries: usize,
+    pub(super) entry_count: usize,
     /// The latest expiry time (`valid_until`) of any transaction that was applied before this overlay was created.
-    pub(super) earlier_valid_until_max: LogTime,
-    bytes: usize,
+    pub(super) prior_transaction_expiry_max: LogTime,
+    size_bytes: usize,
 }
 
 impl Overlay {
     /// Creates an empty overlay for the changes that follow the batches in `history`.
     pub(super) fn new(history: &KeptHistory) -> Self {
-        Self { earlier_valid_until_max: history.expired_by(), ..Self::default() }
+        Self { prior_transaction_expiry_max: history.expired_by(), ..Self::default() }
     }
 
     /// Creates the empty overlay that replaces this one. An index that was queried in this overlay is maintained from
     /// the start in the new one, because it is likely to be queried again.
-    pub(super) fn successor(&self, history: &KeptHistory) -> Self {
-        let owners = if self.owners_queried.load(Ordering::Relaxed) {
+    pub(super) fn create_successor(&self, history: &KeptHistory) -> Self {
+        let owners = if self.was_owner_index_queried.load(Ordering::Relaxed) {
             OnceLock::from(OwnerIndex::default())
         } else {
             OnceLock::new()
@@ -86,9 +86,16 @@ impl Overlay {
         };
         // Preallocate the hash tables to avoid repeated rehashing. The next overlay will have about as many rows as
         // this overlay.
-        let unspent = HashMap::with_capacity(self.unspent.len());
-        let transactions = HashMap::with_capacity(self.transactions.len());
-        Self { owners, proposal_index, unspent, transactions, spent: self.spent.successor(), ..Self::new(history) }
+        let unspent = HashMap::with_capacity(self.unspent_changes.len());
+        let transactions = HashMap::with_capacity(self.transaction_locations.len());
+        Self {
+            owner_index: owners,
+            proposal_index,
+            unspent_changes: unspent,
+            transaction_locations: transactions,
+            spent_outputs: self.spent_outputs.empty_with_same_capacity(),
+            ..Self::new(history)
+        }
     }
 
     /// Updates and returns the index of this overlay's new allocations, by terms and by party. The index may include
@@ -98,48 +105,51 @@ impl Overlay {
         store: StoreReader<'_>,
         limits: Limits,
     ) -> Result<MutexGuard<'_, ProposalIndex>, StateFault> {
-        let build_index =
-            || ProposalIndex::from_allocations(self.unspent.values().filter_map(UnspentChange::new_allocation));
-        let shared = self.proposal_index.get_or_init(|| Arc::new(Mutex::new(build_index())));
-        let mut proposal_index = shared.lock();
+        let build_index = || {
+            ProposalIndex::from_allocations(self.unspent_changes.values().filter_map(UnspentChange::created_allocation))
+        };
+        let shared_index = self.proposal_index.get_or_init(|| Arc::new(Mutex::new(build_index())));
+        let mut proposal_index = shared_index.lock();
         let (new, end) = proposal_index.begin_query();
-        let unspent: Vec<_> = new.iter().filter_map(|id| self.unspent.get(id)?.new_allocation().copied()).collect();
+        let unspent: Vec<_> =
+            new.iter().filter_map(|id| self.unspent_changes.get(id)?.created_allocation().copied()).collect();
         let Some(newest) = unspent.last() else {
-            proposal_index.index(Vec::new(), end);
+            proposal_index.index_allocations(Vec::new(), end);
             return Ok(proposal_index);
         };
         drop(proposal_index);
-        let (key, index) = (ReadKey::Derived("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared));
+        let (key, index) = (ReadKey::Derived("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared_index));
         let batches: HashMap<_, _> =
             unspent.iter().map(|output| (output.place.sequence, self.batch_at(output.place.sequence))).collect();
         store.load(key, move |_| {
             let found = find_allocation_terms(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
-            index.lock().index(found, end);
+            index.lock().index_allocations(found, end);
             Ok(())
         })?;
-        Ok(shared.lock())
+        Ok(shared_index.lock())
     }
 
     /// Returns the batch of this overlay that contains log position `sequence`.
     pub(super) fn batch_at(&self, sequence: Sequence) -> Option<Arc<BatchRecord>> {
-        let ((_, number), _) = self.heads.range((sequence.plus(1), 0)..).next()?;
+        let ((_, number), _) = self.merkle_roots.range((sequence.plus(1), 0)..).next()?;
         self.batches.get(number).cloned()
     }
 
     /// The changes to a holder's outputs.
     pub(super) fn holder_changes(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
-        self.owners_queried.store(true, Ordering::Relaxed);
-        let owners = self.owners.get_or_init(|| {
+        self.was_owner_index_queried.store(true, Ordering::Relaxed);
+        let owners = self.owner_index.get_or_init(|| {
             let mut owners = OwnerIndex::default();
-            self.unspent.iter().for_each(|(id, change)| owners.add(&change.owner_row().0.holder(), id));
+            self.unspent_changes.iter().for_each(|(id, change)| owners.add(&change.owner_row().0.holder(), id));
             owners
         });
-        owners.changes_for(holder, &self.unspent)
+        owners.changes_for(holder, &self.unspent_changes)
     }
 
-    /// Emits the changed rows of the `Owners` table in key order. `unspent` must hold the entries of [`Self::unspent`]
-    /// sorted by output id. Each owner's outputs are then already in order, and only the owners have to be sorted.
-    pub(super) fn emit_owners(unspent: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
+    /// Emits the changed rows of the `Owners` table in key order. `unspent` must hold the entries of
+    /// [`Self::unspent_changes`] sorted by output id. Each owner's outputs are then already in order, and only the
+    /// owners have to be sorted.
+    pub(super) fn emit_owner_rows(unspent: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
         for (id, change) in unspent {
             let (key, is_unspent) = change.owner_row();
@@ -153,26 +163,26 @@ impl Overlay {
     }
 
     /// Approximate number of changed rows.
-    pub(super) fn rows(&self) -> usize {
-        self.unspent.len() + self.spent.len() + self.transactions.len() + self.refunds.len()
+    pub(super) fn row_count(&self) -> usize {
+        self.unspent_changes.len() + self.spent_outputs.len() + self.transaction_locations.len() + self.refunds.len()
     }
 
     /// Returns the size of the overlay's batches, attestations and policy changes, in bytes.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes + self.policies.bytes
+    pub(super) const fn size_bytes(&self) -> usize {
+        self.size_bytes + self.policies.size_bytes
     }
 
     /// Approximate size of all rows and their keys, in bytes.
     pub(super) fn estimated_write_bytes(&self) -> usize {
-        const UNSPENT_BYTES: usize = 330; // including the row of the owner
-        const SPENT_BYTES: usize = 60;
-        const TRANSACTION_BYTES: usize = 260; // including the outcome, which the batch has too
-        const BATCH_BYTES: usize = 1_024; // without bundle and outcomes
-        self.unspent.len() * UNSPENT_BYTES
-            + self.spent.len() * SPENT_BYTES
-            + (self.transactions.len() + self.refunds.len()) * TRANSACTION_BYTES
-            + self.batches.len() * BATCH_BYTES
-            + self.bytes()
+        const BYTES_PER_UNSPENT_OUTPUT: usize = 330; // including the row of the owner
+        const BYTES_PER_SPENT_OUTPUT: usize = 60;
+        const BYTES_PER_TRANSACTION: usize = 260; // including the outcome, which the batch has too
+        const OVERHEAD_BYTES_PER_BATCH: usize = 1_024; // without bundle and outcomes
+        self.unspent_changes.len() * BYTES_PER_UNSPENT_OUTPUT
+            + self.spent_outputs.len() * BYTES_PER_SPENT_OUTPUT
+            + (self.transaction_locations.len() + self.refunds.len()) * BYTES_PER_TRANSACTION
+            + self.batches.len() * OVERHEAD_BYTES_PER_BATCH
+            + self.size_bytes()
     }
 
     /// Adds a batch's changes to the unspent set. `older` is the overlay before this one, if there is one.
@@ -180,54 +190,57 @@ impl Overlay {
         for consumed in effects.consumed.iter().filter(|consumed| !consumed.born_in_batch) {
             self.consume(older, &consumed.output);
         }
-        self.unspent.reserve(effects.created.len());
+        self.unspent_changes.reserve(effects.created.len());
         if let Some(proposal_index) = self.proposal_index.get_mut() {
             proposal_index.lock().add(&effects.created);
         }
         for output in &effects.created {
-            if let Some(owners) = self.owners.get_mut() {
+            if let Some(owners) = self.owner_index.get_mut() {
                 owners.add(&output.contract.holder(), &output.id);
             }
-            let before = self.unspent.insert(output.id, UnspentChange::Created(Box::new(*output)));
+            let before = self.unspent_changes.insert(output.id, UnspentChange::Created(Box::new(*output)));
             assert!(
                 !matches!(before, Some(UnspentChange::Created(_))) || is_injected(InjectedBug::NoDeduplication),
                 "an output is created once"
             );
         }
-        self.spent.add_effects(effects);
+        self.spent_outputs.add_effects(effects);
     }
 
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
-        let before = self.unspent.remove(&output.id);
+        let before = self.unspent_changes.remove(&output.id);
         // An output that was created in this overlay exists nowhere else, so its consumption need not be recorded.
         if matches!(before, Some(UnspentChange::Created(_))) {
-            if let Some(owners) = self.owners.get_mut() {
+            if let Some(owners) = self.owner_index.get_mut() {
                 owners.remove(&OwnerKey::from_output(output));
             }
         } else {
             debug_assert!(
-                older.is_none_or(|older| !matches!(older.unspent.get(&output.id), Some(UnspentChange::Consumed(_)))),
+                older.is_none_or(|older| !matches!(
+                    older.unspent_changes.get(&output.id),
+                    Some(UnspentChange::Consumed(_))
+                )),
                 "an output that the previous overlay consumed is not consumed again"
             );
             let key = OwnerKey::from_output(output);
-            self.unspent.insert(output.id, UnspentChange::Consumed(Box::new(key)));
+            self.unspent_changes.insert(output.id, UnspentChange::Consumed(Box::new(key)));
             assert!(before.is_none() || DOUBLE_SPEND_BUGS.into_iter().any(is_injected), "an output is consumed once");
-            if let Some(owners) = self.owners.get_mut() {
+            if let Some(owners) = self.owner_index.get_mut() {
                 owners.add(&key.holder(), &output.id);
             }
         }
     }
 
     /// Records which transactions of a batch settled which terms.
-    pub(super) fn add_settled(&mut self, batch: u64, settled: &[(TermsId, Sequence)]) {
+    pub(super) fn add_settled_terms(&mut self, batch: u64, settled: &[(TermsId, Sequence)]) {
         let rows = settled.iter().map(|(terms, sequence)| (codec::settlement_key(terms), (*sequence, batch)));
-        self.transactions.extend(rows);
+        self.transaction_locations.extend(rows);
     }
 
     /// Adds the rows of an attestation.
     pub(super) fn add_attestation(&mut self, rows: [(Vec<u8>, Vec<u8>); 2]) {
         for (key, row) in rows {
-            self.bytes += row.len();
+            self.size_bytes += row.len();
             self.attestations.insert(key, row.into());
         }
     }
@@ -240,13 +253,13 @@ impl Overlay {
             "batches are numbered without a gap"
         );
         for outcome in &record.records {
-            self.transactions.insert(outcome.transaction, (outcome.sequence, batch));
+            self.transaction_locations.insert(outcome.transaction, (outcome.sequence, batch));
         }
-        self.heads.insert((record.head.size, batch), *record.head.log_root.as_bytes());
+        self.merkle_roots.insert((record.head.size, batch), *record.head.log_root.as_bytes());
         for (id, tile) in tiles {
-            assert!(self.tiles.insert(id, tile).is_none(), "tile {id} is completed once");
+            assert!(self.merkle_tiles.insert(id, tile).is_none(), "tile {id} is completed once");
         }
-        self.bytes += record.bundle.len() + record.chosen_bytes_about();
+        self.size_bytes += record.bundle.len() + record.chosen_bytes_about();
         let record = Arc::new(record);
         self.batches.insert(batch, Arc::clone(&record));
         record

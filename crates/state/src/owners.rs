@@ -25,7 +25,7 @@ pub(super) struct OwnerChanges {
     /// The holder's changes up to the last query, sorted by key.
     rows: OwnerRows,
     /// Outputs that changed since the last query and are not yet in `rows`. The overlay has their current state.
-    unsorted: HashSet<OutputId>,
+    unsorted_outputs: HashSet<OutputId>,
 }
 
 impl OwnerChanges {
@@ -38,15 +38,15 @@ impl OwnerChanges {
 impl OwnerIndex {
     /// Records that this overlay created an output of `holder`, or consumed one of the holder's older outputs.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
-        self.0.entry(*holder).or_default().get_mut().unsorted.insert(*output);
+        self.0.entry(*holder).or_default().get_mut().unsorted_outputs.insert(*output);
     }
 
     /// Removes an output that was both created and consumed in this overlay. No entry may be left behind, because it
     /// would not count towards any memory limit.
     pub(super) fn remove(&mut self, key: &OwnerKey) {
         let Some(changed) = self.0.get_mut(&key.holder()) else { return };
-        let OwnerChanges { rows, unsorted } = changed.get_mut();
-        if !unsorted.remove(&key.output()) {
+        let OwnerChanges { rows, unsorted_outputs: unsorted } = changed.get_mut();
+        if !unsorted.remove(&key.output_id()) {
             rows.remove(key);
         }
         if rows.is_empty() && unsorted.is_empty() {
@@ -60,17 +60,19 @@ impl OwnerIndex {
         holder: &Party,
         unspent: &HashMap<OutputId, UnspentChange>,
     ) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
-        let changed = self.0.get(holder)?;
-        let read = || changed.read();
+        let owner_changes = self.0.get(holder)?;
+        let read = || owner_changes.read();
         let sorted = read();
-        if sorted.unsorted.is_empty() {
+        if sorted.unsorted_outputs.is_empty() {
             return Some(sorted);
         }
         drop(sorted);
         {
-            let mut changed = changed.write();
-            let unsorted = std::mem::take(&mut changed.unsorted);
-            changed.rows.extend(unsorted.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
+            let mut owner_changes = owner_changes.write();
+            let unsorted_outputs = std::mem::take(&mut owner_changes.unsorted_outputs);
+            owner_changes
+                .rows
+                .extend(unsorted_outputs.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
         }
         // Reacquire the lock for reading. The changes are still sorted, because no output is added while the overlay
         // has readers.
@@ -89,8 +91,8 @@ mod tests {
             let (mut owners, mut unspent) = (OwnerIndex::default(), HashMap::default());
             let keys = [1, 2].map(|number| OwnerKey::new(&[7; 81], &OutputId::from_bytes([number; 32])));
             for key in &keys {
-                owners.add(&holder, &key.output());
-                unspent.insert(key.output(), UnspentChange::Consumed(Box::new(*key)));
+                owners.add(&holder, &key.output_id());
+                unspent.insert(key.output_id(), UnspentChange::Consumed(Box::new(*key)));
             }
             if queried {
                 let changed = owners

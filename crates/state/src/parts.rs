@@ -10,13 +10,13 @@ use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
 use super::retained_references::FirstRetainedBatch;
-use super::{CoreRow, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
+use super::{CoreMetadata, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
 
 /// The `Meta` key under which a state export stores the log position, separately from the other ledger metadata.
 pub(super) const POSITION_KEY: &[u8] = b"position";
 pub(super) const PROOFS_KEY: &[u8] = b"proofs";
 /// The prefix of the `Meta` keys under which an export caches its own data.
-pub(super) const SCRATCH_PREFIX: &[u8] = b"scratch";
+pub(super) const EXPORT_CACHE_PREFIX: &[u8] = b"scratch";
 
 /// A section of the exported state. Each section is hashed separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -55,7 +55,7 @@ impl StatePart {
         match self {
             Self::Ledger => &[
                 Table::Meta,
-                Table::Live,
+                Table::Unspent,
                 Table::Owners,
                 Table::Spent,
                 Table::Transactions,
@@ -71,7 +71,7 @@ impl StatePart {
 
     /// Returns whether this section's rows in `table` are old history that is retained only for provers. These rows
     /// cannot belong to [`Self::Ledger`], because their retention depends on attestations.
-    pub(super) fn holds_evidence_in(self, table: Table) -> bool {
+    pub(super) fn has_prover_evidence_in(self, table: Table) -> bool {
         self == Self::Proofs && prune::EVIDENCE_TABLES.contains(&table)
     }
 
@@ -81,11 +81,11 @@ impl StatePart {
         Some(match table {
             Table::Meta => match key {
                 prune::FIRST_STORED_BATCH_KEY | retained_references::FIRST_RETAINED_BATCH_KEY => return None,
-                _ if key.starts_with(SCRATCH_PREFIX) => return None,
-                POSITION_KEY | tables::REGISTRY_KEY | tables::RESTORED_KEY | restore_hold::RESTORE_HOLD_KEY => {
+                _ if key.starts_with(EXPORT_CACHE_PREFIX) => return None,
+                POSITION_KEY | tables::REGISTRY_KEY | tables::LAST_RESTORE_KEY | restore_hold::RESTORE_HOLD_KEY => {
                     Self::Cluster
                 }
-                PROOFS_KEY | tables::EVIDENCE_KEY | tables::COVERAGE_KEY => Self::Proofs,
+                PROOFS_KEY | tables::EVIDENCE_RETENTION_KEY | tables::COVERAGE_KEY => Self::Proofs,
                 _ if proposals::is_index_key(key) => Self::Proposals,
                 _ if first_use::is_index_key(key) => Self::FirstUses,
                 _ => Self::Ledger,
@@ -93,7 +93,7 @@ impl StatePart {
             Table::Attestations => Self::Proofs,
             Table::Transactions if codec::is_refund_key(key) => Self::Refunds,
             Table::Transactions
-            | Table::Live
+            | Table::Unspent
             | Table::Owners
             | Table::Spent
             | Table::Batches
@@ -105,7 +105,7 @@ impl StatePart {
 
 /// Returns the smallest key in `table` that belongs to the batch `boundary` or a later batch. The key is empty if the
 /// table is not sorted by age.
-pub(super) fn first_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
+pub(super) fn first_retained_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
     let mut first_keys = prune::first_retained_keys(boundary).into_iter();
     first_keys.find(|(candidate, _)| *candidate == table).map(|(_, key)| key).unwrap_or_default()
 }
@@ -114,7 +114,7 @@ pub(super) fn first_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
 ///
 /// The caller must skip keys that sort before [`first_retained_key`], and must first copy the payment references of all
 /// pruned batches to their own rows.
-pub(super) fn is_retained(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
+pub(super) fn is_retained(core: &CoreMetadata, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
     let (beginning, references_start) = (core.history.beginning(), core.references_retained_from());
     if table == Table::Attestations {
         return core.attestation_retention().retains(key, value);
@@ -124,14 +124,14 @@ pub(super) fn is_retained(core: &CoreRow, table: Table, key: &[u8], value: &[u8]
     }
     let is_retained = if codec::is_refund_key(key) {
         Refund::try_from_slice(value).ok().map(|refund| refund.sequence >= references_start.sequence)
-    } else if let Some(position) = retained_references::log_position_of(key, value) {
+    } else if let Some(position) = retained_references::retained_row_log_position(key, value) {
         Some(position >= references_start.sequence)
     } else {
-        codec::read_transaction(value).map(|(position, _)| position >= beginning.sequence)
+        codec::read_transaction_location(value).map(|(position, _)| position >= beginning.sequence)
     };
     is_retained.ok_or(StateFault::UnreadableRow("transactions"))
 }
 
-pub(super) fn get(tables: &dyn DetachedTables, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
+pub(super) fn get_row(tables: &dyn DetachedTables, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
     Ok(tables.scan(table, key, key, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
 }

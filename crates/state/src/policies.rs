@@ -26,8 +26,8 @@ use ledger::{Hash, Head, LogTime, Party, Sequence};
 use storage::{KvChanges, StorageFault, Table};
 
 use super::query::{ReadKey, read_all};
-use super::tables::{View, view_fault};
-use super::{CoreRow, LedgerState, MemoryState, StateFault};
+use super::tables::{View, to_view_fault};
+use super::{CoreMetadata, LedgerState, MemoryState, StateFault};
 pub(super) use index::PolicyIndex;
 
 pub(super) const SUMMARY_KEY: &[u8] = b"policies";
@@ -41,45 +41,45 @@ const ROWS_PER_SCAN: usize = 1_024;
 #[non_exhaustive]
 pub struct PolicySummary {
     /// The number of parties that have a signing policy.
-    pub parties: u64,
+    pub party_count: u64,
     /// The number of committed signing policy changes.
-    pub changes: u64,
+    pub change_count: u64,
     /// The number of parties that have a key recovery pending.
-    pub pending_recoveries: u64,
+    pub pending_recovery_count: u64,
     /// The log position that follows the most recent policy change.
-    pub unchanged_from: Sequence,
+    pub position_after_last_change: Sequence,
     /// The XOR of the hashes of all records. It detects corruption and divergence, but not a deliberate collision.
     pub digest: Hash,
     /// The clock that measures key recovery delays, as of the last batch.
-    pub clock: RecoveryClock,
+    pub recovery_clock: RecoveryClock,
 }
 
 impl Default for PolicySummary {
     fn default() -> Self {
         Self {
-            parties: 0,
-            changes: 0,
-            pending_recoveries: 0,
-            unchanged_from: Sequence::default(),
+            party_count: 0,
+            change_count: 0,
+            pending_recovery_count: 0,
+            position_after_last_change: Sequence::default(),
             digest: Hash::from_bytes([0; 32]),
-            clock: RecoveryClock::default(),
+            recovery_clock: RecoveryClock::default(),
         }
     }
 }
 
 impl PolicySummary {
     fn add(&mut self, record: &PolicyRecord, row: &[u8], was_pending: bool) {
-        self.parties += u64::from(record.state.revision == 1);
-        self.changes += 1;
-        self.pending_recoveries += u64::from(record.state.pending.is_some());
-        self.pending_recoveries -= u64::from(was_pending);
-        self.unchanged_from = self.unchanged_from.max(record.sequence.plus(1));
+        self.party_count += u64::from(record.state.revision == 1);
+        self.change_count += 1;
+        self.pending_recovery_count += u64::from(record.state.pending.is_some());
+        self.pending_recovery_count -= u64::from(was_pending);
+        self.position_after_last_change = self.position_after_last_change.max(record.sequence.plus(1));
         let hash = row_hash(row);
         self.digest = Hash::from_bytes(std::array::from_fn(|index| self.digest.as_bytes()[index] ^ hash[index]));
     }
 }
 
-fn key(party: &Party, revision: u64) -> Vec<u8> {
+fn policy_row_key(party: &Party, revision: u64) -> Vec<u8> {
     [POLICY_KEY_PREFIX, party.as_bytes(), &revision.to_be_bytes()].concat()
 }
 
@@ -92,10 +92,10 @@ fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
 }
 
 /// A function that scans the `Meta` table. Its arguments are a key prefix, a start key and a row limit.
-type ScanMeta<'a> = dyn Fn(&[u8], &[u8], usize) -> Result<Vec<(Bytes, Bytes)>, StorageFault> + 'a;
+type MetaTableScanner<'a> = dyn Fn(&[u8], &[u8], usize) -> Result<Vec<(Bytes, Bytes)>, StorageFault> + 'a;
 
 fn visit_rows<E: From<StateFault>>(
-    scan: &ScanMeta<'_>,
+    scan: &MetaTableScanner<'_>,
     mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut next_page = Some(Vec::new());
@@ -108,25 +108,25 @@ fn visit_rows<E: From<StateFault>>(
 }
 
 /// Verifies the stored signing policy rows against the summary in `core`, and builds their in-memory index.
-pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
+pub(super) fn load(scan: &MetaTableScanner<'_>, core: &CoreMetadata) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
-    let Some(expected) = core.policies.filter(|_| !is_injected(InjectedBug::StoredPoliciesOverlooked)) else {
+    let Some(expected) = core.policy_summary.filter(|_| !is_injected(InjectedBug::StoredPoliciesOverlooked)) else {
         return Ok(index);
     };
-    let mut found = PolicySummary { clock: expected.clock, ..PolicySummary::default() };
+    let mut found = PolicySummary { recovery_clock: expected.recovery_clock, ..PolicySummary::default() };
     let mut previous: Option<(Party, PolicyState)> = None;
     visit_rows(scan, |stored_key, row| {
         let is_expected = match previous.take() {
-            Some((party, state)) if *stored_key == key(&party, CURRENT_STATE_REVISION) => {
+            Some((party, state)) if *stored_key == policy_row_key(&party, CURRENT_STATE_REVISION) => {
                 index.insert(party, row);
                 *row == canonical_bytes(&state)
             }
             before => {
                 let record: PolicyRecord = decode(row)?;
-                let (party, revision) = (record.signed.change.party, record.state.revision);
+                let (party, revision) = (record.signed_change.change.party, record.state.revision);
                 found.add(&record, row, before.as_ref().is_some_and(|(_, state)| state.pending.is_some()));
                 previous = Some((party, record.state));
-                *stored_key == key(&party, revision) && before.is_none_or(|(before, _)| before == party)
+                *stored_key == policy_row_key(&party, revision) && before.is_none_or(|(before, _)| before == party)
             }
         };
         is_expected.then_some(()).ok_or(StateFault::PoliciesCorrupt("a party's state does not match its changes"))
@@ -144,28 +144,29 @@ pub(super) struct RecentPolicies {
     /// Encoded records, by party and revision.
     records: BTreeMap<(Party, u64), Vec<u8>>,
     /// The approximate size of `states` and `records`, in bytes.
-    pub(super) bytes: usize,
+    pub(super) size_bytes: usize,
 }
 
 impl RecentPolicies {
-    pub(super) fn emit(&self, changes: &mut dyn KvChanges) {
+    pub(super) fn write_to(&self, changes: &mut dyn KvChanges) {
         for ((party, revision), row) in &self.records {
-            changes.put(Table::Meta, &key(party, *revision), row);
+            changes.put(Table::Meta, &policy_row_key(party, *revision), row);
         }
         for (party, state) in &self.states {
-            changes.put(Table::Meta, &key(party, CURRENT_STATE_REVISION), &canonical_bytes(&**state));
+            changes.put(Table::Meta, &policy_row_key(party, CURRENT_STATE_REVISION), &canonical_bytes(&**state));
         }
     }
 }
 
-impl CoreRow {
+impl CoreMetadata {
     /// Advances the clock that measures key recovery delays. Called for every batch. The clock starts at the batch that
     /// activates protocol 11.
     pub(super) fn advance_recovery_clock(&mut self, log_time: LogTime) {
         if self.configuration.protocol >= Protocol::POLICIES {
             let clock = RecoveryClock { elapsed_ms: 0, log_time };
-            let summary = self.policies.get_or_insert(PolicySummary { clock, ..PolicySummary::default() });
-            summary.clock = summary.clock.advanced_to(log_time);
+            let summary =
+                self.policy_summary.get_or_insert(PolicySummary { recovery_clock: clock, ..PolicySummary::default() });
+            summary.recovery_clock = summary.recovery_clock.advanced_to(log_time);
         }
     }
 }
@@ -174,13 +175,17 @@ impl MemoryState {
     /// Adds a committed signing policy change to the in-memory state. `was_pending` is whether the party had a key
     /// recovery pending before the batch.
     pub(super) fn add_policy_change(&mut self, record: PolicyRecord, was_pending: bool) {
-        let (party, row) = (record.signed.change.party, canonical_bytes(&record));
-        let recent = &mut self.current.policies;
+        let (party, row) = (record.signed_change.change.party, canonical_bytes(&record));
+        let recent = &mut self.current_overlay.policies;
         let was_pending = recent.states.get(&party).map_or(was_pending, |state| state.pending.is_some());
-        self.core.policies.as_mut().expect("changes commit only from protocol 11 on").add(&record, &row, was_pending);
-        self.core.record_reapplied_change(&record.signed.change);
+        self.core_metadata.policy_summary.as_mut().expect("changes commit only from protocol 11 on").add(
+            &record,
+            &row,
+            was_pending,
+        );
+        self.core_metadata.record_reapplied_change(&record.signed_change.change);
         self.policy_index.insert(party, &canonical_bytes(&record.state));
-        recent.bytes += 3 * row.len();
+        recent.size_bytes += 3 * row.len();
         recent.records.insert((party, record.state.revision), row);
         recent.states.insert(party, Arc::new(record.state));
     }
@@ -195,30 +200,30 @@ impl View<'_> {
             return Some(None);
         }
         let recent = self.overlays().find_map(|overlay| overlay.policies.states.get(party));
-        recent.cloned().map(Some).or_else(|| index.cached(party))
+        recent.cloned().map(Some).or_else(|| index.cached_state(party))
     }
 
     pub(super) fn policy_state(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, StateFault> {
         if let Some(known) = self.policy_in_memory(party) {
             return Ok(known);
         }
-        let row = self.store.get(Table::Meta, &key(party, CURRENT_STATE_REVISION))?;
-        if !self.memory.policy_index.matches(party, row.as_deref()) {
+        let row = self.store.get(Table::Meta, &policy_row_key(party, CURRENT_STATE_REVISION))?;
+        if !self.memory.policy_index.matches_checksum(party, row.as_deref()) {
             return Err(StateFault::PoliciesCorrupt("a party's state is missing or altered"));
         }
         let decoded = |row: Bytes| {
-            self.store.load(ReadKey::Derived("policy", key(party, CURRENT_STATE_REVISION)), move |_| {
+            self.store.load(ReadKey::Derived("policy", policy_row_key(party, CURRENT_STATE_REVISION)), move |_| {
                 decode::<PolicyState>(&row).map(Arc::new)
             })
         };
         let state = row.map(decoded).transpose()?;
-        self.memory.policy_index.cache(*party, state.clone());
+        self.memory.policy_index.add_to_cache(*party, state.clone());
         Ok(state)
     }
 
     fn policy_record(&self, party: &Party, revision: u64) -> Result<PolicyRecord, StateFault> {
         let recent = self.overlays().find_map(|overlay| overlay.policies.records.get(&(*party, revision))).cloned();
-        let key = key(party, revision);
+        let key = policy_row_key(party, revision);
         self.store.load(ReadKey::Derived("policy change", key.clone()), move |kv| match recent {
             Some(row) => decode(&row),
             None => decode(&kv.get(Table::Meta, &key)?.ok_or(StateFault::PoliciesCorrupt("a change is missing"))?),
@@ -227,7 +232,12 @@ impl View<'_> {
 
     /// Finds, by binary search, the party's first policy record that was activated at log position `from` or later.
     /// Revision `newest` is the upper bound of the search, and must meet that condition.
-    fn first_activation_from(&self, party: &Party, from: Sequence, newest: u64) -> Result<PolicyRecord, StateFault> {
+    fn first_policy_activated_since(
+        &self,
+        party: &Party,
+        from: Sequence,
+        newest: u64,
+    ) -> Result<PolicyRecord, StateFault> {
         let (mut low, mut high) = (1, newest);
         while low < high {
             let middle = u64::midpoint(low, high);
@@ -239,11 +249,11 @@ impl View<'_> {
 
 impl PolicyView for View<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
-        self.policy_state(party).map_err(view_fault)
+        self.policy_state(party).map_err(to_view_fault)
     }
 
     fn recovery_clock(&self) -> RecoveryClock {
-        self.memory.core.policies.unwrap_or_default().clock
+        self.memory.core_metadata.policy_summary.unwrap_or_default().recovery_clock
     }
 }
 
@@ -257,7 +267,7 @@ impl LedgerState {
     pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
         self.query(|view| {
             let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
-            Ok((states, *view.memory.core.commitments.head(), view.recovery_clock()))
+            Ok((states, *view.memory.core_metadata.commitments.head(), view.recovery_clock()))
         })
     }
 
@@ -281,7 +291,7 @@ impl LedgerState {
     /// The position is not applied yet, or the store fails.
     pub fn policy_at(&self, party: &Party, sequence: Sequence) -> Result<Option<(PolicyState, Sequence)>, StateFault> {
         self.query(|view| {
-            let size = view.memory.core.commitments.head().size;
+            let size = view.memory.core_metadata.commitments.head().size;
             if sequence >= size {
                 return Err(StateFault::OutOfRange);
             }
@@ -289,7 +299,7 @@ impl LedgerState {
             if current.since < sequence {
                 return Ok(Some((PolicyState::clone(&current), size)));
             }
-            let next = view.first_activation_from(party, sequence, current.revision)?;
+            let next = view.first_policy_activated_since(party, sequence, current.revision)?;
             let before = (next.state.revision > 1).then(|| view.policy_record(party, next.state.revision - 1));
             Ok(before.transpose()?.map(|before| (before.state, next.sequence.plus(1))))
         })
@@ -307,14 +317,14 @@ impl LedgerState {
 
     /// Returns the summary of all signing policies, without reading the disk.
     pub fn policy_summary(&self) -> PolicySummary {
-        self.read().core.policies.unwrap_or_default()
+        self.read_memory().core_metadata.policy_summary.unwrap_or_default()
     }
 
     /// Returns the current signing policy summary for comparison with another replica, or `None` before protocol 11.
     pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
-        let core = &self.read().core;
+        let core = &self.read_memory().core_metadata;
         let head = core.commitments.head();
-        core.policies.map(|summary| PolicyCheckpoint { batch: head.batch, size: head.size, summary })
+        core.policy_summary.map(|summary| PolicyCheckpoint { batch: head.batch, log_size: head.size, summary })
     }
 }
 
@@ -323,7 +333,7 @@ impl LedgerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicyCheckpoint {
     batch: u64,
-    size: Sequence,
+    log_size: Sequence,
     summary: PolicySummary,
 }
 
@@ -333,13 +343,14 @@ impl PolicyCheckpoint {
     #[must_use]
     pub fn describe_divergence(&self, other: &Self) -> Option<String> {
         let (ours, theirs) = (&self.summary, &other.summary);
-        let is_comparable = ours.unchanged_from <= other.size && theirs.unchanged_from <= self.size;
+        let is_comparable =
+            ours.position_after_last_change <= other.log_size && theirs.position_after_last_change <= self.log_size;
         let differs =
             if self.batch == other.batch { ours != theirs } else { is_comparable && ours.digest != theirs.digest };
         differs.then(|| {
             format!(
                 "their signing policies differ (this replica has {} changes with digest {}, and the other has {} with digest {})",
-                ours.changes, ours.digest, theirs.changes, theirs.digest
+                ours.change_count, ours.digest, theirs.change_count, theirs.digest
             )
         })
     }

@@ -27,8 +27,8 @@ pub struct PreparedBundle {
     leader_time: LogTime,
     /// The configuration under which the bundle was admitted and decoded.
     configuration: Configuration,
-    decoded: DecodedBundle,
-    prefetched: PrefetchedReads,
+    decoded_bundle: DecodedBundle,
+    prefetched_reads: PrefetchedReads,
 }
 
 /// The results of the store lookups made while a bundle was prepared.
@@ -40,10 +40,10 @@ struct PrefetchedReads {
     input_positions: HashMap<OutputId, Option<Place>>,
     /// The ids of the bundle's settlement terms and notes (references and asset descriptions) that were still unused
     /// when the bundle was prefetched.
-    unclaimed: HashSet<TermsId>,
+    unused_ids: HashSet<TermsId>,
     /// The version of the in-memory changes at the time of the prefetch. While this version is current, every later
     /// change is still in memory and overrides the prefetched results, so those results are safe to use.
-    generation: Arc<()>,
+    overlay_version: Arc<()>,
 }
 
 impl LedgerState {
@@ -51,38 +51,54 @@ impl LedgerState {
     /// Returns `None` if the entry contains no bundle that would be admitted now, or if a read fails.
     #[must_use]
     pub fn prepare(&self, threads: &dyn Parallel, entry: &[u8]) -> Option<PreparedBundle> {
-        let LogEntry { log_time: leader_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
+        let LogEntry { log_time: leader_time, payload } =
+            LogEntry::decode(entry, self.newest_supported_protocol).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
         let configuration = self.configuration();
-        let admitted = self.admit(&configuration, &certified, &self.verified.take(&certified.certificates)).ok()?;
-        let decoded = DecodedBundle::decode(&admitted, threads, configuration.protocol);
-        let prefetched = self.prefetch(&decoded)?;
-        Some(PreparedBundle { bundle: certified.bundle, leader_time, configuration, decoded, prefetched })
+        let admitted_bundle = self
+            .admit_bundle(&configuration, &certified, &self.verified_certificates.take(&certified.certificates))
+            .ok()?;
+        let decoded = DecodedBundle::decode(&admitted_bundle, threads, configuration.protocol);
+        let prefetched_reads = self.prefetch(&decoded)?;
+        Some(PreparedBundle {
+            bundle: certified.bundle,
+            leader_time,
+            configuration,
+            decoded_bundle: decoded,
+            prefetched_reads,
+        })
     }
 
     fn prefetch(&self, decoded: &DecodedBundle) -> Option<PrefetchedReads> {
         let inputs = Vec::from_iter(decoded.inputs().copied());
         let in_memory = self.query(|view| {
-            let uncached = Vec::from_iter(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
-            let claims = Vec::from_iter(decoded.new_claims().filter(|key| view.recent_claim(key).is_none()));
-            let ids = Vec::from_iter(inputs.iter().filter(|id| !view.has_changed(id)));
-            Ok((uncached, claims, ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation)))
+            let uncached_parties =
+                Vec::from_iter(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
+            let claims = Vec::from_iter(decoded.new_claims().filter(|key| view.recent_commit_location(key).is_none()));
+            let ids = Vec::from_iter(inputs.iter().filter(|id| !view.is_changed_in_memory(id)));
+            Ok((
+                uncached_parties,
+                claims,
+                ids,
+                Arc::clone(&view.memory.stored_id_filter),
+                Arc::clone(&view.memory.overlay_version),
+            ))
         });
-        let (uncached, claims, ids, filter, generation) = in_memory.ok()?;
+        let (uncached_parties, claims, ids, filter, overlay_version) = in_memory.ok()?;
         // Read the parties' signing policies to warm the cache. The results are discarded, because a policy may change
         // before the bundle is applied.
-        self.query(|view| read_all(uncached.iter().map(|party| view.policy_state(party)))).ok()?;
+        self.query(|view| read_all(uncached_parties.iter().map(|party| view.policy_state(party)))).ok()?;
         let (maybe_claimed, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_contain(key.as_bytes()));
         let rows = self.stored_rows(Table::Transactions, maybe_claimed.iter().map(TermsId::as_bytes))?;
         unclaimed.extend(maybe_claimed.into_iter().zip(rows).filter_map(|(key, row)| row.is_none().then_some(key)));
-        let rows = self.stored_rows(Table::Live, ids.iter().map(|id| id.as_bytes()))?;
+        let rows = self.stored_rows(Table::Unspent, ids.iter().map(|id| id.as_bytes()))?;
         let decode_position = |(id, row): (&OutputId, Option<Bytes>)| match row {
-            Some(row) => Some((*id, Some(codec::read_unspent(*id, &row)?.place))),
+            Some(row) => Some((*id, Some(codec::decode_unspent_row(*id, &row)?.place))),
             None => Some((*id, None)),
         };
         let input_positions = ids.into_iter().zip(rows).map(decode_position).collect::<Option<_>>()?;
-        Some(PrefetchedReads { inputs, input_positions, unclaimed: unclaimed.into_iter().collect(), generation })
+        Some(PrefetchedReads { inputs, input_positions, unused_ids: unclaimed.into_iter().collect(), overlay_version })
     }
 
     fn stored_rows<'a>(&self, table: Table, ids: impl Iterator<Item = &'a [u8; 32]>) -> Option<Vec<Option<Bytes>>> {
@@ -102,43 +118,56 @@ impl LedgerState {
         prepared: PreparedBundle,
         position: &Bytes,
     ) -> Result<Option<(AppliedEntry, DecodedBundle)>, StateFault> {
-        let PreparedBundle { bundle, leader_time, configuration, decoded, prefetched } = prepared;
-        let computed = self.apply_view(|view| {
+        let PreparedBundle {
+            bundle,
+            leader_time,
+            configuration,
+            decoded_bundle: decoded,
+            prefetched_reads: prefetched,
+        } = prepared;
+        let effects_and_time = self.with_direct_view(|view| {
             let memory = view.memory;
-            let is_outdated =
-                configuration != memory.core.configuration && !is_injected(InjectedBug::PreparedUnderOldValidators);
-            if is_outdated || memory.core.awaits_governors() {
+            let is_outdated = configuration != memory.core_metadata.configuration
+                && !is_injected(InjectedBug::BundleNotRecheckedAfterValidatorChange);
+            if is_outdated || memory.core_metadata.awaits_restore_approval() {
                 return Ok(None);
             }
-            let is_fresh =
-                Arc::ptr_eq(&prefetched.generation, &memory.generation) || is_injected(InjectedBug::StalePrefetchUsed);
+            let is_fresh = Arc::ptr_eq(&prefetched.overlay_version, &memory.overlay_version)
+                || is_injected(InjectedBug::StalePrefetchUsed);
             // Look up all inputs once to warm the CPU cache. In a tight loop, the CPU can serve their cache misses in
             // parallel.
             std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.recent_output_position(id)?).max());
-            let view =
-                PrefetchedView { view, prefetched: if is_fresh { prefetched } else { PrefetchedReads::default() } };
-            let log_time = next_log_time(&memory.core, leader_time);
-            let effects =
-                BundleEffects::compute(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded);
+            let view = PrefetchedView {
+                view,
+                prefetched_reads: if is_fresh { prefetched } else { PrefetchedReads::default() },
+            };
+            let log_time = next_log_time(&memory.core_metadata, leader_time);
+            let effects = BundleEffects::compute(
+                &view,
+                &view.view,
+                threads,
+                &self.batch_context(&memory.core_metadata, log_time),
+                &decoded,
+            );
             effects.map(|effects| Some((effects, log_time)))
         });
-        let Some((effects, log_time)) = computed? else { return Ok(None) };
-        let (result, head) = self.write().install(effects, bundle, log_time, position);
+        let Some((effects, log_time)) = effects_and_time? else { return Ok(None) };
+        let (result, head) = self.write_memory().apply_bundle_effects(effects, bundle, log_time, position);
         let bundle = Some(decoded.layout().digest());
-        Ok(Some((AppliedEntry { bundle, result, head }, decoded)))
+        Ok(Some((AppliedEntry { bundle_digest: bundle, result, head }, decoded)))
     }
 }
 
 struct PrefetchedView<'a> {
     view: View<'a>,
-    prefetched: PrefetchedReads,
+    prefetched_reads: PrefetchedReads,
 }
 
 impl LedgerView for PrefetchedView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
         self.view
             .recent_output_position(id)
-            .or_else(|| self.prefetched.input_positions.get(id).copied())
+            .or_else(|| self.prefetched_reads.input_positions.get(id).copied())
             .map_or_else(|| self.view.live(id), Ok)
     }
 
@@ -157,8 +186,8 @@ impl LedgerView for PrefetchedView<'_> {
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
         let is_unclaimed = |key: &TermsId| {
             let id = codec::settlement_key(key);
-            self.prefetched.unclaimed.contains(key)
-                && !self.view.unflushed_overlays().any(|it| it.transactions.contains_key(&id))
+            self.prefetched_reads.unused_ids.contains(key)
+                && !self.view.overlays_awaiting_flush().any(|it| it.transaction_locations.contains_key(&id))
         };
         if terms.iter().all(|(key, _)| is_unclaimed(key)) { Ok(None) } else { self.view.first_settled(terms) }
     }

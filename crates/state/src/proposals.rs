@@ -31,9 +31,9 @@ use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
 /// The maximum number of proposals per page of results.
-pub const PAGE_PROPOSALS_MAX: usize = 100;
+pub const PROPOSALS_PER_PAGE_MAX: usize = 100;
 /// The maximum number of allocations reported for one proposal. Usually there is one for each leg.
-const ALLOCATIONS_MAX: usize = 1_000;
+const ALLOCATIONS_PER_PROPOSAL_MAX: usize = 1_000;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
@@ -61,7 +61,7 @@ pub struct OpenProposals {
     pub has_more: bool,
 }
 
-fn key(parts: &[&[u8]]) -> Vec<u8> {
+fn build_key(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }
 
@@ -69,9 +69,9 @@ fn key(parts: &[&[u8]]) -> Vec<u8> {
 /// party to the terms.
 fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     let terms_id = terms.id();
-    let party_key = |party: Party| key(&[PARTY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
+    let party_key = |party: Party| build_key(&[PARTY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
     (
-        key(&[TERMS_PREFIX, terms_id.as_bytes(), output.as_bytes()]),
+        build_key(&[TERMS_PREFIX, terms_id.as_bytes(), output.as_bytes()]),
         terms.parties().into_iter().map(party_key).collect(),
     )
 }
@@ -99,18 +99,23 @@ impl ProposalChanges {
         let mut changes = Self::default();
         let is_consumed =
             |change: &UnspentChange| matches!(change, UnspentChange::Consumed(owner) if owner.is_allocation());
-        let consumed = overlay.unspent.iter().filter(|(_, change)| is_consumed(change));
-        let mut consumed: Vec<OutputId> = consumed.map(|(id, _)| *id).collect();
-        consumed.sort_unstable();
-        for ids in consumed.chunks(ROWS_PER_SCAN) {
-            changes.remove(kv, ids)?;
+        let consumed_allocations = overlay.unspent_changes.iter().filter(|(_, change)| is_consumed(change));
+        let mut consumed_allocations: Vec<OutputId> = consumed_allocations.map(|(id, _)| *id).collect();
+        consumed_allocations.sort_unstable();
+        for ids in consumed_allocations.chunks(ROWS_PER_SCAN) {
+            changes.remove_allocations(kv, ids)?;
         }
-        let created = overlay.unspent.values().filter_map(UnspentChange::new_allocation).copied();
-        changes.add(find_allocation_terms(created, |position| Ok(overlay.batch_at(position)), limits)?);
+        let created_allocations =
+            overlay.unspent_changes.values().filter_map(UnspentChange::created_allocation).copied();
+        changes.add_allocations(find_allocation_terms(
+            created_allocations,
+            |position| Ok(overlay.batch_at(position)),
+            limits,
+        )?);
         Ok(changes)
     }
 
-    fn add(&mut self, allocations: Vec<(LiveOutput, Arc<Terms>)>) {
+    fn add_allocations(&mut self, allocations: Vec<(LiveOutput, Arc<Terms>)>) {
         for (output, terms) in allocations {
             let (terms_key, party_keys) = allocation_keys(&output.id, &terms);
             self.rows.push((terms_key, Some(canonical_bytes(&*terms))));
@@ -118,14 +123,15 @@ impl ProposalChanges {
         }
     }
 
-    fn remove(&mut self, kv: &dyn KvStore, ids: &[OutputId]) -> Result<(), StateFault> {
+    fn remove_allocations(&mut self, kv: &dyn KvStore, ids: &[OutputId]) -> Result<(), StateFault> {
         let output_keys: Vec<&[u8]> = ids.iter().map(|id| id.as_bytes().as_slice()).collect();
         let mut allocations = Vec::new();
-        for (id, row) in ids.iter().zip(kv.get_many(Table::Live, &output_keys)?) {
-            let output =
-                row.and_then(|row| codec::read_unspent(*id, &row)).ok_or(StateFault::UnreadableRow("live (void)"))?;
+        for (id, row) in ids.iter().zip(kv.get_many(Table::Unspent, &output_keys)?) {
+            let output = row
+                .and_then(|row| codec::decode_unspent_row(*id, &row))
+                .ok_or(StateFault::UnreadableRow("live (void)"))?;
             if let Contract::Allocation(locked) = &output.contract {
-                allocations.push((key(&[TERMS_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
+                allocations.push((build_key(&[TERMS_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
             }
         }
         allocations.sort_unstable();
@@ -141,7 +147,7 @@ impl ProposalChanges {
         Ok(())
     }
 
-    pub(super) fn emit(&self, batch: u64, changes: &mut dyn KvChanges) {
+    pub(super) fn write_to(&self, batch: u64, changes: &mut dyn KvChanges) {
         for (key, row) in &self.rows {
             match row {
                 Some(row) => changes.put(Table::Meta, key, row),
@@ -152,36 +158,37 @@ impl ProposalChanges {
     }
 
     /// Size of the rows and their keys, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.rows.iter().map(|(key, row)| key.len() + row.as_ref().map_or(0, Vec::len)).sum()
     }
 }
 
 /// Rebuilds the proposal index unless it is up to date as of `batch`, which must be the newest batch in the store.
-pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
+pub(super) fn rebuild_index_if_stale(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
     let indexed_batch = kv.get(Table::Meta, INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
     if *indexed_batch == batch.to_be_bytes() {
         return Ok(());
     }
     let mut changes = ProposalChanges::default();
     for prefix in [TERMS_PREFIX, PARTY_PREFIX] {
-        scan(kv, Table::Meta, prefix, &mut |key, _| {
+        visit_rows_with_prefix(kv, Table::Meta, prefix, &mut |key, _| {
             changes.rows.push((key.to_vec(), None));
             Ok(())
         })?;
     }
     let mut allocations = Vec::new();
-    scan(kv, Table::Live, &[], &mut |key, row| {
+    visit_rows_with_prefix(kv, Table::Unspent, &[], &mut |key, row| {
         let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
-        let output = codec::read_unspent(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?;
+        let output =
+            codec::decode_unspent_row(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?;
         if matches!(output.contract, Contract::Allocation(_)) {
             allocations.push(output);
         }
         Ok(())
     })?;
-    changes.add(find_allocation_terms(allocations, |position| stored_batch_at(kv, position), limits)?);
-    let write_options = WriteOptions { estimated_bytes: changes.bytes(), ..WriteOptions::default() };
-    kv.write(write_options, &|target| changes.emit(batch, target))?;
+    changes.add_allocations(find_allocation_terms(allocations, |position| stored_batch_at(kv, position), limits)?);
+    let write_options = WriteOptions { estimated_bytes: changes.size_bytes(), ..WriteOptions::default() };
+    kv.write(write_options, &|target| changes.write_to(batch, target))?;
     Ok(kv.sync()?)
 }
 
@@ -203,7 +210,7 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, position: Sequence) -> Result<Op
 pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
 
 /// Calls `visit` for every row of `table` whose key starts with `prefix`.
-pub(super) fn scan(
+pub(super) fn visit_rows_with_prefix(
     kv: &dyn KvStore,
     table: Table,
     prefix: &[u8],
@@ -228,7 +235,7 @@ impl View<'_> {
         limit: usize,
         limits: &Limits,
     ) -> Result<OpenProposals, StateFault> {
-        let head = *self.memory.core.commitments.head();
+        let head = *self.memory.core_metadata.commitments.head();
         let mut proposals = Vec::new();
         let (mut after, mut page) = (after.copied(), limit + 1);
         loop {
@@ -259,21 +266,22 @@ impl View<'_> {
         limit: usize,
         limits: &Limits,
     ) -> Result<(BTreeSet<TermsId>, bool), StateFault> {
-        let prefix = key(&[PARTY_PREFIX, party.as_bytes()]);
+        let prefix = build_key(&[PARTY_PREFIX, party.as_bytes()]);
         // Start the scan just past the last index row for the terms id `after`.
-        let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
+        let from = after.map_or_else(Vec::new, |after| build_key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let terms_id =
             |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|terms_id| TermsId::from_bytes(*terms_id));
         let rows = self.store.scan(Table::Meta, &prefix, &from, limit)?;
-        let stored = rows.iter().map(|(key, _)| terms_id(key).ok_or(StateFault::UnreadableRow("meta/party")));
-        let mut sources: Vec<Vec<TermsId>> = vec![stored.collect::<Result<_, _>>()?];
-        for overlay in self.unstored_overlays() {
+        let stored_ids = rows.iter().map(|(key, _)| terms_id(key).ok_or(StateFault::UnreadableRow("meta/party")));
+        let mut sources: Vec<Vec<TermsId>> = vec![stored_ids.collect::<Result<_, _>>()?];
+        for overlay in self.overlays_not_on_disk() {
             sources.push(overlay.proposal_index(self.store, *limits)?.terms_ids(party, after, limit));
         }
         // A source that returned `limit` ids may have further ids. End the page where the earliest of these sources
         // stopped, so that the next page skips no id.
-        let ends = sources.iter().filter(|terms_ids| terms_ids.len() == limit).filter_map(|terms_ids| terms_ids.last());
-        let end = ends.min().copied();
+        let last_ids_of_full_scans =
+            sources.iter().filter(|terms_ids| terms_ids.len() == limit).filter_map(|terms_ids| terms_ids.last());
+        let end = last_ids_of_full_scans.min().copied();
         let terms_ids = sources.into_iter().flatten().filter(|terms_id| end.is_none_or(|end| *terms_id <= end));
         Ok((terms_ids.collect(), end.is_none()))
     }
@@ -283,17 +291,17 @@ impl View<'_> {
         terms_id: &TermsId,
         limits: &Limits,
     ) -> Result<Option<OpenProposal>, StateFault> {
-        let mut locked = BTreeSet::new();
+        let mut allocation_ids = BTreeSet::new();
         let mut terms = None;
-        for overlay in self.unstored_overlays() {
+        for overlay in self.overlays_not_on_disk() {
             for (output, known) in overlay.proposal_index(self.store, *limits)?.allocations(*terms_id) {
-                locked.insert(output);
+                allocation_ids.insert(output);
                 terms.get_or_insert_with(|| Terms::clone(known));
             }
         }
-        let prefix = key(&[TERMS_PREFIX, terms_id.as_bytes()]);
+        let prefix = build_key(&[TERMS_PREFIX, terms_id.as_bytes()]);
         let (stored, stored_terms) = self.store.load(ReadKey::Derived("proposal", prefix.clone()), move |kv| {
-            let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_MAX)?;
+            let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_PER_PROPOSAL_MAX)?;
             let ids: Option<Vec<_>> =
                 rows.iter().map(|(key, _)| key.last_chunk().copied().map(OutputId::from_bytes)).collect();
             Ok((
@@ -301,9 +309,9 @@ impl View<'_> {
                 rows.first().map(|(_, row)| read_terms(row)).transpose()?,
             ))
         })?;
-        locked.extend(stored);
-        let unspent = read_all(locked.iter().map(|output| self.unspent_output(output)))?;
-        let allocations: Vec<LiveOutput> = unspent.into_iter().flatten().take(ALLOCATIONS_MAX).collect();
+        allocation_ids.extend(stored);
+        let unspent = read_all(allocation_ids.iter().map(|output| self.unspent_output(output)))?;
+        let allocations: Vec<LiveOutput> = unspent.into_iter().flatten().take(ALLOCATIONS_PER_PROPOSAL_MAX).collect();
         Ok(terms.or(stored_terms).filter(|_| !allocations.is_empty()).map(|terms| OpenProposal { terms, allocations }))
     }
 }

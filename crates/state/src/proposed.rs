@@ -30,8 +30,8 @@ pub(super) fn find_allocation_terms(
             continue;
         };
         // Process all allocations from this batch together, so that the batch is read only once.
-        let first = batch.records.first().ok_or(StateFault::UnreadableRow("batches (places)"))?.sequence;
-        let position = |sequence: &Sequence| usize::try_from(sequence.get().checked_sub(first.get())?).ok();
+        let first_sequence = batch.records.first().ok_or(StateFault::UnreadableRow("batches (places)"))?.sequence;
+        let position = |sequence: &Sequence| usize::try_from(sequence.get().checked_sub(first_sequence.get())?).ok();
         let is_in_batch =
             |sequence: &Sequence| position(sequence).is_some_and(|position| position < batch.records.len());
         let positions: BTreeSet<usize> =
@@ -39,14 +39,14 @@ pub(super) fn find_allocation_terms(
         if positions.is_empty() {
             return Err(StateFault::UnreadableRow("batches (places)"));
         }
-        let proposed = batch.proposed(&positions, limits)?;
-        let proposed: BTreeMap<TermsId, Arc<Terms>> =
-            proposed.into_iter().map(|(terms_id, terms)| (terms_id, Arc::new(terms))).collect();
+        let proposed_terms = batch.proposed(&positions, limits)?;
+        let proposed_terms: BTreeMap<TermsId, Arc<Terms>> =
+            proposed_terms.into_iter().map(|(terms_id, terms)| (terms_id, Arc::new(terms))).collect();
         for _ in positions {
             let (_, outputs) = by_sequence.pop_first().expect("its position was taken from it");
-            let known =
-                |(terms_id, output): (TermsId, LiveOutput)| Some((output, Arc::clone(proposed.get(&terms_id)?)));
-            found.extend(outputs.into_iter().filter_map(known));
+            let attach_terms =
+                |(terms_id, output): (TermsId, LiveOutput)| Some((output, Arc::clone(proposed_terms.get(&terms_id)?)));
+            found.extend(outputs.into_iter().filter_map(attach_terms));
         }
     }
     Ok(found)
@@ -59,15 +59,15 @@ pub(super) struct ProposalIndex {
     was_queried: bool,
     /// The ids of all recently created allocations. They are indexed lazily: the first `indexed_count` have been
     /// processed, skipping any that were already consumed.
-    created: Vec<OutputId>,
+    allocation_ids: Vec<OutputId>,
     indexed_count: usize,
-    terms: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
-    parties: BTreeSet<(Party, TermsId)>,
+    terms_by_allocation: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
+    terms_ids_by_party: BTreeSet<(Party, TermsId)>,
 }
 
 impl ProposalIndex {
     pub(super) fn from_allocations<'a>(allocations: impl Iterator<Item = &'a LiveOutput>) -> Self {
-        Self { created: allocations.map(|output| output.id).collect(), ..Self::default() }
+        Self { allocation_ids: allocations.map(|output| output.id).collect(), ..Self::default() }
     }
 
     /// Returns whether the index has been queried.
@@ -77,22 +77,22 @@ impl ProposalIndex {
 
     pub(super) fn add(&mut self, created: &[LiveOutput]) {
         let allocations = created.iter().filter(|output| matches!(output.contract, Contract::Allocation(_)));
-        self.created.extend(allocations.map(|output| output.id));
+        self.allocation_ids.extend(allocations.map(|output| output.id));
     }
 
     /// Marks the index as queried. Returns the allocations that are not indexed yet, and the total number of
-    /// allocations, which the caller passes to [`Self::index`] as `end`.
+    /// allocations, which the caller passes to [`Self::index_allocations`] as `end`.
     pub(super) fn begin_query(&mut self) -> (&[OutputId], usize) {
         self.was_queried = true;
-        (&self.created[self.indexed_count..], self.created.len())
+        (&self.allocation_ids[self.indexed_count..], self.allocation_ids.len())
     }
 
     /// Indexes the allocations in `found` by terms and by party, and marks the first `end` allocations as indexed.
-    pub(super) fn index(&mut self, found: Vec<(LiveOutput, Arc<Terms>)>, end: usize) {
+    pub(super) fn index_allocations(&mut self, found: Vec<(LiveOutput, Arc<Terms>)>, end: usize) {
         for (output, terms) in found {
             let Contract::Allocation(locked) = output.contract else { continue };
-            self.parties.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
-            self.terms.insert((locked.terms, output.id), terms);
+            self.terms_ids_by_party.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
+            self.terms_by_allocation.insert((locked.terms, output.id), terms);
         }
         self.indexed_count = self.indexed_count.max(end);
     }
@@ -101,12 +101,14 @@ impl ProposalIndex {
     pub(super) fn terms_ids(&self, party: &Party, after: Option<TermsId>, limit: usize) -> Vec<TermsId> {
         let lowest = (*party, TermsId::from_bytes([0; 32]));
         let from = after.map_or(Bound::Included(lowest), |after| Bound::Excluded((*party, after)));
-        let terms_ids = self.parties.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
+        let terms_ids = self.terms_ids_by_party.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
         terms_ids.take(limit).map(|(_, terms)| *terms).collect()
     }
 
     pub(super) fn allocations(&self, terms: TermsId) -> impl Iterator<Item = (OutputId, &Arc<Terms>)> {
         let output = |byte| OutputId::from_bytes([byte; 32]);
-        self.terms.range((terms, output(0))..=(terms, output(u8::MAX))).map(|((_, id), terms)| (*id, terms))
+        self.terms_by_allocation
+            .range((terms, output(0))..=(terms, output(u8::MAX)))
+            .map(|((_, id), terms)| (*id, terms))
     }
 }

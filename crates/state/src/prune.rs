@@ -30,17 +30,17 @@ pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Ta
 
 /// The rows that a flush deletes.
 pub(super) struct Deletions {
-    attestations: Vec<Bytes>,
+    attestation_keys: Vec<Bytes>,
 }
 
 impl Deletions {
     pub(super) fn find(kv: &dyn KvStore, retention: attestations::AttestationRetention) -> Result<Self, StateFault> {
-        Ok(Self { attestations: retention.pruned_keys(kv, DELETED_ROWS_MAX)? })
+        Ok(Self { attestation_keys: retention.prunable_keys(kv, DELETED_ROWS_MAX)? })
     }
 
     /// Adds the deletions to `changes`, and records `beginning` as the start of the retained history.
-    pub(super) fn emit(&self, beginning: Mark, changes: &mut dyn KvChanges) {
-        for key in &self.attestations {
+    pub(super) fn write_to(&self, beginning: Mark, changes: &mut dyn KvChanges) {
+        for key in &self.attestation_keys {
             changes.delete(Table::Attestations, key);
         }
         if beginning.batch > 1 {
@@ -49,38 +49,40 @@ impl Deletions {
     }
 
     /// Size of the deleted keys, in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.attestations.iter().map(Bytes::len).sum()
+    pub(super) fn size_bytes(&self) -> usize {
+        self.attestation_keys.iter().map(Bytes::len).sum()
     }
 }
 
-/// Tells the store that it may drop the history before batch `first`, with two exceptions. Refunds and payment
-/// references are retained from log position `references_start`. Rows that provers need are retained from batch
+/// Tells the store that it may drop the history before batch `first_retained_key`, with two exceptions. Refunds and
+/// payment references are retained from log position `references_start`. Rows that provers need are retained from batch
 /// `evidence`.
 pub(super) fn expire_before(
     kv: &dyn KvStore,
-    first: FirstRetainedBatch,
+    first_retained_key: FirstRetainedBatch,
     evidence: FirstRetainedBatch,
     references_start: Sequence,
 ) -> Result<(), StateFault> {
-    let FirstRetainedBatch { batch, sequence } = first;
+    let FirstRetainedBatch { batch, sequence } = first_retained_key;
     if batch == 1 {
         return Ok(());
     }
-    for ((table, history), (_, evidence)) in first_retained_keys(first).into_iter().zip(first_retained_keys(evidence)) {
-        let first = if EVIDENCE_TABLES.contains(&table) { history.min(evidence) } else { history };
-        kv.expire(table, RowExpiry::Before(first))?;
+    for ((table, history), (_, evidence)) in
+        first_retained_keys(first_retained_key).into_iter().zip(first_retained_keys(evidence))
+    {
+        let first_retained_key = if EVIDENCE_TABLES.contains(&table) { history.min(evidence) } else { history };
+        kv.expire(table, RowExpiry::BeforeKey(first_retained_key))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
         if codec::is_refund_key(key) {
             return Refund::try_from_slice(value).is_ok_and(|refund| refund.sequence < references_start);
         }
-        match retained_references::log_position_of(key, value) {
+        match retained_references::retained_row_log_position(key, value) {
             Some(position) => position < references_start,
-            None => codec::read_transaction(value).is_some_and(|(position, _)| position < sequence),
+            None => codec::read_transaction_location(value).is_some_and(|(position, _)| position < sequence),
         }
     };
-    Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
+    Ok(kv.expire(Table::Transactions, RowExpiry::Predicate(Box::new(is_old)))?)
 }
 
 /// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.

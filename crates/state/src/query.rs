@@ -1,9 +1,9 @@
 //! Runs queries without reading the disk or decoding under the state lock, so that readers do not delay commits.
 //!
 //! A query may take several attempts. Each attempt runs under the lock, and sees the in-memory overlays and the results
-//! of earlier reads. If the attempt needs other data, it queues the read and fails with [`StateFault::Deferred`]. The
-//! queued reads then run without the lock. The first attempt that queues no read produces the result, which therefore
-//! reflects a single head.
+//! of earlier reads. If the attempt needs other data, it queues the read and fails with [`StateFault::ReadDeferred`].
+//! The queued reads then run without the lock. The first attempt that queues no read produces the result, which
+//! therefore reflects a single head.
 //!
 //! Invariant: read results are reused only until a flush starts or finishes. Until then, the only stored rows that can
 //! change are expired rows and rows that an overlay shadows.
@@ -23,7 +23,7 @@ use super::{LedgerState, MemoryState, StateFault};
 
 /// The maximum number of attempts at a query. The last attempt reads the disk under the state lock, so that the query
 /// finishes even if commits keep changing the rows that it needs. A typical query takes about five attempts.
-const ROUNDS_MAX: usize = 64;
+const QUERY_ATTEMPTS_MAX: usize = 64;
 
 /// Identifies a read within one query.
 #[derive(PartialEq, Eq, Hash)]
@@ -36,7 +36,7 @@ pub(super) enum ReadKey {
         limit: usize,
     },
     Batch(u64),
-    BatchAt(Sequence),
+    BatchAtPosition(Sequence),
     Events(Sequence),
     /// A value that is computed from stored rows. The fields are a label for the kind of value, and the key of the
     /// rows.
@@ -44,30 +44,30 @@ pub(super) enum ReadKey {
 }
 
 type ReadResult = Box<dyn Any + Send>;
-type Read = Box<dyn FnOnce(&dyn KvStore) -> Result<ReadResult, StateFault> + Send>;
+type DeferredRead = Box<dyn FnOnce(&dyn KvStore) -> Result<ReadResult, StateFault> + Send>;
 
 /// The pending store reads and cached read results of a query. Several queries may share them.
 #[derive(Default)]
 pub(super) struct QueryReads {
     /// The state version for which the cached reads are valid. It consists of a token for the in-memory changes, and
     /// whether the last flush had finished.
-    version: Option<(Arc<()>, bool)>,
-    results: HashMap<ReadKey, ReadResult>,
-    pending: Vec<(ReadKey, Read)>,
-    is_last_round: bool,
+    state_version: Option<(Arc<()>, bool)>,
+    cached_results: HashMap<ReadKey, ReadResult>,
+    pending_reads: Vec<(ReadKey, DeferredRead)>,
+    is_last_attempt: bool,
 }
 
 impl QueryReads {
-    fn begin_round(&mut self, memory: &MemoryState, round: usize) {
-        let is_stored = memory.flushed.as_ref().is_none_or(|flushed| flushed.is_stored);
-        let before = self.version.replace((Arc::clone(&memory.generation), is_stored));
-        let is_same = before.is_some_and(|(generation, was_stored)| {
-            Arc::ptr_eq(&generation, &memory.generation) && was_stored == is_stored
+    fn begin_attempt(&mut self, memory: &MemoryState, attempt: usize) {
+        let is_stored = memory.flushed_overlay.as_ref().is_none_or(|flushed| flushed.is_stored);
+        let before = self.state_version.replace((Arc::clone(&memory.overlay_version), is_stored));
+        let is_same = before.is_some_and(|(overlay_version, was_stored)| {
+            Arc::ptr_eq(&overlay_version, &memory.overlay_version) && was_stored == is_stored
         });
         if !is_same && !is_injected(InjectedBug::QueryIgnoresFlush) {
-            self.results.clear();
+            self.cached_results.clear();
         }
-        self.is_last_round = round >= ROUNDS_MAX;
+        self.is_last_attempt = attempt >= QUERY_ATTEMPTS_MAX;
     }
 }
 
@@ -77,35 +77,35 @@ pub(super) struct StoreReader<'a> {
     kv: &'a dyn KvStore,
     /// The deferred reads of the running query. `None` while an entry is being applied, in which case reads go directly
     /// to the store.
-    query: Option<&'a Mutex<QueryReads>>,
+    query_reads: Option<&'a Mutex<QueryReads>>,
 }
 
 impl<'a> StoreReader<'a> {
     pub(super) const fn direct(kv: &'a dyn KvStore) -> Self {
-        Self { kv, query: None }
+        Self { kv, query_reads: None }
     }
 
     /// Runs `read`, which may access the disk or decode rows. Within a query, the first call for a `key` queues `read`
-    /// and returns [`StateFault::Deferred`], and a retry returns the cached result. Results are cloned under the state
-    /// lock, so wrap large results in an [`Arc`].
+    /// and returns [`StateFault::ReadDeferred`], and a retry returns the cached result. Results are cloned under the
+    /// state lock, so wrap large results in an [`Arc`].
     pub(super) fn load<T: Clone + Send + 'static>(
         self,
         key: ReadKey,
         read: impl FnOnce(&dyn KvStore) -> Result<T, StateFault> + Send + 'static,
     ) -> Result<T, StateFault> {
-        let Some(mut reads) = self.query.map(Mutex::lock) else { return read(self.kv) };
-        if let Some(result) = reads.results.get(&key) {
+        let Some(mut reads) = self.query_reads.map(Mutex::lock) else { return read(self.kv) };
+        if let Some(result) = reads.cached_results.get(&key) {
             return Ok(result.downcast_ref::<T>().expect("a key always has the same result type").clone());
         }
-        if reads.is_last_round {
+        if reads.is_last_attempt {
             return read(self.kv);
         }
-        reads.pending.push((key, Box::new(|kv| read(kv).map(|result| -> ReadResult { Box::new(result) }))));
-        Err(StateFault::Deferred)
+        reads.pending_reads.push((key, Box::new(|kv| read(kv).map(|result| -> ReadResult { Box::new(result) }))));
+        Err(StateFault::ReadDeferred)
     }
 
     pub(super) fn get(self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateFault> {
-        if self.query.is_none() {
+        if self.query_reads.is_none() {
             return Ok(self.kv.get(table, key)?);
         }
         let key = key.to_vec();
@@ -113,7 +113,7 @@ impl<'a> StoreReader<'a> {
     }
 
     pub(super) fn get_many(self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StateFault> {
-        if self.query.is_none() {
+        if self.query_reads.is_none() {
             return Ok(self.kv.get_many(table, keys)?);
         }
         read_all(keys.iter().map(|key| self.get(table, key)))
@@ -141,33 +141,34 @@ pub(super) fn read_all<T>(reads: impl Iterator<Item = Result<T, StateFault>>) ->
 impl LedgerState {
     /// Runs a query against a consistent view of the state. The closure is called again after each set of deferred disk
     /// reads.
-    pub(super) fn query<R>(&self, round: impl Fn(&View<'_>) -> Result<R, StateFault>) -> Result<R, StateFault> {
-        self.query_with(&Mutex::default(), round)
+    pub(super) fn query<R>(&self, attempt: impl Fn(&View<'_>) -> Result<R, StateFault>) -> Result<R, StateFault> {
+        self.query_with_cached_reads(&Mutex::default(), attempt)
     }
 
     /// Runs a query like [`Self::query`], reusing the read results that earlier queries cached in `reads`.
-    pub(super) fn query_with<R>(
+    pub(super) fn query_with_cached_reads<R>(
         &self,
         reads: &Mutex<QueryReads>,
-        round: impl Fn(&View<'_>) -> Result<R, StateFault>,
+        attempt: impl Fn(&View<'_>) -> Result<R, StateFault>,
     ) -> Result<R, StateFault> {
-        let mut rounds = 0;
+        let mut attempt_count = 0;
         loop {
-            rounds += 1;
-            let memory = self.read();
-            reads.lock().begin_round(&memory, rounds);
-            let result = round(&View { store: StoreReader { kv: &*self.kv, query: Some(reads) }, memory: &memory });
+            attempt_count += 1;
+            let memory = self.read_memory();
+            reads.lock().begin_attempt(&memory, attempt_count);
+            let result =
+                attempt(&View { store: StoreReader { kv: &*self.kv, query_reads: Some(reads) }, memory: &memory });
             drop(memory);
             let mut reads = reads.lock();
-            if reads.pending.is_empty() {
+            if reads.pending_reads.is_empty() {
                 return result;
             }
-            for (key, read) in std::mem::take(&mut reads.pending) {
+            for (key, read) in std::mem::take(&mut reads.pending_reads) {
                 match read(&*self.kv) {
-                    Ok(result) => drop(reads.results.insert(key, result)),
+                    Ok(result) => drop(reads.cached_results.insert(key, result)),
                     // Retry with all reads under the state lock, because the row may have been pruned while the lock
                     // was released.
-                    Err(StateFault::UnreadableRow(_)) => rounds = ROUNDS_MAX,
+                    Err(StateFault::UnreadableRow(_)) => attempt_count = QUERY_ATTEMPTS_MAX,
                     Err(fault) => return Err(fault),
                 }
             }
@@ -177,8 +178,8 @@ impl LedgerState {
     /// Calls `compute` with a view that reads the disk directly instead of deferring reads. This is used to compute a
     /// log entry's effects. Meanwhile, writers queue on `compute_lock` rather than on the state lock, so readers are
     /// not blocked.
-    pub(super) fn apply_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
+    pub(super) fn with_direct_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
         let _computing = self.compute_lock.lock();
-        compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read() })
+        compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read_memory() })
     }
 }

@@ -16,9 +16,9 @@ use seams::sync::Mutex;
 use storage::Table;
 
 use super::query::{QueryReads, ReadKey};
-use super::retained_references::{self, FirstCommit};
+use super::retained_references::{self, RetainedCommit};
 use super::tables::{self, View};
-use super::{BatchRecord, CoreRow, LedgerState, StateFault, codec, proposals};
+use super::{BatchRecord, CoreMetadata, LedgerState, StateFault, codec, proposals};
 
 /// The events of a transaction, and the head after its batch.
 type DecodedEvents = (Arc<[SettlementEvent]>, Head);
@@ -26,32 +26,33 @@ type DecodedEvents = (Arc<[SettlementEvent]>, Head);
 /// The log position and batch of the transaction that settled a trade or committed a note (a payment reference or an
 /// asset description).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Claim {
+pub(super) struct CommitLocation {
     pub(super) sequence: Sequence,
     pub(super) batch: u64,
     /// The transaction's id and the number of its settlement event. Present only once the batch is due for pruning;
     /// before that, they are read from the batch.
-    pub(super) first_commit: Option<FirstCommit>,
+    pub(super) retained_commit: Option<RetainedCommit>,
 }
 
-impl Claim {
-    pub(super) fn read(row: &[u8]) -> Result<Self, StateFault> {
-        let (sequence, batch) = codec::read_transaction(row).ok_or(StateFault::UnreadableRow("transactions"))?;
-        Ok(Self { sequence, batch, first_commit: FirstCommit::read(row)? })
+impl CommitLocation {
+    pub(super) fn decode(row: &[u8]) -> Result<Self, StateFault> {
+        let (sequence, batch) =
+            codec::read_transaction_location(row).ok_or(StateFault::UnreadableRow("transactions"))?;
+        Ok(Self { sequence, batch, retained_commit: RetainedCommit::decode(row)? })
     }
 }
 
 impl LedgerState {
     /// Returns how long references are retained, in milliseconds of log time, or `None` for ever. Before protocol 7,
     /// this is the history retention period.
-    pub fn keep_references_ms(&self) -> Option<u64> {
-        let core = &self.read().core;
-        core.references.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
+    pub fn reference_retention_ms(&self) -> Option<u64> {
+        let core = &self.read_memory().core_metadata;
+        core.reference_retention.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
     }
 
     /// Returns the current head, and which references have been pruned as of that head.
     pub fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
-        self.read().core.pruned_references()
+        self.read_memory().core_metadata.pruned_references()
     }
 
     /// Looks up the settlement event that carries the party's `reference`. Returns the event and the head after its
@@ -72,7 +73,7 @@ impl LedgerState {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<ReferenceStatus, StateFault> {
-        self.status_of(party, reference, &Mutex::default())
+        self.query_reference_status(party, reference, &Mutex::default())
     }
 
     /// Returns the status of each reference. The statuses may be read at different heads. A transaction that carries
@@ -82,17 +83,17 @@ impl LedgerState {
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<ReferenceStatus>, StateFault> {
         let reads = Mutex::default();
-        references.iter().map(|(party, reference)| self.status_of(party, reference, &reads)).collect()
+        references.iter().map(|(party, reference)| self.query_reference_status(party, reference, &reads)).collect()
     }
 
-    fn status_of(
+    fn query_reference_status(
         &self,
         party: &Party,
         reference: &SettlementReference,
         reads: &Mutex<QueryReads>,
     ) -> Result<ReferenceStatus, StateFault> {
-        self.query_with(reads, |view| {
-            let (head, pruned) = view.memory.core.pruned_references();
+        self.query_with_cached_reads(reads, |view| {
+            let (head, pruned) = view.memory.core_metadata.pruned_references();
             let mut status = ReferenceStatus::absent(head, pruned);
             status.found = view.event_by_reference(party, reference, &self.limits)?;
             if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
@@ -103,19 +104,20 @@ impl LedgerState {
     }
 
     /// Returns the status of the reference attached to the most recent allocation of an open proposal.
-    pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
+    pub fn proposal_reference_status(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
         self.query(|view| {
-            let (head, pruned) = view.memory.core.pruned_references();
+            let (head, pruned) = view.memory.core_metadata.pruned_references();
             let mut status = ReferenceStatus::absent(head, pruned);
             let allocations = view.open_proposal(terms, &self.limits)?.into_iter().flat_map(|open| open.allocations);
-            let last = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
+            let latest_allocation = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
             if let Some((sequence, transaction)) =
-                last.filter(|(it, _)| *it >= view.references_retained_from().sequence)
+                latest_allocation.filter(|(it, _)| *it >= view.references_retained_from().sequence)
                 && let Some((events, head)) = view.events_at(transaction, sequence, &self.limits)?
             {
-                let mut proposed =
+                let mut proposal_events =
                     events.iter().filter(|it| it.kind == EventKind::Proposed && it.terms == Some(*terms));
-                status.found = proposed.find(|event| !event.references.is_empty()).map(|event| (event.clone(), head));
+                status.found =
+                    proposal_events.find(|event| !event.references.is_empty()).map(|event| (event.clone(), head));
             }
             Ok(status)
         })
@@ -123,7 +125,7 @@ impl LedgerState {
 
     /// The transaction that settled these terms.
     pub fn settled_by(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
-        Ok(self.query(|view| view.settlement_of(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
+        Ok(self.query(|view| view.find_settlement(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
     }
 
     /// The last refund of funds that were locked to these terms.
@@ -132,7 +134,7 @@ impl LedgerState {
     }
 }
 
-impl CoreRow {
+impl CoreMetadata {
     fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
         (*self.commitments.head(), ForgottenReferences::before(self.references_retained_from()))
     }
@@ -145,7 +147,7 @@ impl View<'_> {
         if is_injected(InjectedBug::ReferencePrunedWithHistory) {
             return self.history_start();
         }
-        self.memory.core.references_retained_from()
+        self.memory.core_metadata.references_retained_from()
     }
 
     /// Returns the parties to the trade that an allocation funds, by reading the trade's proposal event. If the
@@ -167,24 +169,26 @@ impl View<'_> {
 
     /// Searches the recent in-memory changes for the transaction that committed `key`, which is the id of settlement
     /// terms or of a note (a payment reference or an asset description).
-    pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
+    pub(super) fn recent_commit_location(&self, key: &TermsId) -> Option<CommitLocation> {
         let key = codec::settlement_key(key);
-        let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transactions.get(&key))?;
-        Some(Claim { sequence, batch, first_commit: None })
+        let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transaction_locations.get(&key))?;
+        Some(CommitLocation { sequence, batch, retained_commit: None })
     }
 
-    pub(super) fn claim(&self, key: &TermsId) -> Result<Option<Claim>, StateFault> {
-        let stored = || self.stored_row(key.as_bytes())?.map(|row| Claim::read(&row)).transpose();
-        let claim = self.recent_claim(key).map_or_else(stored, |recent| Ok(Some(recent)))?;
-        Ok(claim.filter(|claim| claim.sequence >= self.references_retained_from().sequence))
+    pub(super) fn commit_location(&self, key: &TermsId) -> Result<Option<CommitLocation>, StateFault> {
+        let read_from_disk =
+            || self.stored_transaction_row(key.as_bytes())?.map(|row| CommitLocation::decode(&row)).transpose();
+        let location = self.recent_commit_location(key).map_or_else(read_from_disk, |recent| Ok(Some(recent)))?;
+        Ok(location.filter(|location| location.sequence >= self.references_retained_from().sequence))
     }
 
     /// Returns the id of the transaction at this location, which must be within the reference retention period.
-    pub(super) fn claiming_transaction(&self, claim: Claim) -> Result<TransactionId, StateFault> {
-        if let Some(first_commit) = claim.first_commit {
-            return Ok(first_commit.transaction);
+    pub(super) fn transaction_id_at(&self, location: CommitLocation) -> Result<TransactionId, StateFault> {
+        if let Some(retained_commit) = location.retained_commit {
+            return Ok(retained_commit.transaction);
         }
-        let transaction = self.unpruned_batch(claim.batch)?.and_then(|it| Some(it.record(claim.sequence)?.transaction));
+        let transaction =
+            self.unpruned_batch(location.batch)?.and_then(|it| Some(it.record(location.sequence)?.transaction));
         transaction.ok_or(StateFault::UnreadableRow("transactions (terms)"))
     }
 
@@ -194,28 +198,31 @@ impl View<'_> {
         reference: &SettlementReference,
         limits: &Limits,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
-        let Some(claim) = self.claim(&NoteId::of_reference(party, reference).index_key())? else { return Ok(None) };
-        let (events, head) = self.events_of_claim(claim, limits)?;
+        let Some(location) = self.commit_location(&NoteId::of_reference(party, reference).index_key())? else {
+            return Ok(None);
+        };
+        let (events, head) = self.events_at_location(location, limits)?;
         let event = events.iter().find(|event| event.has_reference(party, reference)).cloned();
         Ok(Some((event.ok_or(StateFault::UnreadableRow("transactions (reference)"))?, head)))
     }
 
     /// Finds the transaction that settled `terms`. Returns its location, its id and the number of its settlement event.
-    fn settlement_of(
+    fn find_settlement(
         &self,
         terms: &TermsId,
         limits: &Limits,
-    ) -> Result<Option<(Claim, TransactionId, u16)>, StateFault> {
-        let Some(claim) = self.claim(terms)? else { return Ok(None) };
-        if let Some(FirstCommit { transaction, settled_event }) = claim.first_commit {
-            return Ok(settled_event.map(|number| (claim, transaction, number)));
+    ) -> Result<Option<(CommitLocation, TransactionId, u16)>, StateFault> {
+        let Some(location) = self.commit_location(terms)? else { return Ok(None) };
+        if let Some(RetainedCommit { transaction, settlement_event_number: settled_event }) = location.retained_commit {
+            return Ok(settled_event.map(|number| (location, transaction, number)));
         }
         // If the batch has been pruned, report the terms as not settled. A real settlement would have been handled
         // above, so this row must belong to a transaction id, which the same table also indexes.
-        let Some(batch) = self.unpruned_batch(claim.batch)? else { return Ok(None) };
-        let (events, _) = self.decode_events(batch, claim.sequence, *limits)?;
-        let settled = events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
-        Ok(settled.map(|event| (claim, event.transaction, event.number)))
+        let Some(batch) = self.unpruned_batch(location.batch)? else { return Ok(None) };
+        let (events, _) = self.decode_events(batch, location.sequence, *limits)?;
+        let settlement_event =
+            events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
+        Ok(settlement_event.map(|event| (location, event.transaction, event.number)))
     }
 
     fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
@@ -233,13 +240,13 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
         let Some(terms) = &proposal.terms else { return Ok(None) };
-        if let Some((claim, transaction, number)) = self.settlement_of(terms, limits)? {
-            let (events, head) = self.events_of_claim(claim, limits)?;
+        if let Some((location, transaction, number)) = self.find_settlement(terms, limits)? {
+            let (events, head) = self.events_at_location(location, limits)?;
             // Reconstruct the settlement event from the proposal if necessary, because pruning discards settlement
             // events that have no reference.
             let reconstruct_event = || SettlementEvent {
                 transaction,
-                sequence: claim.sequence,
+                sequence: location.sequence,
                 number,
                 kind: EventKind::Settled,
                 allocations: Vec::new(),
@@ -272,7 +279,9 @@ impl View<'_> {
         let mut recent = self.overlays().filter_map(|overlay| overlay.batch_at(sequence));
         let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
             Some(recent) => Some(recent),
-            None => self.store.load(ReadKey::BatchAt(sequence), move |kv| proposals::stored_batch_at(kv, sequence))?,
+            None => self
+                .store
+                .load(ReadKey::BatchAtPosition(sequence), move |kv| proposals::stored_batch_at(kv, sequence))?,
         };
         match batch {
             Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
@@ -285,12 +294,12 @@ impl View<'_> {
 
     /// Returns the events of the transaction at this location, and the head after its batch. If the batch was pruned,
     /// events without references may be missing.
-    fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<DecodedEvents, StateFault> {
-        if let Some(first_commit) = claim.first_commit {
-            return self.retained_events(first_commit.transaction, claim.sequence);
+    fn events_at_location(&self, location: CommitLocation, limits: &Limits) -> Result<DecodedEvents, StateFault> {
+        if let Some(retained_commit) = location.retained_commit {
+            return self.retained_events(retained_commit.transaction, location.sequence);
         }
-        let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-        self.decode_events(batch, claim.sequence, *limits)
+        let batch = self.unpruned_batch(location.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
+        self.decode_events(batch, location.sequence, *limits)
     }
 
     fn decode_events(
@@ -299,14 +308,15 @@ impl View<'_> {
         sequence: Sequence,
         limits: Limits,
     ) -> Result<DecodedEvents, StateFault> {
-        self.store
-            .load(ReadKey::Events(sequence), move |_| Ok((events_in(&batch, sequence, &limits)?.into(), batch.head)))
+        self.store.load(ReadKey::Events(sequence), move |_| {
+            Ok((decode_transaction_events(&batch, sequence, &limits)?.into(), batch.head))
+        })
     }
 
     fn retained_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
         let key = ReadKey::Derived("remnant events", sequence.get().to_be_bytes().to_vec());
         self.store.load(key, move |kv| {
-            retained_references::events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
+            retained_references::read_events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
         })
     }
 
@@ -324,10 +334,14 @@ impl View<'_> {
 }
 
 /// Decodes the events of the transaction at log position `sequence` in `batch`.
-fn events_in(batch: &BatchRecord, sequence: Sequence, limits: &Limits) -> Result<Vec<SettlementEvent>, StateFault> {
+fn decode_transaction_events(
+    batch: &BatchRecord,
+    sequence: Sequence,
+    limits: &Limits,
+) -> Result<Vec<SettlementEvent>, StateFault> {
     let events = batch.records.binary_search_by_key(&sequence, |record| record.sequence).ok().and_then(|position| {
-        let received = ReceivedTransaction::decode(&batch.transaction_bytes(position, limits)?).ok()?;
-        Some(batch.records.get(position)?.events(&received))
+        let decoded_transaction = ReceivedTransaction::decode(&batch.transaction_bytes(position, limits)?).ok()?;
+        Some(batch.records.get(position)?.events(&decoded_transaction))
     });
     events.ok_or(StateFault::UnreadableRow("batches (transaction)"))
 }

@@ -21,7 +21,7 @@ use super::{AppliedEntry, EntryResult, LedgerState, StateFault};
 
 /// The prefix of a log entry that holds a [`RegistryUpdate`]: the protocol version, a zero log time, and the first tag
 /// that [`ledger::entry::LogPayload`] does not use.
-const ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
+const LOG_ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
 
 /// A random id that is assigned when a cluster is created or restored. It distinguishes clusters even if they have the
 /// same name.
@@ -64,7 +64,7 @@ pub struct DiskLineage {
     /// confirmed by the cluster are omitted.
     pub earlier_starts: Vec<NodeStart>,
     /// The start number and nonce of the current process.
-    pub start: NodeStart,
+    pub current_start: NodeStart,
     /// One past the index of the last Raft entry that was in the log or applied to the state at startup.
     pub log_end: u64,
 }
@@ -73,7 +73,7 @@ pub struct DiskLineage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskRecord {
     /// The member's most recent process start that the cluster has recorded.
-    pub start: NodeStart,
+    pub latest_start: NodeStart,
     /// A lower bound on the length of the member's log. All entries before this index are committed, and the member has
     /// acknowledged them.
     pub log_end: u64,
@@ -85,14 +85,14 @@ pub enum StaleDisk {
     /// The disk is an old copy: it has no record of a process start that the cluster has seen. Contains the number of
     /// that start.
     #[error("the disk has no record of the node's start number {0}")]
-    MissedStart(u64),
+    MissingProcessStart(u64),
     /// The disk is a copy that is missing log entries that the member has acknowledged.
-    #[error("the disk holds {held} log entries, but the node has acknowledged {acknowledged}")]
+    #[error("the disk holds {stored_count} log entries, but the node has acknowledged {acknowledged_count}")]
     LostEntries {
         /// The number of log entries on the disk, including purged entries.
-        held: u64,
+        stored_count: u64,
         /// The number of log entries that the member has acknowledged.
-        acknowledged: u64,
+        acknowledged_count: u64,
     },
 }
 
@@ -102,16 +102,18 @@ impl DiskRecord {
     ///
     /// # Errors
     /// If the disk is an older copy, or a copy that has diverged.
-    pub fn check(&self, disk: &DiskLineage) -> Result<(), StaleDisk> {
-        let NodeStart { number, nonce } = self.start;
-        let mut starts = disk.earlier_starts.iter().chain([&disk.start]);
+    pub fn check_not_rolled_back(&self, disk: &DiskLineage) -> Result<(), StaleDisk> {
+        let NodeStart { number, nonce } = self.latest_start;
+        let mut starts = disk.earlier_starts.iter().chain([&disk.current_start]);
         let is_other = starts.any(|start| start.number == number && start.nonce != nonce);
-        if (is_other || disk.start.number < number) && !is_injected(InjectedBug::StartsUnchecked) {
-            return Err(StaleDisk::MissedStart(number));
+        if (is_other || disk.current_start.number < number) && !is_injected(InjectedBug::ProcessStartsUnchecked) {
+            return Err(StaleDisk::MissingProcessStart(number));
         }
-        if disk.start.number > number && disk.log_end < self.log_end && !is_injected(InjectedBug::AcknowledgedUnchecked)
+        if disk.current_start.number > number
+            && disk.log_end < self.log_end
+            && !is_injected(InjectedBug::AcknowledgedEntriesUnchecked)
         {
-            return Err(StaleDisk::LostEntries { held: disk.log_end, acknowledged: self.log_end });
+            return Err(StaleDisk::LostEntries { stored_count: disk.log_end, acknowledged_count: self.log_end });
         }
         Ok(())
     }
@@ -126,7 +128,7 @@ pub struct Registry {
     /// The first batch that was sequenced after the cluster received its current incarnation id.
     pub first_batch: u64,
     /// The record of each member's disk, by node id.
-    pub disks: BTreeMap<u64, DiskRecord>,
+    pub disks_by_node: BTreeMap<u64, DiskRecord>,
 }
 
 /// A log entry in which the leader reports the state of the members' disks.
@@ -136,38 +138,39 @@ pub struct RegistryUpdate {
     pub incarnation: Incarnation,
     /// The state of each member's disk, by node id: its history of process starts, and the number of log entries that
     /// the member has acknowledged.
-    pub disks: BTreeMap<u64, (DiskLineage, u64)>,
+    pub disks_by_node: BTreeMap<u64, (DiskLineage, u64)>,
 }
 
 impl RegistryUpdate {
     /// Encodes the update as a log entry.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = ENTRY_PREFIX.to_vec();
+        let mut bytes = LOG_ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
         bytes.into()
     }
 
     /// Decodes a log entry as a registry update. Returns `None` if the entry is of another kind.
     pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
-        entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
+        entry.strip_prefix(&LOG_ENTRY_PREFIX).map(Self::try_from_slice)
     }
 }
 
 impl Registry {
     fn new(incarnation: Incarnation, last_batch: u64) -> Self {
-        Self { incarnation, first_batch: last_batch + 1, disks: BTreeMap::new() }
+        Self { incarnation, first_batch: last_batch + 1, disks_by_node: BTreeMap::new() }
     }
 
     /// Records a member's disk. If two copies of a disk exist, the first to be registered wins, and the other then
     /// fails the check against the record.
     fn register(&mut self, node: u64, disk: &DiskLineage, log_end: u64) {
-        let record = self.disks.entry(node).or_insert(DiskRecord { start: disk.start, log_end });
-        if record.check(disk).is_ok() {
+        let record = self.disks_by_node.entry(node).or_insert(DiskRecord { latest_start: disk.current_start, log_end });
+        if record.check_not_rolled_back(disk).is_ok() {
             assert!(
-                disk.start.number >= record.start.number || is_injected(InjectedBug::StartsUnchecked),
+                disk.current_start.number >= record.latest_start.number
+                    || is_injected(InjectedBug::ProcessStartsUnchecked),
                 "a record never returns to an earlier start"
             );
-            *record = DiskRecord { start: disk.start, log_end: log_end.max(record.log_end) };
+            *record = DiskRecord { latest_start: disk.current_start, log_end: log_end.max(record.log_end) };
         }
     }
 }
@@ -176,50 +179,54 @@ impl LedgerState {
     /// Returns the registry of the cluster's incarnation and its members' disks. Returns `None` before protocol 6, and
     /// until the first registry update is applied.
     pub fn registry(&self) -> Option<Registry> {
-        self.read().core.registry.clone()
+        self.read_memory().core_metadata.registry.clone()
     }
 
     /// Assigns a new incarnation (the cluster's unique random id) after a restore from a backup. Before protocol
     /// version 6, the id is assigned only when that version is activated. On a governed ledger, this reads the whole
     /// state to compute the hash that the governors must sign.
-    pub fn reincarnate(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
-        self.reincarnate_with_progress(incarnation, position, &|_| {})
+    pub fn assign_new_incarnation(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
+        self.assign_new_incarnation_with_progress(incarnation, position, &|_| {})
     }
 
-    /// Assigns a new incarnation like [`Self::reincarnate`], and calls `progress` with the number of bytes hashed so
-    /// far ([`Self::restore_point`]).
-    pub fn reincarnate_with_progress(
+    /// Assigns a new incarnation like [`Self::assign_new_incarnation`], and calls `progress` with the number of bytes
+    /// hashed so far ([`Self::compute_restore_point`]).
+    pub fn assign_new_incarnation_with_progress(
         &self,
         incarnation: Incarnation,
         position: Bytes,
         progress: &dyn Fn(u64),
     ) -> Result<(), StateFault> {
-        let restored = self.governed_settings().map(|_| self.restore_point(progress)).transpose()?;
-        let mut memory = self.write();
+        let restore_point = self.governed_settings().map(|_| self.compute_restore_point(progress)).transpose()?;
+        let mut memory = self.write_memory();
         memory.advance_position(&position);
-        memory.core.restored = restored;
-        if let Some(coverage) = &mut memory.core.coverage {
+        memory.core_metadata.last_restore = restore_point;
+        if let Some(coverage) = &mut memory.core_metadata.coverage {
             // Reset the archive's progress, because a restored ledger uses a new, empty backup repository.
-            coverage.archived_batch = 0;
+            coverage.last_archived_batch = 0;
         }
-        if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_injected(InjectedBug::IncarnationReused) {
-            memory.core.registry = Some(Registry::new(incarnation, memory.core.commitments.head().batch));
+        if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY
+            && !is_injected(InjectedBug::IncarnationReused)
+        {
+            memory.core_metadata.registry =
+                Some(Registry::new(incarnation, memory.core_metadata.commitments.head().batch));
         }
         drop(memory);
         self.flush()
     }
 
     pub(super) fn update_registry(&self, update: &RegistryUpdate, position: &Bytes) -> AppliedEntry {
-        let mut memory = self.write();
+        let mut memory = self.write_memory();
         memory.advance_position(position);
-        let head = *memory.core.commitments.head();
-        if memory.core.configuration.protocol >= Protocol::REGISTRY {
-            let registry = memory.core.registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
-            for (node, (disk, log_end)) in &update.disks {
+        let head = *memory.core_metadata.commitments.head();
+        if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY {
+            let registry =
+                memory.core_metadata.registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
+            for (node, (disk, log_end)) in &update.disks_by_node {
                 registry.register(*node, disk, *log_end);
             }
         }
-        AppliedEntry { bundle: None, result: EntryResult::RegistryUpdated, head }
+        AppliedEntry { bundle_digest: None, result: EntryResult::RegistryUpdated, head }
     }
 }
 
@@ -229,20 +236,20 @@ mod tests {
 
     /// Builds a test disk history whose log has `log_end` entries. `starts` lists the process starts, each as its
     /// number and a letter for its nonce, such as `4a 5b`.
-    fn disk(starts: &str, log_end: u64) -> DiskLineage {
+    fn disk_lineage(starts: &str, log_end: u64) -> DiskLineage {
         let start = |text: &str| match text.as_bytes() {
             [number, letter] => NodeStart { number: u64::from(number - b'0'), nonce: u64::from(*letter) },
             _ => panic!("{text}"),
         };
         let mut earlier_starts: Vec<NodeStart> = starts.split(' ').map(start).collect();
         let start = earlier_starts.pop().expect("a disk has a start");
-        DiskLineage { earlier_starts, start, log_end }
+        DiskLineage { earlier_starts, current_start: start, log_end }
     }
 
     #[test]
-    fn a_record_refuses_older_and_other_copies_of_a_disk() {
-        let record = DiskRecord { start: disk("5a", 0).start, log_end: 100 };
-        let missed = Err(StaleDisk::MissedStart(5));
+    fn a_disk_record_detects_rolled_back_and_diverged_disks() {
+        let record = DiskRecord { latest_start: disk_lineage("5a", 0).current_start, log_end: 100 };
+        let missed = Err(StaleDisk::MissingProcessStart(5));
         let table = [
             ("4a 5a", 20, Ok(())),
             ("5a 6a", 100, Ok(())),
@@ -252,25 +259,35 @@ mod tests {
             ("4a 5b", 100, missed),
             ("4a 5b 6b 7b", 100, missed),
             ("1b", 0, missed),
-            ("5a 6b", 99, Err(StaleDisk::LostEntries { held: 99, acknowledged: 100 })),
+            ("5a 6b", 99, Err(StaleDisk::LostEntries { stored_count: 99, acknowledged_count: 100 })),
         ];
         for (starts, log_end, expected) in table {
-            assert_eq!(record.check(&disk(starts, log_end)), expected, "{starts} with {log_end} entries");
+            assert_eq!(
+                record.check_not_rolled_back(&disk_lineage(starts, log_end)),
+                expected,
+                "{starts} with {log_end} entries"
+            );
         }
     }
 
     #[test]
-    fn the_first_of_two_equal_copies_is_registered() {
+    fn only_the_first_of_two_cloned_disks_is_registered() {
         let mut registry = Registry::new(Incarnation([7; 16]), 0);
         for (starts, log_end) in [("1a", 10), ("1a 2b", 8), ("1a 2c", 30), ("1a", 40)] {
-            registry.register(3, &disk(starts, 10), log_end);
+            registry.register(3, &disk_lineage(starts, 10), log_end);
         }
-        assert_eq!(registry.disks.get(&3), Some(&DiskRecord { start: disk("2b", 0).start, log_end: 10 }));
+        assert_eq!(
+            registry.disks_by_node.get(&3),
+            Some(&DiskRecord { latest_start: disk_lineage("2b", 0).current_start, log_end: 10 })
+        );
     }
 
     #[test]
     fn the_encoding_of_an_update_is_fixed() {
-        let update = RegistryUpdate { incarnation: Incarnation([7; 16]), disks: [(3, (disk("1a 2b", 9), 10))].into() };
+        let update = RegistryUpdate {
+            incarnation: Incarnation([7; 16]),
+            disks_by_node: [(3, (disk_lineage("1a 2b", 9), 10))].into(),
+        };
         let golden = "06000000000000000003 07070707070707070707070707070707 01000000 0300000000000000 \
                       01000000 0100000000000000 6100000000000000 0200000000000000 6200000000000000 \
                       0900000000000000 0a00000000000000";

@@ -19,87 +19,89 @@ use ledger::policy::PolicyChange;
 use ledger::protocol::Protocol;
 use ledger::{Hash, Party, Sequence};
 
-use super::{AppliedEntry, CoreRow, EntryResult, LedgerState, StateFault};
+use super::{AppliedEntry, CoreMetadata, EntryResult, LedgerState, StateFault};
 
 /// The `Meta` key of the restore hold (the restrictions on parties after a restore). The row exists only if the ledger
 /// has ever had such restrictions.
 pub(super) const RESTORE_HOLD_KEY: &[u8] = b"restore-hold";
-/// The prefix of a log entry that holds a [`HoldUpdate`]: the protocol version that a binary must support, a zero log
-/// time, and a unique tag. The version need not be active, because the backup may be older.
-const ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0, 0, 5];
+/// The prefix of a log entry that holds a [`RestoreHoldUpdate`]: the protocol version that a binary must support, a
+/// zero log time, and a unique tag. The version need not be active, because the backup may be older.
+const LOG_ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0, 0, 5];
 
 /// The restrictions that a cluster imposes on parties after it is restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct RestoreHold {
     /// Whether all parties are blocked until the operator resumes the restored cluster.
-    pub is_closed: bool,
+    pub blocks_all_parties: bool,
     /// The last restored batch.
-    pub batch: u64,
+    pub last_restored_batch: u64,
     /// The size of the log after the last restored batch.
-    pub size: Sequence,
+    pub restored_log_size: Sequence,
     /// The parties that stay blocked after the cluster reopens. Each party maps to the hashes of the signing policy
     /// changes that must commit again before it is unblocked.
-    pub blocked: BTreeMap<Party, BTreeSet<Hash>>,
+    pub blocked_parties: BTreeMap<Party, BTreeSet<Hash>>,
 }
 
 impl RestoreHold {
     /// Returns whether the party is blocked after a restore, so that its keys must not be accepted.
     #[must_use]
-    pub fn blocks(&self, party: &Party) -> bool {
-        self.is_closed || self.blocked.contains_key(party)
+    pub fn blocks_party(&self, party: &Party) -> bool {
+        self.blocks_all_parties || self.blocked_parties.contains_key(party)
     }
 
     /// Returns whether this signing policy change must commit before its party is unblocked.
     #[must_use]
-    pub fn awaits(&self, change: &PolicyChange) -> bool {
-        self.blocked.get(&change.party).is_some_and(|awaited| awaited.contains(&change.hash()))
+    pub fn awaits_change(&self, change: &PolicyChange) -> bool {
+        self.blocked_parties.get(&change.party).is_some_and(|awaited| awaited.contains(&change.hash()))
     }
 }
 
 /// A log entry that changes which parties are blocked after a restore. Applying it is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum HoldUpdate {
+pub enum RestoreHoldUpdate {
     /// Requires this signing policy change to commit before its party is unblocked. Has no effect if the party is not
     /// blocked.
-    Await(Box<PolicyChange>),
+    AwaitPolicyChange(Box<PolicyChange>),
     /// Opens the cluster to all parties that are not individually blocked.
     Resume {
         /// The parties to unblock immediately, without waiting for their lost signing policy changes to be committed
         /// again.
-        unblock: Vec<Party>,
+        parties_to_unblock: Vec<Party>,
     },
 }
 
-impl HoldUpdate {
+impl RestoreHoldUpdate {
     /// Encodes the update as a log entry.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = ENTRY_PREFIX.to_vec();
+        let mut bytes = LOG_ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
         bytes.into()
     }
 
-    /// Decodes a log entry as a [`HoldUpdate`]. Returns `None` if the entry is of another kind.
+    /// Decodes a log entry as a [`RestoreHoldUpdate`]. Returns `None` if the entry is of another kind.
     pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
-        entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
+        entry.strip_prefix(&LOG_ENTRY_PREFIX).map(Self::try_from_slice)
     }
 }
 
-impl CoreRow {
-    fn block_until(&mut self, change: &PolicyChange) {
-        if let Some(hold) = self.hold.as_mut().filter(|hold| hold.blocks(&change.party)) {
-            Arc::make_mut(hold).blocked.entry(change.party).or_default().insert(change.hash());
+impl CoreMetadata {
+    fn block_party_until_committed(&mut self, change: &PolicyChange) {
+        if let Some(hold) = self.restore_hold.as_mut().filter(|hold| hold.blocks_party(&change.party)) {
+            Arc::make_mut(hold).blocked_parties.entry(change.party).or_default().insert(change.hash());
         }
     }
 
     /// Records that a signing policy change lost in a restore has committed again, and unblocks its party if no other
     /// lost change remains.
     pub(super) fn record_reapplied_change(&mut self, change: &PolicyChange) {
-        let Some(hold) = self.hold.as_mut().filter(|hold| hold.awaits(change)).map(Arc::make_mut) else { return };
-        let awaited = hold.blocked.entry(change.party).or_default();
-        awaited.remove(&change.hash());
-        if awaited.is_empty() {
-            hold.blocked.remove(&change.party);
+        let Some(hold) = self.restore_hold.as_mut().filter(|hold| hold.awaits_change(change)).map(Arc::make_mut) else {
+            return;
+        };
+        let awaited_changes = hold.blocked_parties.entry(change.party).or_default();
+        awaited_changes.remove(&change.hash());
+        if awaited_changes.is_empty() {
+            hold.blocked_parties.remove(&change.party);
         }
     }
 }
@@ -107,23 +109,37 @@ impl CoreRow {
 impl LedgerState {
     /// Returns the restrictions on parties after a restore, or `None` if the cluster is open and no party is blocked.
     pub fn restore_hold(&self) -> Option<Arc<RestoreHold>> {
-        self.read().core.hold.as_ref().filter(|hold| hold.is_closed || !hold.blocked.is_empty()).cloned()
+        self.read_memory()
+            .core_metadata
+            .restore_hold
+            .as_ref()
+            .filter(|hold| hold.blocks_all_parties || !hold.blocked_parties.is_empty())
+            .cloned()
     }
 
     /// Closes a restored ledger to all parties. In addition, the party of each signing policy change in `lost_changes`
-    /// stays blocked until that change has committed again. [`Self::reincarnate`] makes these restrictions durable.
-    pub fn begin_hold<'a>(&self, lost_changes: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
-        if is_injected(InjectedBug::RestoreNotHeld) {
+    /// stays blocked until that change has committed again. [`Self::assign_new_incarnation`] makes these restrictions
+    /// durable.
+    pub fn begin_restore_hold<'a>(
+        &self,
+        lost_changes: impl IntoIterator<Item = &'a PolicyChange>,
+    ) -> Result<(), StateFault> {
+        if is_injected(InjectedBug::RestoredClusterOpensEarly) {
             return Ok(());
         }
         // Carry over any restrictions from an earlier restore, because this backup is still missing the policy changes
         // that the earlier restore lost.
-        let (head, earlier) = (self.head(), self.restore_hold().map(Arc::unwrap_or_clone));
-        let hold = earlier.unwrap_or(RestoreHold { batch: head.batch, size: head.size, ..RestoreHold::default() });
-        self.write().core.hold = Some(Arc::new(RestoreHold { is_closed: true, ..hold }));
+        let (head, earlier_hold) = (self.head(), self.restore_hold().map(Arc::unwrap_or_clone));
+        let hold = earlier_hold.unwrap_or(RestoreHold {
+            last_restored_batch: head.batch,
+            restored_log_size: head.size,
+            ..RestoreHold::default()
+        });
+        self.write_memory().core_metadata.restore_hold =
+            Some(Arc::new(RestoreHold { blocks_all_parties: true, ..hold }));
         for change in lost_changes {
             if !self.has_committed(change)? {
-                self.write().core.block_until(change);
+                self.write_memory().core_metadata.block_party_until_committed(change);
             }
         }
         Ok(())
@@ -137,26 +153,34 @@ impl LedgerState {
     pub fn policy_change_hashes(&self, party: &Party) -> Result<BTreeSet<Hash>, StateFault> {
         let (mut hashes, mut revision) = (BTreeSet::new(), 0);
         while let Some(record) = self.policy_changes(party, revision, 1)?.pop() {
-            hashes.insert(record.signed.change.hash());
+            hashes.insert(record.signed_change.change.hash());
             revision += 1;
         }
         Ok(hashes)
     }
 
-    pub(super) fn update_hold(&self, update: &HoldUpdate, position: &Bytes) -> Result<AppliedEntry, StateFault> {
-        let is_outdated = matches!(update, HoldUpdate::Await(change) if self.has_committed(change)?);
-        let mut memory = self.write();
+    pub(super) fn update_restore_hold(
+        &self,
+        update: &RestoreHoldUpdate,
+        position: &Bytes,
+    ) -> Result<AppliedEntry, StateFault> {
+        let is_outdated = matches!(update, RestoreHoldUpdate::AwaitPolicyChange(change) if self.has_committed(change)?);
+        let mut memory = self.write_memory();
         memory.advance_position(position);
         match update {
-            HoldUpdate::Await(_) if is_outdated => {}
-            HoldUpdate::Await(change) => memory.core.block_until(change),
-            HoldUpdate::Resume { unblock } => {
-                if let Some(hold) = memory.core.hold.as_mut().map(Arc::make_mut) {
-                    hold.is_closed = false;
-                    hold.blocked.retain(|party, _| !unblock.contains(party));
+            RestoreHoldUpdate::AwaitPolicyChange(_) if is_outdated => {}
+            RestoreHoldUpdate::AwaitPolicyChange(change) => memory.core_metadata.block_party_until_committed(change),
+            RestoreHoldUpdate::Resume { parties_to_unblock: unblock } => {
+                if let Some(hold) = memory.core_metadata.restore_hold.as_mut().map(Arc::make_mut) {
+                    hold.blocks_all_parties = false;
+                    hold.blocked_parties.retain(|party, _| !unblock.contains(party));
                 }
             }
         }
-        Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head: *memory.core.commitments.head() })
+        Ok(AppliedEntry {
+            bundle_digest: None,
+            result: EntryResult::NothingToReport,
+            head: *memory.core_metadata.commitments.head(),
+        })
     }
 }

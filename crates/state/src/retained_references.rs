@@ -2,7 +2,7 @@
 //!
 //! | Key in `Transactions` | Value |
 //! |---|---|
-//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`FORMAT`], [`FirstCommit`] |
+//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`RETAINED_ROW_TAG`], [`RetainedCommit`] |
 //! | [`EVENT_PREFIX`], log position, number | an event that has a reference or returns funds |
 //! | [`HEAD_PREFIX`], the last log position in a batch with such a row | the head after that batch |
 //!
@@ -35,28 +35,28 @@ const EVENT_PREFIX: &[u8; 16] = b"seriatim event..";
 const HEAD_PREFIX: &[u8; 16] = b"seriatim head...";
 /// The tag byte that identifies a `Transactions` row as retained from a pruned batch. Ordinary rows have 0 or 1 (the
 /// first byte of an outcome) at the same offset.
-const FORMAT: u8 = Protocol::REFERENCES.number();
+const RETAINED_ROW_TAG: u8 = Protocol::REFERENCES.number();
 
 /// The record that remains of a settlement or a note (a payment reference or an asset description) after its batch is
 /// pruned. It identifies the transaction that committed it.
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(super) struct FirstCommit {
+pub(super) struct RetainedCommit {
     pub(super) transaction: TransactionId,
     /// The number of the settlement event within the transaction, or `None` if this record is for a note instead of a
     /// settlement.
-    pub(super) settled_event: Option<u16>,
+    pub(super) settlement_event_number: Option<u16>,
 }
 
-impl FirstCommit {
+impl RetainedCommit {
     /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
-    pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
-        let first_commit = first_commit_bytes(row).map(Self::try_from_slice);
-        first_commit.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
+    pub(super) fn decode(row: &[u8]) -> Result<Option<Self>, StateFault> {
+        let retained_commit = retained_commit_bytes(row).map(Self::try_from_slice);
+        retained_commit.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
     }
 }
 
-fn first_commit_bytes(row: &[u8]) -> Option<&[u8]> {
-    row.get(codec::LOCATION_BYTES..)?.strip_prefix(&[FORMAT])
+fn retained_commit_bytes(row: &[u8]) -> Option<&[u8]> {
+    row.get(codec::LOCATION_BYTES..)?.strip_prefix(&[RETAINED_ROW_TAG])
 }
 
 /// The stored form of a retained event, which omits the transaction id and the log position.
@@ -91,8 +91,8 @@ pub(super) struct RetainedReferences {
     /// The rows to write, as (log position, key, value).
     rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
     /// The first batch from which `rows` were extracted.
-    first: FirstRetainedBatch,
-    next: FirstRetainedBatch,
+    first_batch: FirstRetainedBatch,
+    next_batch: FirstRetainedBatch,
 }
 
 impl RetainedReferences {
@@ -100,96 +100,102 @@ impl RetainedReferences {
     ///
     /// The work per flush is limited to twice the size of the flushed batches, plus a fixed allowance, so a large
     /// backlog is cleared gradually.
-    pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
+    pub(super) fn extract(state: &LedgerState) -> Result<Self, StateFault> {
         let (references_start, history_start, written_bytes) = {
-            let memory = state.read();
-            let core = memory.core_of_next_flush();
-            (core.references_retained_from(), core.history.beginning(), memory.current.bytes())
+            let memory = state.read_memory();
+            let core = memory.metadata_for_next_flush();
+            (core.references_retained_from(), core.history.beginning(), memory.current_overlay.size_bytes())
         };
-        let mut retained =
+        let mut retained_references =
             Self::resume_from(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
-        let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
-        while retained.next.batch < history_start.batch && bytes <= bytes_max {
-            let batch = state.query(|view| view.unpruned_batch(retained.next.batch))?;
+        let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_thresholds.bytes / 2);
+        while retained_references.next_batch.batch < history_start.batch && bytes <= bytes_max {
+            let batch = state.query(|view| view.unpruned_batch(retained_references.next_batch.batch))?;
             let batch = batch.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-            let references = state.read().core.references.clone();
-            let claimed_at = |key: &TermsId| Ok(state.query(|view| view.claim(key))?.map(|claim| claim.sequence));
-            retained.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
+            let references = state.read_memory().core_metadata.reference_retention.clone();
+            let settled_at =
+                |key: &TermsId| Ok(state.query(|view| view.commit_location(key))?.map(|location| location.sequence));
+            retained_references.add_batch(&batch, references.as_ref(), &settled_at, &state.limits)?;
             bytes += batch.bundle.len();
         }
-        Ok(retained)
+        Ok(retained_references)
     }
 
-    /// Creates an empty collection that resumes extracting references where the last flush stopped. `stored` is the
-    /// value of the [`FIRST_RETAINED_BATCH_KEY`] row.
-    pub(super) fn resume_from(stored: Option<&[u8]>, references_start: Mark) -> Result<Self, StateFault> {
-        let stored = stored.map(FirstRetainedBatch::try_from_slice).transpose();
-        let stored = stored.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
-        let first = stored.unwrap_or(references_start.into()).max(references_start.into());
-        Ok(Self { rows: Vec::new(), first, next: first })
+    /// Creates an empty collection that resumes extracting references where the last flush stopped. `stored_boundary`
+    /// is the value of the [`FIRST_RETAINED_BATCH_KEY`] row.
+    pub(super) fn resume_from(stored_boundary: Option<&[u8]>, references_start: Mark) -> Result<Self, StateFault> {
+        let stored_boundary = stored_boundary.map(FirstRetainedBatch::try_from_slice).transpose();
+        let stored_boundary = stored_boundary.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
+        let first_batch = stored_boundary.unwrap_or(references_start.into()).max(references_start.into());
+        Ok(Self { rows: Vec::new(), first_batch, next_batch: first_batch })
     }
 
     /// Discards the collected rows, so that a later flush extracts them again.
-    pub(super) fn postponed(self) -> Self {
-        Self { rows: Vec::new(), next: self.first, ..self }
+    pub(super) fn defer_to_next_flush(self) -> Self {
+        Self { rows: Vec::new(), next_batch: self.first_batch, ..self }
     }
 
     /// Extracts the reference and event rows of the next batch. `settled_at` returns the log position at which the
     /// given terms are recorded as settled.
-    pub(super) fn add(
+    pub(super) fn add_batch(
         &mut self,
         batch: &BatchRecord,
         references: Option<&ReferenceMemory>,
-        claimed_at: &dyn Fn(&TermsId) -> Result<Option<Sequence>, StateFault>,
+        settled_at: &dyn Fn(&TermsId) -> Result<Option<Sequence>, StateFault>,
         limits: &Limits,
     ) -> Result<(), StateFault> {
         let (head, rows_before) = (&batch.head, self.rows.len());
         // If the batch was applied before reference retention was activated, retain only the settlements that are
         // already indexed. Terms that settled before protocol version 4 were never indexed, and must stay unindexed.
-        let is_recent = references.is_some_and(|it| head.batch > it.made_after_batch());
+        let is_after_activation = references.is_some_and(|it| head.batch > it.made_after_batch());
         let transactions = batch.records.iter().zip(batch.transactions(limits)?);
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
             let (sequence, events) = (record.sequence, record.events(&received));
             let notes = received.transaction().body.notes.iter().map(|note| (note.id().index_key(), None));
-            let settled = events.iter().filter(|event| event.kind == EventKind::Settled);
-            for (key, settled_event) in notes.chain(settled.filter_map(|it| Some((it.terms?, Some(it.number))))) {
-                if settled_event.is_some() && !is_recent && claimed_at(&key)? != Some(sequence) {
+            let settlement_events = events.iter().filter(|event| event.kind == EventKind::Settled);
+            for (key, settled_event) in
+                notes.chain(settlement_events.filter_map(|it| Some((it.terms?, Some(it.number)))))
+            {
+                if settled_event.is_some() && !is_after_activation && settled_at(&key)? != Some(sequence) {
                     continue;
                 }
-                let mut row = [codec::encode_location(sequence, head.batch).as_slice(), &[FORMAT]].concat();
-                append_canonical_bytes(&mut row, &FirstCommit { transaction: record.transaction, settled_event });
+                let mut row = [codec::encode_location(sequence, head.batch).as_slice(), &[RETAINED_ROW_TAG]].concat();
+                append_canonical_bytes(
+                    &mut row,
+                    &RetainedCommit { transaction: record.transaction, settlement_event_number: settled_event },
+                );
                 self.rows.push((sequence, key.as_bytes().to_vec(), row));
             }
             for event in events.into_iter().filter(|event| !event.references.is_empty() || is_refund(event)) {
                 let SettlementEvent { number, kind, terms, legs, nonce, allocations, references, .. } = event;
                 let row = EventRow { number, kind, terms, legs, nonce, allocations, references };
-                let key = [key(EVENT_PREFIX, sequence).as_slice(), &number.to_be_bytes()].concat();
+                let key = [row_key(EVENT_PREFIX, sequence).as_slice(), &number.to_be_bytes()].concat();
                 self.rows.push((sequence, key, canonical_bytes(&row)));
             }
         }
         if let Some((last, ..)) = self.rows.get(rows_before..).and_then(<[_]>::last) {
-            self.rows.push((*last, key(HEAD_PREFIX, *last), canonical_bytes(head)));
+            self.rows.push((*last, row_key(HEAD_PREFIX, *last), canonical_bytes(head)));
         }
-        self.next = FirstRetainedBatch { batch: head.batch + 1, sequence: head.size };
+        self.next_batch = FirstRetainedBatch { batch: head.batch + 1, sequence: head.size };
         Ok(())
     }
 
     /// Adds the extracted rows from log position `references_start` onwards to `changes`. Call this after adding the
     /// other in-memory changes, because these rows overwrite some of them.
-    pub(super) fn emit(&self, references_start: Mark, changes: &mut dyn KvChanges) {
+    pub(super) fn write_to(&self, references_start: Mark, changes: &mut dyn KvChanges) {
         // Skip the references that were pruned after these rows were collected, because a party may have reused them
         // since.
         for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= references_start.sequence) {
             changes.put(Table::Transactions, key, row);
         }
-        if self.next > references_start.into() {
-            changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next));
+        if self.next_batch > references_start.into() {
+            changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next_batch));
         }
     }
 
     /// Returns the first batch that must remain on disk once the extracted reference rows are durable.
     pub(super) fn first_retained_batch(&self, references_start: Mark) -> FirstRetainedBatch {
-        self.next.max(references_start.into())
+        self.next_batch.max(references_start.into())
     }
 
     /// Returns the 32-byte ids among the extracted rows' keys, for adding to the Bloom filter of stored ids.
@@ -198,20 +204,20 @@ impl RetainedReferences {
     }
 
     /// Size of the rows and their keys, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.rows.iter().map(|(_, key, row)| key.len() + row.len()).sum()
     }
 }
 
-fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
+fn row_key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
     [prefix.as_slice(), &sequence.get().to_be_bytes()].concat()
 }
 
 /// Returns the log position of a row that was retained from a pruned batch, or `None` for any other row.
-pub(super) fn log_position_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
+pub(super) fn retained_row_log_position(key: &[u8], value: &[u8]) -> Option<Sequence> {
     match key.strip_prefix(EVENT_PREFIX).or_else(|| key.strip_prefix(HEAD_PREFIX)) {
         Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
-        None => first_commit_bytes(value).and(codec::read_transaction(value)).map(|(position, _)| position),
+        None => retained_commit_bytes(value).and(codec::read_transaction_location(value)).map(|(position, _)| position),
     }
 }
 
@@ -222,11 +228,11 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
 
 /// Returns whether any event of the transaction at `sequence` was retained from its pruned batch.
 pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
-    Ok(!store.scan(Table::Transactions, &key(EVENT_PREFIX, sequence), &[], 1)?.is_empty())
+    Ok(!store.scan(Table::Transactions, &row_key(EVENT_PREFIX, sequence), &[], 1)?.is_empty())
 }
 
 /// Returns the retained events of a pruned transaction, and the head after its batch.
-pub(super) fn events(
+pub(super) fn read_events(
     kv: &dyn KvStore,
     transaction: TransactionId,
     sequence: Sequence,
@@ -236,9 +242,9 @@ pub(super) fn events(
             EventRow::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("transactions (event)"))?;
         Ok(SettlementEvent { transaction, sequence, number, kind, terms, legs, nonce, allocations, references })
     };
-    let rows = kv.scan(Table::Transactions, &key(EVENT_PREFIX, sequence), &[], usize::MAX)?;
+    let rows = kv.scan(Table::Transactions, &row_key(EVENT_PREFIX, sequence), &[], usize::MAX)?;
     let events = rows.iter().map(|(_, row)| event(row)).collect::<Result<_, StateFault>>()?;
-    let heads = kv.scan(Table::Transactions, HEAD_PREFIX, &key(HEAD_PREFIX, sequence), 1)?;
+    let heads = kv.scan(Table::Transactions, HEAD_PREFIX, &row_key(HEAD_PREFIX, sequence), 1)?;
     let head = heads.first().and_then(|(_, row)| Head::try_from_slice(row).ok());
     Ok((events, head.ok_or(StateFault::UnreadableRow("transactions (head)"))?))
 }

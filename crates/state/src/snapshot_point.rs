@@ -10,7 +10,7 @@ use ledger::protocol::Protocol;
 use storage::{DetachedContent, SnapshotSource};
 
 use super::overlay::Overlay;
-use super::{CoreRow, LedgerState, MemoryState, StateExport, StateFault, StatePart};
+use super::{CoreMetadata, LedgerState, MemoryState, StateExport, StateFault, StatePart};
 
 /// The log entry that marks a snapshot point, at which a governed ledger's state is exported. It consists of the
 /// protocol version, a zero log time, and a unique tag.
@@ -22,19 +22,22 @@ const EXPORTS_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) struct FrozenChanges {
     pub(super) changes: Overlay,
-    pub(super) core: CoreRow,
+    pub(super) core_metadata: CoreMetadata,
 }
 
 impl MemoryState {
     /// Takes the current in-memory changes so that they can be flushed, and starts an empty overlay for later changes.
-    pub(super) fn freeze_current(&mut self) -> FrozenChanges {
-        let successor = self.current.successor(&self.core.history);
-        FrozenChanges { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
+    pub(super) fn freeze_current_overlay(&mut self) -> FrozenChanges {
+        let successor = self.current_overlay.create_successor(&self.core_metadata.history);
+        FrozenChanges {
+            changes: std::mem::replace(&mut self.current_overlay, successor),
+            core_metadata: self.core_metadata.clone(),
+        }
     }
 
     /// Returns the ledger metadata that a flush would write if it started now.
-    pub(super) fn core_of_next_flush(&self) -> &CoreRow {
-        self.frozen.as_ref().map_or(&self.core, |frozen| &frozen.core)
+    pub(super) fn metadata_for_next_flush(&self) -> &CoreMetadata {
+        self.frozen_changes.as_ref().map_or(&self.core_metadata, |frozen| &frozen.core_metadata)
     }
 }
 
@@ -42,21 +45,21 @@ impl LedgerState {
     /// Marks a snapshot point, so that the next flush exports the state as it is now. Does nothing on a ledger without
     /// governors, or while an earlier export is pending.
     pub fn mark_snapshot_point(&self) {
-        let mut memory = self.write();
-        if memory.frozen.is_none() && memory.core.governance.is_some() {
-            memory.frozen = Some(memory.freeze_current());
+        let mut memory = self.write_memory();
+        if memory.frozen_changes.is_none() && memory.core_metadata.governance.is_some() {
+            memory.frozen_changes = Some(memory.freeze_current_overlay());
         }
     }
 
     /// Returns whether a state export is waiting for the next flush.
     pub fn has_pending_export(&self) -> bool {
-        self.read().frozen.is_some()
+        self.read_memory().frozen_changes.is_some()
     }
 
     /// Creates the pending state export, or waits for the flush that is creating it.
     pub fn await_export(&self) -> Result<(), StateFault> {
-        let flushing = self.lock_flushing_urgently();
-        if self.has_pending_export() { self.flush_locked(flushing, false, &|| {}) } else { Ok(()) }
+        let flush_guard = self.acquire_flush_lock_urgently();
+        if self.has_pending_export() { self.flush_with_lock_held(flush_guard, false, &|| {}) } else { Ok(()) }
     }
 
     /// Returns the retained state exports, oldest first.
@@ -82,26 +85,26 @@ impl LedgerState {
 
     fn flush_and_export(&self) -> Result<StateExport, StateFault> {
         self.flush()?;
-        let _no_flush = self.lock_flushing_urgently();
+        let _no_flush = self.acquire_flush_lock_urgently();
         self.open_export(DetachedContent::Current)
     }
 
     /// Computes the ledger head and state hash that the governors sign to approve a restore. Reads the whole state,
     /// calling `progress` with the number of bytes hashed so far.
-    pub fn restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
+    pub fn compute_restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
         let export = self.flush_and_export()?;
         let mut bytes = 0;
         loop {
             if let Some(hashes) = export.hashes() {
                 return Ok(RestorePoint::new(export.head(), hashes[&StatePart::Ledger]));
             }
-            bytes += export.advance()?;
+            bytes += export.advance_hashing()?;
             progress(bytes);
         }
     }
 
     pub(super) fn open_export(&self, content: DetachedContent<'_>) -> Result<StateExport, StateFault> {
-        StateExport::open(self.kv.detach(content)?, &self.identity, self.limits)
+        StateExport::open(self.kv.create_detached_tables(content)?, &self.identity, self.limits)
     }
 
     pub(super) fn retain_export(&self, export: StateExport) {

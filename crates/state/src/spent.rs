@@ -25,21 +25,21 @@ struct SpentIndex {
 
 #[derive(Debug, Clone, Copy)]
 struct SpentOutput {
-    creator: Sequence,
-    spender: Sequence,
+    creator_position: Sequence,
+    spender_position: Sequence,
     output_ref: SpentOutputRef,
     spender_id: TransactionId,
 }
 
 impl SpentOutput {
     const fn key(&self) -> SpentKey {
-        SpentKey::new(self.creator, self.output_ref.index, self.spender)
+        SpentKey::new(self.creator_position, self.output_ref.index, self.spender_position)
     }
 }
 
 impl SpentOutputs {
     /// Creates an empty list with the capacity for as many outputs as this list holds.
-    pub(super) fn successor(&self) -> Self {
+    pub(super) fn empty_with_same_capacity(&self) -> Self {
         Self { outputs: Vec::with_capacity(self.outputs.len()), ..Self::default() }
     }
 
@@ -55,8 +55,8 @@ impl SpentOutputs {
             while records.next_if(|record| record.sequence < consumed.spender).is_some() {}
             let spender = records.peek().filter(|record| record.sequence == consumed.spender);
             self.outputs.push(SpentOutput {
-                creator: consumed.output.place.sequence,
-                spender: consumed.spender,
+                creator_position: consumed.output.place.sequence,
+                spender_position: consumed.spender,
                 output_ref: SpentOutputRef::new(consumed.output.place.index, &consumed.output.id),
                 spender_id: spender.expect("outputs are consumed in the order of the batch").transaction,
             });
@@ -68,23 +68,24 @@ impl SpentOutputs {
     pub(super) fn find_spender(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
         let SpentIndex { indexed_count, positions } = &mut *self.index.lock();
         for (position, output) in self.outputs.iter().enumerate().skip(*indexed_count) {
-            positions.entry((output.creator, output.output_ref)).or_insert(position);
+            positions.entry((output.creator_position, output.output_ref)).or_insert(position);
         }
         *indexed_count = self.outputs.len();
         positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].spender_id)
     }
 
     /// Emits, in key order, the `Spent` table's rows for outputs created at log position `first` or later.
-    pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
-        let retained = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
-        let mut order: Vec<(SpentKey, usize)> = retained.map(|(position, output)| (output.key(), position)).collect();
+    pub(super) fn emit_rows(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
+        let retained_outputs = self.outputs.iter().enumerate().filter(|(_, output)| output.creator_position >= first);
+        let mut order: Vec<(SpentKey, usize)> =
+            retained_outputs.map(|(position, output)| (output.key(), position)).collect();
         order.sort_unstable();
         let mut row = Vec::new();
         for outputs in order.chunk_by(|(one, _), (next, _)| one == next) {
             let (key, position) = outputs[0];
             row.clear();
             let output_refs = outputs.iter().map(|(_, position)| self.outputs[*position].output_ref);
-            codec::append_spent(&mut row, &self.outputs[position].spender_id, output_refs);
+            codec::append_spent_row(&mut row, &self.outputs[position].spender_id, output_refs);
             emit(&key.encode(), &row);
         }
     }

@@ -23,7 +23,7 @@ impl UnspentChange {
     }
 
     /// Returns the output if this change created an allocation.
-    pub(super) fn new_allocation(&self) -> Option<&LiveOutput> {
+    pub(super) fn created_allocation(&self) -> Option<&LiveOutput> {
         match self {
             Self::Created(output) if matches!(output.contract, Contract::Allocation(_)) => Some(output),
             Self::Created(_) | Self::Consumed(_) => None,

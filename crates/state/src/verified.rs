@@ -22,19 +22,19 @@ pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 impl VerifiedCertificates {
     /// Returns the given certificates that are in the cache, and removes them from the cache.
     pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
-        let mut cached = self.0.lock();
+        let mut cache = self.0.lock();
         let take = |certificate| {
-            let position = cached.iter().position(|cached| cached == certificate)?;
-            cached.remove(position)
+            let position = cache.iter().position(|cache| cache == certificate)?;
+            cache.remove(position)
         };
         certificates.iter().filter_map(take).collect()
     }
 
     pub(super) fn add(&self, certificates: &[Certificate]) {
-        let mut cached = self.0.lock();
-        cached.extend(certificates.iter().cloned());
-        let excess = cached.len().saturating_sub(CERTIFICATES_MAX);
-        cached.drain(..excess);
+        let mut cache = self.0.lock();
+        cache.extend(certificates.iter().cloned());
+        let excess = cache.len().saturating_sub(CERTIFICATES_MAX);
+        cache.drain(..excess);
     }
 }
 
@@ -42,24 +42,24 @@ impl LedgerState {
     /// Caches certificates that the caller has signed or verified. Never pass an unverified certificate: an invalid one
     /// would make this replica apply a bundle that the other replicas skip.
     pub fn cache_verified_certificates(&self, certificates: &[Certificate]) {
-        self.verified.add(certificates);
+        self.verified_certificates.add(certificates);
     }
 
     /// Batch-verifies the certificates of entries that are about to be applied, which takes a third of the time of
     /// separate verification. If any is invalid, each is verified separately when its entry is applied.
     pub fn verify_certificates<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let mut certificates = Vec::new();
-        for entry in entries.filter_map(|bytes| LogEntry::decode(bytes, self.protocol_newest).ok()) {
+        for entry in entries.filter_map(|bytes| LogEntry::decode(bytes, self.newest_supported_protocol).ok()) {
             if let LogPayload::Bundle(certified) = entry.payload {
                 certificates.extend(certified.certificates);
             }
         }
         {
-            let cached = self.verified.0.lock();
-            certificates.retain(|certificate| !cached.contains(certificate));
+            let cache = self.verified_certificates.0.lock();
+            certificates.retain(|certificate| !cache.contains(certificate));
         }
         if certificates.len() > 1 && all_hold(&certificates.iter().map(Certificate::claim).collect::<Vec<_>>()) {
-            self.verified.add(&certificates);
+            self.verified_certificates.add(&certificates);
         }
     }
 }

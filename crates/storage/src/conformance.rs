@@ -21,7 +21,7 @@ pub type OpenLog<'a> = &'a dyn Fn(&str) -> Arc<dyn LogEngine>;
 pub type OpenKv<'a> = &'a dyn Fn(&str) -> Arc<dyn KvStore>;
 
 /// Runs all tests of a log engine.
-pub async fn log_engine(open: OpenLog<'_>) {
+pub async fn run_log_engine_tests(open: OpenLog<'_>) {
     log_starts_empty(open).await;
     log_survives_reopening(open).await;
     log_batches_apply_in_call_order(open).await;
@@ -29,22 +29,22 @@ pub async fn log_engine(open: OpenLog<'_>) {
     log_truncation_makes_entries_unreadable(open).await;
     log_purge_is_permanent(open).await;
     log_batches_apply_in_order_and_atomically(open).await;
-    log_refuses_holes(open).await;
+    log_refuses_index_gaps(open).await;
     log_finishes_queued_batches_when_dropped(open).await;
 }
 
 /// Runs all tests of a key-value store.
-pub fn kv_store(open: OpenKv<'_>) {
+pub fn run_kv_store_tests(open: OpenKv<'_>) {
     kv_rows_are_found_as_written(open);
     kv_scans_are_ordered_and_bounded(open);
     kv_writes_are_atomic_over_tables(open);
     kv_survives_reopening(open);
-    kv_snapshot_is_frozen(open);
+    kv_snapshot_excludes_later_writes(open);
     kv_keeps_the_newest_snapshots(open);
     kv_round_trips_a_snapshot(open);
     kv_refuses_a_wrong_snapshot(open);
     kv_discards_an_unfinished_restore(open);
-    kv_detaches_tables(open);
+    kv_detached_tables_are_isolated(open);
     kv_cache_files_survive_reopening(open);
 }
 
@@ -53,30 +53,30 @@ async fn append(log: &Arc<dyn LogEngine>, batch: LogBatch) {
 }
 
 /// Reads all log entries as (index, text) pairs, for use in assertions.
-fn entries(log: &Arc<dyn LogEngine>) -> Vec<(u64, String)> {
+fn read_entries(log: &Arc<dyn LogEngine>) -> Vec<(u64, String)> {
     let found = log.read(0..u64::MAX, usize::MAX).expect("the log is readable");
     found.into_iter().map(|(index, record)| (index, String::from_utf8_lossy(&record).into_owned())).collect()
 }
 
-fn expected(entries: &[(u64, &str)]) -> Vec<(u64, String)> {
+fn expected_entries(entries: &[(u64, &str)]) -> Vec<(u64, String)> {
     entries.iter().map(|(index, record)| (*index, (*record).to_owned())).collect()
 }
 
 fn bounds(log: &Arc<dyn LogEngine>) -> Option<(u64, u64)> {
-    log.bounds().expect("the log is readable")
+    log.index_bounds().expect("the log is readable")
 }
 
 /// Checks that a new log has no entries and no metadata.
 pub async fn log_starts_empty(open: OpenLog<'_>) {
     let log = open("log-empty");
     assert_eq!(bounds(&log), None);
-    assert_eq!(entries(&log), []);
+    assert_eq!(read_entries(&log), []);
     for key in MetaKey::ALL {
         assert_eq!(log.meta(key).expect("metadata is readable"), None);
     }
     append(&log, LogBatch::new()).await;
     assert_eq!(bounds(&log), None);
-    assert_eq!(log.metrics().entries, 0);
+    assert_eq!(log.metrics().entry_count, 0);
 }
 
 /// Acknowledged batches are still there after the engine is dropped and opened again.
@@ -87,7 +87,7 @@ pub async fn log_survives_reopening(open: OpenLog<'_>) {
     drop(log);
     let log = open("log-reopen");
     assert_eq!(bounds(&log), Some((5, 7)));
-    assert_eq!(entries(&log), expected(&[(5, "five"), (6, ""), (7, "seven")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(5, "five"), (6, ""), (7, "seven")]));
     let meta = |key| log.meta(key).expect("metadata is readable");
     assert_eq!(meta(MetaKey::Vote), Some(Bytes::from_static(b"me")));
     assert_eq!(meta(MetaKey::Node), Some(Bytes::new()));
@@ -99,13 +99,14 @@ pub async fn log_survives_reopening(open: OpenLog<'_>) {
 /// Batches take effect in the order of the calls, and there are never more syncs than batches.
 pub async fn log_batches_apply_in_call_order(open: OpenLog<'_>) {
     let log = open("log-groups");
-    let mut waiting: Vec<_> = (0..200_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
-    waiting.reverse(); // polling in another order changes nothing
-    try_join_all(waiting).await.expect("every entry follows the one before");
+    let mut pending_appends: Vec<_> =
+        (0..200_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
+    pending_appends.reverse(); // polling in another order changes nothing
+    try_join_all(pending_appends).await.expect("every entry follows the one before");
     assert_eq!(bounds(&log), Some((0, 199)));
     let metrics = log.metrics();
-    assert_eq!((metrics.batches, metrics.entries, metrics.payload_bytes), (200, 200, 1_000));
-    assert!((1..=200).contains(&metrics.syncs), "{metrics:?}");
+    assert_eq!((metrics.batch_count, metrics.entry_count, metrics.payload_bytes), (200, 200, 1_000));
+    assert!((1..=200).contains(&metrics.sync_count), "{metrics:?}");
 }
 
 /// Checks that a read returns the existing records in its range and stops at the byte limit, but always includes the
@@ -132,15 +133,15 @@ pub async fn log_truncation_makes_entries_unreadable(open: OpenLog<'_>) {
     let log = open("log-truncate");
     append(&log, LogBatch::new().put(1, "a").put(2, "b").put(3, "c").put(4, "d")).await;
     append(&log, LogBatch::new().truncate_from(3)).await;
-    assert_eq!(entries(&log), expected(&[(1, "a"), (2, "b")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(1, "a"), (2, "b")]));
     append(&log, LogBatch::new().truncate_from(2).put(2, "B").put(3, "C")).await;
     drop(log);
     let log = open("log-truncate");
-    assert_eq!(entries(&log), expected(&[(1, "a"), (2, "B"), (3, "C")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(1, "a"), (2, "B"), (3, "C")]));
     append(&log, LogBatch::new().truncate_from(0)).await;
-    assert_eq!((bounds(&log), entries(&log)), (None, vec![]));
+    assert_eq!((bounds(&log), read_entries(&log)), (None, vec![]));
     append(&log, LogBatch::new().put(1, "again")).await;
-    assert_eq!(entries(&log), expected(&[(1, "again")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(1, "again")]));
 }
 
 /// Purged entries are gone, even after reopening, and their indices cannot be reused.
@@ -150,14 +151,14 @@ pub async fn log_purge_is_permanent(open: OpenLog<'_>) {
     append(&log, LogBatch::new().purge_through(2).put_meta(MetaKey::Purged, "2")).await;
     drop(log);
     let log = open("log-purge");
-    assert_eq!(entries(&log), expected(&[(3, "c")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(3, "c")]));
     append(&log, LogBatch::new().purge_through(9)).await; // past the end, as after a snapshot was installed
     assert_eq!(bounds(&log), None);
-    let refused = log.append(LogBatch::new().put(9, "purged")).await;
-    assert!(matches!(refused, Err(StorageFault::OutOfOrder { index: 9, .. })), "{refused:?}");
+    let append_result = log.append(LogBatch::new().put(9, "purged")).await;
+    assert!(matches!(append_result, Err(StorageFault::OutOfOrder { index: 9, .. })), "{append_result:?}");
     append(&log, LogBatch::new().put(10, "next")).await;
     drop(log);
-    assert_eq!(entries(&open("log-purge")), expected(&[(10, "next")]));
+    assert_eq!(read_entries(&open("log-purge")), expected_entries(&[(10, "next")]));
 }
 
 /// Operations of a batch take effect in order. A refused batch has no effect.
@@ -168,19 +169,19 @@ pub async fn log_batches_apply_in_order_and_atomically(open: OpenLog<'_>) {
         LogBatch::new().put(1, "a").put(2, "b").truncate_from(2).put(2, "c").put(3, "d").purge_through(1),
     )
     .await;
-    assert_eq!(entries(&log), expected(&[(2, "c"), (3, "d")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(2, "c"), (3, "d")]));
     append(&log, LogBatch::new().put(4, "e").truncate_from(4)).await;
-    assert_eq!(entries(&log), expected(&[(2, "c"), (3, "d")]));
+    assert_eq!(read_entries(&log), expected_entries(&[(2, "c"), (3, "d")]));
     let meta = LogBatch::new().put_meta(MetaKey::Vote, "first").put_meta(MetaKey::Vote, "second");
     append(&log, meta).await;
-    let refused = log.append(LogBatch::new().put_meta(MetaKey::Vote, "third").put(4, "e").put(6, "hole")).await;
-    assert!(matches!(refused, Err(StorageFault::OutOfOrder { index: 6, .. })), "{refused:?}");
-    assert_eq!(entries(&log), expected(&[(2, "c"), (3, "d")]));
+    let append_result = log.append(LogBatch::new().put_meta(MetaKey::Vote, "third").put(4, "e").put(6, "hole")).await;
+    assert!(matches!(append_result, Err(StorageFault::OutOfOrder { index: 6, .. })), "{append_result:?}");
+    assert_eq!(read_entries(&log), expected_entries(&[(2, "c"), (3, "d")]));
     assert_eq!(log.meta(MetaKey::Vote).expect("metadata is readable"), Some(Bytes::from_static(b"second")));
 }
 
 /// Checks that an entry with a non-consecutive index is refused, without affecting other queued batches.
-pub async fn log_refuses_holes(open: OpenLog<'_>) {
+pub async fn log_refuses_index_gaps(open: OpenLog<'_>) {
     let log = open("log-holes");
     append(&log, LogBatch::new().put(1, "a")).await;
     let results = [
@@ -189,20 +190,20 @@ pub async fn log_refuses_holes(open: OpenLog<'_>) {
         log.append(LogBatch::new().put(2, "twice")),
         log.append(LogBatch::new().put(3, "c")),
     ];
-    let mut accepted = Vec::new();
+    let mut success_flags = Vec::new();
     for result in results {
-        accepted.push(result.await.is_ok());
+        success_flags.push(result.await.is_ok());
     }
-    assert_eq!(accepted, [true, false, false, true]);
-    assert_eq!(entries(&log), expected(&[(1, "a"), (2, "b"), (3, "c")]));
+    assert_eq!(success_flags, [true, false, false, true]);
+    assert_eq!(read_entries(&log), expected_entries(&[(1, "a"), (2, "b"), (3, "c")]));
 }
 
 /// Dropping the engine completes the queued batches, and their futures resolve.
 pub async fn log_finishes_queued_batches_when_dropped(open: OpenLog<'_>) {
     let log = open("log-drop");
-    let waiting: Vec<_> = (0..50_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
+    let pending_appends: Vec<_> = (0..50_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
     drop(log);
-    try_join_all(waiting).await.expect("queued batches were finished");
+    try_join_all(pending_appends).await.expect("queued batches were finished");
     assert_eq!(bounds(&open("log-drop")), Some((0, 49)));
 }
 
@@ -225,7 +226,7 @@ fn write(kv: &Arc<dyn KvStore>, build: impl Fn(&mut RowWriter<'_>)) {
     kv.write(WriteOptions::default(), &|changes| build(&mut RowWriter(changes))).expect("the disk works");
 }
 
-fn value(kv: &Arc<dyn KvStore>, table: Table, key: &str) -> Option<String> {
+fn read_string(kv: &Arc<dyn KvStore>, table: Table, key: &str) -> Option<String> {
     let found = kv.get(table, key.as_bytes()).expect("the store is readable");
     found.map(|value| String::from_utf8_lossy(&value).into_owned())
 }
@@ -234,7 +235,7 @@ fn some_string(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
-fn keys(rows: Vec<(Bytes, Bytes)>) -> Vec<String> {
+fn keys_as_strings(rows: Vec<(Bytes, Bytes)>) -> Vec<String> {
     rows.into_iter().map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect()
 }
 
@@ -242,19 +243,19 @@ fn keys(rows: Vec<(Bytes, Bytes)>) -> Vec<String> {
 pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
     let kv = open("kv-rows");
     write(&kv, |batch| {
-        batch.put(Table::Live, "a", "1").put(Table::Spent, "a", "2").put(Table::Live, "", "empty key");
+        batch.put(Table::Unspent, "a", "1").put(Table::Spent, "a", "2").put(Table::Unspent, "", "empty key");
     });
-    assert_eq!(value(&kv, Table::Live, "a"), some_string("1"));
-    assert_eq!(value(&kv, Table::Spent, "a"), some_string("2"));
-    assert_eq!(value(&kv, Table::Heads, "a"), None);
-    let many = kv.get_many(Table::Live, &[b"missing", b"a", b"", b"a"]).expect("the store is readable");
-    let one = Some(Bytes::from_static(b"1"));
-    assert_eq!(many, [None, one.clone(), Some(Bytes::from_static(b"empty key")), one]);
-    assert_eq!(kv.get_many(Table::Live, &[]).expect("the store is readable"), []);
+    assert_eq!(read_string(&kv, Table::Unspent, "a"), some_string("1"));
+    assert_eq!(read_string(&kv, Table::Spent, "a"), some_string("2"));
+    assert_eq!(read_string(&kv, Table::Heads, "a"), None);
+    let many = kv.get_many(Table::Unspent, &[b"missing", b"a", b"", b"a"]).expect("the store is readable");
+    let expected_value = Some(Bytes::from_static(b"1"));
+    assert_eq!(many, [None, expected_value.clone(), Some(Bytes::from_static(b"empty key")), expected_value]);
+    assert_eq!(kv.get_many(Table::Unspent, &[]).expect("the store is readable"), []);
     write(&kv, |batch| {
-        batch.delete(Table::Live, "a").delete(Table::Live, "never there");
+        batch.delete(Table::Unspent, "a").delete(Table::Unspent, "never there");
     });
-    assert_eq!(value(&kv, Table::Live, "a"), None);
+    assert_eq!(read_string(&kv, Table::Unspent, "a"), None);
 }
 
 /// Checks that a scan returns rows in key order, and respects its prefix, start key and row limit.
@@ -266,7 +267,9 @@ pub fn kv_scans_are_ordered_and_bounded(open: OpenKv<'_>) {
         }
     });
     let scan = |prefix: &str, from: &str, limit| {
-        keys(kv.scan(Table::Owners, prefix.as_bytes(), from.as_bytes(), limit).expect("the store is readable"))
+        keys_as_strings(
+            kv.scan(Table::Owners, prefix.as_bytes(), from.as_bytes(), limit).expect("the store is readable"),
+        )
     };
     assert_eq!(scan("b", "", 10), ["b", "b1", "b2", "b3"]);
     assert_eq!(scan("b", "b1", 10), ["b1", "b2", "b3"]);
@@ -291,9 +294,9 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
     drop(kv);
     let kv = open("kv-atomic");
     for table in Table::ALL {
-        assert_eq!(value(&kv, table, "key"), some_string(table.name()));
+        assert_eq!(read_string(&kv, table, "key"), some_string(table.name()));
     }
-    assert_eq!(value(&kv, Table::Meta, "gone"), None);
+    assert_eq!(read_string(&kv, Table::Meta, "gone"), None);
 }
 
 /// Checks that a cache file retains its content when the store is reopened, until the file is removed.
@@ -314,49 +317,54 @@ pub fn kv_cache_files_survive_reopening(open: OpenKv<'_>) {
 pub fn kv_survives_reopening(open: OpenKv<'_>) {
     let kv = open("kv-reopen");
     write(&kv, |batch| {
-        batch.put(Table::Live, "a", "1");
+        batch.put(Table::Unspent, "a", "1");
     });
     kv.sync().expect("the disk works");
     drop(kv);
-    assert_eq!(value(&open("kv-reopen"), Table::Live, "a"), some_string("1"));
+    assert_eq!(read_string(&open("kv-reopen"), Table::Unspent, "a"), some_string("1"));
 }
 
 /// A checkpoint holds all earlier writes, synced or not, and none made after `on_taken` is called.
-pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
+pub fn kv_snapshot_excludes_later_writes(open: OpenKv<'_>) {
     let kv = open("kv-frozen");
     write(&kv, |batch| {
-        batch.put(Table::Live, "before", "1");
+        batch.put(Table::Unspent, "before", "1");
     });
     let after = || {
         write(&kv, |batch| {
-            batch.put(Table::Live, "after", "1").delete(Table::Live, "before");
+            batch.put(Table::Unspent, "after", "1").delete(Table::Unspent, "before");
         });
         kv.sync().expect("the disk works");
     };
     let snapshot = kv.checkpoint(Bytes::from_static(b"frozen"), Box::new(after)).expect("the disk works");
-    assert_eq!(value(&kv, Table::Live, "after"), some_string("1"), "`on_taken` was called");
+    assert_eq!(read_string(&kv, Table::Unspent, "after"), some_string("1"), "`on_taken` was called");
     let copy = open("kv-frozen-copy");
     restore(&copy, snapshot.as_ref());
-    assert_eq!(value(&copy, Table::Live, "before"), some_string("1"));
-    assert_eq!(value(&copy, Table::Live, "after"), None);
+    assert_eq!(read_string(&copy, Table::Unspent, "before"), some_string("1"));
+    assert_eq!(read_string(&copy, Table::Unspent, "after"), None);
 }
 
-/// Checks that tables created by [`KvStore::detach`] are isolated from the store's writes and vice versa, and that
-/// installing them replaces the store's content.
-pub fn kv_detaches_tables(open: OpenKv<'_>) {
+/// Checks that tables created by [`KvStore::create_detached_tables`] are isolated from the store's writes and vice
+/// versa, and that installing them replaces the store's content.
+pub fn kv_detached_tables_are_isolated(open: OpenKv<'_>) {
     let kv = open("kv-detached");
-    let put = |key: &'static str| write(&kv, |batch| _ = batch.put(Table::Live, key, "1"));
+    let put = |key: &'static str| write(&kv, |batch| _ = batch.put(Table::Unspent, key, "1"));
     put("a");
     let snapshot = checkpoint(&kv, "a");
     put("b");
     let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Current];
-    let [empty, earlier, present] = contents.map(|content| kv.detach(content).expect("the disk works"));
+    let [empty, earlier, present] = contents.map(|content| kv.create_detached_tables(content).expect("the disk works"));
     put("c");
     for (tables, expected) in [(&empty, "x"), (&earlier, "a x"), (&present, "a b x")] {
-        tables.write(&|changes| changes.put(Table::Live, b"x", b"1")).expect("the disk works");
-        assert_eq!(keys(tables.scan(Table::Live, &[], &[], 9).expect("they are readable")).join(" "), expected);
+        tables.write(&|changes| changes.put(Table::Unspent, b"x", b"1")).expect("the disk works");
+        assert_eq!(
+            keys_as_strings(tables.scan(Table::Unspent, &[], &[], 9).expect("they are readable")).join(" "),
+            expected
+        );
     }
-    let store_keys = |kv: &Arc<dyn KvStore>| keys(kv.scan(Table::Live, &[], &[], 9).expect("it is readable")).join(" ");
+    let store_keys = |kv: &Arc<dyn KvStore>| {
+        keys_as_strings(kv.scan(Table::Unspent, &[], &[], 9).expect("it is readable")).join(" ")
+    };
     assert_eq!(store_keys(&kv), "a b c");
     empty.install().expect("the disk works");
     assert_eq!(store_keys(&kv), "x");
@@ -370,20 +378,20 @@ pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
     let kv = open("kv-kept");
     assert!(kv.newest_checkpoint().expect("the store is readable").is_none());
     write(&kv, |batch| {
-        batch.put(Table::Live, "a", "1");
+        batch.put(Table::Unspent, "a", "1");
     });
-    let first = checkpoint(&kv, "first");
+    let first_checkpoint = checkpoint(&kv, "first");
     for label in ["second", "third", "fourth"] {
         checkpoint(&kv, label);
     }
     let copy = open("kv-kept-copy");
-    restore(&copy, first.as_ref());
-    assert_eq!(value(&copy, Table::Live, "a"), some_string("1"));
+    restore(&copy, first_checkpoint.as_ref());
+    assert_eq!(read_string(&copy, Table::Unspent, "a"), some_string("1"));
     let label = |kv: &Arc<dyn KvStore>| {
         kv.newest_checkpoint().expect("the store is readable").map(|newest| newest.manifest().label().clone())
     };
     assert_eq!(label(&kv), Some(Bytes::from_static(b"fourth")));
-    drop(first);
+    drop(first_checkpoint);
     drop(kv);
     let kv = open("kv-kept");
     assert_eq!(label(&kv), Some(Bytes::from_static(b"fourth")));
@@ -396,7 +404,7 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     let source = open("kv-source");
     write(&source, |batch| {
         for number in 0..500_u32 {
-            batch.put(Table::Live, number.to_be_bytes(), [7; 100]);
+            batch.put(Table::Unspent, number.to_be_bytes(), [7; 100]);
         }
         batch.put(Table::Meta, "applied", "500");
     });
@@ -410,9 +418,9 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     });
     restore(&target, snapshot.as_ref());
     let check = |kv: &Arc<dyn KvStore>| {
-        assert_eq!(value(kv, Table::Meta, "applied"), some_string("500"));
-        assert_eq!(value(kv, Table::Owners, "old"), None);
-        assert_eq!(kv.scan(Table::Live, b"", b"", 1_000).expect("the store is readable").len(), 500);
+        assert_eq!(read_string(kv, Table::Meta, "applied"), some_string("500"));
+        assert_eq!(read_string(kv, Table::Owners, "old"), None);
+        assert_eq!(kv.scan(Table::Unspent, b"", b"", 1_000).expect("the store is readable").len(), 500);
     };
     check(&target);
     drop(target);
@@ -424,60 +432,60 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     target.sync().expect("the disk works");
     restore(&target, snapshot.as_ref()); // a second one in quick succession
     check(&target);
-    assert_eq!(value(&target, Table::Owners, "new"), None);
+    assert_eq!(read_string(&target, Table::Owners, "new"), None);
 }
 
 /// A snapshot whose files differ from its manifest is never installed.
 pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
     let kv = open("kv-wrong");
     write(&kv, |batch| {
-        batch.put(Table::Live, "a", "1");
+        batch.put(Table::Unspent, "a", "1");
     });
     let snapshot = checkpoint(&kv, "");
     let longest = snapshot.manifest().files().iter().max_by_key(|file| file.length()).expect("there are files");
     let name = longest.name();
     let begin = || kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
-    let refused = |outcome: Result<(), StorageFault>, case: &str| {
+    let assert_refused = |outcome: Result<(), StorageFault>, case: &str| {
         let fault = outcome.expect_err(case);
         assert!(matches!(fault, StorageFault::SnapshotMismatch { .. }), "{case}: {fault:?}");
         assert!(fault.retry_is_safe());
     };
-    refused(begin().write("unknown", 0, b"x"), "an unknown file");
-    refused(begin().write(name, longest.length(), b"x"), "a piece past the end");
-    refused(begin().write(name, u64::MAX, b"x"), "a piece far past the end");
-    refused(begin().finish(), "nothing received");
+    assert_refused(begin().write("unknown", 0, b"x"), "an unknown file");
+    assert_refused(begin().write(name, longest.length(), b"x"), "a piece past the end");
+    assert_refused(begin().write(name, u64::MAX, b"x"), "a piece far past the end");
+    assert_refused(begin().finish(), "nothing received");
     let mut corrupt = begin();
     copy_files(corrupt.as_mut(), snapshot.as_ref());
     let byte = snapshot.read(name, 0, 1).expect("the snapshot is readable");
-    let flipped: Vec<u8> = byte.iter().map(|byte| byte ^ 1).collect();
-    corrupt.write(name, 0, &flipped).expect("the piece fits");
-    refused(corrupt.finish(), "a flipped bit");
-    let unknown = FileEntry::new("other", 1, blake3::hash(b"x")).expect("the name is plain");
-    assert!(snapshot.manifest().file(unknown.name()).is_none());
-    assert!(snapshot.read(unknown.name(), 0, 1).is_err());
-    assert_eq!(value(&kv, Table::Live, "a"), some_string("1"));
+    let flipped_byte: Vec<u8> = byte.iter().map(|byte| byte ^ 1).collect();
+    corrupt.write(name, 0, &flipped_byte).expect("the piece fits");
+    assert_refused(corrupt.finish(), "a flipped bit");
+    let unknown_file = FileEntry::new("other", 1, blake3::hash(b"x")).expect("the name is plain");
+    assert!(snapshot.manifest().file(unknown_file.name()).is_none());
+    assert!(snapshot.read(unknown_file.name(), 0, 1).is_err());
+    assert_eq!(read_string(&kv, Table::Unspent, "a"), some_string("1"));
 }
 
 /// An unfinished restore leaves the old content, even after reopening.
 pub fn kv_discards_an_unfinished_restore(open: OpenKv<'_>) {
     let source = open("kv-unfinished-source");
     write(&source, |batch| {
-        batch.put(Table::Live, "theirs", "1");
+        batch.put(Table::Unspent, "theirs", "1");
     });
     let snapshot = checkpoint(&source, "");
     let kv = open("kv-unfinished");
     write(&kv, |batch| {
-        batch.put(Table::Live, "ours", "1");
+        batch.put(Table::Unspent, "ours", "1");
     });
     let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
     copy_files(sink.as_mut(), snapshot.as_ref());
     drop(sink);
-    assert_eq!(value(&kv, Table::Live, "ours"), some_string("1"));
+    assert_eq!(read_string(&kv, Table::Unspent, "ours"), some_string("1"));
     kv.sync().expect("the disk works");
     drop(kv);
     let kv = open("kv-unfinished");
-    assert_eq!(value(&kv, Table::Live, "ours"), some_string("1"));
-    assert_eq!(value(&kv, Table::Live, "theirs"), None);
+    assert_eq!(read_string(&kv, Table::Unspent, "ours"), some_string("1"));
+    assert_eq!(read_string(&kv, Table::Unspent, "theirs"), None);
 }
 
 fn checkpoint(kv: &Arc<dyn KvStore>, label: &'static str) -> Arc<dyn SnapshotSource> {

@@ -32,24 +32,24 @@ const FORMAT_FILE: &str = "FORMAT";
 
 /// A data directory that this process has locked for exclusive use. Dropping the value releases the lock.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct LockedDirectory {
     path: PathBuf,
     format: &'static str,
     identity: Vec<u8>,
-    is_fresh: bool,
-    _deletion: PacedDeletion,
+    is_uninitialised: bool,
+    _paced_deletion_guard: PacedDeletion,
     _lock: File,
 }
 
-impl Directory {
+impl LockedDirectory {
     /// Locks the directory, creating it if it is missing, and checks format and identity.
-    pub(crate) fn claim(path: &Path, format: &'static str, identity: &[u8]) -> Result<Self, StorageFault> {
+    pub(crate) fn open(path: &Path, format: &'static str, identity: &[u8]) -> Result<Self, StorageFault> {
         create(path)?;
         let lock = lock(path)?;
-        discard_partial(path)?;
+        remove_partial_files(path)?;
         let is_fresh = match read_optional(&path.join(FORMAT_FILE))? {
             Some(found) if found == format.as_bytes() => false,
-            Some(found) => return Err(unknown_format(path, display_bytes(&found), format)),
+            Some(found) => return Err(unknown_format_fault(path, display_bytes(&found), format)),
             None => true,
         };
         if is_fresh {
@@ -60,8 +60,8 @@ impl Directory {
             path: path.to_path_buf(),
             format,
             identity: identity.to_vec(),
-            is_fresh,
-            _deletion: PacedDeletion::for_directory(path),
+            is_uninitialised: is_fresh,
+            _paced_deletion_guard: PacedDeletion::for_directory(path),
             _lock: lock,
         })
     }
@@ -69,9 +69,9 @@ impl Directory {
     /// Marks a new directory as fully initialised by writing its format file. From then on, a missing file is reported
     /// as a fault.
     pub(crate) fn mark_initialised(&mut self) -> Result<(), StorageFault> {
-        if self.is_fresh {
+        if self.is_uninitialised {
             replace_file(&self.path.join(FORMAT_FILE), self.format.as_bytes())?;
-            self.is_fresh = false;
+            self.is_uninitialised = false;
         }
         Ok(())
     }
@@ -84,8 +84,8 @@ impl Directory {
     }
 
     /// Returns whether the directory is new, or its initialisation never finished.
-    pub(crate) fn is_fresh(&self) -> bool {
-        self.is_fresh
+    pub(crate) fn is_uninitialised(&self) -> bool {
+        self.is_uninitialised
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -95,7 +95,7 @@ impl Directory {
 
 /// Returns whether a log or a store was fully initialised in this directory. False for an empty mount point.
 #[must_use]
-pub fn is_created(path: &Path) -> bool {
+pub fn is_initialised(path: &Path) -> bool {
     // Treat an unreadable directory as initialised, so that the attempt to open it reports the error.
     path.join(FORMAT_FILE).try_exists().unwrap_or(true)
 }
@@ -127,10 +127,10 @@ pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
 pub(crate) fn supports_direct_io(path: &Path) -> bool {
     let flags = OFlags::DIRECT.bits().cast_signed();
     let name = path.with_file_name(format!("DIRECT{PARTIAL_SUFFIX}"));
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).custom_flags(flags).open(&name);
+    let open_result = OpenOptions::new().create(true).truncate(false).write(true).custom_flags(flags).open(&name);
     // Ignore a failure to remove the probe file, because the next start removes it.
     drop(fs::remove_file(&name));
-    opened.is_ok()
+    open_result.is_ok()
 }
 
 fn lock(path: &Path) -> Result<File, StorageFault> {
@@ -139,20 +139,20 @@ fn lock(path: &Path) -> Result<File, StorageFault> {
     let mut file =
         OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&name).map_err(io_fault)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
-    let locked = loop {
+    let lock_result = loop {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
-            locked => break locked,
+            lock_result => break lock_result,
         }
     };
-    match locked {
+    match lock_result {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
             file.read_to_string(&mut holder).map_err(io_fault)?;
             return Err(StorageFault::Locked {
                 location: path.to_path_buf(),
-                holder: if holder.is_empty() { "another process".to_owned() } else { holder },
+                lock_holder: if holder.is_empty() { "another process".to_owned() } else { holder },
             });
         }
         Err(TryLockError::Error(error)) => return Err(io_fault(error)),
@@ -166,12 +166,12 @@ fn lock(path: &Path) -> Result<File, StorageFault> {
 fn refuse_foreign_files(path: &Path, format: &'static str) -> Result<(), StorageFault> {
     let known_names = [LOCK_FILE, IDENTITY_FILE, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
     match list_names(path)?.into_iter().find(|name| !known_names.contains(&name.as_str())) {
-        Some(name) => Err(unknown_format(path, format!("no FORMAT file, but \"{name}\""), format)),
+        Some(name) => Err(unknown_format_fault(path, format!("no FORMAT file, but \"{name}\""), format)),
         None => Ok(()),
     }
 }
 
-fn unknown_format(path: &Path, found: String, supported: &'static str) -> StorageFault {
+fn unknown_format_fault(path: &Path, found: String, supported: &'static str) -> StorageFault {
     StorageFault::UnknownFormat { location: path.to_path_buf(), found, supported }
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
 }
 
 /// Removes the incomplete (`.partial`) files and directories that a crashed process left behind.
-pub(crate) fn discard_partial(path: &Path) -> Result<(), StorageFault> {
+pub(crate) fn remove_partial_files(path: &Path) -> Result<(), StorageFault> {
     for name in list_names(path)?.into_iter().filter(|name| name.contains(PARTIAL_SUFFIX)) {
         remove(&path.join(name))?;
     }
@@ -270,7 +270,7 @@ pub(crate) fn sync_all(path: &Path) -> Result<(), StorageFault> {
 /// Returns the disk space allocated to all files under a directory, in bytes. A file with several hard links is counted
 /// once.
 pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {
-    let mut seen = BTreeSet::new();
+    let mut seen_inodes = BTreeSet::new();
     let mut pending = vec![path.to_path_buf()];
     let mut total = 0_u64;
     while let Some(next) = pending.pop() {
@@ -282,7 +282,7 @@ pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {
         };
         if found.is_dir() {
             pending.extend(list_names(&next)?.into_iter().map(|name| next.join(name)));
-        } else if seen.insert(found.ino()) {
+        } else if seen_inodes.insert(found.ino()) {
             // st_blocks counts units of 512 bytes whatever the file system's block size (stat(2))
             total = total.saturating_add(found.blocks().saturating_mul(512));
         }

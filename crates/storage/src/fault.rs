@@ -30,7 +30,7 @@ pub enum StorageFault {
     },
     /// The log is missing an entry within its index range.
     #[error(
-        "the log in {location} is missing entry {index}, although it holds {begin}..{end}. This replica cannot be \
+        "the log in {location} is missing entry {index}, although it holds {first_index}..{end_index}. This replica cannot be \
          trusted: keep the node stopped, set its data directory aside, and add it to the cluster as a new node under \
          a new node id", location = .location.display()
     )]
@@ -40,9 +40,9 @@ pub enum StorageFault {
         /// The first index that is missing, or that should not be there.
         index: u64,
         /// First index that the log holds.
-        begin: u64,
+        first_index: u64,
         /// One past the last index that the log holds.
-        end: u64,
+        end_index: u64,
     },
     /// The disk with the data is full.
     #[error(
@@ -59,14 +59,14 @@ pub enum StorageFault {
     },
     /// Another process has the directory open.
     #[error(
-        "{location} is in use by {holder} (in a container, the process id is local to that container). Stop that \
+        "{location} is in use by {lock_holder} (in a container, the process id is local to that container). Stop that \
          process, or use a separate data directory. Never delete the LOCK file to bypass this check", location = .location.display()
     )]
     Locked {
         /// The directory that another process uses.
         location: PathBuf,
         /// The process that holds the lock, if known.
-        holder: String,
+        lock_holder: String,
     },
     /// The directory holds the data of another node or cluster.
     #[error(
@@ -111,16 +111,16 @@ pub enum StorageFault {
     },
     /// An entry's index does not directly follow the last index in the log. None of the entry's batch was written.
     #[error(
-        "log entry {index} cannot be written to a log that holds {begin}..{end}, because entries must be consecutive. \
+        "log entry {index} cannot be written to a log that holds {first_index}..{end_index}, because entries must be consecutive. \
          This is a bug; please report it"
     )]
     OutOfOrder {
         /// Index that was to be written.
         index: u64,
         /// The first index in the log, or the lowest index that an empty log accepts.
-        begin: u64,
+        first_index: u64,
         /// One past the last index that the log holds.
-        end: u64,
+        end_index: u64,
     },
     /// The received snapshot files do not match the snapshot's manifest. The store's existing content is unchanged.
     #[error("the received snapshot does not match its manifest: {detail}. Fetch the snapshot again")]
@@ -157,7 +157,7 @@ impl StorageFault {
     }
 
     /// Returns the error message without the general advice on corruption, for callers that suggest their own remedy.
-    pub fn cause(&self) -> String {
+    pub fn message_without_advice(&self) -> String {
         if let Self::Corruption { location, subject, detail } = self {
             return format!("{subject} is corrupt ({}): {detail}", location.display());
         }
@@ -175,7 +175,7 @@ impl StorageFault {
 
     /// Classifies an error of RocksDB.
     pub(crate) fn from_rocks(error: rocksdb::Error, action: &'static str, location: &Path) -> Self {
-        Self::from_status(error.as_ref(), action, location)
+        Self::from_rocks_status(error.as_ref(), action, location)
     }
 
     /// Classifies a failure to open a database that must exist. A missing file is corruption.
@@ -187,14 +187,17 @@ impl StorageFault {
     }
 
     /// Classifies a status of RocksDB, which reports the operating system's errors as text.
-    pub(crate) fn from_status(message: &str, action: &'static str, location: &Path) -> Self {
+    pub(crate) fn from_rocks_status(message: &str, action: &'static str, location: &Path) -> Self {
         let is_file_missing = message.contains("No such file or directory");
         let is_bad_sector = message.contains("While pread") && message.contains("Input/output error");
         if message.starts_with("Corruption") || is_file_missing || is_bad_sector {
             return Self::corrupt_database(message, location);
         }
         if message.contains("lock file") || message.contains("lock hold") {
-            return Self::Locked { location: location.to_path_buf(), holder: format!("another process ({message})") };
+            return Self::Locked {
+                location: location.to_path_buf(),
+                lock_holder: format!("another process ({message})"),
+            };
         }
         let is_disk_full = message.contains("No space left") || message.contains("Disk quota exceeded");
         Self::from_source(is_disk_full, Arc::new(io::Error::other(message)), action, location)

@@ -14,14 +14,14 @@ use crate::{
     ScrubItem, StorageFault,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
 };
-pub(crate) use rocks::{Expiries, filtered_blocks};
+pub(crate) use rocks::{CompactionRules, bloom_filter_block_options};
 
 /// The number of snapshots that a store retains: the newest for new readers, and the previous snapshot for readers that
 /// are still using it.
 pub const SNAPSHOTS_RETAINED: usize = 2;
 const _: () = assert!(SNAPSHOTS_RETAINED > 0, "the newest snapshot is never removed");
 
-/// A store of tables. All calls block. Every implementation must pass [`crate::conformance::kv_store`].
+/// A store of tables. All calls block. Every implementation must pass [`crate::conformance::run_kv_store_tests`].
 pub trait KvStore: Send + Sync + Debug + 'static {
     /// Reads one row.
     ///
@@ -68,7 +68,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// making the checkpoint durable.
     ///
     /// New files are verified. A corrupt file does not fail the call, but is listed in the manifest with the hash
-    /// [`crate::FileEntry::CORRUPT`].
+    /// [`crate::FileEntry::CORRUPT_FILE_HASH`].
     fn checkpoint(
         &self,
         label: Bytes,
@@ -84,7 +84,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
 
     /// Creates a separate set of tables with the given initial content. Do not request [`DetachedContent::Current`]
     /// during a write.
-    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
+    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
 
     /// Lists the table files and the newest snapshot for a scrub (a background integrity check). A snapshot that fails
     /// verification is discarded.
@@ -136,11 +136,11 @@ pub trait KvVolume: Send + Sync + Debug + 'static {
 
     /// Creates an empty replacement store in a staging area, discarding any store that was staged earlier. The current
     /// store must be closed.
-    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
+    fn create_staged_store(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
 
     /// Atomically and durably replaces the store with the replacement from [`Self::create_staged_store`]. Both stores
     /// must be closed. The old tables and their checkpoints are set aside until the next call.
-    fn promote_staged(&self) -> Result<(), StorageFault>;
+    fn promote_staged_store(&self) -> Result<(), StorageFault>;
 
     /// Reads the volume's metadata record, which is stored outside the tables so that it survives their replacement.
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault>;
@@ -181,7 +181,7 @@ pub trait DetachedTables: Send + Sync + Debug {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// The unspent outputs, by id.
-    Live,
+    Unspent,
     /// An index of the unspent outputs by owner.
     Owners,
     /// The transaction that spent each spent output, keyed by the log positions of the creating and the spending
@@ -205,7 +205,7 @@ pub enum Table {
 impl Table {
     /// Every table of a replica's state.
     pub const ALL: [Self; 9] = [
-        Self::Live,
+        Self::Unspent,
         Self::Owners,
         Self::Spent,
         Self::Transactions,
@@ -220,7 +220,7 @@ impl Table {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Live => "live",
+            Self::Unspent => "live",
             Self::Owners => "owners",
             Self::Spent => "spent",
             Self::Transactions => "transactions",
@@ -236,9 +236,9 @@ impl Table {
 /// The rows of a table that are no longer needed.
 pub enum RowExpiry {
     /// The rows whose keys sort before this key.
-    Before(Vec<u8>),
+    BeforeKey(Vec<u8>),
     /// The rows that match this predicate.
-    Where(Box<RowPredicate>),
+    Predicate(Box<RowPredicate>),
 }
 
 /// A condition on a row's key and value.
@@ -247,10 +247,10 @@ type RowPredicate = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
 impl RowExpiry {
     /// Whether the row has expired.
     #[must_use]
-    pub fn includes(&self, key: &[u8], value: &[u8]) -> bool {
+    pub fn is_expired(&self, key: &[u8], value: &[u8]) -> bool {
         match self {
-            Self::Before(first) => key < first.as_slice(),
-            Self::Where(has_expired) => has_expired(key, value),
+            Self::BeforeKey(first) => key < first.as_slice(),
+            Self::Predicate(has_expired) => has_expired(key, value),
         }
     }
 }
@@ -268,14 +268,14 @@ pub struct WriteOptions<'a> {
     pub estimated_bytes: usize,
     /// A callback that runs between the chunks of a large write. It may sleep to yield the CPU if no caller is waiting
     /// for the write.
-    pub pause: &'a dyn Fn(WrittenPart),
+    pub pause_between_chunks: &'a dyn Fn(WriteProgress),
 }
 
 /// The progress of a large write, reported after each chunk of rows.
 #[derive(Debug, Clone, Copy)]
-pub struct WrittenPart {
+pub struct WriteProgress {
     /// The time taken to write the latest chunk of rows.
-    pub duration: Duration,
+    pub chunk_duration: Duration,
     /// The total size of the keys and values written so far, in bytes.
     pub written_bytes: usize,
 }
@@ -289,7 +289,7 @@ impl Debug for WriteOptions<'_> {
 impl Default for WriteOptions<'_> {
     /// Returns the options for a small write that never pauses.
     fn default() -> Self {
-        Self { estimated_bytes: 0, pause: &|_| {} }
+        Self { estimated_bytes: 0, pause_between_chunks: &|_| {} }
     }
 }
 

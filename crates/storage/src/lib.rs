@@ -21,11 +21,11 @@ mod scrub;
 pub mod snapshot;
 mod uncached;
 
-pub use directory::{is_created, stored_identity};
+pub use directory::{is_initialised, stored_identity};
 pub use fault::StorageFault;
 pub use kv::{
     DetachedContent, DetachedTables, KvChanges, KvOptions, KvStore, KvVolume, RocksKv, RocksVolume, RowExpiry, Table,
-    WriteOptions, WrittenPart,
+    WriteOptions, WriteProgress,
 };
 pub use log::{LogBatch, LogEngine, LogMetrics, LogOp, LogOptions, MetaKey, SegmentLog};
 pub use scratch_table::ScratchTable;

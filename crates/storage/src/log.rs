@@ -14,11 +14,11 @@ use futures::future::BoxFuture;
 use seams::meters::Distribution;
 use seams::saturating;
 
-pub use self::extent::Extent;
-pub use self::segments::{LogOptions, SegmentLog, recover_torn_write};
+pub use self::extent::LogIndexRange;
+pub use self::segments::{LogOptions, SegmentLog, simulate_torn_write};
 use crate::{ScrubItem, StorageFault};
 
-/// A durable log. Every implementation must pass [`crate::conformance::log_engine`].
+/// A durable log. Every implementation must pass [`crate::conformance::run_log_engine_tests`].
 pub trait LogEngine: Send + Sync + Debug + 'static {
     /// Queues a batch. Batches take effect in the order of the calls, not in the order in which the futures are
     /// polled. Each is atomic, and batches that wait together share one sync.
@@ -38,7 +38,7 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault>;
 
     /// First and last index present, or `None` if the log holds no entry.
-    fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault>;
+    fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault>;
 
     /// Returns the durable metadata value for `key`, if it has been set.
     ///
@@ -134,30 +134,30 @@ impl LogBatch {
     /// Adds a [`LogOp::Put`] to the batch.
     #[must_use]
     pub fn put(self, index: u64, record: impl Into<Bytes>) -> Self {
-        self.with(LogOp::Put { index, record: record.into() })
+        self.with_op(LogOp::Put { index, record: record.into() })
     }
 
     /// Adds a [`LogOp::TruncateFrom`] to the batch.
     #[must_use]
     pub fn truncate_from(self, index: u64) -> Self {
-        self.with(LogOp::TruncateFrom(index))
+        self.with_op(LogOp::TruncateFrom(index))
     }
 
     /// Adds a [`LogOp::PurgeThrough`] to the batch.
     #[must_use]
     pub fn purge_through(self, index: u64) -> Self {
-        self.with(LogOp::PurgeThrough(index))
+        self.with_op(LogOp::PurgeThrough(index))
     }
 
     /// Adds a [`LogOp::PutMeta`] to the batch.
     #[must_use]
     pub fn put_meta(self, key: MetaKey, value: impl Into<Bytes>) -> Self {
-        self.with(LogOp::PutMeta { key, value: value.into() })
+        self.with_op(LogOp::PutMeta { key, value: value.into() })
     }
 
     /// Adds an operation.
     #[must_use]
-    pub fn with(mut self, op: LogOp) -> Self {
+    pub fn with_op(mut self, op: LogOp) -> Self {
         self.ops.push(op);
         self
     }
@@ -182,11 +182,11 @@ impl LogBatch {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogMetrics {
     /// The number of batches that were made durable.
-    pub batches: u64,
-    /// The number of disk syncs. It can be lower than `batches`, because batches can share a sync.
-    pub syncs: u64,
+    pub batch_count: u64,
+    /// The number of disk syncs. It can be lower than `batch_count`, because batches can share a sync.
+    pub sync_count: u64,
     /// The number of entries that were written.
-    pub entries: u64,
+    pub entry_count: u64,
     /// Payload bytes of entries and metadata.
     pub payload_bytes: u64,
     /// Duration of each write including its sync, if the engine measures it.
@@ -197,8 +197,8 @@ impl LogMetrics {
     /// Adds a written batch to the counters.
     fn record_batch(&mut self, batch: &LogBatch) {
         let entries = batch.ops().iter().filter(|op| matches!(op, LogOp::Put { .. })).count();
-        self.batches += 1;
-        self.entries = self.entries.saturating_add(saturating::to_u64(entries));
+        self.batch_count += 1;
+        self.entry_count = self.entry_count.saturating_add(saturating::to_u64(entries));
         self.payload_bytes = self.payload_bytes.saturating_add(saturating::to_u64(batch.payload_bytes()));
     }
 }

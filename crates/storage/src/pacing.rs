@@ -7,7 +7,7 @@ mod deletion;
 
 use std::path::Path;
 
-pub(crate) use self::compaction::{CompactionPace, PacedCompaction};
+pub(crate) use self::compaction::{CompactionRateLimiter, CompactionThrottle};
 pub(crate) use self::deletion::PacedDeletion;
 
 /// The free disk space below which compaction and file deletion are no longer throttled, because both reclaim space.

@@ -9,39 +9,39 @@ use seams::saturating;
 const TAG_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 /// The size of the index and checksum that [`seal`] adds to a payload, in bytes.
-pub const FRAME_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
+pub const RECORD_HEADER_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
 
 /// The way in which a stored log record is corrupt, as detected by [`unseal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordCorruption {
     /// The record is too short to contain its index and checksum.
     #[error("only {length} bytes are left of the record")]
-    Short {
+    Truncated {
         /// The number of bytes that were read.
         length: usize,
     },
     /// The stored checksum does not match the record's content.
-    #[error("stored checksum {stored:#010x}, computed {computed:#010x}")]
-    Checksum {
+    #[error("stored checksum {stored_checksum:#010x}, computed {computed_checksum:#010x}")]
+    ChecksumMismatch {
         /// The checksum that is stored in the record's header.
-        stored: u32,
+        stored_checksum: u32,
         /// The checksum computed from the bytes that were read.
-        computed: u32,
+        computed_checksum: u32,
     },
     /// The record's checksum is valid, but its stored log index is not the expected index.
-    #[error("found the record for index {found} instead")]
-    Misplaced {
+    #[error("found the record for index {found_index} instead")]
+    WrongIndex {
         /// The log index that is stored in the record's header.
-        found: u64,
+        found_index: u64,
     },
 }
 
 /// Returns `payload` prefixed with `tag`, which is the record's log index, and a checksum.
 #[must_use]
 pub fn seal(tag: u64, payload: &[u8]) -> Vec<u8> {
-    let mut sealed = Vec::with_capacity(FRAME_BYTES.saturating_add(payload.len()));
-    seal_into(&mut sealed, tag, payload);
-    sealed
+    let mut record_bytes = Vec::with_capacity(RECORD_HEADER_BYTES.saturating_add(payload.len()));
+    seal_into(&mut record_bytes, tag, payload);
+    record_bytes
 }
 
 /// Appends `tag` (the record's log index), a checksum and `payload` to `buffer`, in the same format as [`seal`].
@@ -53,7 +53,7 @@ pub fn seal_into(buffer: &mut Vec<u8>, tag: u64, payload: &[u8]) {
 
 /// Returns the payload length of a stored record, given its total length including the index and checksum.
 pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
-    saturating::to_usize(sealed_bytes).saturating_sub(FRAME_BYTES)
+    saturating::to_usize(sealed_bytes).saturating_sub(RECORD_HEADER_BYTES)
 }
 
 /// Verifies a stored record and returns its payload. The checksum must be valid, and the stored log index must equal
@@ -62,18 +62,18 @@ pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
 /// # Errors
 /// The frame is truncated, fails its checksum or has another tag.
 pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, RecordCorruption> {
-    let short = RecordCorruption::Short { length: sealed.len() };
+    let short = RecordCorruption::Truncated { length: sealed.len() };
     let (stored_tag, rest) = sealed.split_first_chunk::<TAG_BYTES>().ok_or(short)?;
     let (stored, payload) = rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(short)?;
     let (stored, computed) = (u32::from_be_bytes(*stored), checksum(stored_tag, payload));
     if stored != computed {
-        return Err(RecordCorruption::Checksum { stored, computed });
+        return Err(RecordCorruption::ChecksumMismatch { stored_checksum: stored, computed_checksum: computed });
     }
     let found = u64::from_be_bytes(*stored_tag);
     if found != tag {
-        return Err(RecordCorruption::Misplaced { found });
+        return Err(RecordCorruption::WrongIndex { found_index: found });
     }
-    Ok(sealed.slice(FRAME_BYTES..))
+    Ok(sealed.slice(RECORD_HEADER_BYTES..))
 }
 
 fn checksum(tag: &[u8; TAG_BYTES], payload: &[u8]) -> u32 {
@@ -100,7 +100,7 @@ mod tests {
             let mut corrupted = sealed.clone();
             corrupted[position] ^= 0x10;
             assert!(
-                matches!(unseal(7, &Bytes::from(corrupted)), Err(RecordCorruption::Checksum { .. })),
+                matches!(unseal(7, &Bytes::from(corrupted)), Err(RecordCorruption::ChecksumMismatch { .. })),
                 "byte {position}"
             );
         }
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn a_truncated_or_misplaced_record_is_detected() {
         let sealed = Bytes::from(seal(7, b"settlement"));
-        assert_eq!(unseal(7, &sealed.slice(..11)), Err(RecordCorruption::Short { length: 11 }));
-        assert_eq!(unseal(8, &sealed), Err(RecordCorruption::Misplaced { found: 7 }));
+        assert_eq!(unseal(7, &sealed.slice(..11)), Err(RecordCorruption::Truncated { length: 11 }));
+        assert_eq!(unseal(8, &sealed), Err(RecordCorruption::WrongIndex { found_index: 7 }));
     }
 }

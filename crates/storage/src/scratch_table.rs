@@ -15,15 +15,15 @@ use seams::files::SYNC_STEP_BYTES;
 use seams::saturating;
 use seams::scratch::ScratchDirectory;
 
-use crate::kv::{Expiries, KvOptions, RowExpiry, Table, filtered_blocks};
-use crate::pacing::{self, CompactionPace, PacedDeletion};
+use crate::kv::{CompactionRules, KvOptions, RowExpiry, Table, bloom_filter_block_options};
+use crate::pacing::{self, CompactionRateLimiter, PacedDeletion};
 
 /// The base size of the cache for indexes, filters and blocks. The cache grows with the row count, because every lookup
 /// reads the disk several times once the filters no longer fit.
 const CACHE_BYTES_MIN: usize = 16 << 20;
 const CACHE_BYTES_MAX: usize = 512 << 20;
 /// Filter bits per row. Compacted files bypass the page cache, so each false positive costs a disk read.
-const FILTER_BITS: u8 = 14;
+const BLOOM_FILTER_BITS_PER_ROW: u8 = 14;
 /// The number of sorted runs that triggers compaction. A lookup queries the filter of every run.
 const COMPACTION_TRIGGER_RUNS: i32 = 6;
 
@@ -32,10 +32,10 @@ type Row = (Box<[u8]>, Box<[u8]>);
 
 /// A table in a temporary directory, which is removed when the table is dropped.
 pub struct ScratchTable {
-    parent: PathBuf,
+    parent_directory: PathBuf,
     options: Options,
     cache: Cache,
-    pace: CompactionPace,
+    rate_limiter: CompactionRateLimiter,
     /// The database, which is created when the first rows are added so that an empty table uses no disk space. `DB`
     /// comes first in the tuple, so that it is closed before its directory is removed.
     database: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
@@ -49,12 +49,18 @@ impl ScratchTable {
     /// The saved table is missing or corrupt.
     pub fn open(parent: &Path, saved: Option<&Path>, expiry: RowExpiry) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(CACHE_BYTES_MIN);
-        let expiries = Expiries::default();
-        expiries.set(Table::Transactions, expiry);
-        let options = options(&expiries, &cache);
-        let table = Self { parent: parent.to_owned(), options, cache, pace: expiries.pace, database: OnceLock::new() };
+        let compaction_rules = CompactionRules::default();
+        compaction_rules.set_expiry(Table::Transactions, expiry);
+        let options = database_options(&compaction_rules, &cache);
+        let table = Self {
+            parent_directory: parent.to_owned(),
+            options,
+            cache,
+            rate_limiter: compaction_rules.rate_limiter,
+            database: OnceLock::new(),
+        };
         if saved.is_some() {
-            table.resize_cache(table.database(saved)?).map_err(io::Error::other)?;
+            table.resize_cache(table.get_or_open_database(saved)?).map_err(io::Error::other)?;
         }
         Ok(table)
     }
@@ -70,7 +76,11 @@ impl ScratchTable {
     /// The disk fails, or `rows` contains a duplicate key.
     pub fn add(&self, mut rows: Vec<(&[u8], &[u8])>) -> io::Result<()> {
         rows.sort_unstable();
-        if rows.is_empty() { Ok(()) } else { self.ingest(self.database(None)?, &rows).map_err(io::Error::other) }
+        if rows.is_empty() {
+            Ok(())
+        } else {
+            self.ingest(self.get_or_open_database(None)?, &rows).map_err(io::Error::other)
+        }
     }
 
     /// All rows, in key order.
@@ -84,16 +94,16 @@ impl ScratchTable {
     /// # Errors
     /// The disk fails, or the directory already exists.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        Checkpoint::new(self.database(None)?)
+        Checkpoint::new(self.get_or_open_database(None)?)
             .and_then(|checkpoint| checkpoint.create_checkpoint(directory))
             .map_err(io::Error::other)
     }
 
-    fn database(&self, saved: Option<&Path>) -> io::Result<&DB> {
+    fn get_or_open_database(&self, saved: Option<&Path>) -> io::Result<&DB> {
         if let Some((database, ..)) = self.database.get() {
             return Ok(database);
         }
-        let directory = ScratchDirectory::below(&self.parent)?;
+        let directory = ScratchDirectory::below(&self.parent_directory)?;
         for file in saved.map(fs::read_dir).transpose()?.into_iter().flatten() {
             let file = file?;
             let (from, to) = (file.path(), directory.path().join(file.file_name()));
@@ -135,7 +145,7 @@ impl ScratchTable {
         database.ingest_external_file_opts(&ingest_options, vec![path])?;
         // Compacted runs leave level 0, so the number of files there is the compaction backlog.
         let runs = database.property_int_value(rocksdb::properties::num_files_at_level(0))?;
-        self.pace.record_ingest(database.path(), bytes, runs.unwrap_or_default());
+        self.rate_limiter.record_ingest(database.path(), bytes, runs.unwrap_or_default());
         Ok(self.resize_cache(database)?)
     }
 
@@ -149,13 +159,13 @@ impl ScratchTable {
 /// Returns the cache size for this many rows: the base size, the rows' filters, and 20% more for filters that a
 /// compaction is replacing.
 fn cache_bytes(rows: u64) -> usize {
-    let filter_bytes = saturating::to_usize(rows / 8 * u64::from(FILTER_BITS));
+    let filter_bytes = saturating::to_usize(rows / 8 * u64::from(BLOOM_FILTER_BITS_PER_ROW));
     filter_bytes.saturating_add(filter_bytes / 5 + CACHE_BYTES_MIN).min(CACHE_BYTES_MAX)
 }
 
-fn options(expiries: &Expiries, cache: &Cache) -> Options {
+fn database_options(compaction_rules: &CompactionRules, cache: &Cache) -> Options {
     let mut options = Options::default();
-    options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
+    options.set_block_based_table_factory(&bloom_filter_block_options(cache, BLOOM_FILTER_BITS_PER_ROW.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER_RUNS);
     // Disable compression, because the rows consist mostly of hashes.
@@ -164,12 +174,12 @@ fn options(expiries: &Expiries, cache: &Cache) -> Options {
     options.set_max_open_files(512);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(8 << 20);
-    expiries.install_filter(Table::Transactions, &mut options);
+    compaction_rules.install_filter(Table::Transactions, &mut options);
     options
 }
 
 impl fmt::Debug for ScratchTable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("ScratchTable").field("parent", &self.parent).finish_non_exhaustive()
+        formatter.debug_struct("ScratchTable").field("parent", &self.parent_directory).finish_non_exhaustive()
     }
 }

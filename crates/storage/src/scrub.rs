@@ -20,7 +20,7 @@ pub enum DataKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubStep {
     /// The number of bytes that were read.
-    pub bytes: u64,
+    pub bytes_read: u64,
     /// Whether the item has been completely verified. This is also set, without an error, if the storage engine has
     /// deleted the item in the meantime.
     pub is_last: bool,
@@ -29,8 +29,8 @@ pub struct ScrubStep {
 impl ScrubStep {
     /// Creates the result of an item's final verification step, which read `bytes` bytes.
     #[must_use]
-    pub const fn last(bytes: u64) -> Self {
-        Self { bytes, is_last: true }
+    pub const fn final_step(bytes: u64) -> Self {
+        Self { bytes_read: bytes, is_last: true }
     }
 }
 
@@ -41,10 +41,10 @@ pub struct ScrubItem {
     /// A unique name that is stable across restarts, so that an interrupted scrub can resume.
     pub name: String,
     /// The approximate size in bytes.
-    pub bytes: u64,
+    pub size_bytes: u64,
     /// A function that verifies about one more megabyte of the item on each call. It blocks, and must not be called
     /// after an error or the last step.
-    pub step: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
+    pub verify_next_chunk: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
 }
 
 impl ScrubItem {
@@ -53,7 +53,7 @@ impl ScrubItem {
     /// # Errors
     /// [`StorageFault::Corruption`], or the reason why the item could not be checked.
     pub fn verify(mut self) -> Result<(), StorageFault> {
-        while !(self.step)()?.is_last {}
+        while !(self.verify_next_chunk)()?.is_last {}
         Ok(())
     }
 }

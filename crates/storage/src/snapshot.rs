@@ -94,7 +94,7 @@ pub struct FileEntry {
 impl FileEntry {
     /// The placeholder hash of a file that was already corrupt when the snapshot was created. No content has this hash,
     /// so every reader rejects the snapshot.
-    pub const CORRUPT: Hash = Hash::from_bytes([0; 32]);
+    pub const CORRUPT_FILE_HASH: Hash = Hash::from_bytes([0; 32]);
 
     /// Creates an entry. Returns `None` unless `name` is a plain file name, to prevent path traversal.
     #[must_use]

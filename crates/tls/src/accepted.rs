@@ -65,7 +65,7 @@ impl AcceptedStream {
         if let StreamState::Handshaking(accept) = &mut self.state {
             match ready!(Pin::new(accept).poll(context)) {
                 Ok(stream) => {
-                    self.peer.record(stream.get_ref().1.peer_certificates());
+                    self.peer.record_certificates(stream.get_ref().1.peer_certificates());
                     self.state = StreamState::Secured(Box::new(stream));
                 }
                 Err(fault) => {

@@ -26,13 +26,13 @@ const CA_KEY_FILE: &str = "ca.key";
 /// create a new CA.
 const CA_VALIDITY_DAYS: u64 = 3_650;
 /// Certificates are valid from one hour before they are issued, for machines whose clocks are behind.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The number of bytes of the key's hash that a CA's name includes, so that different CAs have different names.
 const CA_NAME_HASH_BYTES: usize = 6;
 
 /// The loopback names that every server certificate includes, so that clients on the same machine can connect.
-pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Why a certificate cannot be issued.
 #[derive(Debug, thiserror::Error)]
@@ -81,8 +81,8 @@ impl Authority {
         let key = KeyPair::generate().map_err(certificate_fault("generating the CA key"))?;
         let params = authority_params(&key);
         let ca_certificate = params.self_signed(&key).map_err(certificate_fault("creating the CA"))?;
-        write_new(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
-        write_new(&directory.join(CA_CERTIFICATE_FILE), &ca_certificate.pem(), 0o644)?;
+        write_new_file(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
+        write_new_file(&directory.join(CA_CERTIFICATE_FILE), &ca_certificate.pem(), 0o644)?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
     }
 
@@ -115,16 +115,16 @@ impl Authority {
     ///
     /// # Errors
     /// If the certificate cannot be read or written.
-    pub fn copy_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
+    pub fn copy_certificate_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
         let (source, destination) = (self.certificate_path(), directory.join(CA_CERTIFICATE_FILE));
         let text = seams::files::read_text(&source).map_err(file_fault(&source))?;
-        replace(&destination, &text, 0o644)?;
+        replace_file(&destination, &text, 0o644)?;
         Ok(destination)
     }
 
     /// Issues a certificate with a new key, and writes them to `NAME.crt` and `NAME.key` in a directory. Each existing
     /// file is replaced atomically. A server's certificate is valid for the host names in `names` and for
-    /// [`LOCAL_NAMES`].
+    /// [`LOOPBACK_NAMES`].
     ///
     /// # Errors
     /// If a name cannot be in a certificate, or a file cannot be written.
@@ -136,8 +136,8 @@ impl Authority {
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        let until = SystemTime::now() + validity;
-        self.issue_until(role, names, until, directory, file_name)
+        let expires_at = SystemTime::now() + validity;
+        self.issue_with_expiry(role, names, expires_at, directory, file_name)
     }
 
     /// Issues a certificate like [`Self::issue`], with a custom subject. Nodes distinguish clients by their subjects.
@@ -154,14 +154,14 @@ impl Authority {
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
         let params = certificate_params(subject, role, names, SystemTime::now() + validity)?;
-        self.write(&params, role, directory, file_name)
+        self.sign_and_write(&params, role, directory, file_name)
     }
 
     /// Issues a certificate like [`Self::issue`], with an explicit expiry time, which may be in the past.
     ///
     /// # Errors
     /// If a name is not valid in a certificate, or a file cannot be written.
-    pub fn issue_until(
+    pub fn issue_with_expiry(
         &self,
         role: Role,
         names: &[String],
@@ -169,10 +169,15 @@ impl Authority {
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        self.write(&certificate_params(&default_subject(role), role, names, until)?, role, directory, file_name)
+        self.sign_and_write(
+            &certificate_params(&default_subject(role), role, names, until)?,
+            role,
+            directory,
+            file_name,
+        )
     }
 
-    fn write(
+    fn sign_and_write(
         &self,
         params: &CertificateParams,
         role: Role,
@@ -180,14 +185,15 @@ impl Authority {
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
         let key = KeyPair::generate().map_err(certificate_fault("creating a key"))?;
-        let issued = params.signed_by(&key, &self.issuer).map_err(certificate_fault("issuing a certificate"))?;
+        let signed_certificate =
+            params.signed_by(&key, &self.issuer).map_err(certificate_fault("issuing a certificate"))?;
         fs::create_dir_all(directory).map_err(file_fault(directory))?;
         let own_files = OwnFiles {
             certificate: directory.join(format!("{file_name}.crt")),
             key: directory.join(format!("{file_name}.key")),
         };
-        replace(&own_files.key, &key.serialize_pem(), 0o600)?;
-        replace(&own_files.certificate, &issued.pem(), 0o644)?;
+        replace_file(&own_files.key, &key.serialize_pem(), 0o600)?;
+        replace_file(&own_files.certificate, &signed_certificate.pem(), 0o644)?;
         Ok(IssuedCertificate { files: Files { authority: self.certificate_path(), own: Some(own_files) }, role })
     }
 }
@@ -229,7 +235,7 @@ fn certificate_params(
     until: SystemTime,
 ) -> Result<CertificateParams, AuthorityFault> {
     let serves = role.serves();
-    let local = LOCAL_NAMES.iter().map(|name| (*name).to_owned()).filter(|_| serves);
+    let local = LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).filter(|_| serves);
     let mut names: Vec<String> = names.iter().cloned().chain(local).collect();
     names.dedup();
     let mut params = CertificateParams::new(names).map_err(certificate_fault("--name"))?;
@@ -243,23 +249,23 @@ fn certificate_params(
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     params.use_authority_key_identifier_extension = true;
-    let now = SystemTime::now().min(until - CLOCK_TOLERANCE);
+    let now = SystemTime::now().min(until - CLOCK_SKEW_TOLERANCE);
     (params.not_before, params.not_after) = validity_period(now, until);
     Ok(params)
 }
 
 fn validity_period(from: SystemTime, until: SystemTime) -> (OffsetDateTime, OffsetDateTime) {
-    (OffsetDateTime::from(from - CLOCK_TOLERANCE), OffsetDateTime::from(until))
+    (OffsetDateTime::from(from - CLOCK_SKEW_TOLERANCE), OffsetDateTime::from(until))
 }
 
-fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
-    let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let mut file = opened.map_err(file_fault(path))?;
+fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
+    let open_result = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    let mut file = open_result.map_err(file_fault(path))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(file_fault(path))
 }
 
 /// Replaces a file atomically: a reader finds the old text or the new one.
-fn replace(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
+fn replace_file(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
     seams::files::replace_with_mode(path, text.as_bytes(), mode).map_err(file_fault(path))
 }
 

@@ -23,7 +23,7 @@ use tonic::codegen::http::Uri;
 use crate::dialler::{DEFAULT_TIMEOUT, DialledAddress, dial};
 use crate::fault::{describe_role, format_time};
 use crate::identity::Identity;
-use crate::material::grpc_only;
+use crate::material::with_grpc_alpn;
 use crate::resolver::strip_brackets;
 use crate::role::Role;
 
@@ -91,9 +91,9 @@ pub enum ExpectedServerRole {
     /// No role is required, and only the certificate's host name is checked. Used for services outside the cluster.
     Any,
     /// The server must be a node, a validator or a prover.
-    Server,
+    ClusterServer,
     /// The server must be a node, a validator, a prover or a desk.
-    ServerOrDesk,
+    ClusterServerOrDesk,
     /// The server must be a node, with any node id.
     AnyNode,
     /// The server must be the node with this id.
@@ -101,11 +101,11 @@ pub enum ExpectedServerRole {
 }
 
 impl ExpectedServerRole {
-    fn is_met(self, server_role: Option<Role>) -> bool {
+    fn is_satisfied_by(self, server_role: Option<Role>) -> bool {
         match self {
             Self::Any => true,
-            Self::Server => matches!(server_role, Some(Role::Node(_) | Role::Validator | Role::Prover)),
-            Self::ServerOrDesk => server_role.is_some_and(Role::serves),
+            Self::ClusterServer => matches!(server_role, Some(Role::Node(_) | Role::Validator | Role::Prover)),
+            Self::ClusterServerOrDesk => server_role.is_some_and(Role::serves),
             Self::AnyNode => server_role.is_some_and(Role::is_node),
             Self::Node(node_id) => server_role == Some(Role::Node(node_id)),
         }
@@ -116,8 +116,8 @@ impl fmt::Display for ExpectedServerRole {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Any => formatter.write_str("anybody"),
-            Self::Server => formatter.write_str("a node, a validator or a prover"),
-            Self::ServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
+            Self::ClusterServer => formatter.write_str("a node, a validator or a prover"),
+            Self::ClusterServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
             Self::AnyNode => formatter.write_str("a node"),
             Self::Node(node_id) => write!(formatter, "node {node_id}"),
         }
@@ -132,7 +132,7 @@ pub struct Connector {
     identity: Identity,
     verify_host_name: bool,
     expected_role: ExpectedRoleSource,
-    server_role: Arc<Mutex<Option<Role>>>,
+    last_server_role: Arc<Mutex<Option<Role>>>,
 }
 
 impl fmt::Debug for Connector {
@@ -167,13 +167,13 @@ impl Connector {
     }
 
     fn new(identity: Identity, verify_host_name: bool, expected_role: ExpectedRoleSource) -> Self {
-        Self { identity, verify_host_name, expected_role, server_role: Arc::default() }
+        Self { identity, verify_host_name, expected_role, last_server_role: Arc::default() }
     }
 
     /// The role of the server that the latest connection reached.
     #[must_use]
     pub fn server_role(&self) -> Option<Role> {
-        *self.server_role.lock()
+        *self.last_server_role.lock()
     }
 
     /// Opens a single connection. A gRPC channel needs a [`crate::Dialler`].
@@ -192,8 +192,9 @@ impl Connector {
     ) -> Result<(SecuredStream, DialledAddress), ConnectFault> {
         // Reload the certificate files with a timeout, so that the certificates already in memory are used if the disk
         // hangs.
-        drop(timeout(limit / 2, self.identity.refresh_off_runtime()).await);
-        let (config, name) = (&grpc_only(&self.identity.client_config(self.verify_host_name)), &server_name(host)?);
+        drop(timeout(limit / 2, self.identity.refresh_on_blocking_thread()).await);
+        let (config, name) =
+            (&with_grpc_alpn(&self.identity.client_config(self.verify_host_name)), &server_name(host)?);
         let has_certificate = self.identity.role().is_some();
         let secure = |stream| async move {
             let (mut stream, server_role) = handshake(config, name, (self.expected_role)(), stream).await?;
@@ -203,7 +204,7 @@ impl Connector {
             Ok((stream, server_role))
         };
         let ((stream, server_role), address) = dial(host, port, limit, secure).await?;
-        *self.server_role.lock() = server_role;
+        *self.last_server_role.lock() = server_role;
         Ok((stream, address))
     }
 }
@@ -221,7 +222,7 @@ impl Identity {
         verify_host_name: bool,
     ) -> Result<SecuredStream, ConnectFault> {
         let (config, name) = (self.client_config(verify_host_name), server_name(host)?);
-        let secure = |stream| handshake(&config, &name, ExpectedServerRole::ServerOrDesk, stream);
+        let secure = |stream| handshake(&config, &name, ExpectedServerRole::ClusterServerOrDesk, stream);
         let ((stream, _), _) = dial(host, port, DEFAULT_TIMEOUT, secure).await?;
         Ok(stream)
     }
@@ -239,11 +240,11 @@ async fn handshake(
     expected: ExpectedServerRole,
     stream: TcpStream,
 ) -> Result<(SecuredStream, Option<Role>), ConnectFault> {
-    let connected = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await;
-    let stream = connected.map_err(|fault| explain_failure(fault, &name.to_str()))?;
+    let handshake_result = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await;
+    let stream = handshake_result.map_err(|fault| explain_failure(fault, &name.to_str()))?;
     let certificates = stream.get_ref().1.peer_certificates();
     let found = certificates.and_then(<[_]>::first).and_then(Role::of_certificate);
-    if !expected.is_met(found) {
+    if !expected.is_satisfied_by(found) {
         return Err(ConnectFault::Role { found, expected: expected.to_string() });
     }
     Ok((stream, found))

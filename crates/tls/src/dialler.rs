@@ -34,7 +34,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long a connection attempt waits for a pending DNS lookup after all cached addresses have failed. The time is
 /// measured from the start of the lookup, and is short so that failover from a dead server is not delayed. A slower
 /// lookup is used by the next attempt.
-const LOOKUP_GRACE: Duration = Duration::from_millis(250);
+const DNS_LOOKUP_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// The connection timeout for callers that have a deadline of their own.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -52,7 +52,7 @@ pub struct Dialler {
     tls: Option<Connector>,
     timeout: Duration,
     is_unix_socket: bool,
-    last_dialled: Arc<Mutex<Option<DialledAddress>>>,
+    last_dialled_address: Arc<Mutex<Option<DialledAddress>>>,
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -63,7 +63,7 @@ impl Dialler {
     /// but not the first DNS lookup. Do not also set a connection timeout on the endpoint.
     #[must_use]
     pub fn new(address: &str, tls: Option<Connector>, timeout: Duration) -> Self {
-        Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), last_dialled: Arc::default() }
+        Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), last_dialled_address: Arc::default() }
     }
 
     /// Creates a gRPC channel that connects immediately, and reconnects whenever the connection is lost.
@@ -98,8 +98,8 @@ impl Dialler {
     /// Moves the most recently used IP address to the end of the host's address list, so that new connections try the
     /// other addresses first.
     pub fn demote_address(&self) {
-        if let Some(latest) = &*self.last_dialled.lock() {
-            latest.name.demote(latest.address);
+        if let Some(latest) = &*self.last_dialled_address.lock() {
+            latest.host_name.demote(latest.address);
         }
     }
 
@@ -108,24 +108,24 @@ impl Dialler {
     /// Also retries a failed DNS lookup in the background. The old address may now belong to another server, in which
     /// case the connection would never fail by itself.
     #[must_use]
-    pub fn is_outdated(&self) -> bool {
-        self.last_dialled.lock().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
-            latest.name.retry_failed_lookup();
-            !latest.name.has_address(latest.address)
+    pub fn is_address_outdated(&self) -> bool {
+        self.last_dialled_address.lock().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
+            latest.host_name.retry_failed_lookup();
+            !latest.host_name.has_address(latest.address)
         })
     }
 
     fn connect(self, uri: Uri) -> BoxFuture<'static, Result<TokioIo<Box<dyn Socket>>, ConnectFault>> {
-        fn boxed((stream, address): (impl Socket + 'static, DialledAddress)) -> (Box<dyn Socket>, DialledAddress) {
+        fn box_stream((stream, address): (impl Socket + 'static, DialledAddress)) -> (Box<dyn Socket>, DialledAddress) {
             (Box::new(stream), address)
         }
         Box::pin(async move {
             let host = uri.host().ok_or_else(|| ConnectFault::NoHost(uri.clone()))?;
             let (stream, address) = match &self.tls {
-                Some(tls) => boxed(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
-                None => boxed(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
+                Some(tls) => box_stream(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
+                None => box_stream(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
             };
-            *self.last_dialled.lock() = Some(address);
+            *self.last_dialled_address.lock() = Some(address);
             Ok(TokioIo::new(stream))
         })
     }
@@ -133,7 +133,7 @@ impl Dialler {
 
 /// The IP address to which a connection was established, with its host name.
 pub(crate) struct DialledAddress {
-    name: Arc<HostName>,
+    host_name: Arc<HostName>,
     address: SocketAddr,
     /// Whether the address came from the cache, because the lookup was still pending or had failed.
     is_cached: bool,
@@ -159,13 +159,13 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
         handshake(stream).await
     };
     let mut failure = None;
-    let raced = timeout_excluding_lookup(
+    let race_result = timeout_excluding_lookup(
         host,
         limit,
         race_addresses(HostName::get_or_insert(host), port, attempt, &mut failure),
     )
     .await;
-    match (raced, failure) {
+    match (race_result, failure) {
         (Ok(Some(connection)), _) => Ok(connection),
         (Ok(None), Some(fault)) => Err(fault),
         (Err(_), Some(fault)) if fault.is_refusal() => Err(fault),
@@ -189,13 +189,13 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
         return None;
     }
     let (mut running, mut tried) = (FuturesUnordered::new(), Vec::new());
-    let (mut is_cached, mut next_due) = (name.is_pending(), Instant::now());
+    let (mut is_cached, mut next_due) = (name.is_lookup_pending(), Instant::now());
     loop {
-        let untried = || name.candidates(port).into_iter().find(|address| !tried.contains(address));
-        if running.is_empty() && untried().is_none() {
-            name.wait_for_lookup_up_to(LOOKUP_GRACE).await;
+        let next_untried_address = || name.candidates(port).into_iter().find(|address| !tried.contains(address));
+        if running.is_empty() && next_untried_address().is_none() {
+            name.wait_for_lookup_up_to(DNS_LOOKUP_GRACE_PERIOD).await;
         }
-        let next = untried();
+        let next = next_untried_address();
         if running.is_empty() || (next.is_some() && next_due <= Instant::now()) {
             let address = next?;
             if let Some(previous) = tried.last() {
@@ -215,9 +215,9 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
                 next_due = Instant::now();
                 match result {
                     Ok(connection) if name.has_address(address) => {
-                        name.restore(address);
-                        let is_cached = is_cached || name.has_failed();
-                        return Some((connection, DialledAddress { name: Arc::clone(&name), address, is_cached }));
+                        name.clear_demotion(address);
+                        let is_cached = is_cached || name.has_lookup_failed();
+                        return Some((connection, DialledAddress { host_name: Arc::clone(&name), address, is_cached }));
                     }
                     // Discard the connection, because the host name stopped resolving to this address during the
                     // attempt.

@@ -13,7 +13,7 @@ use x509_cert::der::Decode;
 pub(crate) struct ChainExpiry {
     pub(crate) expires_at: UnixTime,
     /// The subject of the CA certificate that expires first, or `None` if the leaf certificate expires first.
-    pub(crate) authority: Option<String>,
+    pub(crate) ca_subject: Option<String>,
 }
 
 impl ChainExpiry {
@@ -26,27 +26,31 @@ impl ChainExpiry {
         authorities: &[CertificateDer<'static>],
         verifies: impl Fn(&RootCertStore, UnixTime) -> bool,
     ) -> Self {
-        let leaf = Self { expires_at: leaf_expiry, authority: None };
+        let leaf = Self { expires_at: leaf_expiry, ca_subject: None };
         let is_valid_until = |expiry: &Self| {
-            let unexpired = authorities
+            let unexpired_roots = authorities
                 .iter()
                 .filter(|root| Self::from_authority(root).is_none_or(|root| root.expires_at >= expiry.expires_at));
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(unexpired.cloned());
+            roots.add_parsable_certificates(unexpired_roots.cloned());
             // Never verify at a time in the past, because a root may have expired before the leaf became valid.
             verifies(&roots, expiry.expires_at.max(UnixTime::now()))
         };
-        let earlier = intermediates
+        let earlier_ca_expiries = intermediates
             .iter()
             .chain(authorities)
             .filter_map(Self::from_authority)
             .filter(|it| it.expires_at < leaf_expiry);
-        earlier.chain([leaf.clone()]).filter(is_valid_until).max_by_key(|expiry| expiry.expires_at).unwrap_or(leaf)
+        earlier_ca_expiries
+            .chain([leaf.clone()])
+            .filter(is_valid_until)
+            .max_by_key(|expiry| expiry.expires_at)
+            .unwrap_or(leaf)
     }
 
     fn from_authority(authority: &CertificateDer<'_>) -> Option<Self> {
         let fields = Certificate::from_der(authority).ok()?.tbs_certificate;
         let expires_at = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
-        Some(Self { expires_at, authority: Some(fields.subject.to_string()) })
+        Some(Self { expires_at, ca_subject: Some(fields.subject.to_string()) })
     }
 }

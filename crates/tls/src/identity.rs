@@ -21,9 +21,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long before a certificate's expiry the warnings start. Two weeks leave enough time even if the operator is on
 /// holiday.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
 /// The number of certificate file checks between expiry warnings. At one check per second, the warning repeats hourly.
-const CHECKS_PER_WARNING: u64 = 3_600;
+const FILE_CHECKS_PER_EXPIRY_WARNING: u64 = 3_600;
 
 /// The protocol that a server speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ struct FileCheck {
 
 #[derive(PartialEq, Eq)]
 enum ReloadFailure {
-    FileContents(Box<FileContents>),
+    InvalidContents(Box<FileContents>),
     Unreadable(String),
 }
 
@@ -109,7 +109,7 @@ impl Identity {
     /// certificate.
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
-        let expires = self.configs().expires.as_ref()?.expires_at;
+        let expires = self.configs().chain_expiry.as_ref()?.expires_at;
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(expires.as_secs()))
     }
 
@@ -117,7 +117,7 @@ impl Identity {
     /// this process's own certificate expires first.
     #[must_use]
     pub fn expiring_authority(&self) -> Option<String> {
-        self.configs().expires.as_ref()?.authority.clone()
+        self.configs().chain_expiry.as_ref()?.ca_subject.clone()
     }
 
     /// Returns the number of successful certificate reloads and the number of failed reloads.
@@ -149,7 +149,7 @@ impl Identity {
         }
         match TlsConfigs::build(&contents, &self.0.files, self.0.server_role) {
             Ok(configs) => {
-                let until = configs.expires.as_ref().map(|expiry| format_time(expiry.expires_at));
+                let until = configs.chain_expiry.as_ref().map(|expiry| format_time(expiry.expires_at));
                 *self.0.configs.write() = Arc::new(configs);
                 *last_check = FileCheck { active_contents: contents, last_failure: None };
                 self.0.reloads_succeeded.fetch_add(1, Ordering::Relaxed);
@@ -157,7 +157,7 @@ impl Identity {
                 Ok(())
             }
             Err(fault) => {
-                self.record_reload_failure(&mut last_check, ReloadFailure::FileContents(Box::new(contents)), fault)
+                self.record_reload_failure(&mut last_check, ReloadFailure::InvalidContents(Box::new(contents)), fault)
             }
         }
     }
@@ -181,18 +181,20 @@ impl Identity {
     /// Never returns.
     pub async fn keep_fresh(self) {
         for check in 0_u64.. {
-            if check % CHECKS_PER_WARNING == 0 {
+            if check % FILE_CHECKS_PER_EXPIRY_WARNING == 0 {
                 self.warn_of_expiry();
             }
             sleep(CHECK_INTERVAL).await;
-            self.refresh_off_runtime().await;
+            self.refresh_on_blocking_thread().await;
         }
     }
 
     fn warn_of_expiry(&self) {
-        let Some(ChainExpiry { expires_at: until, authority }) = self.configs().expires.clone() else { return };
+        let Some(ChainExpiry { expires_at: until, ca_subject: authority }) = self.configs().chain_expiry.clone() else {
+            return;
+        };
         let remaining = Duration::from_secs(until.as_secs().saturating_sub(UnixTime::now().as_secs()));
-        if remaining < EXPIRY_WARNING {
+        if remaining < EXPIRY_WARNING_PERIOD {
             let until = format_time(until);
             match authority {
                 Some(authority) => {
@@ -207,7 +209,7 @@ impl Identity {
     }
 
     /// Reloads the certificate files if they have changed, using tokio's blocking thread pool.
-    pub(crate) async fn refresh_off_runtime(&self) {
+    pub(crate) async fn refresh_on_blocking_thread(&self) {
         let identity = self.clone();
         // Ignore the result: `refresh` has already logged its error, and a join error means that the runtime is
         // shutting down.
@@ -216,7 +218,7 @@ impl Identity {
 
     pub(crate) fn server_config(&self, protocol: ApplicationProtocol) -> Option<Arc<ServerConfig>> {
         let configs = self.configs();
-        let servers = configs.servers.as_ref()?;
+        let servers = configs.server_configs.as_ref()?;
         Some(match protocol {
             ApplicationProtocol::Grpc => Arc::clone(&servers.grpc),
             ApplicationProtocol::Http => Arc::clone(&servers.http),
@@ -227,7 +229,7 @@ impl Identity {
     /// contain its host name. Otherwise only its role is checked.
     pub(crate) fn client_config(&self, verify_host_name: bool) -> Arc<ClientConfig> {
         let configs = self.configs();
-        Arc::clone(if verify_host_name { &configs.client_by_host_name } else { &configs.client_by_role })
+        Arc::clone(if verify_host_name { &configs.client_with_host_check } else { &configs.client_without_host_check })
     }
 
     fn configs(&self) -> Arc<TlsConfigs> {

@@ -82,7 +82,7 @@ pub(crate) fn insecure_mode(path: &Path) -> io::Result<Option<u32>> {
     let metadata = fs::metadata(path)?;
     let mode = metadata.permissions().mode() & 0o777;
     let is_owner = metadata.uid() == geteuid().as_raw();
-    if mode & forbidden_bits(is_owner) != 0 {
+    if mode & forbidden_permission_bits(is_owner) != 0 {
         return Ok(Some(mode));
     }
     if is_owner && mode & 0o070 != 0 && fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o700)).is_err() {
@@ -91,7 +91,7 @@ pub(crate) fn insecure_mode(path: &Path) -> io::Result<Option<u32>> {
     Ok(None)
 }
 
-const fn forbidden_bits(is_owner: bool) -> u32 {
+const fn forbidden_permission_bits(is_owner: bool) -> u32 {
     if is_owner { 0o007 } else { 0o037 }
 }
 
@@ -113,7 +113,7 @@ mod tests {
             (0o460, false, true),
             (0o444, false, true),
         ] {
-            assert_eq!(mode & forbidden_bits(is_owner) != 0, exposed, "{mode:o}, own: {is_owner}");
+            assert_eq!(mode & forbidden_permission_bits(is_owner) != 0, exposed, "{mode:o}, own: {is_owner}");
         }
     }
 

@@ -32,7 +32,9 @@ mod authority;
 mod key_file;
 
 pub use accepted::AcceptedStream;
-pub use authority::{Authority, AuthorityFault, IssuedCertificate, LOCAL_NAMES, default_subject, is_valid_for_names};
+pub use authority::{
+    Authority, AuthorityFault, IssuedCertificate, LOOPBACK_NAMES, default_subject, is_valid_for_names,
+};
 pub use connector::{ConnectFault, Connector, ExpectedServerRole, SecuredStream, find_connect_fault};
 pub use dialler::{Dialler, connect_plain};
 pub use fault::TlsFault;

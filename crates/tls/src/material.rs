@@ -25,7 +25,7 @@ use crate::key_file::insecure_mode;
 use crate::role::Role;
 
 /// The end of the year 9999 in Unix seconds: no certificate is valid beyond it.
-const FAR_FUTURE: u64 = 253_402_300_799;
+const FAR_FUTURE_UNIX_SECONDS: u64 = 253_402_300_799;
 /// The ALPN identifier of HTTP/2, which gRPC requires.
 const ALPN_GRPC: &[u8] = b"h2";
 const ALPN_HTTP: &[u8] = b"http/1.1";
@@ -33,7 +33,7 @@ const ALPN_HTTP: &[u8] = b"http/1.1";
 /// The contents of the CA, certificate and key files.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileContents {
-    authority: Vec<u8>,
+    ca_certificates: Vec<u8>,
     certificate_and_key: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -42,13 +42,13 @@ pub(crate) struct TlsConfigs {
     /// The role in this process's certificate.
     pub(crate) role: Option<Role>,
     /// The expiry of this process's certificate chain, or `None` if it has no certificate.
-    pub(crate) expires: Option<ChainExpiry>,
+    pub(crate) chain_expiry: Option<ChainExpiry>,
     /// The client configuration that also verifies the server's host name.
-    pub(crate) client_by_host_name: Arc<ClientConfig>,
+    pub(crate) client_with_host_check: Arc<ClientConfig>,
     /// The client configuration that ignores the host name, for callers that check only the server's role.
-    pub(crate) client_by_role: Arc<ClientConfig>,
+    pub(crate) client_without_host_check: Arc<ClientConfig>,
     /// The server configurations, or `None` if this process has no certificate.
-    pub(crate) servers: Option<ServerConfigs>,
+    pub(crate) server_configs: Option<ServerConfigs>,
 }
 
 /// The server configuration for each protocol.
@@ -61,14 +61,14 @@ impl FileContents {
     pub(crate) fn read(files: &Files) -> Result<Self, TlsFault> {
         let own_files = files.own.as_ref().map(|own_files| {
             check_key_permissions(&own_files.key)?;
-            Ok((read(&own_files.certificate)?, read(&own_files.key)?))
+            Ok((read_pem_file(&own_files.certificate)?, read_pem_file(&own_files.key)?))
         });
-        Ok(Self { authority: read(&files.authority)?, certificate_and_key: own_files.transpose()? })
+        Ok(Self { ca_certificates: read_pem_file(&files.authority)?, certificate_and_key: own_files.transpose()? })
     }
 }
 
 /// Reads a PEM file. Text outside the PEM sections may be in any encoding.
-fn read(path: &Path) -> Result<Vec<u8>, TlsFault> {
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsFault> {
     let bytes =
         seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| seams::files::read_limited(path));
     bytes.map_err(|source| TlsFault::File { path: path.to_owned(), source })
@@ -88,17 +88,17 @@ impl TlsConfigs {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
     pub(crate) fn build(contents: &FileContents, files: &Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let roots = Arc::new(parse_roots(&contents.authority, &files.authority)?);
+        let roots = Arc::new(parse_roots(&contents.ca_certificates, &files.authority)?);
         let Some((own_files, (certificate, key))) = files.own.as_ref().zip(contents.certificate_and_key.as_ref())
         else {
-            let (by_name, by_role) =
-                client_configs(&provider, &roots, None).map_err(|error| unusable_fault(&files.authority, &error))?;
+            let (by_name, by_role) = client_configs(&provider, &roots, None)
+                .map_err(|error| unusable_certificate_fault(&files.authority, &error))?;
             return Ok(Self {
                 role: None,
-                expires: None,
-                client_by_host_name: by_name,
-                client_by_role: by_role,
-                servers: None,
+                chain_expiry: None,
+                client_with_host_check: by_name,
+                client_without_host_check: by_role,
+                server_configs: None,
             });
         };
         let chain = parse_certificates(certificate, &own_files.certificate)?;
@@ -110,7 +110,7 @@ impl TlsConfigs {
             algorithms: &provider.signature_verification_algorithms,
         };
         let leaf_expiry = verifier.check(own_files, &files.authority, server_role.is_some())?;
-        let authorities = parse_certificates(&contents.authority, &files.authority)?;
+        let authorities = parse_certificates(&contents.ca_certificates, &files.authority)?;
         let expires = ChainExpiry::find(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
             CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
         });
@@ -122,7 +122,7 @@ impl TlsConfigs {
             Error::InconsistentKeys(_) => {
                 TlsFault::Mismatch { certificate: own_files.certificate.clone(), key: own_files.key.clone() }
             }
-            error => unusable_fault(&own_files.certificate, &error),
+            error => unusable_certificate_fault(&own_files.certificate, &error),
         };
         let chain_and_key = (chain, key);
         let (by_name, by_role) = client_configs(&provider, &roots, Some(&chain_and_key)).map_err(to_fault)?;
@@ -132,17 +132,17 @@ impl TlsConfigs {
         };
         Ok(Self {
             role,
-            expires: Some(expires),
-            client_by_host_name: by_name,
-            client_by_role: by_role,
-            servers: Some(servers),
+            chain_expiry: Some(expires),
+            client_with_host_check: by_name,
+            client_without_host_check: by_role,
+            server_configs: Some(servers),
         })
     }
 }
 
 type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn unusable_fault(path: &Path, error: &Error) -> TlsFault {
+fn unusable_certificate_fault(path: &Path, error: &Error) -> TlsFault {
     TlsFault::Unusable { path: path.to_owned(), why: error.to_string() }
 }
 
@@ -156,8 +156,8 @@ fn parse_certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'st
 fn parse_roots(text: &[u8], path: &Path) -> Result<RootCertStore, TlsFault> {
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates(text, path)? {
-        let added = roots.add(certificate);
-        added.map_err(|error| TlsFault::Authority { path: path.to_owned(), why: error.to_string() })?;
+        let add_result = roots.add(certificate);
+        add_result.map_err(|error| TlsFault::Authority { path: path.to_owned(), why: error.to_string() })?;
     }
     Ok(roots)
 }
@@ -172,7 +172,7 @@ struct CertificateVerifier<'a> {
 impl CertificateVerifier<'_> {
     /// Verifies the certificate, and returns its expiry time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-    fn check(&self, own_files: &OwnFiles, authority: &Path, serves: bool) -> Result<UnixTime, TlsFault> {
+    fn check(&self, own_files: &OwnFiles, authority: &Path, is_server: bool) -> Result<UnixTime, TlsFault> {
         let path = own_files.certificate.clone();
         let fault = |error| match error {
             webpki::Error::CertExpired { not_after, .. } => {
@@ -188,12 +188,12 @@ impl CertificateVerifier<'_> {
         };
         let now = UnixTime::now();
         self.verify(now, KeyUsage::client_auth()).map_err(fault)?;
-        if serves {
+        if is_server {
             self.verify(now, KeyUsage::server_auth()).map_err(fault)?;
         }
         // Find the expiry time by verifying the certificate at a date in the far future, because the library reveals
         // that time only in its error.
-        let end = UnixTime::since_unix_epoch(Duration::from_secs(FAR_FUTURE));
+        let end = UnixTime::since_unix_epoch(Duration::from_secs(FAR_FUTURE_UNIX_SECONDS));
         match self.verify(end, KeyUsage::client_auth()) {
             Err(webpki::Error::CertExpired { not_after, .. }) => Ok(not_after),
             Ok(()) | Err(_) => Ok(end),
@@ -256,7 +256,7 @@ fn server_config(
 }
 
 /// Returns a copy of `config` that offers only HTTP/2 in ALPN.
-pub(crate) fn grpc_only(config: &Arc<ClientConfig>) -> Arc<ClientConfig> {
+pub(crate) fn with_grpc_alpn(config: &Arc<ClientConfig>) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(config);
     config.alpn_protocols = vec![ALPN_GRPC.to_vec()];
     Arc::new(config)

@@ -15,18 +15,18 @@ pub enum Peer {
     /// The connection is not secured, so the peer cannot be identified.
     Plain,
     /// The peer presented no certificate.
-    Unknown,
+    WithoutCertificate,
     /// The peer's certificate was issued by the cluster's CA but does not contain exactly one valid role.
     WithoutRole,
     /// The peer presented a certificate with the given role.
-    Known(Role),
+    WithRole(Role),
 }
 
 impl Peer {
     pub(crate) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Self {
         match certificates.and_then(<[_]>::first) {
-            None => Self::Unknown,
-            Some(certificate) => Role::of_certificate(certificate).map_or(Self::WithoutRole, Self::Known),
+            None => Self::WithoutCertificate,
+            Some(certificate) => Role::of_certificate(certificate).map_or(Self::WithoutRole, Self::WithRole),
         }
     }
 }
@@ -34,10 +34,10 @@ impl Peer {
 /// A write-once cell for the identity of a connection's peer. The TLS handshake sets the identity before the first
 /// request.
 #[derive(Debug, Clone)]
-pub struct PeerSlot(Slot);
+pub struct PeerSlot(PeerSlotState);
 
 #[derive(Debug, Clone)]
-enum Slot {
+enum PeerSlotState {
     Plain,
     Secured(Arc<OnceLock<PeerCredentials>>),
 }
@@ -51,28 +51,28 @@ struct PeerCredentials {
 
 impl PeerSlot {
     pub(crate) const fn plain() -> Self {
-        Self(Slot::Plain)
+        Self(PeerSlotState::Plain)
     }
 
     pub(crate) fn secured() -> Self {
-        Self(Slot::Secured(Arc::new(OnceLock::new())))
+        Self(PeerSlotState::Secured(Arc::new(OnceLock::new())))
     }
 
     /// Stores the peer's role and subject, taken from the first certificate that the peer presented in the handshake.
-    pub(crate) fn record(&self, certificates: Option<&[CertificateDer<'_>]>) {
-        if let Slot::Secured(slot) = &self.0 {
+    pub(crate) fn record_certificates(&self, certificates: Option<&[CertificateDer<'_>]>) {
+        if let PeerSlotState::Secured(slot) = &self.0 {
             let subject = certificates.and_then(<[_]>::first).and_then(subject_of);
             // Ignore the result: a connection has only one handshake, so the credentials cannot have been set before.
             let _already_set = slot.set(PeerCredentials { peer: Peer::from_certificates(certificates), subject });
         }
     }
 
-    /// Returns the peer's identity, which is [`Peer::Unknown`] until the TLS handshake is complete.
+    /// Returns the peer's identity, which is [`Peer::WithoutCertificate`] until the TLS handshake is complete.
     #[must_use]
     pub fn peer(&self) -> Peer {
         match &self.0 {
-            Slot::Plain => Peer::Plain,
-            Slot::Secured(slot) => slot.get().map_or(Peer::Unknown, |credentials| credentials.peer),
+            PeerSlotState::Plain => Peer::Plain,
+            PeerSlotState::Secured(slot) => slot.get().map_or(Peer::WithoutCertificate, |credentials| credentials.peer),
         }
     }
 
@@ -81,8 +81,8 @@ impl PeerSlot {
     #[must_use]
     pub fn subject(&self) -> Option<Arc<str>> {
         match &self.0 {
-            Slot::Plain => None,
-            Slot::Secured(slot) => slot.get()?.subject.clone(),
+            PeerSlotState::Plain => None,
+            PeerSlotState::Secured(slot) => slot.get()?.subject.clone(),
         }
     }
 }

@@ -21,9 +21,9 @@ use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 
 /// The maximum number of DNS lookup threads. The limit exceeds the number of members and validators in a large cluster.
-const THREADS_MAX: usize = 128;
+const LOOKUP_THREADS_MAX: usize = 128;
 /// The capacity of the host name cache. When the cache is full, the unused name with the oldest lookup is evicted.
-const NAMES_MAX: usize = 1_024;
+const CACHED_HOSTS_MAX: usize = 1_024;
 /// How long a DNS lookup result is reused, so that retries do not flood the name server.
 const RESULT_TTL: Duration = Duration::from_millis(100);
 /// The pause before a failed DNS lookup is retried, while a connection still uses one of the host's old addresses.
@@ -37,12 +37,12 @@ const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(1);
 const PROBLEM_REPORT_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum time that is added to a timeout to allow for a host's first DNS lookup. By default, glibc tries three
 /// name servers twice, for 5 s each.
-const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
+const FIRST_LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 
-static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
-/// The id of the process that filled [`NAMES`].
-static NAMES_OWNER_PID: AtomicU32 = AtomicU32::new(0);
-static THREAD_PERMITS: Semaphore = Semaphore::const_new(THREADS_MAX);
+static HOST_CACHE: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
+/// The id of the process that filled [`HOST_CACHE`].
+static HOST_CACHE_OWNER_PID: AtomicU32 = AtomicU32::new(0);
+static THREAD_PERMITS: Semaphore = Semaphore::const_new(LOOKUP_THREADS_MAX);
 
 /// Resolves a host to its IP addresses, for libraries that open their own connections. Returns the last known addresses
 /// if the DNS lookup is slow or fails.
@@ -66,7 +66,7 @@ pub async fn prefetch(address: &str) {
 /// a lookup.
 #[must_use]
 pub fn lookup_delay(address: &str, period: Duration) -> Duration {
-    cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_within(period))
+    cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_time_within(period))
 }
 
 /// Runs `future` with a [`timeout`] that excludes the time spent on the first DNS lookup of the host in `address`. Does
@@ -99,13 +99,13 @@ pub fn with_lookup_problem(address: &str, reason: &str) -> String {
 /// Describes the recent lookups that were slow, or that failed for a name which had resolved before.
 #[must_use]
 pub fn lookup_problems() -> Vec<String> {
-    names().values().filter_map(|name| name.describe_problem()).collect()
+    lock_host_cache().values().filter_map(|name| name.describe_problem()).collect()
 }
 
-fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
-    let mut names = NAMES.lock();
+fn lock_host_cache() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
+    let mut names = HOST_CACHE.lock();
     let process = std::process::id();
-    if NAMES_OWNER_PID.swap(process, Ordering::Relaxed) != process {
+    if HOST_CACHE_OWNER_PID.swap(process, Ordering::Relaxed) != process {
         // Discard the cache after a fork. The child has none of its parent's threads, so inherited lookups would never
         // finish.
         std::mem::forget(std::mem::take(&mut *names));
@@ -115,7 +115,7 @@ fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
 
 fn cached_host(address: &str) -> Option<Arc<HostName>> {
     let host = host_of(address)?;
-    names().get(&host).cloned()
+    lock_host_cache().get(&host).cloned()
 }
 
 fn host_of(address: &str) -> Option<String> {
@@ -127,21 +127,21 @@ pub(crate) fn strip_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-type Lookup = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
+type LookupFn = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// A host name or IP address, with its cached lookup results.
 pub(crate) struct HostName {
     host: String,
-    lookup: Lookup,
-    state: watch::Sender<NameState>,
+    lookup: LookupFn,
+    state: watch::Sender<LookupState>,
 }
 
 #[derive(Debug, Default)]
-struct NameState {
+struct LookupState {
     /// The addresses from the last successful DNS lookup, each with port 0.
     addresses: Vec<SocketAddr>,
     /// Addresses that have failed, with their ports. The most recent failure is last.
-    demoted: Vec<SocketAddr>,
+    demoted_addresses: Vec<SocketAddr>,
     pending_since: Option<Instant>,
     first_lookup: Option<FinishedLookup>,
     latest_lookup: Option<FinishedLookup>,
@@ -149,24 +149,25 @@ struct NameState {
 
 #[derive(Debug, Clone)]
 struct FinishedLookup {
-    started: Instant,
+    started_at: Instant,
     duration: Duration,
     error: Option<String>,
 }
 
 impl FinishedLookup {
     fn age(&self) -> Duration {
-        self.started.elapsed().saturating_sub(self.duration)
+        self.started_at.elapsed().saturating_sub(self.duration)
     }
 }
 
-impl NameState {
-    fn first_lookup_within(&self, period: Duration) -> Duration {
-        let finished = self.first_lookup.as_ref().map(|first| (first.started, first.duration));
-        let first = finished.or(self.pending_since.map(|started| (started, Duration::MAX)));
-        first.map_or(Duration::ZERO, |(started, duration)| {
+impl LookupState {
+    fn first_lookup_time_within(&self, period: Duration) -> Duration {
+        let finished_timing =
+            self.first_lookup.as_ref().map(|first_timing| (first_timing.started_at, first_timing.duration));
+        let first_timing = finished_timing.or(self.pending_since.map(|started| (started, Duration::MAX)));
+        first_timing.map_or(Duration::ZERO, |(started, duration)| {
             let age = started.elapsed();
-            age.min(period).saturating_sub(age.saturating_sub(duration.min(FIRST_LOOKUP_MAX)))
+            age.min(period).saturating_sub(age.saturating_sub(duration.min(FIRST_LOOKUP_TIME_MAX)))
         })
     }
 }
@@ -177,21 +178,21 @@ impl HostName {
     }
 
     /// Returns the process-wide cache entry for `host`. `lookup` is used only if the entry has to be created.
-    pub(crate) fn get_or_insert_with(host: &str, lookup: Lookup) -> Arc<Self> {
-        let mut names = names();
+    pub(crate) fn get_or_insert_with(host: &str, lookup: LookupFn) -> Arc<Self> {
+        let mut names = lock_host_cache();
         if let Some(name) = names.get(host) {
             return Arc::clone(name);
         }
-        if names.len() >= NAMES_MAX {
-            let unused = names.values().filter(|name| Arc::strong_count(name) == 1);
-            let oldest =
-                unused.min_by_key(|name| name.state.borrow().latest_lookup.as_ref().map(|latest| latest.started));
+        if names.len() >= CACHED_HOSTS_MAX {
+            let unused_hosts = names.values().filter(|name| Arc::strong_count(name) == 1);
+            let oldest = unused_hosts
+                .min_by_key(|name| name.state.borrow().latest_lookup.as_ref().map(|latest| latest.started_at));
             if let Some(oldest) = oldest.cloned() {
                 names.remove(&oldest.host);
             }
         }
         let addresses = host.parse().into_iter().map(|literal| SocketAddr::new(literal, 0)).collect();
-        let state = watch::Sender::new(NameState { addresses, ..NameState::default() });
+        let state = watch::Sender::new(LookupState { addresses, ..LookupState::default() });
         let name = Arc::new(Self { host: host.to_owned(), lookup, state });
         names.insert(host.to_owned(), Arc::clone(&name));
         name
@@ -215,12 +216,12 @@ impl HostName {
         Ok(state.addresses.clone())
     }
 
-    pub(crate) fn is_pending(&self) -> bool {
+    pub(crate) fn is_lookup_pending(&self) -> bool {
         self.state.borrow().pending_since.is_some()
     }
 
     /// Whether the last lookup has failed, so that the known addresses may be out of date.
-    pub(crate) fn has_failed(&self) -> bool {
+    pub(crate) fn has_lookup_failed(&self) -> bool {
         self.state.borrow().latest_lookup.as_ref().is_some_and(|latest| latest.error.is_some())
     }
 
@@ -252,11 +253,11 @@ impl HostName {
             address.set_port(port);
             let count = &mut counts[usize::from(address.is_ipv6())];
             *count += 1;
-            ((state.demoted.iter().position(|demoted| *demoted == address), *count), address)
+            ((state.demoted_addresses.iter().position(|demoted| *demoted == address), *count), address)
         };
-        let mut ranked: Vec<_> = state.addresses.iter().copied().map(rank).collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().map(|(_, address)| address).collect()
+        let mut ranked_addresses: Vec<_> = state.addresses.iter().copied().map(rank).collect();
+        ranked_addresses.sort_by_key(|(rank, _)| *rank);
+        ranked_addresses.into_iter().map(|(_, address)| address).collect()
     }
 
     pub(crate) fn has_address(&self, address: SocketAddr) -> bool {
@@ -266,19 +267,19 @@ impl HostName {
     /// Makes later connections try this address last.
     pub(crate) fn demote(&self, address: SocketAddr) {
         self.state.send_modify(|state| {
-            state.demoted.retain(|demoted| *demoted != address);
-            state.demoted.push(address);
+            state.demoted_addresses.retain(|demoted| *demoted != address);
+            state.demoted_addresses.push(address);
         });
     }
 
     /// Reverses [`Self::demote`], so that connections no longer try `address` last.
-    pub(crate) fn restore(&self, address: SocketAddr) {
-        self.state.send_modify(|state| state.demoted.retain(|demoted| *demoted != address));
+    pub(crate) fn clear_demotion(&self, address: SocketAddr) {
+        self.state.send_modify(|state| state.demoted_addresses.retain(|demoted| *demoted != address));
     }
 
     fn start_lookup(self: &Arc<Self>) {
         let started = Instant::now();
-        let claim = |state: &mut NameState| {
+        let claim = |state: &mut LookupState| {
             let is_due =
                 state.pending_since.is_none() && state.latest_lookup.as_ref().is_none_or(|it| it.age() >= RESULT_TTL);
             if is_due {
@@ -292,13 +293,13 @@ impl HostName {
         let name = Arc::clone(self);
         let permit =
             THREAD_PERMITS.try_acquire().map_err(|_exhausted| io::Error::other("too many lookups are pending"));
-        let spawned = permit.and_then(|permit| {
+        let spawn_result = permit.and_then(|permit| {
             std::thread::Builder::new().name("name-lookup".to_owned()).spawn(move || {
                 name.finish_lookup(started, (name.lookup)(&name.host));
                 drop(permit);
             })
         });
-        if let Err(error) = spawned {
+        if let Err(error) = spawn_result {
             self.finish_lookup(started, Err(error));
         }
     }
@@ -308,15 +309,17 @@ impl HostName {
             let error = match result {
                 Ok(addresses) if addresses.is_empty() => Some("the name has no address".to_owned()),
                 Ok(addresses) => {
-                    state.demoted.retain(|demoted| addresses.iter().any(|address| address.ip() == demoted.ip()));
+                    state
+                        .demoted_addresses
+                        .retain(|demoted| addresses.iter().any(|address| address.ip() == demoted.ip()));
                     state.addresses = addresses;
                     None
                 }
                 Err(error) => Some(error.to_string()),
             };
-            let finished = FinishedLookup { started, duration: started.elapsed(), error };
-            state.first_lookup.get_or_insert_with(|| finished.clone());
-            (state.latest_lookup, state.pending_since) = (Some(finished), None);
+            let finished_lookup = FinishedLookup { started_at: started, duration: started.elapsed(), error };
+            state.first_lookup.get_or_insert_with(|| finished_lookup.clone());
+            (state.latest_lookup, state.pending_since) = (Some(finished_lookup), None);
         });
     }
 

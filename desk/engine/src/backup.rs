@@ -43,7 +43,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Default)]
 pub struct DeskLocations {
     /// The desk's key directory.
-    pub keys: Option<PathBuf>,
+    pub key_directory: Option<PathBuf>,
     /// The desk's address book file.
     pub address_book: Option<PathBuf>,
     /// The file that contains the administrator token.
@@ -66,7 +66,7 @@ impl DeskLocations {
 
     /// Pairs each location with its default name in the data directory.
     fn with_default_names(self) -> [(&'static str, Option<PathBuf>); 3] {
-        [(KEYS_DIRECTORY, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
+        [(KEYS_DIRECTORY, self.key_directory), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
     }
 
     /// Returns the files that are not in their default locations. Paths in `self` override the paths that the desk has
@@ -138,8 +138,8 @@ pub fn back_up(
     let (target, partial) = prepare_target(target, sources)?;
     let mut backup = DeskBackup { directory: target.clone(), ..DeskBackup::default() };
     let result = backup.copy_all(data_dir, external_paths, &partial, progress).and_then(|()| {
-        let renamed = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
-        renamed
+        let rename_result = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
+        rename_result
             .map_err(|fault| DeskFault::file(&target, format!("{fault}. Specify a directory that does not exist yet")))
     });
     if result.is_err() {
@@ -151,8 +151,8 @@ pub fn back_up(
 /// Validates the target and creates the staging directory for the backup. Returns the absolute target path and the
 /// staging path.
 fn prepare_target<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
-    let failed = |fault: io::Error| DeskFault::file(target, fault);
-    let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(failed)?;
+    let target_error = |fault: io::Error| DeskFault::file(target, fault);
+    let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(target_error)?;
     match fs::read_dir(&absolute).map(|mut entries| entries.next().is_none()) {
         Ok(false) => {
             return Err(DeskFault::file(
@@ -160,7 +160,7 @@ fn prepare_target<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) ->
                 "is not empty, and a backup never overwrites files: specify a new directory",
             ));
         }
-        Err(fault) if fault.kind() != ErrorKind::NotFound => return Err(failed(fault)),
+        Err(fault) if fault.kind() != ErrorKind::NotFound => return Err(target_error(fault)),
         Ok(true) | Err(_) => {}
     }
     let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
@@ -174,7 +174,9 @@ fn prepare_target<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) ->
         ));
     }
     let partial = parent.join(format!("{}.partial-{}", name.to_string_lossy(), std::process::id()));
-    fs::create_dir_all(parent).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&partial)).map_err(failed)?;
+    fs::create_dir_all(parent)
+        .and_then(|()| fs::DirBuilder::new().mode(0o700).create(&partial))
+        .map_err(target_error)?;
     Ok((absolute, partial))
 }
 
@@ -212,7 +214,7 @@ impl DeskBackup {
         }
         for name in list_directory(data_dir)? {
             let text = name.to_string_lossy();
-            let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_part_of_database);
+            let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_database_file_suffix);
             if [OUTBOX_DIRECTORY, LOCATIONS_FILE, "lost+found"].contains(&&*text)
                 || is_copied(FILE_NAME)
                 || DATABASES.into_iter().any(is_copied)
@@ -236,9 +238,9 @@ impl DeskBackup {
     /// directory is not enough: a key file may be elsewhere, or a key rotation may have replaced the party file during
     /// the copy.
     fn copy_policy_keys(&mut self, from: &Path, destination: &Path) -> Result<(), DeskFault> {
-        let unusable = |fault| DeskFault::Settings(format!("{fault}. No backup was created"));
+        let settings_error = |fault| DeskFault::InvalidSettings(format!("{fault}. No backup was created"));
         for (name, original) in KeyDirectory(from.to_owned()).party_paths()? {
-            let mut file = PartyFile::load(&original).map_err(unusable)?;
+            let mut file = PartyFile::load(&original).map_err(settings_error)?;
             let name = PathBuf::from(match original.strip_prefix(from) {
                 Ok(relative) => relative.as_os_str().to_owned(),
                 Err(_linked) => format!("{}.party", KeyDirectory::file_stem_for(&name)).into(),
@@ -252,7 +254,7 @@ impl DeskBackup {
                 let local_name = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
                 // Leave admin and recovery keys out of the backup. A founding key in the key directory is still copied,
                 // because the desk takes the party's name from that file name.
-                if self.is_administrative(path) && (local_name.is_none() || is_policy_key(path)) {
+                if self.is_admin_only_key(path) && (local_name.is_none() || is_policy_key(path)) {
                     self.omitted_keys.insert(path.clone());
                     continue;
                 }
@@ -270,16 +272,16 @@ impl DeskBackup {
                 }
                 *path = copy;
             }
-            file.save(&destination.join(&name)).map_err(unusable)?;
+            file.save(&destination.join(&name)).map_err(settings_error)?;
         }
         Ok(())
     }
 
     /// Whether `path` contains an admin or recovery key that none of the desk's parties needs for spending or reading.
-    fn is_administrative(&self, path: &Path) -> bool {
+    fn is_admin_only_key(&self, path: &Path) -> bool {
         let source = KeySource::File(path.to_owned());
-        let recorded = || self.parties.iter().find_map(|(file, _)| file.public_key_of(&source));
-        let Some(key) = read_key(path).ok().map(|key| PublicKey::from(key.party())).or_else(recorded) else {
+        let recorded_public_key = || self.parties.iter().find_map(|(file, _)| file.public_key_of(&source));
+        let Some(key) = read_key(path).ok().map(|key| PublicKey::from(key.party())).or_else(recorded_public_key) else {
             return false;
         };
         let (unneeded, others): (Vec<_>, Vec<_>) =
@@ -303,7 +305,7 @@ impl DeskBackup {
             list_directory(from)?.iter().try_for_each(|name| self.copy(&from.join(name), &to.join(name)))?;
             return sync(to);
         }
-        if metadata.len() <= KEY_FILE_BYTES_MAX && is_policy_key(from) && self.is_administrative(from) {
+        if metadata.len() <= KEY_FILE_BYTES_MAX && is_policy_key(from) && self.is_admin_only_key(from) {
             self.omitted_keys.insert(from.to_owned());
             return Ok(());
         }
@@ -313,16 +315,16 @@ impl DeskBackup {
             Some(Err(fault)) if was_deleted(&fault) => return Ok(()),
             Some(opened) => opened.map_err(|fault| DeskFault::file(from, fault))?,
         };
-        let copied = create(to).and_then(|mut copy| io::copy(&mut source, &mut copy));
-        self.bytes += copied.map_err(|fault| DeskFault::file(to, fault))?;
+        let copy_result = create_private_file(to).and_then(|mut copy| io::copy(&mut source, &mut copy));
+        self.bytes += copy_result.map_err(|fault| DeskFault::file(to, fault))?;
         self.files += 1;
         sync(to)
     }
 
     fn copy_database(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
-        create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        create_private_file(to).map_err(|fault| DeskFault::file(to, fault))?;
         let mark = |()| match from.ends_with(instructions::store::FILE_NAME) {
-            true => Connection::open(to)?.execute_batch(instructions::store::MARK_AS_BACKUP),
+            true => Connection::open(to)?.execute_batch(instructions::store::MARK_AS_BACKUP_SQL),
             false => Ok(()),
         };
         vacuum_into(from, to)
@@ -335,9 +337,9 @@ impl DeskBackup {
     /// Copies a point-in-time snapshot of the journal while the desk continues to write.
     fn copy_journal(&mut self, from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<(), DeskFault> {
         let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
-        create(to).map_err(|fault| DeskFault::file(to, fault))?;
+        create_private_file(to).map_err(|fault| DeskFault::file(to, fault))?;
         let (running, ended) = channel::<()>();
-        let copied = std::thread::scope(|scope| {
+        let copy_result = std::thread::scope(|scope| {
             scope.spawn(move || {
                 while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     progress(size(to), size(from).max(size(to)));
@@ -346,7 +348,7 @@ impl DeskBackup {
             let _running = running;
             snapshot_journal(from, to)
         });
-        self.batch = match copied {
+        self.batch = match copy_result {
             Ok(Some(batch)) => batch,
             Ok(None) => return Err(DeskFault::file(from, "is empty or corrupt, so no backup was created")),
             Err(fault) if is_locked(&fault) => {
@@ -384,11 +386,11 @@ fn snapshot_journal(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
 }
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
-    let resolved = |path: &Path| fs::canonicalize(path).or_else(|_absent| std::path::absolute(path)).ok();
-    resolved(one) == resolved(other)
+    let resolve_path = |path: &Path| fs::canonicalize(path).or_else(|_absent| std::path::absolute(path)).ok();
+    resolve_path(one) == resolve_path(other)
 }
 
-fn is_part_of_database(suffix: &str) -> bool {
+fn is_database_file_suffix(suffix: &str) -> bool {
     ["", "-wal", "-shm", "-journal"].contains(&suffix)
 }
 
@@ -398,7 +400,7 @@ fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, DeskFault> {
     names.map_err(|fault| DeskFault::file(directory, fault))
 }
 
-fn create(path: &Path) -> io::Result<File> {
+fn create_private_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 

@@ -14,33 +14,33 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::KeyService;
 use crate::base::recent_activity::RecentActivity;
-use crate::files::{Files, LineRunner, LineStates, Matcher, Planner, Spool};
-use crate::history::assets::Assets;
+use crate::files::{LineRunner, LineSettlementLookup, Matcher, Planner, Spool, TradeFileService};
+use crate::history::assets::AssetCache;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::{self, Journal, read_previous_parties};
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::proofs::ProofArchiver;
-use crate::history::reader::Reader;
+use crate::history::reader::JournalReader;
 use crate::history::references::ReferenceResolver;
-use crate::history::statements::{MovementStore, Statements};
+use crate::history::statements::{MovementStore, StatementService};
 use crate::history::view::Presenter;
 use crate::history::warnings::PruningWarnings;
-use crate::instructions::{InstructionDependencies, InstructionFile, InstructionService};
+use crate::instructions::{InstructionDatabase, InstructionDependencies, InstructionService};
 use crate::settle::control_log::ControlLog;
 use crate::settle::daily_totals::DailyTotals;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::DirectSender;
-use crate::settle::dry_run::DryRuns;
+use crate::settle::dry_run::DryRunService;
 use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::Proposals;
-use crate::settle::recovery::Recovery;
+use crate::settle::recovery::StartupRecovery;
 use crate::settle::resolver::Resolver;
 use crate::settle::settler::{Committer, Settler};
 use crate::settle::signing::ExternalSigning;
-use crate::settle::strategies::{Strategies, StrategyChoice};
+use crate::settle::strategies::{ContentionStrategies, StrategyChoice};
 
 /// The configuration for opening an [`Engine`].
 #[derive(Debug)]
@@ -56,35 +56,35 @@ pub struct EngineOptions {
     /// The strategies that the desk uses to avoid contention between a party's concurrent transactions.
     pub strategies: StrategyChoice,
     /// Whether to move the existing journal aside and rebuild it from the ledger.
-    pub new_journal: bool,
+    pub rebuild_journal: bool,
 }
 
-/// The components of a desk's engine. Do not submit instructions before [`Self::until_started`] has returned.
+/// The components of a desk's engine. Do not submit instructions before [`Self::wait_until_started`] has returned.
 #[derive(Debug)]
 pub struct Engine {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     presenter: Arc<Presenter>,
     recent_activity: Arc<RecentActivity>,
     follower: Arc<Follower>,
-    lookup: Arc<Lookup>,
+    settlement_lookup: Arc<SettlementLookup>,
     direct_sender: Arc<DirectSender>,
     settler: Arc<Settler>,
-    dry_runs: Arc<DryRuns>,
+    dry_runs: Arc<DryRunService>,
     instruction_service: Arc<InstructionService>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
-    statements: Statements,
+    statements: StatementService,
     spool: Arc<Spool>,
-    files: Files,
-    reader: Reader,
+    files: TradeFileService,
+    event_reader: JournalReader,
     proofs: ProofArchiver,
-    recovery: Recovery,
+    recovery: StartupRecovery,
     /// Whether the engine has caught up with the ledger since it started.
-    started: watch::Sender<bool>,
-    stopping: CancellationToken,
+    has_started: watch::Sender<bool>,
+    shutdown_token: CancellationToken,
 }
 
 impl Engine {
@@ -93,7 +93,8 @@ impl Engine {
     /// # Errors
     /// Fails if a file cannot be used, another engine is using the directory, or the strategy choice is invalid.
     pub fn open(client: Client, options: EngineOptions) -> Result<Arc<Self>, DeskFault> {
-        let EngineOptions { disk, data_dir: directory, keys, address_book, strategies, new_journal } = options;
+        let EngineOptions { disk, data_dir: directory, keys, address_book, strategies, rebuild_journal: new_journal } =
+            options;
         disk.create_directory(&directory).map_err(|error| DeskFault::file(&directory, error))?;
         let outbox = disk.open_outbox(&directory.join("outbox")).map_err(|error| {
             match error.source.kind() == ErrorKind::ResourceBusy {
@@ -104,12 +105,12 @@ impl Engine {
         let previous_parties = || {
             let file = directory.join(journal::file::FILE_NAME);
             // If the journal is unreadable, open it to get a descriptive error, unless it is about to be replaced.
-            let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
-            read_previous_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
+            let diagnose_journal = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
+            read_previous_parties(&*disk, &file).or_else(|fault| diagnose_journal(fault).map(|()| BTreeSet::new()))
         };
-        let names = Names::open(&client, &disk, address_book, &directory, keys, previous_parties)?;
-        let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
-        let (instruction_file, rules) = InstructionFile::open(
+        let names = NameRegistry::open(&client, &disk, address_book, &directory, keys, previous_parties)?;
+        let strategies = ContentionStrategies::new(&client, &outbox, strategies, &names.address_book())?;
+        let (instruction_file, rules) = InstructionDatabase::open(
             &disk,
             &directory,
             new_journal || !disk.exists(&directory.join(journal::file::FILE_NAME)),
@@ -120,11 +121,11 @@ impl Engine {
         let recent_activity = Arc::new(RecentActivity::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let calendar = Calendar::new(&client, &recent_activity, rules.business_days.clone());
-        let assets = Assets::new(&client, &journal, &names);
+        let assets = AssetCache::new(&client, &journal, &names);
         let follower = Follower::new(&client, &journal, &names, &assets, &recent_activity);
         let warnings = PruningWarnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
-        let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
+        let lookup = SettlementLookup::new(&client, &journal, &names, &follower, &warnings);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
         let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
         let resolver = Resolver::new(&names, &assets, ReferenceResolver::new(&journal, &lookup));
@@ -136,16 +137,22 @@ impl Engine {
         let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &recent_activity);
         let spool = Spool::new(&client, &disk, directory.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
-        let matcher =
-            Matcher::new(&client, LineStates::new(&journal, &lookup), &follower, &names, &presenter, &settler);
+        let matcher = Matcher::new(
+            &client,
+            LineSettlementLookup::new(&journal, &lookup),
+            &follower,
+            &names,
+            &presenter,
+            &settler,
+        );
         let holdings = Holdings::new(&client, &recent_activity);
         let set_aside_at = new_journal.then(|| client.now());
         let movements = MovementStore::open(&*disk, &directory, set_aside_at)?;
-        let dry_runs = Arc::new(DryRuns {
+        let dry_runs = Arc::new(DryRunService {
             client: client.clone(),
             names: Arc::clone(&names),
             resolver: Arc::clone(&resolver),
-            decimals: Arc::clone(&decimals),
+            decimals_guard: Arc::clone(&decimals),
             gate: Arc::clone(&gate),
             follower: Arc::clone(&follower),
             lookup: Arc::clone(&lookup),
@@ -158,14 +165,14 @@ impl Engine {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
-            controls,
+            control_log: controls,
             calendar: Arc::clone(&calendar),
-            gate: Arc::clone(&gate),
+            settlement_gate: Arc::clone(&gate),
             journal: Arc::clone(&journal),
             names: Arc::clone(&names),
             assets: Arc::clone(&assets),
             follower: Arc::clone(&follower),
-            lookup: Arc::clone(&lookup),
+            settlement_lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
             settler: Arc::clone(&settler),
             holdings: Arc::clone(&holdings),
@@ -175,12 +182,12 @@ impl Engine {
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &instruction_service, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&spool, &directory, &follower, &warnings, &holdings, lines),
-            recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
-            reader: Reader::new(&journal, &names, &assets, &follower, started.subscribe()),
+            files: TradeFileService::new(&spool, &directory, &follower, &warnings, &holdings, lines),
+            recovery: StartupRecovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
+            event_reader: JournalReader::new(&journal, &names, &assets, &follower, started.subscribe()),
             proofs: ProofArchiver::new(&client, &journal, &follower),
-            statements: Statements::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
-            started,
+            statements: StatementService::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
+            has_started: started,
             client,
             journal,
             names,
@@ -188,14 +195,14 @@ impl Engine {
             presenter,
             recent_activity,
             follower,
-            lookup,
+            settlement_lookup: lookup,
             direct_sender,
             settler,
             dry_runs,
             instruction_service,
             holdings,
             spool,
-            stopping,
+            shutdown_token: stopping,
         }))
     }
 
@@ -206,12 +213,14 @@ impl Engine {
             if let Err(fault) = self.recovery.run().await {
                 return fault;
             }
-            let recording = Box::pin(self.statements.run_recorder(self.statements.start().await));
+            let statement_recorder =
+                Box::pin(self.statements.run_recorder(self.statements.capture_recording_start().await));
             if let Err(fault) = self.instruction_service.start().boxed().await {
                 return fault;
             }
-            self.started.send_replace(true);
-            let maintenance = futures::future::join3(self.names.run_reload_loop(), self.proofs.run(), recording);
+            self.has_started.send_replace(true);
+            let maintenance =
+                futures::future::join3(self.names.run_reload_loop(), self.proofs.run(), statement_recorder);
             tokio::select! {
                 biased;
                 (never, ..) = maintenance => never,
@@ -235,30 +244,30 @@ impl Engine {
     }
 
     /// Waits until the engine has caught up with the ledger for the first time.
-    pub async fn until_started(&self) {
-        drop(self.started.subscribe().wait_for(|started| *started).await);
+    pub async fn wait_until_started(&self) {
+        drop(self.has_started.subscribe().wait_for(|started| *started).await);
     }
 
     /// Whether the engine has caught up with the ledger at least once since startup.
     pub fn has_started(&self) -> bool {
-        *self.started.borrow()
+        *self.has_started.borrow()
     }
 
     /// Returns the reason why the engine is not ready for requests, or `None` if it is ready.
     pub fn not_ready_reason(&self) -> Option<String> {
         let catching_up =
-            || format!("the desk is catching up with the ledger, at batch {}", self.follower.reached_batch());
-        self.follower.outage().or_else(|| (!self.has_started()).then(catching_up))
+            || format!("the desk is catching up with the ledger, at batch {}", self.follower.last_written_batch());
+        self.follower.outage_reason().or_else(|| (!self.has_started()).then(catching_up))
     }
 
     /// Begins a graceful shutdown. No further file lines are started, but in-flight instructions continue.
     pub fn stop(&self) {
-        self.stopping.cancel();
+        self.shutdown_token.cancel();
     }
 
     /// Waits until [`Self::stop`] is called.
-    pub fn until_stopped(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.stopping.clone().cancelled_owned()
+    pub fn wait_until_stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.shutdown_token.clone().cancelled_owned()
     }
 
     /// Returns the ledger client, which also provides the engine's clock and source of randomness.
@@ -272,8 +281,8 @@ impl Engine {
     }
 
     /// Returns the reader that pages through the journal's events from a cursor.
-    pub fn reader(&self) -> &Reader {
-        &self.reader
+    pub fn event_reader(&self) -> &JournalReader {
+        &self.event_reader
     }
 
     /// Returns the store of settlement proofs, which also covers settlements that the ledger has pruned.
@@ -282,12 +291,12 @@ impl Engine {
     }
 
     /// Returns the registry of parties, their keys and the address book.
-    pub fn names(&self) -> &Names {
+    pub fn names(&self) -> &NameRegistry {
         &self.names
     }
 
     /// Returns the component that looks up asset descriptions and converts amounts to and from text.
-    pub fn assets(&self) -> &Assets {
+    pub fn assets(&self) -> &AssetCache {
         &self.assets
     }
 
@@ -307,8 +316,8 @@ impl Engine {
     }
 
     /// Returns the component that finds settlements by reference.
-    pub fn lookup(&self) -> &Lookup {
-        &self.lookup
+    pub fn settlement_lookup(&self) -> &SettlementLookup {
+        &self.settlement_lookup
     }
 
     /// Returns the component that submits transactions directly, without a strategy for avoiding contention on outputs.
@@ -327,7 +336,7 @@ impl Engine {
     }
 
     /// Returns the component that previews instructions without executing them.
-    pub fn dry_runs(&self) -> &Arc<DryRuns> {
+    pub fn dry_runs(&self) -> &Arc<DryRunService> {
         &self.dry_runs
     }
 
@@ -342,7 +351,7 @@ impl Engine {
     }
 
     /// Returns the component that reports balances at any time, and the movements in a period.
-    pub fn statements(&self) -> &Statements {
+    pub fn statements(&self) -> &StatementService {
         &self.statements
     }
 
@@ -352,7 +361,7 @@ impl Engine {
     }
 
     /// Returns the component that executes trade files.
-    pub fn files(&self) -> &Files {
+    pub fn files(&self) -> &TradeFileService {
         &self.files
     }
 }

@@ -8,7 +8,7 @@
 //! 2. Every ledger change is made through an instruction, so it is subject to the caller's permissions and is recorded.
 //! 3. Each line gets one report, in the order of the file, and a bounded number of lines is in memory.
 //!
-//! The engine deliberately does not deduplicate files, and [`crate::Results`] stores them only for users to view. A
+//! The engine deliberately does not deduplicate files, and [`crate::ResultStore`] stores them only for users to view. A
 //! resubmitted file settles nothing twice, because its references are already used.
 
 mod spool;
@@ -35,28 +35,28 @@ use futures::stream::BoxStream;
 use ledger::Party;
 use proto::Problem;
 use trades::{
-    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, NameResolver, NamedMapping, ReadingOptions,
-    ReadingReport, ReviewFault, UnreadableFile,
+    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, InterpretationReport, NameResolver, NamedMapping,
+    ReadingOptions, ReviewFault, UnreadableFile,
 };
 
 use crate::base::disk::DeskDisk;
 use crate::base::error::EngineError;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
 use crate::model::caller::Caller;
 use crate::model::visibility::Visibility;
 
-pub(crate) use immediate::line_state::LineStates;
+pub(crate) use immediate::line_state::LineSettlementLookup;
 pub(crate) use immediate::matching::Matcher;
 pub(crate) use lines::LineRunner;
-use lines::{FileSender, LineSource};
+use lines::{FileRequest, LineSource};
 pub(crate) use plan::{Planner, resolve_asset};
 use spool::spool_error;
 use sums::FileSums;
 
-pub use mappings::{Mappings, SavedMapping};
+pub use mappings::{MappingStore, SavedMapping};
 pub use report::{LineReport, ResponseFile};
 pub use spool::{Spool, SpooledFile};
 pub use sums::FileSumView;
@@ -73,7 +73,7 @@ pub struct FileOptions {
     /// The id by which queued instructions refer to this file.
     pub id: Option<u64>,
     /// Whether a dry run adds the file's totals and the available funds, by party and asset, to the last line's report.
-    pub with_sums: bool,
+    pub include_totals: bool,
     /// The default party for lines that name only a counterparty. Optional if the caller can act for only one party.
     pub party: Option<String>,
     /// The decimal separator of amounts, or `None` to detect it from the file.
@@ -115,7 +115,7 @@ pub struct ReviewedFile {
     review: FileReview,
     /// The file's content. For a workbook, this is the unpacked sheets.
     file: SpooledFile,
-    owners: Vec<Party>,
+    possible_senders: Vec<Party>,
     execution_options: ExecutionOptions,
 }
 
@@ -123,15 +123,15 @@ pub struct ReviewedFile {
 #[derive(Debug, Clone, Copy)]
 struct ExecutionOptions {
     dry_run: bool,
-    with_sums: bool,
+    include_totals: bool,
     should_queue: bool,
     id: Option<u64>,
 }
 
 impl ReviewedFile {
     /// Returns how the file's columns are interpreted, or `None` for ISO 20022.
-    pub const fn reading(&self) -> Option<&ReadingReport> {
-        self.review.reading()
+    pub const fn interpretation_report(&self) -> Option<&InterpretationReport> {
+        self.review.interpretation_report()
     }
 
     /// Returns this file's column mapping under the given name, for reuse with other files that have the same header.
@@ -139,11 +139,11 @@ impl ReviewedFile {
     /// # Errors
     /// Fails unless the file is CSV or a workbook.
     pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
-        let reading = self
-            .reading()
-            .filter(|it| !it.lists_elements)
+        let interpretation = self
+            .interpretation_report()
+            .filter(|it| !it.lists_xml_elements)
             .ok_or_else(|| Problem::bad_request("save_mapping", "is only valid for CSV and workbooks"))?;
-        Ok(SavedMapping::from_named(name, &reading.mapping_to_save))
+        Ok(SavedMapping::from_named(name, &interpretation.mapping_to_save))
     }
 }
 
@@ -155,7 +155,7 @@ pub enum FileFault {
     Failed(EngineError),
     /// The file is ambiguous, and the caller must specify how to read it.
     #[error("{0}")]
-    Questions(Box<FileQuestions>),
+    Ambiguous(Box<FileQuestions>),
 }
 
 /// A running execution of a trade file, with its stream of line reports.
@@ -178,7 +178,7 @@ pub(crate) struct ExecutionPlan {
     pub(crate) is_dry_run: bool,
     pub(crate) is_queued: bool,
     /// The last batch in the journal when execution began.
-    pub(crate) batch: u64,
+    pub(crate) start_batch: u64,
 }
 
 impl std::fmt::Debug for FileRun {
@@ -189,18 +189,18 @@ impl std::fmt::Debug for FileRun {
 
 /// Reviews and executes trade files.
 #[derive(Debug)]
-pub struct Files {
+pub struct TradeFileService {
     disk: Arc<dyn DeskDisk>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
     warnings: Arc<PruningWarnings>,
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
-    mappings: Arc<Mappings>,
+    mappings: Arc<MappingStore>,
     line_runner: Arc<LineRunner>,
 }
 
-impl Files {
+impl TradeFileService {
     pub(crate) fn new(
         spool: &Arc<Spool>,
         directory: &Path,
@@ -212,7 +212,7 @@ impl Files {
         Self {
             disk: Arc::clone(spool.disk()),
             spool: Arc::clone(spool),
-            mappings: Mappings::new(spool.disk(), directory.join("mappings.toml")),
+            mappings: MappingStore::new(spool.disk(), directory.join("mappings.toml")),
             names: Arc::clone(line_runner.planner.names()),
             holdings: Arc::clone(holdings),
             follower: Arc::clone(follower),
@@ -222,7 +222,7 @@ impl Files {
     }
 
     /// Returns the column mappings that are saved in the data directory.
-    pub const fn mappings(&self) -> &Arc<Mappings> {
+    pub const fn mappings(&self) -> &Arc<MappingStore> {
         &self.mappings
     }
 
@@ -236,8 +236,8 @@ impl Files {
         file: SpooledFile,
         options: FileOptions,
     ) -> Result<FileRun, FileFault> {
-        let reviewed = self.review(&*caller, file, options, &self.mappings).await?;
-        self.begin(caller, reviewed).await
+        let reviewed_file = self.review(&*caller, file, options, &self.mappings).await?;
+        self.start_execution(caller, reviewed_file).await
     }
 
     /// Reads and checks an entire file without executing it, using the saved `mappings`.
@@ -249,103 +249,115 @@ impl Files {
         caller: &dyn Caller,
         file: SpooledFile,
         options: FileOptions,
-        mappings: &Arc<Mappings>,
+        mappings: &Arc<MappingStore>,
     ) -> Result<ReviewedFile, FileFault> {
         let FileOptions {
             dry_run,
             should_queue,
             id,
-            with_sums,
+            include_totals: with_sums,
             party,
             decimal_mark,
             date_order,
             mapping_overrides,
             mapping,
         } = options;
-        let execution_options = ExecutionOptions { dry_run, with_sums, should_queue, id };
-        let (calendar, owners) =
-            (self.line_runner.instruction_service.calendar(), self.owners(caller, party.as_deref())?);
+        let execution_options = ExecutionOptions { dry_run, include_totals: with_sums, should_queue, id };
+        let (calendar, owners) = (
+            self.line_runner.instruction_service.calendar(),
+            self.possible_sender_names(caller, party.as_deref())?,
+        );
         if !dry_run {
             calendar.calibrate().await?;
         }
         calendar.refresh().await?;
         let (zone, today) = (calendar.zone(), calendar.today().into());
-        let names: Arc<dyn NameResolver> = Arc::new(AddressBookNames(self.names.book()));
-        let mut reading = ReadingOptions {
+        let names: Arc<dyn NameResolver> = Arc::new(AddressBookNames(self.names.address_book()));
+        let mut reading_options = ReadingOptions {
             decimal_mark,
             date_order,
             overrides: mapping_overrides,
-            names: Some(names),
+            name_resolver: Some(names),
             is_queued: should_queue,
             zone: Some(Arc::new(zone)),
             ..ReadingOptions::new(today, owners)
         };
-        let owners = reading.owners.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
+        let owners =
+            reading_options.candidate_parties.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
         let (spool, mappings, scratch) = (Arc::clone(&self.spool), Arc::clone(mappings), self.spool.scratch_path());
         let review = move || {
             if mapping.as_deref() != Some(mappings::NO_MAPPING) {
-                reading.saved_mappings = mappings.named_mappings()?;
-                reading.mapping = mapping.map(|name| find_saved_mapping(&reading, &name)).transpose()?;
+                reading_options.saved_mappings = mappings.named_mappings()?;
+                reading_options.mapping =
+                    mapping.map(|name| find_saved_mapping(&reading_options, &name)).transpose()?;
             }
             if !trades::is_workbook(&mut file.reader())? {
                 return Ok(ReviewedFile {
-                    review: trades::review(file.reader(), reading)?,
+                    review: trades::review(file.reader(), reading_options)?,
                     file,
-                    owners,
+                    possible_senders: owners,
                     execution_options,
                 });
             }
             let (workbook, file) = spool.write(&scratch, |text| trades::unpack(file.reader(), text))?;
-            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, execution_options })
+            Ok(ReviewedFile {
+                review: workbook.review(file.reader(), reading_options)?,
+                file,
+                possible_senders: owners,
+                execution_options,
+            })
         };
         self.disk.run(review).await?
     }
 
     /// Starts executing the lines of a reviewed file.
-    pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
+    pub async fn start_execution(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
         let ReviewedFile {
             review,
             file,
-            owners,
-            execution_options: ExecutionOptions { dry_run, with_sums, should_queue, id },
+            possible_senders: owners,
+            execution_options: ExecutionOptions { dry_run, include_totals: with_sums, should_queue, id },
         } = reviewed;
         // Wait for the journal to catch up with the ledger, because another desk or the counterparty may just have
         // submitted its side of a trade.
-        self.follower.until_current().await?;
+        self.follower.wait_until_caught_up().await?;
         // Collect the warnings about pruned history for every party that the caller may act for, because a line may use
         // any of those parties.
         let parties: Vec<_> =
-            self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
+            self.names.own_parties().into_iter().filter(|it| caller.check_may_act_for(it).is_ok()).collect();
         let unused_reference_warnings = self.warnings.for_unused_reference(parties).await;
         let response = ResponseFile::new(&self.disk, &review, &file, self.line_runner.instruction_service.time_zone())?;
-        let (batch, visibility) = (self.follower.reached_batch(), caller.visibility());
-        let sender = FileSender {
+        let (batch, visibility) = (self.follower.last_written_batch(), caller.visibility());
+        let sender = FileRequest {
             caller,
-            owners,
+            possible_senders: owners,
             dry_run,
-            queue: should_queue,
-            id,
+            should_queue,
+            file_id: id,
             started_at: self.line_runner.instruction_service.calendar().estimated_time(),
         };
         let (reports, needs_approval) =
-            self.line_runner.begin(sender, LineSource { review: review.clone(), file }).await?;
-        let plan = ExecutionPlan { is_dry_run: dry_run, is_queued: should_queue || needs_approval, batch };
-        let mut reading = review.reading().cloned().map(Box::new);
+            self.line_runner.start_execution(sender, LineSource { review: review.clone(), file }).await?;
+        let plan = ExecutionPlan { is_dry_run: dry_run, is_queued: should_queue || needs_approval, start_batch: batch };
+        let mut interpretation = review.interpretation_report().cloned().map(Box::new);
         let reports = reports
             .map(move |report| {
-                Ok(LineReport { reading: reading.take(), ..report?.with_warnings(&unused_reference_warnings) })
+                Ok(LineReport {
+                    interpretation_report: interpretation.take(),
+                    ..report?.with_warnings(&unused_reference_warnings)
+                })
             })
             .boxed();
         let reports =
-            if dry_run && with_sums { self.attach_sums(reports, review.lines(), visibility) } else { reports };
-        Ok(FileRun { line_count: review.lines(), reports, response, needs_approval, plan })
+            if dry_run && with_sums { self.attach_sums(reports, review.line_count(), visibility) } else { reports };
+        Ok(FileRun { line_count: review.line_count(), reports, response, needs_approval, plan })
     }
 
     /// Attaches the totals of all lines to the last report.
-    fn attach_sums(&self, reports: LineReports, line_runner: u64, visibility: Visibility) -> LineReports {
+    fn attach_sums(&self, reports: LineReports, line_count: u64, visibility: Visibility) -> LineReports {
         let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.line_runner.planner.assets()));
-        let (holdings, mut sums, mut remaining_lines) = (Arc::clone(&self.holdings), FileSums::default(), line_runner);
-        let summed = reports.then(move |report| {
+        let (holdings, mut sums, mut remaining_lines) = (Arc::clone(&self.holdings), FileSums::default(), line_count);
+        let reports_with_sums = reports.then(move |report| {
             let movements = report.iter().filter(|report| report.error.is_none()).flat_map(|report| &report.movements);
             movements.filter(|it| sums::may_see_totals(&names, &visibility, &it.party())).for_each(|it| sums.add(*it));
             remaining_lines = remaining_lines.saturating_sub(1);
@@ -353,21 +365,21 @@ impl Files {
                 .then(|| (std::mem::take(&mut sums), names.clone(), assets.clone(), holdings.clone()));
             async move {
                 let Some((sums, names, assets, holdings)) = totals else { return report };
-                Ok(LineReport { sums: Some(Box::pin(sums.views(&names, &assets, &holdings)).await?), ..report? })
+                Ok(LineReport { sums: Some(Box::pin(sums.into_views(&names, &assets, &holdings)).await?), ..report? })
             }
         });
-        summed.boxed()
+        reports_with_sums.boxed()
     }
 
     /// Returns the names of the parties on whose behalf the file may have been sent: the `stated` party, or else every
     /// party for which the caller can act.
-    fn owners(&self, caller: &dyn Caller, stated: Option<&str>) -> Result<Vec<String>, Problem> {
+    fn possible_sender_names(&self, caller: &dyn Caller, stated: Option<&str>) -> Result<Vec<String>, Problem> {
         let mut parties = match stated {
             Some(text) => vec![self.names.party("party", text)?],
             None => self.names.own_parties(),
         };
-        parties.retain(|party| stated.is_some() || caller.may_act_for(party).is_ok());
-        let book = self.names.book();
+        parties.retain(|party| stated.is_some() || caller.check_may_act_for(party).is_ok());
+        let book = self.names.address_book();
         let mut names: Vec<String> = parties.iter().map(|party| book.party_text(party)).collect();
         names.sort();
         Ok(names)
@@ -386,14 +398,14 @@ fn find_saved_mapping(options: &ReadingOptions, name: &str) -> Result<NamedMappi
 struct AddressBookNames(Arc<AddressBook>);
 
 impl NameResolver for AddressBookNames {
-    fn party(&self, name: &str) -> Option<String> {
+    fn resolve_party(&self, name: &str) -> Option<String> {
         // Refuse unknown hexadecimal ids, because an arbitrary hash could otherwise be mistaken for a party.
         let party =
             self.0.party(name).ok().filter(|party| self.0.name_of(party).is_some() || name.starts_with("party1"))?;
         Some(party.to_string())
     }
 
-    fn asset(&self, name: &str) -> Option<String> {
+    fn resolve_asset(&self, name: &str) -> Option<String> {
         plan::resolve_asset(&self.0, name).ok().map(|asset| asset.to_string())
     }
 }
@@ -407,7 +419,7 @@ impl From<Problem> for FileFault {
 impl From<UnreadableFile> for FileFault {
     fn from(fault: UnreadableFile) -> Self {
         match fault {
-            UnreadableFile::Content(cause) => Self::Failed(EngineError::FileUnreadable(cause)),
+            UnreadableFile::InvalidContent(cause) => Self::Failed(EngineError::FileUnreadable(cause)),
             UnreadableFile::Io(fault) => spool_error(fault).into(),
         }
     }
@@ -417,7 +429,7 @@ impl From<ReviewFault> for FileFault {
     fn from(fault: ReviewFault) -> Self {
         match fault {
             ReviewFault::Unreadable(fault) => fault.into(),
-            ReviewFault::Questions(questions) => Self::Questions(questions),
+            ReviewFault::Ambiguous(questions) => Self::Ambiguous(questions),
         }
     }
 }

@@ -51,8 +51,8 @@ pub use entry::QueuedState;
 pub use file_instructions::{FileApproval, FileInstructions, PartyAmount};
 pub(crate) use publisher::LOCAL_ONLY_NOTICE;
 pub use service::InstructionService;
-pub(crate) use wiring::InstructionFile;
+pub(crate) use wiring::InstructionDatabase;
 
-pub(crate) use file_instructions::{LineRequest, StatedTerms};
+pub(crate) use file_instructions::{FileLineTerms, LineRequest};
 pub use search::{DaySums, QueuedPage, QueuedSearch, StateSum};
 pub use view::{FieldDifference, NearMatch, QueuedPreview, QueuedSettlement, QueuedStep, QueuedView};

@@ -43,28 +43,28 @@ pub use base::disk::local::LocalDisk;
 pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
-pub use base::expiry::expiry_duration;
+pub use base::expiry::parse_expiry_duration;
 pub use base::keys::{KeyService, PartyFiles};
 pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
-    FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ResponseFile, ReviewedFile,
-    SavedMapping, Spool, SpooledFile,
+    FileFault, FileOptions, FileRun, FileSumView, LineReport, MappingStore, ResponseFile, ReviewedFile, SavedMapping,
+    Spool, SpooledFile, TradeFileService,
 };
-pub use history::assets::{AssetDecimals, Assets};
+pub use history::assets::{AssetCache, AssetDecimals};
 pub use history::follower::Follower;
-pub use history::holdings::{CachedBalances, HeldAsset, HeldAssets, Holdings};
+pub use history::holdings::{CachedBalances, HoldingBalance, HoldingBalances, Holdings};
 pub use history::journal::{
-    AmountFilter, GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart,
+    AmountFilter, GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferenceSubstring,
     SettlementFilter,
 };
-pub use history::lookup::{FoundSettlement, Lookup};
-pub use history::names::{NameWarning, Names, WarningSubject};
+pub use history::lookup::{FoundSettlement, SettlementLookup};
+pub use history::names::{NameRegistry, NameWarning, WarningSubject};
 pub use history::proofs::{ProofArchiver, SettlementProofs};
-pub use history::reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
+pub use history::reader::{EventCursor, EventStreamItem, GapView, JournalReader, ReadPage, ReadRequest};
 pub use history::statements::{
     AssetBalance, AssetBalances, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
-    Statements,
+    StatementService,
 };
 pub use history::view::{Presenter, SettlementView};
 pub use history::warnings::PruningWarnings;
@@ -74,24 +74,25 @@ pub use instructions::{
 };
 pub use model::calendar::DeskTimeZone;
 pub use model::calendar::SettlementDate;
-pub use model::caller::{Caller, KeyOwner};
-pub use model::control::HoldLevel;
-pub use model::instruction::{FurtherReferences, Instruction, InstructionAction};
-pub use model::position::ReaderPosition;
-pub use model::record::{SettlementRecord, SettlementStatus, time_text};
+pub use model::caller::{Caller, UnrestrictedCaller};
+pub use model::control::HoldPrivilege;
+pub use model::instruction::{AdditionalReferences, Instruction, InstructionAction};
+pub use model::position::JournalCursor;
+pub use model::record::{SettlementRecord, SettlementStatus, format_rfc3339};
 pub use model::request::Amendment;
+pub use model::request::InstructionSelector;
 pub use model::request::QueuedAction;
 pub use model::request::QueuedChange;
-pub use model::request::QueuedName;
 pub use model::request::QueuedRequest;
 pub use model::visibility::Visibility;
 pub use model::written_terms::WrittenTerms;
 pub use results::{
-    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
-    FileSummaryPage, LineResult, LineResultPage, PastProblem, QueuedKey, RecordedFile, ResultOwner, Results,
+    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FileResultChunk, FileState,
+    FileSummary, FileSummaryPage, LineResult, LineResultPage, PastProblem, QueuedKey, RecordedFile, RequestSender,
+    ResultStore,
 };
 pub use settle::direct::DirectSender;
-pub use settle::dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
+pub use settle::dry_run::{DryRun, DryRunService, DryRunView, PendingDryRunCheck};
 pub use settle::settings::CashTolerance;
 pub use settle::settings::DaySettings;
 pub use settle::settings::NettingRate;
@@ -99,7 +100,8 @@ pub use settle::settler::{PendingInstruction, Settler};
 pub use settle::signing::{ExternalSigning, PolicySignature, PreparedInstruction};
 pub use settle::strategies::StrategyChoice;
 pub use trades::{
-    DateOrder, DecimalMark, FileQuestion, FileQuestions, Interpretation, LineStatus, ReadingReport, workbook_limits,
+    DateOrder, DecimalMark, FileQuestion, FileQuestions, Interpretation, InterpretationReport, LineStatus,
+    workbook_limits,
 };
 
 /// The file name of the database of queued instructions, within the data directory.

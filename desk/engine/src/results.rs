@@ -39,12 +39,15 @@ use crate::model::written_terms::truncate_text;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage, QueuedKey};
-pub use recording::{FileOrigin, FilePart, RecordedFile};
+pub use recording::{FileOrigin, FileResultChunk, RecordedFile};
 
 /// The results database's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "results.sqlite";
-const SCHEMA: Schema =
-    Schema { name: "results", migrations: &[TABLES], describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
+const SCHEMA: Schema = Schema {
+    worker_name: "results",
+    migrations: &[TABLES_SQL],
+    describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}"),
+};
 const CORRUPTION_ADVICE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
 /// How long failed instructions and trade file results are retained.
@@ -53,7 +56,7 @@ const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// how many entries other callers have created.
 const IDS_PER_MILLISECOND: u64 = 1_000;
 
-const TABLES: &str = "
+const TABLES_SQL: &str = "
     -- `audience` is null, or the parties to which the sender was confined; `subject` is what a later attempt shares with it;
     -- `batch` is how far the journal was before it
     CREATE TABLE failures (
@@ -75,7 +78,7 @@ const TABLES: &str = "
 
 /// The sender of an instruction or a file.
 #[derive(Debug, Clone)]
-pub struct ResultOwner {
+pub struct RequestSender {
     /// The sender's name, such as the name of a token.
     pub name: String,
     /// The parties whose data the sender may see.
@@ -98,13 +101,13 @@ pub struct PastProblem {
 impl From<&EngineError> for PastProblem {
     fn from(error: &EngineError) -> Self {
         let detail = truncate_text(&error.detail());
-        Self { code: error.code(), name: error.name().to_owned(), detail, is_unknown: error.is_unknown() }
+        Self { code: error.code(), name: error.name().to_owned(), detail, is_unknown: error.is_outcome_unknown() }
     }
 }
 
 /// The database of a desk's failed instructions and trade file results.
 #[derive(Debug)]
-pub struct Results {
+pub struct ResultStore {
     database: Database,
     engine: Arc<Engine>,
     last_id: Mutex<u64>,
@@ -113,7 +116,7 @@ pub struct Results {
     running_files: Mutex<BTreeSet<u64>>,
 }
 
-impl Results {
+impl ResultStore {
     /// Opens the database in the engine's data directory, creating it if necessary.
     ///
     /// # Errors
@@ -132,8 +135,8 @@ impl Results {
                 connection.execute("UPDATE failures SET batch = 0 WHERE state = 'open'", [])?;
             }
 
-            failures::prune(connection, oldest_id(engine.client().now()))?;
-            files::prune(connection, oldest_id(engine.client().now()), &BTreeSet::new())?;
+            failures::prune(connection, oldest_retained_id(engine.client().now()))?;
+            files::prune(connection, oldest_retained_id(engine.client().now()), &BTreeSet::new())?;
 
             let query =
                 "SELECT max((SELECT coalesce(max(id), 0) FROM failures), (SELECT coalesce(max(id), 0) FROM files))";
@@ -158,8 +161,8 @@ impl Results {
     }
 
     /// Returns the smallest id within the retention period. Older entries are hidden, and deleted by the next write.
-    fn oldest_id(&self) -> u64 {
-        oldest_id(self.engine.client().now())
+    fn oldest_retained_id(&self) -> u64 {
+        oldest_retained_id(self.engine.client().now())
     }
 
     /// Runs a job in one database transaction, after all previously submitted jobs. The job runs even if the result is
@@ -177,14 +180,14 @@ fn first_id_at(time: LogTime) -> u64 {
     time.unix_millis().saturating_mul(IDS_PER_MILLISECOND)
 }
 
-fn oldest_id(now: LogTime) -> u64 {
+fn oldest_retained_id(now: LogTime) -> u64 {
     let retention = RETENTION.as_secs() * 1_000;
     first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
 }
 
 /// Encodes the parties that a sender may see for the `audience` column: a space-separated list, or `None` for all
 /// parties.
-fn audience_of(visibility: &Visibility) -> Option<String> {
+fn encode_visibility(visibility: &Visibility) -> Option<String> {
     visibility.scope().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
 }
 

@@ -2,9 +2,9 @@
 //! settles only partly in the linear relaxation, then propagates the consequences.
 
 use crate::effort::WorkMeter;
-use crate::model::{Model, Selection};
+use crate::model::{GridlockModel, Selection};
 use crate::simplex::{RelaxationResult, Simplex, TOLERANCE};
-use crate::window::Window;
+use crate::window::TradeWindow;
 
 /// The distance from 0 or 1 within which a trade's settled fraction is treated as an integer.
 const INTEGRALITY_TOLERANCE: f64 = 1e-7;
@@ -25,8 +25,8 @@ pub(crate) enum SearchOutcome {
 /// Searches for a selection of trades with a greater total weight than `best`, changing only the trades in `window`.
 /// Stores any improvement in `best`.
 pub(crate) fn search(
-    model: &Model,
-    window: &Window,
+    model: &GridlockModel,
+    window: &TradeWindow,
     best: &mut Selection,
     nodes_max: usize,
     effort: &mut WorkMeter<'_>,
@@ -37,31 +37,32 @@ pub(crate) fn search(
         model,
         window,
         simplex: Simplex::new(window),
-        fixed: vec![None; window.trades.len()],
-        trail: Vec::new(),
-        balances_max: balances_max.collect(),
-        tightened_rows: (0..window.rows.len()).collect(),
+        decision_by_column: vec![None; window.trades.len()],
+        fixed_columns: Vec::new(),
+        reachable_balances_max: balances_max.collect(),
+        rows_to_propagate: (0..window.rows.len()).collect(),
         pseudocosts: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
         target_weight: weight_to_beat(window, best),
-        best,
+        best_selection: best,
     };
     // Keep a stack of unexplored branches, each with the number of fixed trades to backtrack to before taking the
     // branch.
-    let (mut open, mut taken) = (Vec::new(), None);
+    let (mut unexplored_branches, mut last_branch) = (Vec::new(), None);
     for _ in 0..nodes_max {
-        let branch = match tree.visit(taken, effort) {
+        let branch = match tree.visit(last_branch, effort) {
             Some(branch) => {
-                open.push((tree.trail.len(), Branch { is_selected: !branch.is_selected, ..branch }));
+                unexplored_branches
+                    .push((tree.fixed_columns.len(), Branch { is_selected: !branch.is_selected, ..branch }));
                 branch
             }
             None => {
-                let Some((length, branch)) = open.pop() else { return SearchOutcome::Complete };
+                let Some((length, branch)) = unexplored_branches.pop() else { return SearchOutcome::Complete };
                 tree.backtrack(length);
                 branch
             }
         };
-        tree.fix(branch.column, branch.is_selected);
-        taken = Some(branch);
+        tree.fix_column(branch.trade_column, branch.is_selected);
+        last_branch = Some(branch);
         if effort.is_exhausted() {
             break;
         }
@@ -71,15 +72,15 @@ pub(crate) fn search(
 
 /// Returns the scaled total weight that the trades selected from `window` must reach to improve on `best`. Weights are
 /// integers, so a margin of half a unit is enough.
-fn weight_to_beat(window: &Window, best: &Selection) -> f64 {
-    let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
-    settled.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_unit
+fn weight_to_beat(window: &TradeWindow, best: &Selection) -> f64 {
+    let selected_trades = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
+    selected_trades.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_scale
 }
 
 /// A decision to include or exclude one trade.
 #[derive(Debug, Clone, Copy)]
 struct Branch {
-    column: usize,
+    trade_column: usize,
     is_selected: bool,
     /// The parent node's linear relaxation result, as
     /// `(upper bound on the total weight, this trade's settled fraction)`. Present only when branching on a partly
@@ -88,49 +89,53 @@ struct Branch {
 }
 
 struct SearchTree<'a> {
-    model: &'a Model,
-    window: &'a Window,
+    model: &'a GridlockModel,
+    window: &'a TradeWindow,
     simplex: Simplex<'a>,
-    fixed: Vec<Option<bool>>,
+    decision_by_column: Vec<Option<bool>>,
     /// The columns (trades) that have been included or excluded so far, in order, so that backtracking can undo the
     /// decisions.
-    trail: Vec<usize>,
+    fixed_columns: Vec<usize>,
     /// The highest balance that each constraint's account can still reach, given the trades included or excluded so
     /// far.
-    balances_max: Vec<f64>,
+    reachable_balances_max: Vec<f64>,
     /// The account constraints that must be propagated again, because the account's highest reachable balance has
     /// fallen.
-    tightened_rows: Vec<usize>,
+    rows_to_propagate: Vec<usize>,
     /// Statistics for choosing which trade to branch on, as `[when excluded, when included]` per trade. Each entry is
     /// the `(sum, count)` of past drops in the objective bound, per unit change in the trade's settled fraction.
     pseudocosts: Vec<[(f64, f64); 2]>,
     target_weight: f64,
-    best: &'a mut Selection,
+    best_selection: &'a mut Selection,
 }
 
 impl SearchTree<'_> {
     /// Evaluates the current search node and returns the branch to take next, or `None` if the node's subtree contains
     /// no better selection of trades.
-    fn visit(&mut self, taken: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
-        let relaxed = self
-            .propagate(effort)
-            .map_or(RelaxationResult::BelowTarget, |()| self.simplex.solve(&self.fixed, self.target_weight, effort));
-        if let Some(Branch { column, is_selected, parent_relaxation: Some((parent_bound, share)) }) = taken {
-            let after = if let RelaxationResult::Bound(bound) = relaxed { bound } else { self.target_weight };
+    fn visit(&mut self, last_branch: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
+        let relaxation = self.propagate(effort).map_or(RelaxationResult::BelowTarget, |()| {
+            self.simplex.solve(&self.decision_by_column, self.target_weight, effort)
+        });
+        if let Some(Branch { trade_column: column, is_selected, parent_relaxation: Some((parent_bound, share)) }) =
+            last_branch
+        {
+            let after = if let RelaxationResult::UpperBound(bound) = relaxation { bound } else { self.target_weight };
             let (sum, count) = &mut self.pseudocosts[column][usize::from(is_selected)];
             *sum += (parent_bound - after).max(0.0) / (f64::from(is_selected) - share).abs().max(FRACTION_CHANGE_MIN);
             *count += 1.0;
         }
-        match relaxed {
+        match relaxation {
             RelaxationResult::BelowTarget => None,
-            RelaxationResult::NotConverged => self.any_branch().or_else(|| self.verify_rounded(effort)),
-            RelaxationResult::Bound(bound) => {
+            RelaxationResult::NotConverged => {
+                self.first_undecided_branch().or_else(|| self.verify_rounded_solution(effort))
+            }
+            RelaxationResult::UpperBound(bound) => {
                 let is_decided = |(column, gain): &(usize, f64)| {
-                    self.fixed[*column].is_none() && bound - gain.abs() + TOLERANCE < self.target_weight
+                    self.decision_by_column[*column].is_none() && bound - gain.abs() + TOLERANCE < self.target_weight
                 };
-                let decided: Vec<(usize, f64)> = self.simplex.reduced_gains().filter(is_decided).collect();
-                decided.into_iter().for_each(|(column, gain)| self.fix(column, gain > 0.0));
-                self.fractional_branch(bound, effort).or_else(|| self.verify_rounded(effort))
+                let columns_to_fix: Vec<(usize, f64)> = self.simplex.trade_reduced_costs().filter(is_decided).collect();
+                columns_to_fix.into_iter().for_each(|(column, gain)| self.fix_column(column, gain > 0.0));
+                self.branch_on_fractional_trade(bound, effort).or_else(|| self.verify_rounded_solution(effort))
             }
         }
     }
@@ -138,52 +143,56 @@ impl SearchTree<'_> {
     /// Includes or excludes every trade for which the opposite choice would overdraw an account. Returns `None` if an
     /// overdraft is unavoidable.
     fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
-        while let Some(row) = self.tightened_rows.pop() {
-            let balance_max = self.balances_max[row] + TOLERANCE;
+        while let Some(row) = self.rows_to_propagate.pop() {
+            let balance_max = self.reachable_balances_max[row] + TOLERANCE;
             if balance_max < 0.0 {
                 return None;
             }
             for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > balance_max) {
                 effort.spend(STEPS_PER_COEFFICIENT);
-                if self.fixed[*column].is_none() {
-                    self.fix(*column, *change > 0.0);
+                if self.decision_by_column[*column].is_none() {
+                    self.fix_column(*column, *change > 0.0);
                 }
             }
         }
         Some(())
     }
 
-    fn fix(&mut self, column: usize, is_selected: bool) {
-        self.fixed[column] = Some(is_selected);
-        self.trail.push(column);
+    fn fix_column(&mut self, column: usize, is_selected: bool) {
+        self.decision_by_column[column] = Some(is_selected);
+        self.fixed_columns.push(column);
         for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
-            self.balances_max[*row] -= change.abs();
-            self.tightened_rows.push(*row);
+            self.reachable_balances_max[*row] -= change.abs();
+            self.rows_to_propagate.push(*row);
         }
     }
 
     fn backtrack(&mut self, length: usize) {
-        self.tightened_rows.clear();
-        for column in self.trail.drain(length..) {
-            let is_selected = self.fixed[column].take() == Some(true);
+        self.rows_to_propagate.clear();
+        for column in self.fixed_columns.drain(length..) {
+            let is_selected = self.decision_by_column[column].take() == Some(true);
             for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
-                self.balances_max[*row] += change.abs();
+                self.reachable_balances_max[*row] += change.abs();
             }
         }
     }
 
     /// Branches on the partly settled trade that is expected to lower the objective bound most. A random factor
     /// diversifies repeated searches of the same trades.
-    fn fractional_branch(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
+    fn branch_on_fractional_trade(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
         for (column, share) in self.simplex.settled_fractions().iter().enumerate() {
-            if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.fixed[column].is_none() {
+            if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.decision_by_column[column].is_none() {
                 let [out, taken] = self.pseudocosts[column].map(|(sum, count)| sum / count);
                 let [out, taken] = [out * share, taken * (1.0 - share)];
                 let score = out * taken * (1.0 + effort.random_fraction());
                 if score > highest {
                     (branch, highest) = (
-                        Some(Branch { column, is_selected: taken < out, parent_relaxation: Some((bound, *share)) }),
+                        Some(Branch {
+                            trade_column: column,
+                            is_selected: taken < out,
+                            parent_relaxation: Some((bound, *share)),
+                        }),
                         score,
                     );
                 }
@@ -192,9 +201,9 @@ impl SearchTree<'_> {
         branch
     }
 
-    fn any_branch(&self) -> Option<Branch> {
-        self.fixed.iter().position(Option::is_none).map(|column| Branch {
-            column,
+    fn first_undecided_branch(&self) -> Option<Branch> {
+        self.decision_by_column.iter().position(Option::is_none).map(|column| Branch {
+            trade_column: column,
             is_selected: true,
             parent_relaxation: None,
         })
@@ -203,20 +212,24 @@ impl SearchTree<'_> {
     /// Rounds the linear relaxation's solution, checks it with exact integer arithmetic, and stores it if it is the
     /// best so far. If floating-point error hid an overdraft, returns a branch on one of the overdrawn account's
     /// trades.
-    fn verify_rounded(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
-        let mut candidate = self.best.clone();
-        for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.settled_fractions()).zip(&self.fixed)
+    fn verify_rounded_solution(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
+        let mut candidate = self.best_selection.clone();
+        for ((trade, share), fixed) in
+            self.window.trades.iter().zip(self.simplex.settled_fractions()).zip(&self.decision_by_column)
         {
-            candidate.set(self.model, *trade, fixed.unwrap_or(*share > 0.5));
+            candidate.set_selected(self.model, *trade, fixed.unwrap_or(*share > 0.5));
         }
-        effort.spend((self.model.trades.len() + self.model.balances.len() + self.fixed.len()) * STEPS_PER_COEFFICIENT);
+        effort.spend(
+            (self.model.trades.len() + self.model.balances.len() + self.decision_by_column.len())
+                * STEPS_PER_COEFFICIENT,
+        );
         if let Some(row) = self.window.rows.iter().find(|row| candidate.balance(row.account).is_negative()) {
-            let (column, change) = row.changes.iter().find(|(column, _)| self.fixed[*column].is_none())?;
-            return Some(Branch { column: *column, is_selected: *change > 0.0, parent_relaxation: None });
+            let (column, change) = row.changes.iter().find(|(column, _)| self.decision_by_column[*column].is_none())?;
+            return Some(Branch { trade_column: *column, is_selected: *change > 0.0, parent_relaxation: None });
         }
-        if candidate.weight() > self.best.weight() {
-            *self.best = candidate;
-            self.target_weight = weight_to_beat(self.window, self.best);
+        if candidate.weight() > self.best_selection.weight() {
+            *self.best_selection = candidate;
+            self.target_weight = weight_to_beat(self.window, self.best_selection);
         }
         None
     }

@@ -6,20 +6,20 @@ const INTERRUPT_CHECK_STEPS: u64 = 1_000_000;
 pub(crate) struct WorkMeter<'a> {
     steps_spent: u64,
     steps_max: u64,
-    last_interrupt_check: u64,
+    steps_at_last_interrupt_check: u64,
     is_interrupted: &'a dyn Fn() -> bool,
     random_state: u64,
 }
 
 impl<'a> WorkMeter<'a> {
     pub(crate) const fn new(steps_max: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
-        Self { steps_spent: 0, steps_max, last_interrupt_check: 0, is_interrupted, random_state: 0 }
+        Self { steps_spent: 0, steps_max, steps_at_last_interrupt_check: 0, is_interrupted, random_state: 0 }
     }
 
     pub(crate) fn spend(&mut self, steps: usize) {
         self.steps_spent = self.steps_spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
-        if self.steps_spent - self.last_interrupt_check >= INTERRUPT_CHECK_STEPS {
-            self.last_interrupt_check = self.steps_spent;
+        if self.steps_spent - self.steps_at_last_interrupt_check >= INTERRUPT_CHECK_STEPS {
+            self.steps_at_last_interrupt_check = self.steps_spent;
             if (self.is_interrupted)() {
                 self.steps_max = 0;
             }

@@ -2,38 +2,39 @@
 
 use std::cmp::Reverse;
 
-use crate::model::{Model, Selection};
+use crate::model::{GridlockModel, Selection};
 
 /// Returns the trades that gross settlement would settle. Tries each trade individually in input order, and repeats
 /// until no more trades can be funded.
-pub(crate) fn gross_settlement(model: &Model) -> Selection {
+pub(crate) fn gross_settlement(model: &GridlockModel) -> Selection {
     fill_in_order(model, Selection::empty(model), (0..model.trades.len()).collect())
 }
 
 /// Returns the best of three selections: gross settlement, gross settlement by descending weight, and all trades minus
 /// those removed to clear overdrafts.
-pub(crate) fn best_selection(model: &Model, gross: Selection) -> Selection {
-    let others = [Selection::empty(model), remove_until_feasible(model)].map(|start| fill_by_weight(model, start));
-    others.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
+pub(crate) fn best_selection(model: &GridlockModel, gross: Selection) -> Selection {
+    let alternatives =
+        [Selection::empty(model), remove_until_feasible(model)].map(|start| fill_by_weight(model, start));
+    alternatives.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
 }
 
 /// Adds the trades that the selection's remaining balances can fund, in descending order of weight.
-pub(crate) fn fill_by_weight(model: &Model, selection: Selection) -> Selection {
-    fill_in_order(model, selection, heaviest_first(model))
+pub(crate) fn fill_by_weight(model: &GridlockModel, selection: Selection) -> Selection {
+    fill_in_order(model, selection, trades_by_descending_weight(model))
 }
 
-fn heaviest_first(model: &Model) -> Vec<usize> {
+fn trades_by_descending_weight(model: &GridlockModel) -> Vec<usize> {
     let mut order: Vec<usize> = (0..model.trades.len()).collect();
     order.sort_by_key(|trade| Reverse(model.trades[*trade].weight));
     order
 }
 
-fn fill_in_order(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
+fn fill_in_order(model: &GridlockModel, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
     loop {
         let before = waiting.len();
         waiting.retain(|trade| {
             if selection.can_fund(&model.trades[*trade]) {
-                selection.set(model, *trade, true);
+                selection.set_selected(model, *trade, true);
             }
             !selection.contains(*trade)
         });
@@ -48,15 +49,15 @@ fn fill_in_order(model: &Model, mut selection: Selection, mut waiting: Vec<usize
 ///
 /// For an overdrawn account, removes the smallest payment that clears the overdraft, or else the largest payment. While
 /// there are too many trades, removes the trade with the lowest weight.
-fn remove_until_feasible(model: &Model) -> Selection {
+fn remove_until_feasible(model: &GridlockModel) -> Selection {
     let mut selection = Selection::empty(model);
-    (0..model.trades.len()).for_each(|trade| selection.set(model, trade, true));
-    let (limit, mut by_weight) = (model.limit_account(), heaviest_first(model));
+    (0..model.trades.len()).for_each(|trade| selection.set_selected(model, trade, true));
+    let (limit, mut by_weight) = (model.trade_limit_account(), trades_by_descending_weight(model));
     let mut unchecked_accounts: Vec<usize> = (0..limit).collect();
     loop {
-        let dropped = match unchecked_accounts.pop() {
+        let trade_to_remove = match unchecked_accounts.pop() {
             Some(account) if selection.balance(account).is_negative() => {
-                let mut payments = model.account_trades[account].iter().filter(|it| selection.contains(it.0));
+                let mut payments = model.changes_by_account[account].iter().filter(|it| selection.contains(it.0));
                 let largest = payments.next();
                 payments.take_while(|it| it.1 <= selection.balance(account)).last().or(largest).map(|it| it.0)
             }
@@ -64,9 +65,10 @@ fn remove_until_feasible(model: &Model) -> Selection {
             None if selection.balance(limit).is_negative() => by_weight.pop(),
             None => return selection,
         };
-        let dropped = dropped.expect("only a trade overdraws an account");
-        selection.set(model, dropped, false);
-        unchecked_accounts
-            .extend(model.trades[dropped].balance_changes.iter().map(|it| it.0).filter(|account| *account != limit));
+        let trade_to_remove = trade_to_remove.expect("only a trade overdraws an account");
+        selection.set_selected(model, trade_to_remove, false);
+        unchecked_accounts.extend(
+            model.trades[trade_to_remove].balance_changes.iter().map(|it| it.0).filter(|account| *account != limit),
+        );
     }
 }

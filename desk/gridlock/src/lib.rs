@@ -24,11 +24,11 @@ mod branch;
 mod search;
 
 use effort::WorkMeter;
-use model::Model;
+use model::GridlockModel;
 
 /// The default search budget per trade, in steps. See "Netting efficiency" in docs/reference/performance.md for
 /// measurements.
-const WORK_PER_TRADE: u64 = 10_000_000;
+const STEPS_PER_TRADE: u64 = 10_000_000;
 /// The number of trades beyond which the default search budget stops growing.
 const BUDGETED_TRADES_MAX: u64 = 250;
 
@@ -65,7 +65,7 @@ pub struct Gridlock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     /// The maximum amount of work, in steps that each cost about one multiplication.
-    pub work: u64,
+    pub steps_max: u64,
     /// The maximum number of trades that may settle together.
     pub trades_max: usize,
 }
@@ -86,7 +86,7 @@ impl Budget {
     #[must_use]
     pub fn for_trades(trades: usize, trades_max: usize) -> Self {
         let trades = u64::try_from(trades).unwrap_or(u64::MAX).min(BUDGETED_TRADES_MAX);
-        Self { work: trades * WORK_PER_TRADE, trades_max }
+        Self { steps_max: trades * STEPS_PER_TRADE, trades_max }
     }
 }
 
@@ -98,13 +98,13 @@ impl Gridlock {
     /// Panics if a leg's account index is out of range for `balances`.
     #[must_use]
     pub fn resolve(&self, budget: Budget, is_interrupted: &dyn Fn() -> bool) -> Resolution {
-        let model = Model::from_gridlock(self, budget.trades_max);
+        let model = GridlockModel::from_gridlock(self, budget.trades_max);
         let gross = greedy::gross_settlement(&model);
         let gross_weight = gross.weight();
-        let best = search::improve(
+        let best = search::improve_selection(
             &model,
             greedy::best_selection(&model, gross),
-            &mut WorkMeter::new(budget.work, is_interrupted),
+            &mut WorkMeter::new(budget.steps_max, is_interrupted),
         );
         let trades = model.input_indices(&best);
         assert!(

@@ -7,7 +7,7 @@ use crate::amount::Amount;
 
 /// A trade that might settle.
 #[derive(Debug)]
-pub(crate) struct Candidate {
+pub(crate) struct CandidateTrade {
     /// The trade's index in the input.
     input_index: usize,
     pub(crate) weight: u64,
@@ -18,11 +18,11 @@ pub(crate) struct Candidate {
 /// The accounts and candidate trades of a gridlock. The limit on the number of trades is modelled as an extra, last
 /// account, from which each trade pays one unit.
 #[derive(Debug)]
-pub(crate) struct Model {
+pub(crate) struct GridlockModel {
     pub(crate) balances: Vec<Amount>,
-    pub(crate) trades: Vec<Candidate>,
+    pub(crate) trades: Vec<CandidateTrade>,
     /// For each account, the trades that change it, and by how much.
-    pub(crate) account_trades: Vec<Vec<(usize, Amount)>>,
+    pub(crate) changes_by_account: Vec<Vec<(usize, Amount)>>,
 }
 
 /// A set of selected trades, and the balances after they settle.
@@ -33,7 +33,7 @@ pub(crate) struct Selection {
     weight: u128,
 }
 
-impl Model {
+impl GridlockModel {
     pub(crate) fn from_gridlock(gridlock: &Gridlock, trades_max: usize) -> Self {
         let mut balances: Vec<Amount> = gridlock.balances.iter().map(|balance| (*balance).into()).collect();
         let limit = balances.len();
@@ -46,43 +46,44 @@ impl Model {
                 *changes.entry(leg.to).or_default() += leg.amount.into();
             }
             changes.retain(|_, change| *change != Amount::ZERO);
-            Candidate { input_index, weight: trade.weight, balance_changes: changes.into_iter().collect() }
+            CandidateTrade { input_index, weight: trade.weight, balance_changes: changes.into_iter().collect() }
         });
-        let all = Self::new(balances, candidates.collect());
-        let is_possible = all.possible_trades();
-        let possible = all.trades.into_iter().zip(is_possible).filter(|(_, is_possible)| *is_possible);
-        Self::new(all.balances, possible.map(|(trade, _)| trade).collect())
+        let unfiltered_model = Self::new(balances, candidates.collect());
+        let is_possible = unfiltered_model.viable_trade_mask();
+        let viable_trades =
+            unfiltered_model.trades.into_iter().zip(is_possible).filter(|(_, is_possible)| *is_possible);
+        Self::new(unfiltered_model.balances, viable_trades.map(|(trade, _)| trade).collect())
     }
 
-    fn new(balances: Vec<Amount>, trades: Vec<Candidate>) -> Self {
+    fn new(balances: Vec<Amount>, trades: Vec<CandidateTrade>) -> Self {
         let mut account_trades = vec![Vec::new(); balances.len()];
         for (number, trade) in trades.iter().enumerate() {
             trade.balance_changes.iter().for_each(|(account, change)| account_trades[*account].push((number, *change)));
         }
         // Sort each account's balance changes in ascending order, so that its largest outgoing payment comes first.
         account_trades.iter_mut().for_each(|account_trades| account_trades.sort_by_key(|(_, change)| *change));
-        Self { balances, trades, account_trades }
+        Self { balances, trades, changes_by_account: account_trades }
     }
 
     /// Returns whether each trade could ever settle. A trade is ruled out if it pays more than the paying account's
     /// balance plus all inflows from the trades that remain.
-    fn possible_trades(&self) -> Vec<bool> {
+    fn viable_trade_mask(&self) -> Vec<bool> {
         let inflow = |account_trades: &[(usize, Amount)], sum| {
             account_trades.iter().fold(sum, |sum, it| sum + it.1.max(Amount::ZERO))
         };
         let mut balances_max: Vec<Amount> =
-            self.account_trades.iter().zip(&self.balances).map(|(it, balance)| inflow(it, *balance)).collect();
+            self.changes_by_account.iter().zip(&self.balances).map(|(it, balance)| inflow(it, *balance)).collect();
         let (mut is_possible, mut checked_counts) = (vec![true; self.trades.len()], vec![0; balances_max.len()]);
-        let mut reduced: Vec<usize> = (0..balances_max.len()).collect();
-        while let Some(account) = reduced.pop() {
-            while let Some((trade, change)) = self.account_trades[account].get(checked_counts[account])
+        let mut accounts_to_check: Vec<usize> = (0..balances_max.len()).collect();
+        while let Some(account) = accounts_to_check.pop() {
+            while let Some((trade, change)) = self.changes_by_account[account].get(checked_counts[account])
                 && (balances_max[account] + *change).is_negative()
             {
                 checked_counts[account] += 1;
                 if std::mem::replace(&mut is_possible[*trade], false) {
                     for (paid, change) in self.trades[*trade].balance_changes.iter().filter(|it| !it.1.is_negative()) {
                         balances_max[*paid] -= *change;
-                        reduced.push(*paid);
+                        accounts_to_check.push(*paid);
                     }
                 }
             }
@@ -92,7 +93,7 @@ impl Model {
 
     /// Returns the index of the artificial account that enforces the limit on the number of trades. Each selected trade
     /// pays one unit from this account.
-    pub(crate) const fn limit_account(&self) -> usize {
+    pub(crate) const fn trade_limit_account(&self) -> usize {
         self.balances.len() - 1
     }
 
@@ -108,7 +109,7 @@ impl Model {
 }
 
 impl Selection {
-    pub(crate) fn empty(model: &Model) -> Self {
+    pub(crate) fn empty(model: &GridlockModel) -> Self {
         Self { is_selected: vec![false; model.trades.len()], balances: model.balances.clone(), weight: 0 }
     }
 
@@ -125,16 +126,16 @@ impl Selection {
     }
 
     /// Returns whether the selection's balances can also fund `trade`.
-    pub(crate) fn can_fund(&self, trade: &Candidate) -> bool {
+    pub(crate) fn can_fund(&self, trade: &CandidateTrade) -> bool {
         !trade.balance_changes.iter().any(|(account, change)| (self.balances[*account] + *change).is_negative())
     }
 
     /// Adds or removes a trade, even if that overdraws an account.
-    pub(crate) fn set(&mut self, model: &Model, trade: usize, is_selected: bool) {
+    pub(crate) fn set_selected(&mut self, model: &GridlockModel, trade: usize, is_selected: bool) {
         if std::mem::replace(&mut self.is_selected[trade], is_selected) == is_selected {
             return;
         }
-        let Candidate { weight, balance_changes: changes, .. } = &model.trades[trade];
+        let CandidateTrade { weight, balance_changes: changes, .. } = &model.trades[trade];
         changes
             .iter()
             .for_each(|(account, change)| self.balances[*account] += if is_selected { *change } else { -*change });

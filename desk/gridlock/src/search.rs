@@ -4,9 +4,9 @@
 use crate::branch::{self, SearchOutcome};
 use crate::effort::WorkMeter;
 use crate::greedy;
-use crate::model::{Model, Selection};
+use crate::model::{GridlockModel, Selection};
 use crate::simplex::{RelaxationResult, Simplex};
-use crate::window::Window;
+use crate::window::TradeWindow;
 
 /// The maximum number of simplex tableau entries (4 MB) for a search over all trades. Larger problems are searched only
 /// in subsets.
@@ -26,9 +26,9 @@ const INITIAL_WINDOW_TRADES: usize = 40;
 const WINDOW_TRADES_MAX: usize = 400;
 /// The offset added to each trade's cost when choosing the trades to re-optimise, as a fraction of the greatest weight.
 /// Trades are ranked by cost times a random number, so without the offset all zero-cost trades would tie.
-const LOSS_MIN: f64 = 0.02;
+const RANKING_COST_OFFSET: f64 = 0.02;
 /// The number of steps charged to the search budget for ranking one trade, when choosing the trades to re-optimise.
-const RANK_STEPS: usize = 40;
+const STEPS_PER_RANKED_TRADE: usize = 40;
 
 /// The strategies for choosing which subset of the trades to re-optimise next.
 #[derive(Debug, Clone, Copy)]
@@ -43,38 +43,38 @@ enum Neighbourhood {
 
 /// Searches for a better selection of trades than `best` until the work budget is spent or the selection is optimal.
 /// The result is never worse than `best`.
-pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter<'_>) -> Selection {
+pub(crate) fn improve_selection(model: &GridlockModel, mut best: Selection, effort: &mut WorkMeter<'_>) -> Selection {
     let count = model.trades.len();
     if (0..count).all(|trade| best.contains(trade)) {
         return best;
     }
-    let all = Window::new(model, &best, (0..count).collect(), effort);
-    let all = Some(all).filter(|all| all.rows.len() * count <= TABLEAU_ENTRIES_MAX);
-    let gains = all.as_ref().map_or_else(|| vec![0.0; count], |all| relaxed_gains(all, effort));
+    let full_window = TradeWindow::new(model, &best, (0..count).collect(), effort);
+    let full_window = Some(full_window).filter(|full_window| full_window.rows.len() * count <= TABLEAU_ENTRIES_MAX);
+    let gains =
+        full_window.as_ref().map_or_else(|| vec![0.0; count], |full_window| compute_reduced_costs(full_window, effort));
     let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::RelaxationGuided]
         .map(|kind| (kind, INITIAL_WINDOW_TRADES));
     let mut nodes = INITIAL_NODES_MAX;
     while !effort.is_exhausted() {
         let steps_before = effort.steps_spent();
-        if all
-            .as_ref()
-            .is_some_and(|all| branch::search(model, all, &mut best, nodes, effort) == SearchOutcome::Complete)
-        {
+        if full_window.as_ref().is_some_and(|full_window| {
+            branch::search(model, full_window, &mut best, nodes, effort) == SearchOutcome::Complete
+        }) {
             break;
         }
         nodes = nodes.saturating_mul(2);
-        let until = effort.steps_spent() + (effort.steps_spent() - steps_before) * WINDOW_WORK_RATIO;
-        while effort.steps_spent() <= until && !effort.is_exhausted() {
+        let window_steps_limit = effort.steps_spent() + (effort.steps_spent() - steps_before) * WINDOW_WORK_RATIO;
+        while effort.steps_spent() <= window_steps_limit && !effort.is_exhausted() {
             let (kind, size) = &mut kinds[effort.random_below(3)];
             let trades = match kind {
                 Neighbourhood::Connected => connected_trades(model, &best, *size, effort),
-                Neighbourhood::Random => lowest_ranked(count, *size, effort, |_, random| random),
-                Neighbourhood::RelaxationGuided => lowest_ranked(count, *size, effort, |trade, random| {
+                Neighbourhood::Random => lowest_ranked_trades(count, *size, effort, |_, random| random),
+                Neighbourhood::RelaxationGuided => lowest_ranked_trades(count, *size, effort, |trade, random| {
                     let loss = if best.contains(trade) { gains[trade] } else { -gains[trade] };
-                    (loss.max(0.0) + LOSS_MIN) * random
+                    (loss.max(0.0) + RANKING_COST_OFFSET) * random
                 }),
             };
-            let window = Window::new(model, &best, trades, effort);
+            let window = TradeWindow::new(model, &best, trades, effort);
             *size = match branch::search(model, &window, &mut best, WINDOW_NODES_MAX, effort) {
                 SearchOutcome::Complete => (*size + 1).min(WINDOW_TRADES_MAX),
                 SearchOutcome::Incomplete => (*size - 1).max(WINDOW_TRADES_MIN),
@@ -87,52 +87,52 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter
 
 /// Solves the linear relaxation of `window` and returns each trade's reduced cost: the change in total weight per unit
 /// increase of its settled fraction. The value is 0 for a partly settled trade.
-fn relaxed_gains(window: &Window, effort: &mut WorkMeter<'_>) -> Vec<f64> {
+fn compute_reduced_costs(window: &TradeWindow, effort: &mut WorkMeter<'_>) -> Vec<f64> {
     let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
-    if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), RelaxationResult::Bound(_)) {
-        simplex.reduced_gains().for_each(|(column, gain)| gains[column] = gain);
+    if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), RelaxationResult::UpperBound(_)) {
+        simplex.trade_reduced_costs().for_each(|(column, gain)| gains[column] = gain);
     }
     gains
 }
 
 /// Returns the `size` trades of lowest rank. `rank` receives a trade's index and a random number from 0 to 1.
-fn lowest_ranked(
+fn lowest_ranked_trades(
     count: usize,
     size: usize,
     effort: &mut WorkMeter<'_>,
     rank: impl Fn(usize, f64) -> f64,
 ) -> Vec<usize> {
-    effort.spend(count * RANK_STEPS);
-    let mut ranked: Vec<(f64, usize)> =
+    effort.spend(count * STEPS_PER_RANKED_TRADE);
+    let mut ranked_trades: Vec<(f64, usize)> =
         (0..count).map(|trade| (rank(trade, effort.random_fraction()), trade)).collect();
     if size < count {
-        ranked.select_nth_unstable_by(size, |one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
-        ranked.truncate(size);
+        ranked_trades.select_nth_unstable_by(size, |one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
+        ranked_trades.truncate(size);
     }
-    let mut trades: Vec<usize> = ranked.into_iter().map(|(_, trade)| trade).collect();
+    let mut trades: Vec<usize> = ranked_trades.into_iter().map(|(_, trade)| trade).collect();
     trades.sort_unstable();
     trades
 }
 
 /// Chooses up to `size` trades to re-optimise, by repeatedly adding a trade that shares an account with an already
 /// chosen trade.
-fn connected_trades(model: &Model, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
+fn connected_trades(model: &GridlockModel, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
     let count = model.trades.len();
     let start = effort.random_below(count);
-    let first = (start..count).chain(0..start).find(|trade| !best.contains(*trade)).unwrap_or(start);
-    let (mut trades, mut is_taken) = (vec![first], vec![false; count]);
-    is_taken[first] = true;
+    let first_trade = (start..count).chain(0..start).find(|trade| !best.contains(*trade)).unwrap_or(start);
+    let (mut trades, mut is_taken) = (vec![first_trade], vec![false; count]);
+    is_taken[first_trade] = true;
     // The frontier holds the unvisited trades of the accounts reached so far.
     let (mut frontier, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
-    is_reached[model.limit_account()] = true;
-    let mut expanded = 0;
+    is_reached[model.trade_limit_account()] = true;
+    let mut expanded_count = 0;
     while trades.len() < size {
         if frontier.is_empty() {
-            let Some(trade) = trades.get(expanded) else { break };
-            expanded += 1;
+            let Some(trade) = trades.get(expanded_count) else { break };
+            expanded_count += 1;
             for (account, _) in &model.trades[*trade].balance_changes {
                 if !std::mem::replace(&mut is_reached[*account], true) {
-                    frontier.extend(model.account_trades[*account].iter().map(|(user, _)| *user));
+                    frontier.extend(model.changes_by_account[*account].iter().map(|(user, _)| *user));
                 }
             }
             effort.spend(frontier.len() * 4);
@@ -143,6 +143,6 @@ fn connected_trades(model: &Model, best: &Selection, size: usize, effort: &mut W
             trades.push(next);
         }
     }
-    effort.spend(count + size * RANK_STEPS);
+    effort.spend(count + size * STEPS_PER_RANKED_TRADE);
     trades
 }

@@ -6,7 +6,7 @@
 //! therefore never has to restore an earlier basis.
 
 use crate::effort::WorkMeter;
-use crate::window::Window;
+use crate::window::TradeWindow;
 
 /// The numerical tolerance within which a bound counts as satisfied.
 pub(crate) const TOLERANCE: f64 = 1e-9;
@@ -17,12 +17,12 @@ const PIVOT_MIN: f64 = 1e-9;
 const PIVOTS_MAX: usize = 2_000;
 /// The number of steps charged to the search budget for scanning one column or row. Updating one tableau entry costs
 /// one step.
-const SCAN_STEPS: usize = 12;
+const STEPS_PER_SCANNED_VARIABLE: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum RelaxationResult {
     /// The relaxation's optimum, which is an upper bound on the total weight of any selection of trades.
-    Bound(f64),
+    UpperBound(f64),
     /// No selection can reach the target weight.
     BelowTarget,
     /// The simplex method reached its pivot or work limit before converging.
@@ -31,13 +31,13 @@ pub(crate) enum RelaxationResult {
 
 #[derive(Debug)]
 pub(crate) struct Simplex<'a> {
-    window: &'a Window,
+    window: &'a TradeWindow,
     /// The row-major matrix of how each basic variable changes with each nonbasic variable.
     tableau: Vec<f64>,
     /// The reduced cost of each nonbasic variable: the change in total weight per unit increase of the variable.
-    gains: Vec<f64>,
-    basic: Vec<usize>,
-    nonbasic: Vec<usize>,
+    reduced_costs: Vec<f64>,
+    basic_variables: Vec<usize>,
+    nonbasic_variables: Vec<usize>,
     values: Vec<f64>,
     bounds: Vec<(f64, f64)>,
     pivot_count: usize,
@@ -48,7 +48,7 @@ pub(crate) struct Simplex<'a> {
 }
 
 impl<'a> Simplex<'a> {
-    pub(crate) fn new(window: &'a Window) -> Self {
+    pub(crate) fn new(window: &'a TradeWindow) -> Self {
         let (columns, rows) = (window.trades.len(), window.rows.len());
         let mut tableau = vec![0.0; rows * columns];
         for (entries, row) in tableau.chunks_mut(columns).zip(&window.rows) {
@@ -57,9 +57,9 @@ impl<'a> Simplex<'a> {
         Self {
             window,
             tableau,
-            gains: window.weights.clone(),
-            basic: (columns..columns + rows).collect(),
-            nonbasic: (0..columns).collect(),
+            reduced_costs: window.weights.clone(),
+            basic_variables: (columns..columns + rows).collect(),
+            nonbasic_variables: (0..columns).collect(),
             values: std::iter::repeat_n(0.0, columns).chain(window.rows.iter().map(|row| row.balance)).collect(),
             bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
             pivot_count: 0,
@@ -70,14 +70,14 @@ impl<'a> Simplex<'a> {
 
     /// Returns the fraction of each trade that settles in the current solution.
     pub(crate) fn settled_fractions(&self) -> &[f64] {
-        &self.values[..self.nonbasic.len()]
+        &self.values[..self.nonbasic_variables.len()]
     }
 
     /// Returns the column of each nonbasic trade with its reduced cost: the change in total weight per unit increase of
     /// its settled fraction.
-    pub(crate) fn reduced_gains(&self) -> impl Iterator<Item = (usize, f64)> {
-        let all = self.nonbasic.iter().copied().zip(self.gains.iter().copied());
-        all.filter(|(variable, _)| *variable < self.nonbasic.len())
+    pub(crate) fn trade_reduced_costs(&self) -> impl Iterator<Item = (usize, f64)> {
+        let costs_by_variable = self.nonbasic_variables.iter().copied().zip(self.reduced_costs.iter().copied());
+        costs_by_variable.filter(|(variable, _)| *variable < self.nonbasic_variables.len())
     }
 
     /// Solves the linear relaxation, with the trades in `fixed` forced to settle or not to settle. Stops as soon as the
@@ -94,21 +94,25 @@ impl<'a> Simplex<'a> {
         for (bounds, fixed) in self.bounds.iter_mut().zip(fixed) {
             *bounds = fixed.map_or((0.0, 1.0), |is_selected| (f64::from(is_selected), f64::from(is_selected)));
         }
-        for index in 0..self.nonbasic.len() {
-            let (variable, gain) = (self.nonbasic[index], self.gains[index]);
+        for index in 0..self.nonbasic_variables.len() {
+            let (variable, gain) = (self.nonbasic_variables[index], self.reduced_costs[index]);
             let (lower, upper) = self.bounds[variable];
             let is_upper = gain > TOLERANCE || (gain >= -TOLERANCE && self.values[variable] >= upper);
             self.set_nonbasic(index, if is_upper && upper.is_finite() { upper } else { lower }, effort);
         }
         for _ in 0..PIVOTS_MAX {
-            effort.spend(self.values.len() * SCAN_STEPS);
+            effort.spend(self.values.len() * STEPS_PER_SCANNED_VARIABLE);
             let bound =
                 self.settled_fractions().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
             if bound < target_weight {
                 return RelaxationResult::BelowTarget;
             }
-            let Some((row, target)) = self.choose_leaving() else { return RelaxationResult::Bound(bound) };
-            let Some(index) = self.choose_entering(row, target, effort) else { return RelaxationResult::BelowTarget };
+            let Some((row, target)) = self.choose_leaving_variable() else {
+                return RelaxationResult::UpperBound(bound);
+            };
+            let Some(index) = self.choose_entering_variable(row, target, effort) else {
+                return RelaxationResult::BelowTarget;
+            };
             self.pivot(row, index, target, effort);
             if effort.is_exhausted() {
                 break;
@@ -119,9 +123,9 @@ impl<'a> Simplex<'a> {
 
     /// Chooses the variable that leaves the basis, which is the variable with the largest bound violation. Returns its
     /// row and the violated bound, or `None` if the solution is feasible.
-    fn choose_leaving(&self) -> Option<(usize, f64)> {
+    fn choose_leaving_variable(&self) -> Option<(usize, f64)> {
         let (mut worst, mut furthest) = (None, TOLERANCE);
-        for (row, variable) in self.basic.iter().enumerate() {
+        for (row, variable) in self.basic_variables.iter().enumerate() {
             let (value, (lower, upper)) = (self.values[*variable], self.bounds[*variable]);
             let target = value.max(lower).min(upper);
             if (value - target).abs() > furthest {
@@ -134,17 +138,19 @@ impl<'a> Simplex<'a> {
     /// Chooses the variable that enters the basis, and returns its index. Uses the bound-flipping ratio test:
     /// candidates are tried from the cheapest, and a candidate that cannot move `row` all the way to `target` is
     /// flipped to its opposite bound.
-    fn choose_entering(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
-        let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
+    fn choose_entering_variable(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
+        let (width, missing) = (self.nonbasic_variables.len(), target - self.values[self.basic_variables[row]]);
         let mut candidates = std::mem::take(&mut self.entering_candidates);
         candidates.clear();
-        for (index, (entry, variable)) in self.tableau[row * width..][..width].iter().zip(&self.nonbasic).enumerate() {
+        for (index, (entry, variable)) in
+            self.tableau[row * width..][..width].iter().zip(&self.nonbasic_variables).enumerate()
+        {
             let (lower, upper) = self.bounds[*variable];
             let direction = if self.values[*variable] <= lower { missing.signum() } else { -missing.signum() };
             if lower < upper && entry * direction > PIVOT_MIN {
                 // Add a tiny offset, so that ties at zero reduced cost favour the largest tableau entry, which is the
                 // most numerically stable pivot.
-                candidates.push(((self.gains[index].abs() + TOLERANCE * TOLERANCE) / entry.abs(), index));
+                candidates.push(((self.reduced_costs[index].abs() + TOLERANCE * TOLERANCE) / entry.abs(), index));
             }
         }
         let (mut missing, mut found) = (missing.abs(), None);
@@ -153,7 +159,8 @@ impl<'a> Simplex<'a> {
         {
             effort.spend(candidates.len() * 2);
             let (_, index) = candidates.swap_remove(cheapest);
-            let (value, (lower, upper)) = (self.values[self.nonbasic[index]], self.bounds[self.nonbasic[index]]);
+            let (value, (lower, upper)) =
+                (self.values[self.nonbasic_variables[index]], self.bounds[self.nonbasic_variables[index]]);
             missing -= self.tableau[row * width + index].abs() * (upper - lower);
             if missing <= TOLERANCE {
                 found = Some(index);
@@ -167,34 +174,37 @@ impl<'a> Simplex<'a> {
 
     /// Sets the value of a nonbasic variable, and updates the basic variables accordingly.
     fn set_nonbasic(&mut self, index: usize, value: f64, effort: &mut WorkMeter<'_>) {
-        let step = value - std::mem::replace(&mut self.values[self.nonbasic[index]], value);
+        let step = value - std::mem::replace(&mut self.values[self.nonbasic_variables[index]], value);
         if step != 0.0 {
-            for (entries, variable) in self.tableau.chunks_exact(self.nonbasic.len()).zip(&self.basic) {
+            for (entries, variable) in
+                self.tableau.chunks_exact(self.nonbasic_variables.len()).zip(&self.basic_variables)
+            {
                 self.values[*variable] += entries[index] * step;
             }
-            effort.spend(self.basic.len() * 4);
+            effort.spend(self.basic_variables.len() * 4);
         }
     }
 
     fn pivot(&mut self, row: usize, index: usize, target: f64, effort: &mut WorkMeter<'_>) {
-        let (width, leaving, entering) = (self.nonbasic.len(), self.basic[row], self.nonbasic[index]);
+        let (width, leaving, entering) =
+            (self.nonbasic_variables.len(), self.basic_variables[row], self.nonbasic_variables[index]);
         let pivot = self.tableau[row * width + index];
         self.set_nonbasic(index, self.values[entering] + (target - self.values[leaving]) / pivot, effort);
         self.values[leaving] = target;
         self.pivot_row.clear();
         self.pivot_row.extend(self.tableau[row * width..][..width].iter().map(|entry| entry * (-1.0 / pivot)));
         self.pivot_row[index] = 1.0 / pivot;
-        let mut updated = 0;
-        for entries in self.tableau.chunks_exact_mut(width).chain([self.gains.as_mut_slice()]) {
+        let mut updated_entry_count = 0;
+        for entries in self.tableau.chunks_exact_mut(width).chain([self.reduced_costs.as_mut_slice()]) {
             let factor = std::mem::take(&mut entries[index]);
             if factor.abs() > f64::EPSILON {
                 entries.iter_mut().zip(&self.pivot_row).for_each(|(entry, pivot_entry)| *entry += factor * pivot_entry);
-                updated += width;
+                updated_entry_count += width;
             }
         }
         self.tableau[row * width..][..width].copy_from_slice(&self.pivot_row);
-        (self.basic[row], self.nonbasic[index]) = (entering, leaving);
+        (self.basic_variables[row], self.nonbasic_variables[index]) = (entering, leaving);
         self.pivot_count += 1;
-        effort.spend(updated);
+        effort.spend(updated_entry_count);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::amount::Amount;
 use crate::effort::WorkMeter;
-use crate::model::{Model, Selection};
+use crate::model::{GridlockModel, Selection};
 
 /// The number of steps charged to the search budget for converting one balance change to a coefficient of the linear
 /// program.
@@ -14,7 +14,7 @@ const STEPS_PER_COEFFICIENT: usize = 400;
 /// A row of the linear program, which requires one account's balance to stay non-negative. It is scaled so that the
 /// largest coefficient is 1 or −1.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct BalanceConstraint {
     pub(crate) account: usize,
     /// The account's scaled balance if none of the trades being re-optimised settles. It may be negative.
     pub(crate) balance: f64,
@@ -24,20 +24,25 @@ pub(crate) struct Row {
 }
 
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct TradeWindow {
     /// The index of the trade that each column of the linear program represents.
     pub(crate) trades: Vec<usize>,
     /// The weight of each column's trade, scaled so that the largest weight is 1.
     pub(crate) weights: Vec<f64>,
     /// The factor that converts a scaled weight back to the trade's original weight.
-    pub(crate) weight_unit: f64,
-    pub(crate) rows: Vec<Row>,
+    pub(crate) weight_scale: f64,
+    pub(crate) rows: Vec<BalanceConstraint>,
     /// The balance changes of each column's trade, as `(constraint row, scaled change)` pairs.
     pub(crate) columns: Vec<Vec<(usize, f64)>>,
 }
 
-impl Window {
-    pub(crate) fn new(model: &Model, selection: &Selection, trades: Vec<usize>, effort: &mut WorkMeter<'_>) -> Self {
+impl TradeWindow {
+    pub(crate) fn new(
+        model: &GridlockModel,
+        selection: &Selection,
+        trades: Vec<usize>,
+        effort: &mut WorkMeter<'_>,
+    ) -> Self {
         let mut accounts = BTreeMap::<usize, (Amount, Vec<(usize, Amount)>)>::new();
         for (column, trade) in trades.iter().enumerate() {
             for (account, change) in &model.trades[*trade].balance_changes {
@@ -65,10 +70,16 @@ impl Window {
                 *change /= unit;
                 columns[*column].push((rows.len(), *change));
             }
-            rows.push(Row { account, balance: balance.to_f64() / unit, changes });
+            rows.push(BalanceConstraint { account, balance: balance.to_f64() / unit, changes });
         }
         let weights = trades.iter().map(|trade| Amount::from(u128::from(model.trades[*trade].weight)).to_f64());
         let weight_unit = weights.clone().fold(1.0, f64::max);
-        Self { weights: weights.map(|weight| weight / weight_unit).collect(), weight_unit, trades, rows, columns }
+        Self {
+            weights: weights.map(|weight| weight / weight_unit).collect(),
+            weight_scale: weight_unit,
+            trades,
+            rows,
+            columns,
+        }
     }
 }

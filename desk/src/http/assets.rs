@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use desk_engine::WarningSubject;
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::note::DECIMALS_MAX;
@@ -72,7 +72,7 @@ impl NewAsset {
     }
 }
 
-async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
+async fn asset_view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
     let (name, decimals) = desk
         .engine
         .assets()
@@ -83,7 +83,7 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
     let warning =
         desk.engine.names().warnings().into_iter().find(|it| it.subject == WarningSubject::Symbol(asset.symbol));
     Ok(AssetView {
-        written_as: desk.engine.names().book().asset_text(asset),
+        written_as: desk.engine.names().address_book().asset_text(asset),
         asset: asset.to_string(),
         name,
         decimals,
@@ -95,9 +95,9 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
 /// List the assets in the address book
 #[utoipa::path(get, path = "/v1/assets", tag = "names", responses((status = 200, description = "The assets, sorted by symbol", body = Vec<AssetView>)))]
 pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<AssetView>> {
-    let (desk, assets) = (&desk, desk.engine.names().book().assets().collect::<Vec<_>>());
-    let views = stream::iter(assets).map(|asset| async move { view(desk, &asset).await });
-    Ok(Json(views.buffered(LOOKUPS_MAX).try_collect().await?))
+    let (desk, assets) = (&desk, desk.engine.names().address_book().assets().collect::<Vec<_>>());
+    let views = stream::iter(assets).map(|asset| async move { asset_view(desk, &asset).await });
+    Ok(Json(views.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?))
 }
 
 /// Get an asset's description
@@ -108,7 +108,7 @@ pub(super) async fn get_asset(
     _: MaySee,
     PathParameter(asset): PathParameter,
 ) -> JsonResult<AssetView> {
-    Ok(Json(view(&desk, &desk.engine.names().asset("asset", &asset)?).await?))
+    Ok(Json(asset_view(&desk, &desk.engine.names().asset("asset", &asset)?).await?))
 }
 
 /// Add or describe an asset
@@ -123,7 +123,7 @@ pub(super) async fn add_asset(
     MayAdminister(principal): MayAdminister,
     JsonBody(new_asset): JsonBody<NewAsset>,
 ) -> JsonResult<AssetView> {
-    Ok(Json(view(&desk, &register_asset(&desk, &principal, new_asset).await?).await?))
+    Ok(Json(asset_view(&desk, &register_asset(&desk, &principal, new_asset).await?).await?))
 }
 
 pub(crate) async fn register_asset(
@@ -134,13 +134,13 @@ pub(crate) async fn register_asset(
     principal.log_change("asset", &new_asset)?;
     let (asset, description) = new_asset.resolve(desk)?;
     if let Some(description) = &description {
-        principal.token.may_act_for(&asset.issuer)?;
-        Box::pin(desk.engine.direct_sender().describe(description)).await.map_err(http_failure)?;
+        principal.token.check_may_act_for(&asset.issuer)?;
+        Box::pin(desk.engine.direct_sender().describe_asset(description)).await.map_err(http_failure)?;
     }
     let is_described = description.is_some();
     let name = move |book: &mut client::AddressBook| {
         book.name_asset(asset).or_else(|taken| is_described.then_some(()).ok_or(taken))
     };
-    desk.run_blocking(move |desk| desk.engine.names().update_book(name).map_err(http_failure)).await?;
+    desk.run_blocking(move |desk| desk.engine.names().update_address_book(name).map_err(http_failure)).await?;
     Ok(asset)
 }

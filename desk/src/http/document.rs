@@ -65,10 +65,10 @@ use super::{
     ),
     tags((name = "settlements"), (name = "instructions"), (name = "mappings"), (name = "streams"), (name = "names"), (name = "signing"), (name = "tokens"))
 )]
-struct DeskDocument;
+struct DeskOpenApi;
 
-pub(super) fn document() -> utoipa::openapi::OpenApi {
-    let mut document = DeskDocument::openapi();
+pub(super) fn openapi_document() -> utoipa::openapi::OpenApi {
+    let mut document = DeskOpenApi::openapi();
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     document.components.get_or_insert_default().add_security_scheme("token", bearer);
     let key = ParameterBuilder::new()
@@ -81,8 +81,8 @@ pub(super) fn document() -> utoipa::openapi::OpenApi {
         ))
         .schema(Some(String::schema()))
         .build();
-    let keyed = document.paths.paths.iter_mut().filter(|(name, _)| *name != "/v1/files");
-    for operation in keyed.flat_map(|(_, path)| [&mut path.post, &mut path.delete]).flatten() {
+    let paths_with_idempotency_key = document.paths.paths.iter_mut().filter(|(name, _)| *name != "/v1/files");
+    for operation in paths_with_idempotency_key.flat_map(|(_, path)| [&mut path.post, &mut path.delete]).flatten() {
         operation.parameters.get_or_insert_default().push(key.clone().into());
     }
     document

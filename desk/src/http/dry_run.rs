@@ -25,9 +25,9 @@ pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
 }
 
 /// Returns an error if a JSON body has `dry_run` as a field, since it must be a query parameter.
-pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
+pub(super) fn misplaced_dry_run_error(json: &[u8]) -> Option<Problem> {
     json.windows(3).find(|letters| letters.eq_ignore_ascii_case(b"dry"))?;
-    let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::json_body(json).ok()?;
+    let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::parse_json_body(json).ok()?;
     let field = fields.into_keys().find(|name| {
         name.len() <= 2 * DRY_RUN_PARAMETER.len() && normalize_name(name) == normalize_name(DRY_RUN_PARAMETER)
     })?;

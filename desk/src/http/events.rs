@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use desk_engine::{EventCursor, ReadEvents, ReadRequest, ReaderPosition, SettlementView};
+use desk_engine::{EventCursor, EventStreamItem, JournalCursor, ReadRequest, SettlementView};
 use futures::{Stream, StreamExt, stream};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
@@ -58,29 +58,37 @@ pub(super) async fn watch_events(
     headers: HeaderMap,
     QueryParameters(query): QueryParameters<EventsQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
-    let resumed =
+    let last_event_id =
         headers.get("last-event-id").map(|id| ("Last-Event-ID", String::from_utf8_lossy(id.as_bytes()).into_owned()));
-    let after = resumed.filter(|(_, id)| !id.is_empty()).or(query.after.map(|after| ("after", after)));
+    let after = last_event_id.filter(|(_, id)| !id.is_empty()).or(query.after.map(|after| ("after", after)));
     let after = after.map(|(field, position)| parse_field(field, &position)).transpose()?;
-    let filter =
-        desk.engine.lookup().parse_filter(&principal.token.visibility(), query.party, query.asset, query.reference)?;
+    let filter = desk.engine.settlement_lookup().parse_filter(
+        &principal.token.visibility(),
+        query.party,
+        query.asset,
+        query.reference,
+    )?;
     let viewer = filter.party;
-    let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: query.skip_gaps }).await?;
+    let cursor = desk
+        .engine
+        .event_reader()
+        .events(ReadRequest { filter, after_cursor: after, skip_gaps: query.skip_gaps })
+        .await?;
     // Send an id without data first, so that a client that disconnects before its first event can resume without
     // missing any.
-    let beginning = Event::default().id(cursor.start().to_string());
-    let stopping = desk.engine.until_stopped();
+    let initial_event = Event::default().id(cursor.start_cursor().to_string());
+    let shutdown_signal = desk.engine.wait_until_stopped();
     let pages = stream::unfold(Some(cursor), move |cursor| {
         let (desk, principal) = (Arc::clone(&desk), Arc::clone(&principal));
         async move {
             let mut cursor = cursor?;
             Some(match next_events(&desk, &principal, &mut cursor, viewer).await {
                 Ok(events) => (events, Some(cursor)),
-                Err(problem) => (vec![event("problem", &ProblemDetails::from(&problem))], None),
+                Err(problem) => (vec![json_event("problem", &ProblemDetails::from(&problem))], None),
             })
         }
     });
-    let events = stream::iter([beginning]).chain(pages.flat_map(stream::iter)).take_until(stopping);
+    let events = stream::iter([initial_event]).chain(pages.flat_map(stream::iter)).take_until(shutdown_signal);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
@@ -104,16 +112,18 @@ async fn next_events(
         }
     };
     Ok(match next {
-        ReadEvents::Gap(gap) => vec![event("gap", &gap)],
-        ReadEvents::Events(records) => {
+        EventStreamItem::Gap(gap) => vec![json_event("gap", &gap)],
+        EventStreamItem::Events(records) => {
             let events = records.iter().zip(desk.engine.presenter().views(&records, viewer).await?);
             events
-                .map(|(record, view)| event("settlement", &view).id(ReaderPosition::from_record(record).to_string()))
+                .map(|(record, view)| {
+                    json_event("settlement", &view).id(JournalCursor::from_record(record).to_string())
+                })
                 .collect()
         }
     })
 }
 
-fn event(name: &str, data: &impl serde::Serialize) -> Event {
+fn json_event(name: &str, data: &impl serde::Serialize) -> Event {
     Event::default().event(name).json_data(data).expect("views have only strings as keys")
 }

@@ -16,9 +16,9 @@ use super::dry_run::is_dry_run;
 use super::guard::MaySettle;
 use crate::problems::{LineReportView, file_failure};
 use crate::tokens::TokenRight;
-use crate::uploads::NAME_CHARACTERS_MAX;
+use crate::uploads::FILE_NAME_CHARACTERS_MAX;
 
-const JSON_LINES: &str = "application/x-ndjson";
+const JSON_LINES_MEDIA_TYPE: &str = "application/x-ndjson";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -89,27 +89,28 @@ pub(super) async fn settle_file(
     if save_as.is_some() {
         principal.token.require_right(TokenRight::Administer)?;
     }
-    let name = query.name.as_deref().map(|name| name.chars().take(NAME_CHARACTERS_MAX).collect());
+    let name = query.name.as_deref().map(|name| name.chars().take(FILE_NAME_CHARACTERS_MAX).collect());
     let wants_reports = lowercase_header(&parts.headers, header::ACCEPT).contains("ndjson");
     let id = desk.results.next_id();
-    let options = FileOptions { with_sums: wants_reports, id: Some(id), ..query.options()? };
+    let options = FileOptions { include_totals: wants_reports, id: Some(id), ..query.into_options()? };
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
     let (files, is_dry_run) = (desk.engine.files(), options.dry_run);
-    let origin = FileOrigin { id, name, owner: principal.owner() };
+    let origin = FileOrigin { id, name, sender: principal.result_owner() };
     let record_refusal = |fault| {
         if !is_dry_run {
             desk.results.record_refusal(&origin, &fault);
         }
         file_failure(fault)
     };
-    let reviewed = files.review(&*principal, file, options, files.mappings()).await.map_err(record_refusal)?;
+    let reviewed_file = files.review(&*principal, file, options, files.mappings()).await.map_err(record_refusal)?;
     if let Some(name) = save_as {
-        super::mappings::save(&desk, &principal, reviewed.mapping(&name)?).await?;
+        super::mappings::store_mapping(&desk, &principal, reviewed_file.mapping(&name)?).await?;
     }
-    let run = files.begin(principal.for_file(), reviewed).await.map_err(record_refusal)?;
+    let run = files.start_execution(principal.for_file(), reviewed_file).await.map_err(record_refusal)?;
     let id = (!is_dry_run).then(|| [("x-file-id", id.to_string())]);
-    let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
+    let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
+        desk.results.record_file(origin, run);
     let count = [("x-lines", lines.to_string())];
     if wants_reports {
         let lines = parts.map_ok(|part| {
@@ -121,7 +122,9 @@ pub(super) async fn settle_file(
             }
             text
         });
-        return Ok((count, id, [(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response());
+        return Ok(
+            (count, id, [(header::CONTENT_TYPE, JSON_LINES_MEDIA_TYPE)], Body::from_stream(lines)).into_response()
+        );
     }
     let headers = [
         (header::CONTENT_TYPE, media_type),
@@ -131,7 +134,7 @@ pub(super) async fn settle_file(
 }
 
 impl FileQuery {
-    fn options(self) -> Result<FileOptions, Problem> {
+    fn into_options(self) -> Result<FileOptions, Problem> {
         let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
         // Parse the `keep` option (queue the file's lines) separately, because an empty value must be refused. For the
         // other options, an empty value is ignored.

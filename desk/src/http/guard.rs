@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use proto::{Problem, ProblemKind};
-use rest::{ClientAddress, HttpFailure, json_body};
+use rest::{ClientAddress, HttpFailure, parse_json_body};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
@@ -38,14 +38,14 @@ pub(crate) async fn authenticate_and_log(State(desk): DeskState, request: Reques
         Some(BrowserSession { token, .. }) => Ok(Arc::clone(token)),
         None => authenticate(&desk, request.headers()),
     };
-    let requester = requester(&desk, &request, token.as_deref().ok());
+    let requester = identify_requester(&desk, &request, token.as_deref().ok());
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let served = async {
+    let response_future = async {
         let principal = Principal::new(token?, requester.clone(), &desk);
-        admit(&desk, principal, request, next).await
+        serve_authenticated(&desk, principal, request, next).await
     };
     let started = Instant::now();
-    let mut response = served.await.into_response();
+    let mut response = response_future.await.into_response();
     desk.counters.record_request(response.status(), started.elapsed());
     // Omit the query for unauthenticated requests, because it may contain a misplaced secret.
     let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
@@ -57,7 +57,7 @@ pub(crate) async fn authenticate_and_log(State(desk): DeskState, request: Reques
     response
 }
 
-pub(crate) fn requester(desk: &Desk, request: &Request, token: Option<&AccessToken>) -> Requester {
+pub(crate) fn identify_requester(desk: &Desk, request: &Request, token: Option<&AccessToken>) -> Requester {
     Requester {
         request: format!("{:016x}", desk.engine.client().nonce()),
         from: request.extensions().get().map(|ClientAddress(address)| *address),
@@ -66,17 +66,24 @@ pub(crate) fn requester(desk: &Desk, request: &Request, token: Option<&AccessTok
 }
 
 fn authenticate(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, Problem> {
-    let refused = |reason: &str| Problem::new(ProblemKind::Unauthenticated, reason);
+    let unauthenticated_error = |reason: &str| Problem::new(ProblemKind::Unauthenticated, reason);
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let Some((_, secret)) = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
-        return Err(refused(
+        return Err(unauthenticated_error(
             "send the header `Authorization: Bearer TOKEN`. The initial token is in the desk's file admin.token",
         ));
     };
-    desk.tokens.find_by_secret(secret.trim()).ok_or_else(|| refused("this desk does not recognise the token"))
+    desk.tokens
+        .find_by_secret(secret.trim())
+        .ok_or_else(|| unauthenticated_error("this desk does not recognise the token"))
 }
 
-async fn admit(desk: &Desk, principal: Principal, mut request: Request, next: Next) -> Result<Response, HttpFailure> {
+async fn serve_authenticated(
+    desk: &Desk,
+    principal: Principal,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, HttpFailure> {
     if !desk.engine.has_started() {
         let reason = desk.engine.not_ready_reason().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500)).into());
@@ -84,7 +91,7 @@ async fn admit(desk: &Desk, principal: Principal, mut request: Request, next: Ne
     // Discard cached "asset has no description" results, so that the response uses current decimals. Skip this for
     // `POST /v1/settlements`, whose instructions already refresh the descriptions that they need.
     if request.method().is_safe() || request.uri().path() != "/v1/settlements" {
-        desk.engine.assets().expire();
+        desk.engine.assets().invalidate_missing_descriptions();
     }
     request.extensions_mut().insert(Arc::new(principal));
     Ok(next.run(request).await)
@@ -110,7 +117,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = HttpFailure;
 
     async fn from_request(request: Request, _state: &S) -> Result<Self, HttpFailure> {
-        Ok(Self(json_body(&read_body(request.into_body()).await?)?))
+        Ok(Self(parse_json_body(&read_body(request.into_body()).await?)?))
     }
 }
 

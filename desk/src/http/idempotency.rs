@@ -7,14 +7,14 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use desk_engine::outcome_unknown;
-use rest::{HttpFailure, IDEMPOTENCY_KEY, KeyUse};
+use rest::{HttpFailure, IDEMPOTENCY_KEY, IdempotentRequest};
 
 use super::DeskState;
 use super::dry_run::asks_for_dry_run;
 use super::guard::read_body;
 use crate::principal::Principal;
 
-pub(super) async fn replay(
+pub(super) async fn handle_idempotency_key(
     State(desk): DeskState,
     Extension(principal): Extension<Arc<Principal>>,
     request: Request,
@@ -36,10 +36,10 @@ pub(super) async fn replay(
     let [method, path, query] = [parts.method.as_str(), parts.uri.path(), parts.uri.query().unwrap_or_default()];
     let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
     let key_use = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
-    if let Some(earlier) = key_use.as_ref().and_then(KeyUse::cached_response) {
+    if let Some(earlier) = key_use.as_ref().and_then(IdempotentRequest::cached_response) {
         // Catch up with the ledger before replaying the cached response, because a restore from backup may have
         // invalidated it.
-        desk.engine.follower().until_current().await.map_err(outcome_unknown)?;
+        desk.engine.follower().wait_until_caught_up().await.map_err(outcome_unknown)?;
         return Ok(earlier);
     }
     let response = next.run(Request::from_parts(parts, body.into())).await;

@@ -10,11 +10,13 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use desk_engine::{DryRun, DryRunView, EngineError, Instruction, PendingCheck, PendingInstruction, SettlementView};
+use desk_engine::{
+    DryRun, DryRunView, EngineError, Instruction, PendingDryRunCheck, PendingInstruction, SettlementView,
+};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, ProblemDetails, QueryParameters, Transient, json_body, json_items};
+use rest::{HttpFailure, ProblemDetails, QueryParameters, TransientResponse, parse_json_body, split_json_array};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
@@ -23,13 +25,13 @@ use tokio_util::io::StreamReader;
 use utoipa::{IntoParams, ToSchema};
 
 use super::DeskState;
-use super::dry_run::{is_dry_run, misplaced_dry_run};
+use super::dry_run::{is_dry_run, misplaced_dry_run_error};
 use super::guard::{MaySettle, read_body};
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
-const JSON_LINES: &str = "application/x-ndjson";
+const JSON_LINES_MEDIA_TYPE: &str = "application/x-ndjson";
 /// The maximum number of in-flight instructions per request. This is enough for every contention strategy to fill its
 /// transactions.
 const IN_FLIGHT_MAX: usize = 4_096;
@@ -39,7 +41,7 @@ const ARRAY_ITEMS_MAX: usize = 100_000;
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of the results buffered for a client, in bytes. Many HTTP clients read nothing until they have sent
 /// the whole request.
-const UNREAD_BYTES_MAX: usize = 128 * 1024 * 1024;
+const BUFFERED_RESULT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The maximum number of results written in one response chunk.
 const LINES_PER_CHUNK: usize = 256;
 
@@ -108,11 +110,11 @@ pub(super) async fn settle(
     request: Request,
 ) -> Result<Response, HttpFailure> {
     let mut mode = match is_dry_run(query.dry_run.as_deref())? {
-        true => ExecutionMode::Check(desk.engine.dry_runs().begin(principal)),
+        true => ExecutionMode::DryRun(desk.engine.dry_runs().begin(principal)),
         false => ExecutionMode::Settle(desk, principal),
     };
     let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    let lines = [JSON_LINES, "application/ndjson", "application/jsonl", "application/x-jsonlines"];
+    let lines = [JSON_LINES_MEDIA_TYPE, "application/ndjson", "application/jsonl", "application/x-jsonlines"];
     if media.is_some_and(|media| lines.iter().any(|name| media.trim().eq_ignore_ascii_case(name))) {
         return Ok(settle_lines(mode, request.into_body()).await);
     }
@@ -120,11 +122,11 @@ pub(super) async fn settle(
     if is_array(&body) {
         return settle_array(mode, &body).await;
     }
-    let instruction =
-        json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or_else(|| suggest_json_lines(problem)))?;
+    let instruction = parse_json_body(&body)
+        .map_err(|problem| misplaced_dry_run_error(&body).unwrap_or_else(|| suggest_json_lines(problem)))?;
     let response = match mode.begin(0, instruction).await.map_err(http_failure)? {
         StartedInstruction::Settling(it) => it.result().await.map(|view| InstructionsResponse::One(Box::new(view))),
-        StartedInstruction::Checking(it) => it.result().await.map(|view| InstructionsResponse::DryRun(Box::new(view))),
+        StartedInstruction::DryRun(it) => it.result().await.map(|view| InstructionsResponse::DryRun(Box::new(view))),
     };
     Ok(Json(response.map_err(http_failure)?).into_response())
 }
@@ -132,12 +134,12 @@ pub(super) async fn settle(
 /// Whether a request settles its instructions or only checks them in a dry run.
 enum ExecutionMode {
     Settle(Arc<Desk>, Arc<Principal>),
-    Check(DryRun),
+    DryRun(DryRun),
 }
 
 enum StartedInstruction {
     Settling(PendingInstruction),
-    Checking(PendingCheck),
+    DryRun(PendingDryRunCheck),
 }
 
 impl ExecutionMode {
@@ -146,7 +148,7 @@ impl ExecutionMode {
             Self::Settle(desk, principal) => {
                 StartedInstruction::Settling(desk.engine.settler().begin(principal.clone(), index, instruction).await?)
             }
-            Self::Check(dry_run) => StartedInstruction::Checking(dry_run.check(index, instruction).await),
+            Self::DryRun(dry_run) => StartedInstruction::DryRun(dry_run.check(index, instruction).await),
         })
     }
 }
@@ -161,22 +163,23 @@ fn suggest_json_lines(problem: Problem) -> Problem {
     }
     Problem::bad_request(
         "body",
-        format!("has more than one JSON value: send an array, or set Content-Type: {JSON_LINES}"),
+        format!("has more than one JSON value: send an array, or set Content-Type: {JSON_LINES_MEDIA_TYPE}"),
     )
 }
 
 async fn settle_array(mode: ExecutionMode, body: &Bytes) -> Result<Response, HttpFailure> {
-    let Some(items) = json_items(body, ARRAY_ITEMS_MAX)? else {
-        let message =
-            format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions: send JSON lines ({JSON_LINES})");
+    let Some(items) = split_json_array(body, ARRAY_ITEMS_MAX)? else {
+        let message = format!(
+            "an array may contain at most {ARRAY_ITEMS_MAX} instructions: send JSON lines ({JSON_LINES_MEDIA_TYPE})"
+        );
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     };
     // Refuse the whole array if any item has a `dry_run` field, because the caller may have intended a dry run for the
     // other items too.
-    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
+    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run_error(item)) {
         return Err(problem.into());
     }
-    let instructions = items.into_iter().map(|item| json_body(&item)).enumerate();
+    let instructions = items.into_iter().map(|item| parse_json_body(&item)).enumerate();
     let mut results = std::pin::pin!(result_stream(mode, stream::iter(instructions)));
     // Buffer the results as JSON text, which takes less memory.
     let (mut text, mut is_transient) = (b"[".to_vec(), false);
@@ -189,7 +192,7 @@ async fn settle_array(mode: ExecutionMode, body: &Bytes) -> Result<Response, Htt
     }
     text.push(b']');
     let media = [(header::CONTENT_TYPE, "application/json")];
-    Ok((is_transient.then_some(axum::Extension(Transient)), media, text).into_response())
+    Ok((is_transient.then_some(axum::Extension(TransientResponse)), media, text).into_response())
 }
 
 async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
@@ -198,9 +201,9 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
     // Read the first line before starting the response, because a client that sent `Expect: 100-continue` waits until
     // the server reads the body.
-    let first = lines.next().await;
+    let first_line = lines.next().await;
     let mut is_stopped = false;
-    let instructions = stream::iter(first).chain(lines).enumerate().filter_map(move |(index, line)| {
+    let instructions = stream::iter(first_line).chain(lines).enumerate().filter_map(move |(index, line)| {
         ready(match line {
             Ok(line) if line.trim_ascii().is_empty() => None,
             Ok(_) if is_stopped => Some((
@@ -211,8 +214,9 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
                 )),
             )),
             Ok(line) => {
-                let explained = |problem| misplaced_dry_run(&line).inspect(|_| is_stopped = true).unwrap_or(problem);
-                Some((index, json_body(&line).map_err(explained)))
+                let explain_parse_error =
+                    |problem| misplaced_dry_run_error(&line).inspect(|_| is_stopped = true).unwrap_or(problem);
+                Some((index, parse_json_body(&line).map_err(explain_parse_error)))
             }
             Err(AnyDelimiterCodecError::MaxChunkLengthExceeded) => Some((
                 index,
@@ -229,19 +233,19 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
     // The channel can be unbounded, because each message holds one semaphore permit per byte, which limits the buffered
     // data.
     let (sender, unread) = mpsc::unbounded_channel();
-    let permits = Arc::new(Semaphore::new(UNREAD_BYTES_MAX));
+    let permits = Arc::new(Semaphore::new(BUFFERED_RESULT_BYTES_MAX));
     drop(seams::tasks::spawn(async move {
         let mut results = std::pin::pin!(result_stream(mode, instructions).ready_chunks(LINES_PER_CHUNK));
         while let Some(results) = results.next().await {
             let text = to_json_lines(&results);
-            let bytes = u32::try_from(text.len().min(UNREAD_BYTES_MAX)).unwrap_or_default();
+            let bytes = u32::try_from(text.len().min(BUFFERED_RESULT_BYTES_MAX)).unwrap_or_default();
             if sender.send((text, Arc::clone(&permits).acquire_many_owned(bytes).await)).is_err() {
                 return;
             }
         }
     }));
     let lines = UnboundedReceiverStream::new(unread).map(|(text, _permits)| Ok::<_, Infallible>(text));
-    ([(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
+    ([(header::CONTENT_TYPE, JSON_LINES_MEDIA_TYPE)], Body::from_stream(lines)).into_response()
 }
 
 fn to_json_lines(results: &[InstructionResult]) -> Bytes {
@@ -258,7 +262,7 @@ fn result_stream(
     mut mode: ExecutionMode,
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
-    let dry_run = matches!(mode, ExecutionMode::Check(_)).then_some(true);
+    let dry_run = matches!(mode, ExecutionMode::DryRun(_)).then_some(true);
     let (sender, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
@@ -273,7 +277,7 @@ fn result_stream(
         let mut result = InstructionResult { index, reference, dry_run, would: None, settlement: None, problem: None };
         let outcome = match pending {
             Ok(StartedInstruction::Settling(it)) => it.result().await.map(|view| result.settlement = Some(view)),
-            Ok(StartedInstruction::Checking(it)) => it.result().await.map(|view| result.would = Some(view)),
+            Ok(StartedInstruction::DryRun(it)) => it.result().await.map(|view| result.would = Some(view)),
             Err(error) => Err(error),
         };
         InstructionResult { problem: outcome.err().map(|error| http_failure(error).0), ..result }

@@ -19,7 +19,7 @@ use crate::problems::http_failure;
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
     responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
 pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<SavedMapping>> {
-    Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
+    Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.files().mappings().list()?)).await?))
 }
 
 /// Get a saved mapping for reading trade files
@@ -30,8 +30,8 @@ pub(super) async fn get_mapping(
     _: MaySee,
     PathParameter(name): PathParameter,
 ) -> JsonResult<SavedMapping> {
-    let all = desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?;
-    let found = all.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
+    let mappings = desk.run_blocking(|desk| Ok(desk.engine.files().mappings().list()?)).await?;
+    let found = mappings.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
     Ok(Json(found.ok_or_else(|| Problem::not_found("mapping", name))?))
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn save_mapping(
     principal: MayAdminister,
     JsonBody(mapping): JsonBody<SavedMapping>,
 ) -> JsonResult<SavedMapping> {
-    Ok(Json(save(&desk, &principal.0, mapping).await?))
+    Ok(Json(store_mapping(&desk, &principal.0, mapping).await?))
 }
 
 /// Remove a saved mapping for reading trade files
@@ -63,7 +63,7 @@ pub(super) async fn remove_mapping(
 
 /// Saves a mapping (named options for reading trade files). The caller must be an administrator, because a mapping
 /// affects how every token's files are read.
-pub(crate) async fn save(
+pub(crate) async fn store_mapping(
     desk: &Arc<Desk>,
     principal: &Principal,
     mapping: SavedMapping,

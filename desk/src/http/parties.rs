@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{DeskState, JsonResult};
 use crate::desk::Desk;
-use crate::period::period_end;
+use crate::period::parse_period_end;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
@@ -36,17 +36,17 @@ pub(super) struct PartyView {
 
 impl PartyView {
     fn new(desk: &Desk, name: &str, party: Party) -> Self {
-        let unreadable = desk.engine.names().expect_readable(&party).err();
+        let read_access_error = desk.engine.names().check_readable(&party).err();
         let missing_credential =
-            || unreadable.filter(|_| desk.engine.names().is_followed(&party)).map(|problem| problem.message);
-        let mut warnings = desk.policies.warnings(|other| *other == party);
+            || read_access_error.filter(|_| desk.engine.names().is_followed(&party)).map(|problem| problem.message);
+        let mut warnings = desk.policy_watch.warnings(|other| *other == party);
         warnings.extend(desk.engine.names().warning_for(name).or_else(missing_credential));
         warnings.dedup();
         Self {
             name: name.to_owned(),
             address: party.address(),
             key: party.to_string(),
-            has_key: desk.engine.names().is_own(&party),
+            has_key: desk.engine.names().is_own_party(&party),
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         }
     }
@@ -55,10 +55,10 @@ impl PartyView {
 /// List the desk's own parties and those in its address book
 #[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "The parties, sorted by name", body = Vec<PartyView>)))]
 pub(super) async fn list_parties(State(desk): DeskState, MaySee(principal): MaySee) -> Json<Vec<PartyView>> {
-    let (book, visibility) = (desk.engine.names().book(), principal.token.visibility());
+    let (book, visibility) = (desk.engine.names().address_book(), principal.token.visibility());
     Json(
         book.parties()
-            .filter(|(_, party)| visibility.includes(party))
+            .filter(|(_, party)| visibility.includes_party(party))
             .map(|(name, party)| PartyView::new(&desk, name, party))
             .collect(),
     )
@@ -91,7 +91,7 @@ pub(super) async fn add_party(
     JsonBody(new_party): JsonBody<NewParty>,
 ) -> JsonResult<PartyView> {
     let requested_name = new_party.name.clone();
-    let (party, book) = (register_party(&desk, &principal, new_party).await?, desk.engine.names().book());
+    let (party, book) = (register_party(&desk, &principal, new_party).await?, desk.engine.names().address_book());
     Ok(Json(PartyView::new(
         &desk,
         book.entry(&requested_name).map_or(&requested_name, |(name, _)| name),
@@ -105,10 +105,15 @@ pub(crate) async fn register_party(
     new_party: NewParty,
 ) -> Result<Party, HttpFailure> {
     principal.log_change("party", &new_party)?;
-    let other = new_party.address.map(|address| parse_field::<Party>("address", &address)).transpose()?;
+    let external_party = new_party.address.map(|address| parse_field::<Party>("address", &address)).transpose()?;
     let add = move |desk: &Desk| {
-        let Some(party) = other else { return desk.engine.names().create_party(&new_party.name).map_err(http_failure) };
-        desk.engine.names().update_book(|book| book.name_party(&new_party.name, party)).map_err(http_failure)?;
+        let Some(party) = external_party else {
+            return desk.engine.names().create_party(&new_party.name).map_err(http_failure);
+        };
+        desk.engine
+            .names()
+            .update_address_book(|book| book.name_party(&new_party.name, party))
+            .map_err(http_failure)?;
         if new_party.follow {
             desk.engine.names().follow(party)?;
         }
@@ -152,17 +157,17 @@ pub(super) async fn get_balances(
     QueryParameters(query): QueryParameters<BalancesQuery>,
 ) -> JsonResult<Vec<BalanceView>> {
     let party = desk.engine.names().party("party", &party)?;
-    principal.token.may_see(&party)?;
-    desk.engine.names().expect_readable(&party)?;
+    principal.token.check_may_see(&party)?;
+    desk.engine.names().check_readable(&party)?;
     let sums: Vec<(_, MinorUnits, MinorUnits)> =
-        match query.at.map(|text| period_end(&desk, "at", &text)).transpose()? {
+        match query.at.map(|text| parse_period_end(&desk, "at", &text)).transpose()? {
             Some(at) => {
                 let held = desk
                     .engine
                     .statements()
-                    .statement(&principal.token.visibility(), StatementRequest::at(party, Some(at)))
+                    .generate(&principal.token.visibility(), StatementRequest::balances_at(party, Some(at)))
                     .await?;
-                held.closing.into_iter().map(|(asset, held)| (asset, held.free, held.locked)).collect()
+                held.closing_balances.into_iter().map(|(asset, held)| (asset, held.free, held.locked)).collect()
             }
             None => {
                 let sums = desk.engine.holdings().balances(&party).await?;
@@ -174,8 +179,8 @@ pub(super) async fn get_balances(
     let mut balances = Vec::new();
     for (asset, free, locked) in sums {
         balances.push(BalanceView {
-            free: desk.engine.assets().amount_text_with(decimals.for_asset(&asset), &asset, free),
-            locked: desk.engine.assets().amount_text_with(decimals.for_asset(&asset), &asset, locked),
+            free: desk.engine.assets().amount_text_with_decimals(decimals.for_asset(&asset), &asset, free),
+            locked: desk.engine.assets().amount_text_with_decimals(decimals.for_asset(&asset), &asset, locked),
             asset: asset.to_string(),
             free_minor_units: free.to_string(),
             locked_minor_units: locked.to_string(),

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Request, State};
 use desk_engine::{
-    Amendment, Caller, DaySettings, DaySums, EngineError, QueuedChange, QueuedName, QueuedPage, QueuedPreview,
+    Amendment, Caller, DaySettings, DaySums, EngineError, InstructionSelector, QueuedChange, QueuedPage, QueuedPreview,
     QueuedRequest, QueuedSearch, QueuedView,
 };
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, PathParameter, ProblemDetails, QueryParameters, Transient, json_body, json_items};
+use rest::{
+    HttpFailure, PathParameter, ProblemDetails, QueryParameters, TransientResponse, parse_json_body, split_json_array,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::dry_run::{is_dry_run, misplaced_dry_run};
+use super::dry_run::{is_dry_run, misplaced_dry_run_error};
 use super::guard::{JsonBody, MayAdminister, MaySee, MaySettle, read_body};
 use super::instructions::{SettleQuery, is_array};
 use super::{DeskState, JsonResult};
@@ -62,7 +64,7 @@ pub(super) struct QueuedResult {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct OwnerQuery {
+pub(super) struct ReferenceOwnerQuery {
     /// The party that owns the reference. Required only if several parties use the same reference.
     party: Option<String>,
 }
@@ -100,10 +102,10 @@ pub(super) async fn queue_instruction(
     MaySettle(principal): MaySettle,
     QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
-) -> Result<(Option<axum::Extension<Transient>>, Json<QueuedResponse>), HttpFailure> {
+) -> Result<(Option<axum::Extension<TransientResponse>>, Json<QueuedResponse>), HttpFailure> {
     let (dry_run, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
     if !is_array(&body) {
-        let request = json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or(problem))?;
+        let request = parse_json_body(&body).map_err(|problem| misplaced_dry_run_error(&body).unwrap_or(problem))?;
         let response =
             queue_all(&desk, principal, vec![request], dry_run).await.pop().expect("each instruction has a result");
         return Ok((None, Json(response.map_err(http_failure)?)));
@@ -114,13 +116,13 @@ pub(super) async fn queue_instruction(
             format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions"),
         )
     };
-    let items = json_items(&body, ARRAY_ITEMS_MAX)?.ok_or_else(too_many)?;
+    let items = split_json_array(&body, ARRAY_ITEMS_MAX)?.ok_or_else(too_many)?;
     // Refuse the whole array if any item has a `dry_run` field, because the caller may have intended a dry run for the
     // other items too.
-    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
+    if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run_error(item)) {
         return Err(problem.into());
     }
-    let requests: Vec<Result<QueuedRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
+    let requests: Vec<Result<QueuedRequest, Problem>> = items.iter().map(|item| parse_json_body(item)).collect();
     let mut responses =
         queue_all(&desk, principal, requests.iter().flatten().cloned().collect(), dry_run).await.into_iter();
     let mut results = Vec::with_capacity(requests.len());
@@ -136,7 +138,7 @@ pub(super) async fn queue_instruction(
     }
     let is_transient =
         results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
-    Ok((is_transient.then_some(axum::Extension(Transient)), Json(QueuedResponse::Many(results))))
+    Ok((is_transient.then_some(axum::Extension(TransientResponse)), Json(QueuedResponse::Many(results))))
 }
 
 async fn queue_all(
@@ -147,8 +149,8 @@ async fn queue_all(
 ) -> Vec<Result<QueuedResponse, EngineError>> {
     let (service, caller): (_, Arc<dyn Caller>) = (desk.engine.instruction_service(), principal);
     if !dry_run {
-        let queued = service.enqueue_all(&caller, requests).await;
-        return queued.into_iter().map(|view| view.map(|view| QueuedResponse::One(Box::new(view)))).collect();
+        let results = service.enqueue_all(&caller, requests).await;
+        return results.into_iter().map(|view| view.map(|view| QueuedResponse::One(Box::new(view)))).collect();
     }
     let mut previews = Vec::new();
     for request in &requests {
@@ -167,29 +169,29 @@ pub(super) async fn list_instructions(
 ) -> JsonResult<QueuedPage> {
     let service = desk.engine.instruction_service();
     if search.exception.is_some() && search.before.is_none() {
-        service.find_exceptions().await?;
+        service.check_for_violations().await?;
     }
     let page = service.list(&principal.token.visibility(), &search).await?;
-    service.record_seen(&*principal, &page.instructions);
+    service.record_instructions_seen(&*principal, &page.instructions);
     Ok(Json(page))
 }
 
 /// Get a queued instruction
 #[utoipa::path(get, path = "/v1/instructions/{reference}", tag = "instructions",
-    params(("reference" = String, Path, example = "K-1"), OwnerQuery),
+    params(("reference" = String, Path, example = "K-1"), ReferenceOwnerQuery),
     responses((status = 200, description = "The instruction's current state", body = QueuedView)))]
 pub(super) async fn get_instruction(
     State(desk): DeskState,
     MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(OwnerQuery { party }): QueryParameters<OwnerQuery>,
+    QueryParameters(ReferenceOwnerQuery { party }): QueryParameters<ReferenceOwnerQuery>,
 ) -> JsonResult<QueuedView> {
     let view = desk
         .engine
         .instruction_service()
-        .get(&principal.token.visibility(), &QueuedName { reference, party, version: None })
+        .get(&principal.token.visibility(), &InstructionSelector { reference, party, version: None })
         .await?;
-    desk.engine.instruction_service().record_seen(&*principal, std::slice::from_ref(&view));
+    desk.engine.instruction_service().record_instructions_seen(&*principal, std::slice::from_ref(&view));
     Ok(Json(view))
 }
 
@@ -256,7 +258,7 @@ async fn apply_change(
     ChangeQuery { party, version, dry_run }: ChangeQuery,
     change: QueuedChange,
 ) -> JsonResult<QueuedResponse> {
-    let (service, name) = (desk.engine.instruction_service(), QueuedName { reference, party, version });
+    let (service, name) = (desk.engine.instruction_service(), InstructionSelector { reference, party, version });
     let response = match is_dry_run(dry_run.as_deref())? {
         true => service.preview_change(&*caller, &name, &change).await.map(QueuedResponse::DryRun),
         false => service.change(&caller, name, change).await.map(|view| QueuedResponse::One(Box::new(view))),
@@ -268,7 +270,7 @@ async fn apply_change(
 #[utoipa::path(get, path = "/v1/day", operation_id = "get_day", tag = "instructions",
     responses((status = 200, description = "Totals of the instructions that are open or ended today", body = DaySums)))]
 pub(super) async fn get_day_totals(State(desk): DeskState, MaySee(principal): MaySee) -> JsonResult<DaySums> {
-    Ok(Json(desk.engine.instruction_service().sums(&principal.token.visibility()).await?))
+    Ok(Json(desk.engine.instruction_service().day_totals(&principal.token.visibility()).await?))
 }
 
 /// Release instructions held after a restore

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use desk_engine::time_text;
+use desk_engine::format_rfc3339;
 use ledger::identifier::canonical_bytes;
 use ledger::policy::ReadCredential;
 use ledger::read_credential::VALIDITY_MS_MAX;
@@ -61,7 +61,7 @@ pub(super) async fn prepare_read_credential(
         content: hex::encode(canonical_bytes(&unsigned)),
         message: hex::encode(message),
         policy,
-        valid_until: time_text(unsigned.valid_until),
+        valid_until: format_rfc3339(unsigned.valid_until),
     }))
 }
 
@@ -73,15 +73,15 @@ pub(crate) async fn prepare_credential(
     party: &str,
 ) -> Result<(UnsignedPass, [u8; 48], Option<SigningKeys>), Problem> {
     let party = desk.engine.names().party("party", party)?;
-    principal.token.may_act_for(&party)?;
-    let unsigned = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
+    principal.token.check_may_act_for(&party)?;
+    let unsigned_credential = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
     let Some(state) = desk.engine.signing().policy_of(&party).await? else {
-        return Ok((unsigned, unsigned.message(), None));
+        return Ok((unsigned_credential, unsigned_credential.message(), None));
     };
     let readers = state.policy.keys().into_iter().filter(|key| state.policy.may_read(key));
     Ok((
-        unsigned,
-        ReadCredential::message(&unsigned, &state.id),
+        unsigned_credential,
+        ReadCredential::message(&unsigned_credential, &state.id),
         Some(SigningKeys::new(state.id, 1, readers)),
     ))
 }
@@ -120,7 +120,7 @@ pub(super) async fn add_read_credential(
     JsonBody(request): JsonBody<NewCredential>,
 ) -> JsonResult<StoredCredentialView> {
     let (party, valid_until) = store_credential(&desk, &principal, &request.pass, request.key.as_deref()).await?;
-    Ok(Json(StoredCredentialView { party, valid_until: time_text(valid_until) }))
+    Ok(Json(StoredCredentialView { party, valid_until: format_rfc3339(valid_until) }))
 }
 
 /// Verifies and stores a read credential. Returns the party's name and the time at which its stored credentials expire.
@@ -130,10 +130,10 @@ pub(crate) async fn store_credential(
     text: &str,
     key: Option<&str>,
 ) -> Result<(String, LogTime), HttpFailure> {
-    let credential = desk.engine.signing().read_credential(text, key).await?;
-    principal.token.may_act_for(&credential.content.party)?;
-    let party = desk.engine.names().book().party_text(&credential.content.party);
-    let to = serde_json::json!({ "party": party, "valid_until": time_text(credential.content.valid_until) });
+    let credential = desk.engine.signing().parse_read_credential(text, key).await?;
+    principal.token.check_may_act_for(&credential.content.party)?;
+    let party = desk.engine.names().address_book().party_text(&credential.content.party);
+    let to = serde_json::json!({ "party": party, "valid_until": format_rfc3339(credential.content.valid_until) });
     principal.log(&AccessEntry::Change { what: "pass", to })?;
     Ok((
         party,

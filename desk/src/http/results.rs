@@ -23,7 +23,7 @@ use super::{DeskState, JsonResult};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::principal::Principal;
-use crate::web_ui::file_stem;
+use crate::web_ui::safe_file_stem;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
@@ -74,13 +74,13 @@ pub(super) async fn list_failures(
         party: query.party,
         amount: query.amount,
         asset: query.asset,
-        file: parse_optional_number("file", query.file.as_deref())?,
-        since: parse_optional_time("since", query.since.as_deref())?,
-        until: parse_optional_time("until", query.until.as_deref())?,
+        file_id: parse_optional_number("file", query.file.as_deref())?,
+        start_time: parse_optional_time("since", query.since.as_deref())?,
+        end_time: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
         desk.results
-            .failures(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
+            .list_failures(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
             .await?,
     ))
 }
@@ -95,21 +95,21 @@ pub(super) async fn dismiss_failure(
     MaySettle(principal): MaySettle,
     PathParameter(id): PathParameter,
 ) -> JsonResult<FailureView> {
-    Ok(Json(dismiss(&desk, &principal, &id).await?))
+    Ok(Json(dismiss_if_permitted(&desk, &principal, &id).await?))
 }
 
 /// Marks a failed instruction as no longer needing attention. The caller must have sent the instruction or be allowed
 /// to act for its party.
-pub(crate) async fn dismiss(desk: &Desk, principal: &Principal, id: &str) -> Result<FailureView, Problem> {
+pub(crate) async fn dismiss_if_permitted(desk: &Desk, principal: &Principal, id: &str) -> Result<FailureView, Problem> {
     let permit = |failure: &FailureView| {
         let party = failure.instruction.party.as_deref().and_then(|name| desk.engine.names().party("party", name).ok());
         party
             .iter()
             .filter(|_| failure.sender != principal.token.name)
-            .try_for_each(|party| principal.token.may_act_for(party))?;
+            .try_for_each(|party| principal.token.check_may_act_for(party))?;
         principal.log(&AccessEntry::Change { what: "dismissal of a failure", to: id.into() })
     };
-    desk.results.dismiss(&principal.owner(), parse_id("failure", id)?, permit).await
+    desk.results.dismiss(&principal.result_owner(), parse_id("failure", id)?, permit).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -146,12 +146,12 @@ pub(super) async fn list_files(
         visibility: principal.token.visibility(),
         name: query.name,
         needs_attention: query.needs_attention,
-        since: parse_optional_time("since", query.since.as_deref())?,
-        until: parse_optional_time("until", query.until.as_deref())?,
+        start_time: parse_optional_time("since", query.since.as_deref())?,
+        end_time: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
         desk.results
-            .files(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
+            .list_files(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
             .await?,
     ))
 }
@@ -193,8 +193,8 @@ pub(super) async fn get_file(
 ) -> JsonResult<FileResults> {
     let (after, limit) =
         (parse_optional_number("after", query.after.as_deref())?.unwrap_or_default(), page_size(query.limit)?);
-    let file = desk.results.file(&principal.token.visibility(), parse_id("file", &id)?).await?;
-    let page = desk.results.lines(&file, parse_line_status(query.status.as_deref())?, after, limit).await?;
+    let file = desk.results.file_summary(&principal.token.visibility(), parse_id("file", &id)?).await?;
+    let page = desk.results.line_results(&file, parse_line_status(query.status.as_deref())?, after, limit).await?;
     let instructions = queued_instructions(&desk, &principal.token.visibility(), &file, after).await?;
     if let Some(approval) = instructions.as_ref().and_then(|it| it.approval.as_ref()) {
         desk.engine.instruction_service().record_file_seen(&*principal, parse_id("file", &id)?, approval);
@@ -203,7 +203,7 @@ pub(super) async fn get_file(
         file,
         instructions,
         lines: page.lines,
-        next: page.next.map(|next| next.to_string()),
+        next: page.next_after_line.map(|next| next.to_string()),
     }))
 }
 
@@ -253,13 +253,13 @@ pub(super) async fn approve_file(
 ) -> JsonResult<ApprovedFile> {
     let (service, visibility, file) =
         (desk.engine.instruction_service(), principal.token.visibility(), parse_id("file", &id)?);
-    let approved = service.approve_file(&*principal, file, query.digest.as_deref()).await?;
+    let approved_count = service.approve_file(&*principal, file, query.digest.as_deref()).await?;
     let instructions = service.file_instructions(&visibility, file).await?;
     if instructions.states.is_empty() {
         // The file has no queued instructions, so check that it exists at all. An unknown file id must return an error.
-        desk.results.file(&visibility, file).await?;
+        desk.results.file_summary(&visibility, file).await?;
     }
-    Ok(Json(ApprovedFile { approved, instructions }))
+    Ok(Json(ApprovedFile { approved: approved_count, instructions }))
 }
 
 /// Download a response file
@@ -280,10 +280,10 @@ pub(crate) async fn response_file(
     visibility: &Visibility,
     id: &str,
 ) -> Result<Response, HttpFailure> {
-    let file = desk.results.file(visibility, parse_id("file", id)?).await?;
-    let (content, media_type) = (desk.results.response(&file)?, file.answer_type.unwrap_or_default());
+    let file = desk.results.file_summary(visibility, parse_id("file", id)?).await?;
+    let (content, media_type) = (desk.results.stream_response(&file)?, file.answer_type.unwrap_or_default());
     let name = file.name.as_deref().unwrap_or(id);
-    let stem = file_stem(name.rsplit_once('.').map_or(name, |(stem, _)| stem));
+    let stem = safe_file_stem(name.rsplit_once('.').map_or(name, |(stem, _)| stem));
     let extension = if media_type.starts_with("text/csv") { "csv" } else { "xml" };
     let headers = [
         (header::CONTENT_TYPE, media_type),

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use desk_engine::{
-    AmountFilter, GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementProofs,
-    SettlementRecord, SettlementStatus, SettlementView, Visibility,
+    AmountFilter, GapView, JournalCursor, ReadPage, ReadRequest, ReferenceSubstring, SettlementFilter,
+    SettlementProofs, SettlementRecord, SettlementStatus, SettlementView, Visibility,
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
@@ -87,15 +87,19 @@ pub(super) async fn list_settlements(
     MaySee(principal): MaySee,
     QueryParameters(query): QueryParameters<SettlementsQuery>,
 ) -> JsonResult<SettlementPage> {
-    let base_filter =
-        desk.engine.lookup().parse_filter(&principal.token.visibility(), query.party, query.asset, query.reference)?;
+    let base_filter = desk.engine.settlement_lookup().parse_filter(
+        &principal.token.visibility(),
+        query.party,
+        query.asset,
+        query.reference,
+    )?;
     let amount = |text: String| AmountFilter::parse(desk.engine.names(), "amount", &text, base_filter.asset);
-    let part = |text: String| ReferencePart::parse("reference_contains", &text);
+    let part = |text: String| ReferenceSubstring::parse("reference_contains", &text);
     let filter = SettlementFilter {
         status: query.status,
-        since: query.since.map(|text| parse_time("since", &text)).transpose()?,
-        until: query.until.map(|text| parse_time("until", &text)).transpose()?,
-        reference_part: query.reference_contains.map(part).transpose()?,
+        start_time: query.since.map(|text| parse_time("since", &text)).transpose()?,
+        end_time: query.until.map(|text| parse_time("until", &text)).transpose()?,
+        reference_substring: query.reference_contains.map(part).transpose()?,
         amount: query.amount.map(amount).transpose()?,
         ..base_filter
     };
@@ -105,9 +109,9 @@ pub(super) async fn list_settlements(
         return Err(Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_SIZE_MAX}")).into());
     }
     let after = query.after.filter(|after| !after.is_empty()).map(|after| parse_field("after", &after)).transpose()?;
-    let request = ReadRequest { filter, after, skip_gaps: query.skip_gaps };
-    let ReadPage { records, next, gaps, warning } =
-        desk.engine.reader().page(request, query.newest_first, limit).await?;
+    let request = ReadRequest { filter, after_cursor: after, skip_gaps: query.skip_gaps };
+    let ReadPage { records, next_cursor: next, gaps, warning } =
+        desk.engine.event_reader().read_page(request, query.newest_first, limit).await?;
     let next = next.map(|next| next.to_string());
     Ok(Json(SettlementPage {
         settlements: desk.engine.presenter().views(&records, party).await?,
@@ -120,21 +124,25 @@ pub(super) async fn list_settlements(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OwnerQuery {
+pub(super) struct ReferenceOwnerQuery {
     /// The party that owns the reference. By default, all parties whose keys the desk holds are searched.
     party: Option<String>,
 }
 
 /// Get a settlement by reference
-#[utoipa::path(get, path = "/v1/settlements/{reference}", tag = "settlements", params(("reference" = String, Path), OwnerQuery),
+#[utoipa::path(get, path = "/v1/settlements/{reference}", tag = "settlements", params(("reference" = String, Path), ReferenceOwnerQuery),
     responses((status = 200, description = "The settlement's current state", body = SettlementView)))]
 pub(super) async fn get_settlement(
     State(desk): DeskState,
     MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(query): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<ReferenceOwnerQuery>,
 ) -> JsonResult<SettlementView> {
-    let found = desk.engine.lookup().by_reference(&principal.token.visibility(), &reference, query.party).await?;
+    let found = desk
+        .engine
+        .settlement_lookup()
+        .find_by_reference(&principal.token.visibility(), &reference, query.party)
+        .await?;
     Ok(Json(desk.engine.presenter().lookup_view(&found).await?))
 }
 
@@ -159,19 +167,23 @@ pub(super) struct SettlementReceipt {
 
 /// Get a settlement's receipt
 #[utoipa::path(get, path = "/v1/settlements/{reference}/receipt", tag = "settlements",
-    params(("reference" = String, Path), OwnerQuery),
+    params(("reference" = String, Path), ReferenceOwnerQuery),
     responses((status = 200, description = "The receipt", body = SettlementReceipt)))]
 pub(super) async fn get_receipt(
     State(desk): DeskState,
     MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(query): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<ReferenceOwnerQuery>,
 ) -> JsonResult<SettlementReceipt> {
-    let found = desk.engine.lookup().for_receipt(&principal.token.visibility(), &reference, query.party).await?;
-    let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
-    let (receipts, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
+    let found = desk
+        .engine
+        .settlement_lookup()
+        .find_and_prefetch_receipt(&principal.token.visibility(), &reference, query.party)
+        .await?;
+    let (proofs, events) = (desk.engine.proofs(), settlement_events_up_to(&desk, &found.record).await?);
+    let (receipts, descriptions) = tokio::join!(proofs.receipts(&events), proofs.asset_descriptions(&found.record));
     let SettlementProofs { transactions: mut earlier, statements, .. } = receipts?;
-    let last = earlier.pop().expect("the proof of the last event is there");
+    let last_proof = earlier.pop().expect("the proof of the last event is there");
     // Refresh the cached asset descriptions, so that amounts are formatted with the same decimals that the receipt
     // proves.
     for signed in &descriptions {
@@ -179,8 +191,8 @@ pub(super) async fn get_receipt(
     }
     Ok(Json(SettlementReceipt {
         settlement: desk.engine.presenter().lookup_view(&found).await?,
-        canonical: hex::encode(canonical_bytes(&last.receipt)),
-        transaction_canonical: hex::encode(last.transaction),
+        canonical: hex::encode(canonical_bytes(&last_proof.receipt)),
+        transaction_canonical: hex::encode(last_proof.transaction),
         earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),
         descriptions: hex::encode(canonical_bytes(&descriptions)),
         policies: (!statements.is_empty()).then(|| hex::encode(canonical_bytes(&statements))),
@@ -207,24 +219,28 @@ pub(super) struct ProofView {
 
 /// Get a settlement's proof
 #[utoipa::path(get, path = "/v1/settlements/{reference}/proof", tag = "settlements",
-    params(("reference" = String, Path), OwnerQuery),
+    params(("reference" = String, Path), ReferenceOwnerQuery),
     responses((status = 200, description = "The proof, with the attestations that exist so far", body = ProofView)))]
 pub(super) async fn get_proof(
     State(desk): DeskState,
     MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(query): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<ReferenceOwnerQuery>,
 ) -> JsonResult<ProofView> {
-    let found = desk.engine.lookup().for_receipt(&principal.token.visibility(), &reference, query.party).await?;
-    let file = desk.engine.proofs().proof_file(&events_until(&desk, &found.record).await?).await?;
+    let found = desk
+        .engine
+        .settlement_lookup()
+        .find_and_prefetch_receipt(&principal.token.visibility(), &reference, query.party)
+        .await?;
+    let file = desk.engine.proofs().proof_file(&settlement_events_up_to(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
 /// Returns a settlement's events up to and including `last`, oldest first. Returns only `last` if the settlement is not
 /// in this desk's journal, for example because its parties belong to other desks.
-async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
+async fn settlement_events_up_to(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
     let mut events =
-        match desk.engine.reader().settlement_history(&Visibility::ALL, ReaderPosition::from_record(last)).await {
+        match desk.engine.event_reader().settlement_history(&Visibility::ALL, JournalCursor::from_record(last)).await {
             Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
             events => events?,
         };

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use client::Prepared;
-use desk_engine::{Instruction, PolicySignature, SettlementRecord, SettlementView, outcome_unknown, time_text};
+use desk_engine::{Instruction, PolicySignature, SettlementRecord, SettlementView, format_rfc3339, outcome_unknown};
 use ledger::policy::{PolicyId, PublicKey};
 use ledger::{Body, Signature};
 use proto::Problem;
@@ -78,7 +78,7 @@ async fn prepared_view(desk: &Desk, prepared: &Prepared) -> JsonResult<PreparedV
         message: hex::encode(message),
         policy: state.map(|it| SigningKeys::new(it.id, it.policy.spend.threshold, it.policy.spend.keys)),
         signers: body.signers.iter().map(ToString::to_string).collect(),
-        valid_until: time_text(body.valid_until),
+        valid_until: format_rfc3339(body.valid_until),
         warnings: desk.engine.presenter().transaction_warnings(body).await,
         merges: Vec::new(),
     }))
@@ -117,7 +117,7 @@ pub(super) async fn prepare_description(
     JsonBody(new_asset): JsonBody<NewAsset>,
 ) -> JsonResult<PreparedView> {
     let (asset, description) = new_asset.resolve(&desk)?;
-    principal.token.may_act_for(&asset.issuer)?;
+    principal.token.check_may_act_for(&asset.issuer)?;
     let description = description.ok_or_else(|| Problem::bad_request("name", "is missing"))?;
     prepared_view(&desk, &desk.engine.signing().prepare_description(description).await.map_err(http_failure)?).await
 }
@@ -186,7 +186,7 @@ pub(crate) async fn submit_signed(
     let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
     let prepared =
         desk.engine.signing().attach_signatures(&body, &signatures, policy_signatures).await.map_err(http_failure)?;
-    prepared.required_signers().iter().try_for_each(|signer| principal.token.may_act_for(signer))?;
+    prepared.required_signers().iter().try_for_each(|signer| principal.token.check_may_act_for(signer))?;
     principal.log(&AccessEntry::Submission { transaction: prepared.id().to_string() })?;
     let body = prepared.body().clone();
     let (batch, records) = Box::pin(desk.engine.signing().submit(prepared)).await.map_err(http_failure)?;

@@ -10,7 +10,7 @@ use utoipa::IntoParams;
 
 use super::DeskState;
 use super::guard::MaySee;
-use crate::period::{period_end, period_start};
+use crate::period::{parse_period_end, parse_period_start};
 use crate::statements::{StatementFormat, StatementReport, StatementView};
 
 const MOVEMENTS_MAX: usize = 100_000;
@@ -57,11 +57,13 @@ pub(super) async fn get_statement(
     QueryParameters(query): QueryParameters<StatementQuery>,
 ) -> Result<Response, HttpFailure> {
     let party = desk.engine.names().party("party", &party)?;
-    principal.token.may_see(&party)?;
-    let from = query.from.map(|text| period_start(&desk, "from", &text)).transpose()?;
-    let to = query.to.map(|text| period_end(&desk, "to", &text)).transpose()?;
-    let (at, format) =
-        (query.at.map(|text| period_end(&desk, "at", &text)).transpose()?, query.format.unwrap_or_default());
+    principal.token.check_may_see(&party)?;
+    let from = query.from.map(|text| parse_period_start(&desk, "from", &text)).transpose()?;
+    let to = query.to.map(|text| parse_period_end(&desk, "to", &text)).transpose()?;
+    let (at, format) = (
+        query.at.map(|text| parse_period_end(&desk, "at", &text)).transpose()?,
+        query.format.unwrap_or_default(),
+    );
     if at.is_some() && from.or(to).is_some() {
         return Err(Problem::bad_request("at", "cannot be combined with `from` or `to`").into());
     }
@@ -73,11 +75,11 @@ pub(super) async fn get_statement(
         .map(|text| text.parse().map_err(|reason: String| Problem::bad_request("page", reason)))
         .transpose()?;
     let request = match at.is_some() || format == StatementFormat::Holdings {
-        true => StatementRequest::at(party, at.or(to)),
+        true => StatementRequest::balances_at(party, at.or(to)),
         false => StatementRequest {
             limit: query.limit,
             skip_gaps: query.skip_gaps,
-            ..StatementRequest::between(party, from, to)
+            ..StatementRequest::for_period(party, from, to)
         },
     };
     StatementReport::load(&desk, &principal.token.visibility(), request).await?.respond(&desk, format, page).await

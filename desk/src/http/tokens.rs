@@ -15,7 +15,7 @@ use super::guard::{JsonBody, MayAdminister};
 use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::principal::Principal;
-use crate::tokens::{AccessToken, TokenRight, new_secret, valid_token_name};
+use crate::tokens::{AccessToken, TokenRight, new_secret, parse_token_name};
 
 /// A token and its permissions.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -43,7 +43,7 @@ pub(crate) struct TokenView {
     pub(crate) secret: Option<String>,
 }
 
-async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
+async fn token_view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
     let mut limits = Vec::new();
     for (asset, quantity_max) in token.limits.iter().flatten() {
         limits.push(desk.engine.assets().amount_text(asset, quantity_max).await?);
@@ -54,7 +54,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
         parties: token
             .parties
             .as_ref()
-            .map(|parties| parties.iter().map(|party| desk.engine.names().book().party_text(party)).collect()),
+            .map(|parties| parties.iter().map(|party| desk.engine.names().address_book().party_text(party)).collect()),
         confined: token.is_scoped,
         limits: token.limits.as_ref().map(|_| limits),
         secret: None,
@@ -67,7 +67,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
 pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> JsonResult<Vec<TokenView>> {
     let mut views = Vec::new();
     for token in desk.tokens.all() {
-        views.push(view(&desk, &token).await?);
+        views.push(token_view(&desk, &token).await?);
     }
     Ok(Json(views))
 }
@@ -101,7 +101,7 @@ pub(crate) async fn register_token(
         )
         .into());
     }
-    let name = valid_token_name(&new_token.name)?;
+    let name = parse_token_name(&new_token.name)?;
     let parties = |parties: &Vec<String>| {
         parties.iter().map(|party| desk.engine.names().party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
     };
@@ -120,7 +120,7 @@ pub(crate) async fn register_token(
         is_scoped: new_token.confined,
         limits: new_token.limits.map(|_| limits),
     };
-    let response = TokenView { secret: Some(secret.clone()), ..view(desk, &token).await? };
+    let response = TokenView { secret: Some(secret.clone()), ..token_view(desk, &token).await? };
     if token.is_scoped {
         desk.engine.client().separate_counterparties();
     }

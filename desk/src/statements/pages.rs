@@ -14,10 +14,10 @@ const PAGES_MAX: u32 = 99_999;
 
 #[derive(Debug, Clone)]
 pub(crate) struct PageToken {
-    pub(super) number: u32,
+    pub(super) page_number: u32,
     /// The start time of the statement's first page.
-    pub(super) start: LogTime,
-    pub(super) id: String,
+    pub(super) period_start: LogTime,
+    pub(super) statement_id: String,
 }
 
 impl PageToken {
@@ -26,13 +26,13 @@ impl PageToken {
         let content = (format.name(), party, from, to, period_end, head.head.hash());
         let mut id = format!("{}-{}", head.head.batch, blake3::hash(&canonical_bytes(&content)));
         id.truncate(ID_CHARACTERS_MAX);
-        Self { number: 1, start: *from, id }
+        Self { page_number: 1, period_start: *from, statement_id: id }
     }
 }
 
 impl fmt::Display for PageToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}.{}.{}", self.number, self.start.unix_millis(), self.id)
+        write!(out, "{}.{}.{}", self.page_number, self.period_start.unix_millis(), self.statement_id)
     }
 }
 
@@ -46,9 +46,9 @@ impl FromStr for PageToken {
         };
         let mut read = || {
             Some(Self {
-                number: parts.next()?.parse().ok().filter(|number| (2..=PAGES_MAX).contains(number))?,
-                start: LogTime::from_unix_millis(parts.next()?.parse().ok()?),
-                id: parts.next().filter(is_id)?.to_owned(),
+                page_number: parts.next()?.parse().ok().filter(|number| (2..=PAGES_MAX).contains(number))?,
+                period_start: LogTime::from_unix_millis(parts.next()?.parse().ok()?),
+                statement_id: parts.next().filter(is_id)?.to_owned(),
             })
         };
         read().ok_or_else(|| {

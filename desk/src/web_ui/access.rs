@@ -8,14 +8,14 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::{party_markup, time};
+use super::components::{party_markup, time_markup};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::UiRequest;
-use super::review::Review;
+use super::review::ReviewScreen;
 use crate::http::read_credentials;
 use crate::http::tokens::{TokenView, register_token};
-use crate::tokens::{TokenRight, valid_token_name};
+use crate::tokens::{TokenRight, parse_token_name};
 
 pub(super) fn token_form(form: &FilledForm) -> Markup {
     let choices = |pairs: [(&str, &str); 2]| pairs.map(|(value, text)| (value.to_owned(), text.to_owned()));
@@ -23,7 +23,7 @@ pub(super) fn token_form(form: &FilledForm) -> Markup {
         form #add-token .card method="post" action="/tokens/review" {
             h2 { "Add a token" }
             (form.general_error(&["token", "party"]))
-            .two { (form.field("token", "Token name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
+            .two { (form.text_field("token", "Token name", "", None)) (form.text_field("party", "Party", "", Some("parties"))) }
             (form.dropdown("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
             (form.dropdown("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
             button .primary { "Add the token…" }
@@ -36,16 +36,17 @@ pub(super) async fn review_token(ui_request: UiRequest, values: FormValues) -> R
     let summary = match describe_token(&ui_request, &values) {
         Ok(summary) => summary,
         Err(problem) => {
-            return super::parties::show_token_error(ui_request, FilledForm::failed(values, problem.into())).await;
+            return super::parties::show_token_error(ui_request, FilledForm::with_failure(values, problem.into()))
+                .await;
         }
     };
     let consequence = "Anyone who has the token has this access until an administrator revokes it.";
-    let back = &format!("/parties?{}#add-token", values.query());
-    let review = Review {
+    let back = &format!("/parties?{}#add-token", values.query_string());
+    let review = ReviewScreen {
         summary,
         consequence,
-        button: "Add the token",
-        action: "/tokens",
+        button_label: "Add the token",
+        action_path: "/tokens",
         back_path: back,
         section: "/parties",
     };
@@ -53,9 +54,9 @@ pub(super) async fn review_token(ui_request: UiRequest, values: FormValues) -> R
 }
 
 fn describe_token(ui_request: &UiRequest, values: &FormValues) -> Result<Markup, Problem> {
-    let name = valid_token_name(values.required("token")?)?;
+    let name = parse_token_name(values.get_required("token")?)?;
     let party =
-        party_markup(&ui_request.desk, &ui_request.desk.engine.names().party("party", values.required("party")?)?);
+        party_markup(&ui_request.desk, &ui_request.desk.engine.names().party("party", values.get_required("party")?)?);
     Ok(html! {
         p .lead {
             "The token " strong { (name) } " will see "
@@ -66,21 +67,23 @@ fn describe_token(ui_request: &UiRequest, values: &FormValues) -> Result<Markup,
 }
 
 pub(super) async fn add_token(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    let added = async {
+    let registration = async {
         let may_settle = values.get("rights") == Some("settle");
         let new = TokenView {
-            name: values.required("token")?.to_owned(),
+            name: values.get_required("token")?.to_owned(),
             rights: [TokenRight::See].into_iter().chain(may_settle.then_some(TokenRight::Settle)).collect(),
-            parties: Some(vec![values.required("party")?.to_owned()]),
+            parties: Some(vec![values.get_required("party")?.to_owned()]),
             confined: values.get("sight") != Some("all"),
             limits: None,
             secret: None,
         };
         register_token(&ui_request.desk, &ui_request.principal, new).await
     };
-    let token = match added.await {
+    let token = match registration.await {
         Ok(token) => token,
-        Err(failure) => return super::parties::show_token_error(ui_request, FilledForm::failed(values, failure)).await,
+        Err(failure) => {
+            return super::parties::show_token_error(ui_request, FilledForm::with_failure(values, failure)).await;
+        }
     };
     let markup = html! {
         section .card.narrow {
@@ -101,14 +104,14 @@ pub(super) async fn show_credential_form(
     ui_request.principal.token.require_right(TokenRight::Settle)?;
     let desk = &ui_request.desk;
     let (unsigned, message, policy) =
-        read_credentials::prepare_credential(desk, &ui_request.principal, query.required("party")?).await?;
+        read_credentials::prepare_credential(desk, &ui_request.principal, query.get_required("party")?).await?;
     let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/passes" {
             h1 { "Sign this read credential" }
             p {
                 "The desk will be able to read the activity of " (party_markup(desk, &unsigned.party)) " until "
-                (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A read credential cannot move funds."
+                (time_markup(unsigned.valid_until, desk.engine.client().now())) " UTC. A read credential cannot move funds."
             }
             input type="hidden" name="content" value=(hex::encode(canonical_bytes(&unsigned)));
             details #by-hand open[policy.is_some()] {
@@ -132,7 +135,7 @@ pub(super) async fn show_credential_form(
 
 pub(super) async fn add_read_credential(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    let text = [values.required("content")?, values.required("signature")?].concat();
+    let text = [values.get_required("content")?, values.get_required("signature")?].concat();
     read_credentials::store_credential(&ui_request.desk, &ui_request.principal, &text, values.get("key")).await?;
     Ok(Redirect::to("/parties").into_response())
 }

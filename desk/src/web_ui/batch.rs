@@ -15,12 +15,12 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, QueryParameters};
 use tokio::sync::OnceCell;
 
-use super::components::{number, party_markup, pluralise, short_id, time, unavailable_notice};
+use super::components::{number_markup, party_markup, pluralise, short_id, time_markup, unavailable_notice};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::{UiRequest, with_part_timeout};
+use super::request::{UiRequest, with_screen_part_timeout};
 use super::timeline::settlement_count;
-use crate::batches::{self, ReadBatch};
+use crate::batches::{self, FetchedBatch};
 use crate::contention::{first_signer, winner_of};
 use crate::desk::Desk;
 
@@ -29,29 +29,32 @@ const ROWS_MAX: usize = 100;
 /// The maximum number of levels (columns) drawn in a batch's transaction dependency graph. Within a level, conflicting
 /// transactions come first.
 const LEVELS_MAX: usize = 40;
-const LEVEL_ROWS_MAX: usize = 16;
+const ROWS_PER_LEVEL_MAX: usize = 16;
 /// The horizontal distance between the columns of the transaction dependency graph, in pixels.
-const LEVEL_WIDTH: usize = 84;
-const ROW_HEIGHT: usize = 36;
-const RADIUS: usize = 14;
+const LEVEL_WIDTH_PX: usize = 84;
+const ROW_HEIGHT_PX: usize = 36;
+const NODE_RADIUS_PX: usize = 14;
 
 /// Redirects to the requested batch, or to the newest batch if no number is given.
 pub(super) async fn redirect_to_batch(
     ui_request: UiRequest,
     QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Redirect, HttpFailure> {
-    let number =
-        query.get("number").map(batch_number).transpose()?.unwrap_or(ui_request.desk.engine.follower().reached_batch());
+    let number = query
+        .get("number")
+        .map(parse_batch_number)
+        .transpose()?
+        .unwrap_or(ui_request.desk.engine.follower().last_written_batch());
     Ok(Redirect::to(&format!("/batches/{number}")))
 }
 
 pub(super) async fn show(ui_request: UiRequest, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
-    let number = batch_number(&number)?;
+    let number = parse_batch_number(&number)?;
     let content = Arc::new(OnceCell::new());
     ui_request.show(move |ui_request| render(ui_request, number, Arc::clone(&content)).boxed()).await
 }
 
-fn batch_number(text: &str) -> Result<u64, Problem> {
+fn parse_batch_number(text: &str) -> Result<u64, Problem> {
     let digits: String =
         text.chars().filter(|character| !character.is_whitespace() && !",._'".contains(*character)).collect();
     digits.parse().map_err(|_no_number| Problem::bad_request("number", "must be a whole number, 1 or greater"))
@@ -64,17 +67,17 @@ async fn render(
     batch_number: u64,
     content: Arc<OnceCell<[Markup; 2]>>,
 ) -> Result<Screen, HttpFailure> {
-    let (desk, newest) = (&ui_request.desk, ui_request.desk.engine.follower().reached_batch());
+    let (desk, newest) = (&ui_request.desk, ui_request.desk.engine.follower().last_written_batch());
     if !(1..=newest).contains(&batch_number) {
         let reason = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
         return Err(Problem::new(ProblemKind::NotFound, reason).into());
     }
     let visibility = ui_request.visibility();
     let [facts, transactions] = content.get_or_try_init(|| render_content(desk, &visibility, batch_number)).await?;
-    let attested = with_part_timeout(render_attestations(desk, &visibility, batch_number)).await;
+    let attestations = with_screen_part_timeout(render_attestations(desk, &visibility, batch_number)).await;
     let body = html! {
         .heading {
-            h1 { "Batch " (number(batch_number)) }
+            h1 { "Batch " (number_markup(batch_number)) }
             nav .pages aria-label="Batches" {
                 @if batch_number > 1 { a href={ "/batches/" (batch_number - 1) } { "← Earlier" } }
                 @if batch_number < newest { a href={ "/batches/" (batch_number + 1) } { "Later →" } }
@@ -82,19 +85,19 @@ async fn render(
         }
         section .card {
             (facts)
-            #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(reason) => (unavailable_notice(reason)) } }
+            #attested data-live { @match &attestations { Ok((markup, _)) => (markup), Err(reason) => (unavailable_notice(reason)) } }
         }
         (transactions)
     };
-    let is_final = attested.is_ok_and(|(_, is_final)| is_final);
+    let is_final = attestations.is_ok_and(|(_, is_final)| is_final);
     Ok(Screen::new(format!("Batch {batch_number}"), body).in_section("/ledger").with_auto_updates(!is_final))
 }
 
 async fn render_content(desk: &Arc<Desk>, visibility: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
-    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
+    let stream_closed_error = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
-    let batch = batches::stream_from(client, number).await?.next().await.ok_or_else(ended)??;
-    let (head, is_complete) = (batch.head(), matches!(batch, ReadBatch::Full(_)) && !visibility.is_scoped());
+    let batch = batches::stream_from(client, number).await?.next().await.ok_or_else(stream_closed_error)??;
+    let (head, is_complete) = (batch.head(), matches!(batch, FetchedBatch::Full(_)) && !visibility.is_scoped());
     let mut outcomes = batch.transactions(client, |_| true).await?;
     outcomes.retain(|outcomes| batches::is_visible(visibility, outcomes));
     let draw = move |desk: &Desk| {
@@ -148,14 +151,14 @@ async fn render_attestations(desk: &Desk, visibility: &Visibility, batch: u64) -
 }
 
 fn render_summary(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
-    let rejected = records.iter().filter(|record| !record.outcome.is_committed()).count();
+    let rejected_count = records.iter().filter(|record| !record.outcome.is_committed()).count();
     html! {
         dl .facts {
-            div { dt { "UTC" } dd { (time(head.log_time, desk.engine.client().now())) } }
-            div { dt { "Transactions" } dd { (number(records.len())) } }
-            div { dt { "Rejected" } dd { (number(rejected)) } }
-            div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
-            div { dt { "Maximum parallelism" } dd { (number(dependencies.width())) } }
+            div { dt { "UTC" } dd { (time_markup(head.log_time, desk.engine.client().now())) } }
+            div { dt { "Transactions" } dd { (number_markup(records.len())) } }
+            div { dt { "Rejected" } dd { (number_markup(rejected_count)) } }
+            div { dt { "Longest chain" } dd { (number_markup(dependencies.critical_path().len())) } }
+            div { dt { "Maximum parallelism" } dd { (number_markup(dependencies.width())) } }
             div { dt { "Log root" } dd { (short_id(head.log_root)) } }
         }
     }
@@ -170,8 +173,9 @@ fn render_graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Marku
     let mut centres = BTreeMap::new();
     for (level, mut indices) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
         indices.sort_by_key(|index| !has_conflict[*index]);
-        for (row, index) in indices.into_iter().take(LEVEL_ROWS_MAX).enumerate() {
-            centres.insert(index, (level * LEVEL_WIDTH + ROW_HEIGHT / 2, row * ROW_HEIGHT + ROW_HEIGHT / 2));
+        for (row, index) in indices.into_iter().take(ROWS_PER_LEVEL_MAX).enumerate() {
+            centres
+                .insert(index, (level * LEVEL_WIDTH_PX + ROW_HEIGHT_PX / 2, row * ROW_HEIGHT_PX + ROW_HEIGHT_PX / 2));
         }
     }
     let (width, height) = centres.values().fold((0, 0), |(width, height), (x, y)| (width.max(*x), height.max(*y)));
@@ -179,7 +183,7 @@ fn render_graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Marku
         dependencies.conflicts().iter().map(|conflict| ((conflict.earlier, conflict.later), conflict.kind)).collect();
     html! {
         .scrolls tabindex="0" role="region" aria-label="Dependency graph" {
-            svg .graph width=(width + ROW_HEIGHT / 2) height=(height + ROW_HEIGHT / 2) {
+            svg .graph width=(width + ROW_HEIGHT_PX / 2) height=(height + ROW_HEIGHT_PX / 2) {
                 @for ((earlier, later), kind) in edges {
                     @if let (Some((x, y)), Some((to_x, to_y))) = (centres.get(&earlier), centres.get(&later)) {
                         @let middle = usize::midpoint(*x, *to_x);
@@ -189,7 +193,7 @@ fn render_graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Marku
                 @for (index, (x, y)) in &centres {
                     g .rejected[!records[*index].outcome.is_committed()] {
                         title { (records[*index].transaction) }
-                        circle cx=(x) cy=(y) r=(RADIUS) {}
+                        circle cx=(x) cy=(y) r=(NODE_RADIUS_PX) {}
                         text x=(x) y=(y) { (index + 1) }
                     }
                 }

@@ -1,9 +1,9 @@
 //! Renders how a trade file's columns were interpreted, and the questions about ambiguous columns.
 
 use maud::{Markup, html};
-use trades::{ColumnMeaning, FileQuestion, ReadingReport};
+use trades::{ColumnMeaning, FileQuestion, InterpretationReport};
 
-use super::components::sentence;
+use super::components::format_sentence;
 
 /// The saved column mappings that a user can apply to a trade file, and whether the user may save a new mapping.
 #[derive(Debug, Clone)]
@@ -13,29 +13,29 @@ pub(super) struct MappingChoices {
     pub(super) may_save: bool,
 }
 
-pub(super) fn columns(reading: &ReadingReport) -> Markup {
+pub(super) fn render_column_report(reading: &InterpretationReport) -> Markup {
     let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
     html! {
         section .card {
-            h2 { @if reading.lists_elements { "Elements" } @else { "Columns" } }
+            h2 { @if reading.lists_xml_elements { "Elements" } @else { "Columns" } }
             dl .facts {
-                @for (heading, meaning) in &reading.read { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
+                @for (heading, meaning) in &reading.used_fields { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
             }
-            p { "Not read: " @if reading.not_read.is_empty() { "none" } (list(&reading.not_read)) }
+            p { "Not read: " @if reading.ignored_fields.is_empty() { "none" } (list(&reading.ignored_fields)) }
             @if let Some(sheet) = &reading.sheet { p { "Sheet: " bdi { (sheet) } } }
             @if !reading.sheets_not_read.is_empty() { p { "Sheets not read: " (list(&reading.sheets_not_read)) } }
-            @if let Some(mapping) = &reading.mapping { p { "Mapping: " (mapping) } }
+            @if let Some(mapping) = &reading.mapping_name { p { "Mapping: " (mapping) } }
         }
     }
 }
 
 /// Renders a question about an ambiguous file. Choosing an option is not required, because a saved or manual mapping
 /// can be used instead.
-pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
+pub(super) fn render_question(number: usize, question: &FileQuestion) -> Markup {
     let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
     html! {
         fieldset {
-            legend { bdi { (sentence(&question.summary())) } }
+            legend { bdi { (format_sentence(&question.summary())) } }
             @for reading in &question.interpretations {
                 label { input type="radio" name=(name) value=(reading.option_value); " " bdi { (reading.meaning) } }
             }

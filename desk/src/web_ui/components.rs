@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use client::{visible_text, with_decimals};
-use desk_engine::{AssetDecimals, SettlementRecord, SettlementStatus, time_text};
+use desk_engine::{AssetDecimals, SettlementRecord, SettlementStatus, format_rfc3339};
 use ledger::{AssetType, Leg, LogTime, Party};
 use maud::{Markup, html};
 use proto::Problem;
@@ -16,7 +16,7 @@ const SHORT_ID_CHARACTERS: usize = 10;
 
 /// Renders a number in groups of three digits. The spacing is done in CSS, so that the number can be pasted into a
 /// form.
-pub(super) fn number(number: impl Display) -> Markup {
+pub(super) fn number_markup(number: impl Display) -> Markup {
     let text = number.to_string();
     let (sign, text) = text.split_at(usize::from(text.starts_with('-')));
     let (thousands, rest) = text.split_at(text.find('.').unwrap_or(text.len()).saturating_sub(3));
@@ -32,7 +32,7 @@ pub(super) fn number(number: impl Display) -> Markup {
 /// Renders a count with the singular or plural noun, such as `1 batch` or `2 batches`.
 pub(super) fn pluralise(count: impl Display, singular: &str, plural: &str) -> Markup {
     let count = count.to_string();
-    html! { (number(&count)) " " (if count == "1" { singular } else { plural }) }
+    html! { (number_markup(&count)) " " (if count == "1" { singular } else { plural }) }
 }
 
 /// Renders an abbreviated identifier, with the full value as a tooltip.
@@ -42,15 +42,15 @@ pub(super) fn short_id(identifier: impl Display) -> Markup {
 }
 
 /// Renders `time` as the time of day in UTC, preceded by the date unless the date is today.
-pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
-    let (text, now) = (time_text(time), time_text(now));
+pub(super) fn time_markup(time: LogTime, now: LogTime) -> Markup {
+    let (text, now) = (format_rfc3339(time), format_rfc3339(now));
     let (date, clock) = text.split_once('T').unwrap_or_default();
     html! { time datetime=(text) title=(text) { @if !now.starts_with(date) { (date) " " } (clock.get(..8).unwrap_or(clock)) } }
 }
 
 /// Renders untrusted text with invisible characters revealed, isolated so that it cannot change the direction of
 /// surrounding text.
-pub(super) fn untrusted_text(text: &str) -> Markup {
+pub(super) fn untrusted_text_markup(text: &str) -> Markup {
     html! { bdi { (visible_text(text)) } }
 }
 
@@ -59,18 +59,18 @@ pub(super) fn status_badge(status: SettlementStatus) -> Markup {
 }
 
 /// Formats text as a sentence, with an initial capital and a final full stop.
-pub(super) fn sentence(text: &str) -> String {
+pub(super) fn format_sentence(text: &str) -> String {
     let text = text.lines().map(visible_text).collect::<Vec<_>>().join(" ");
     let mut characters = text.trim_end_matches('.').chars();
     characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).chain(['.']).collect()
 }
 
-pub(super) fn problem(problem: &ProblemDetails) -> Markup {
+pub(super) fn problem_markup(problem: &ProblemDetails) -> Markup {
     // Omit sentences that quote an API call or option, because they are meant for programmers.
     let advice: String = problem.advice.split_inclusive(". ").filter(|sentence| !sentence.contains('`')).collect();
     html! {
         .problem role="alert" {
-            p { (sentence(&problem.detail)) }
+            p { (format_sentence(&problem.detail)) }
             p .hint { (advice) " " a href=(problem.kind) { (problem.code) " " (problem.name) } }
         }
     }
@@ -78,24 +78,24 @@ pub(super) fn problem(problem: &ProblemDetails) -> Markup {
 
 /// Renders a placeholder that explains why part of a screen is unavailable.
 pub(super) fn unavailable_notice(cause: &Problem) -> Markup {
-    html! { p .empty { (sentence(&cause.message)) } }
+    html! { p .empty { (format_sentence(&cause.message)) } }
 }
 
 /// Converts `text` to the stem of a download's file name, replacing characters that are unsafe in an HTTP header or a
 /// shell.
-pub(crate) fn file_stem(text: &str) -> String {
-    let plain: String =
+pub(crate) fn safe_file_stem(text: &str) -> String {
+    let sanitised: String =
         text.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '-' }).collect();
-    Some(plain.trim_matches('-')).filter(|stem| !stem.is_empty()).unwrap_or("settlement").to_owned()
+    Some(sanitised.trim_matches('-')).filter(|stem| !stem.is_empty()).unwrap_or("settlement").to_owned()
 }
 
 pub(super) fn settlement_path(record: &SettlementRecord) -> String {
-    format!("/settlements/{}", desk_engine::ReaderPosition::from_record(record))
+    format!("/settlements/{}", desk_engine::JournalCursor::from_record(record))
 }
 
 pub(super) fn party_markup(desk: &Desk, party: &Party) -> Markup {
     let address = party.address();
-    match desk.engine.names().book().name_of(party) {
+    match desk.engine.names().address_book().name_of(party) {
         Some(name) => html! { span .party title=(address) { (name) } },
         None => {
             html! { code .party title=(address) { (address.get(..SHORT_ID_CHARACTERS + 4).unwrap_or(&address)) "…" } }
@@ -106,7 +106,7 @@ pub(super) fn party_markup(desk: &Desk, party: &Party) -> Markup {
 /// Renders an asset's symbol. Adds the issuer unless the address book maps the symbol to this asset, because anyone can
 /// issue a `USD`.
 pub(super) fn asset_markup(desk: &Desk, asset: &AssetType) -> Markup {
-    let is_named = !desk.engine.names().book().asset_text(asset).contains('@');
+    let is_named = !desk.engine.names().address_book().asset_text(asset).contains('@');
     html! { span .asset { (asset.symbol) @if !is_named { "@" (party_markup(desk, &asset.issuer)) } } }
 }
 
@@ -117,15 +117,16 @@ pub(super) fn amount_markup(
     minor_units: impl Display,
 ) -> Markup {
     let amount = with_decimals(&minor_units, decimals.for_asset(asset));
-    html! { span .amount { (number(amount)) " " (asset_markup(desk, asset)) } }
+    html! { span .amount { (number_markup(amount)) " " (asset_markup(desk, asset)) } }
 }
 
 /// Renders up to `legs_max` legs, one per line.
 pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], legs_max: usize) -> Markup {
-    let shown = legs.iter().take(legs_max).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
+    let shown_legs =
+        legs.iter().take(legs_max).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
     html! {
         ul .legs {
-            @for (leg, amount) in shown {
+            @for (leg, amount) in shown_legs {
                 li {
                     span .between {
                         (party_markup(desk, &leg.payer))
@@ -142,6 +143,6 @@ pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], l
 }
 
 /// Renders each of `texts` as a "Possible duplicate" alert, which warns that a reference may already have settled.
-pub(super) fn warnings(texts: &[String]) -> Markup {
+pub(super) fn duplicate_warnings_markup(texts: &[String]) -> Markup {
     html! { @for text in texts { div .problem.warning role="alert" { strong { "Possible duplicate" } span { bdi { (text) } } } } }
 }

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use ledger::Party;
 use maud::{Markup, html};
 
-use super::components::{number, party_markup, pluralise};
-use crate::contention::{ContendedResource, LostRace, RACES_MAX, SCAN_BATCHES};
+use super::components::{number_markup, party_markup, pluralise};
+use crate::contention::{CONFLICTS_MAX, ContendedResource, SCANNED_BATCHES_MAX, TransactionConflict};
 use crate::desk::Desk;
 
 const ROWS_MAX: usize = 12;
 const COLUMNS_MAX: usize = 8;
 /// The number of colour intensities in the heat map.
-const SHADES: usize = 4;
+const SHADE_COUNT: usize = 4;
 /// The highest number of lost conflicts over one position for which the heat map recommends the `serial` contention
 /// strategy.
 const SERIAL_CONTENDERS_MAX: usize = 2;
@@ -22,14 +22,17 @@ const SERIAL_CONTENDERS_MAX: usize = 2;
 /// contention strategy. That strategy combines up to 50 payments in one transaction.
 const BATCHING_CONTENDERS_MAX: usize = 50;
 
-pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
-    if races.is_empty() {
+pub(super) fn heat_map(desk: &Desk, conflicts: &[TransactionConflict]) -> Markup {
+    if conflicts.is_empty() {
         return html! { p .empty { "No recent transactions have conflicted." } };
     }
-    let rows = group_by_frequency(races, |race| (race.loser, race.resource));
-    let winners: Vec<Option<Party>> =
-        group_by_frequency(races, |race| race.winner).into_iter().map(|(winner, _)| winner).take(COLUMNS_MAX).collect();
-    let peak = group_by_frequency(races, |race| (race.loser, race.resource, race.winner))
+    let rows = group_by_frequency(conflicts, |conflict| (conflict.loser, conflict.resource));
+    let winners: Vec<Option<Party>> = group_by_frequency(conflicts, |conflict| conflict.winner)
+        .into_iter()
+        .map(|(winner, _)| winner)
+        .take(COLUMNS_MAX)
+        .collect();
+    let peak = group_by_frequency(conflicts, |conflict| (conflict.loser, conflict.resource, conflict.winner))
         .first()
         .map_or(1, |(_, lost)| lost.len());
     let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| party_markup(desk, &party));
@@ -43,22 +46,22 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
                             th scope="row" { (party(loser)) }
                             td { (resource_name(*resource)) }
                             @for winner in &winners {
-                                @let cell_races: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
-                                td class={ "cell shade-" ((cell_races.len() * SHADES).div_ceil(peak)) } {
+                                @let cell_races: Vec<_> = lost.iter().filter(|conflict| conflict.winner == *winner).collect();
+                                td class={ "cell shade-" ((cell_races.len() * SHADE_COUNT).div_ceil(peak)) } {
                                     @if let Some(last) = cell_races.last() {
-                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number(cell_races.len())) }
+                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number_markup(cell_races.len())) }
                                     }
                                 }
                             }
-                            td .advice { (advice(desk, *loser, *resource, lost)) }
+                            td .advice { (render_remedy(desk, *loser, *resource, lost)) }
                         }
                     }
                 }
             }
         }
         p .hint {
-            (pluralise(races.len(), "lost race", "lost races")) " in the last " (number(SCAN_BATCHES)) " batches, grouped by first signer"
-            @if races.len() == RACES_MAX { "; older races are omitted" }
+            (pluralise(conflicts.len(), "lost race", "lost races")) " in the last " (number_markup(SCANNED_BATCHES_MAX)) " batches, grouped by first signer"
+            @if conflicts.len() == CONFLICTS_MAX { "; older races are omitted" }
             @if rows.len() > ROWS_MAX { "; only the most frequent are shown" }
             ". A party loses to itself when two of its transactions spend the same position."
         }
@@ -67,13 +70,13 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
 
 /// Groups the conflicts by `key`, largest group first.
 fn group_by_frequency<'a, K: Ord>(
-    races: impl IntoIterator<Item = &'a LostRace>,
-    key: impl Fn(&LostRace) -> K,
-) -> Vec<(K, Vec<&'a LostRace>)> {
-    let mut groups = BTreeMap::<K, Vec<&LostRace>>::new();
-    races.into_iter().for_each(|race| groups.entry(key(race)).or_default().push(race));
+    conflicts: impl IntoIterator<Item = &'a TransactionConflict>,
+    key: impl Fn(&TransactionConflict) -> K,
+) -> Vec<(K, Vec<&'a TransactionConflict>)> {
+    let mut groups = BTreeMap::<K, Vec<&TransactionConflict>>::new();
+    conflicts.into_iter().for_each(|conflict| groups.entry(key(conflict)).or_default().push(conflict));
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, races)| Reverse(races.len()));
+    groups.sort_by_key(|(_, conflicts)| Reverse(conflicts.len()));
     groups
 }
 
@@ -86,9 +89,15 @@ fn resource_name(resource: ContendedResource) -> String {
     }
 }
 
-fn advice(desk: &Desk, loser: Option<Party>, resource: ContendedResource, lost: &[&LostRace]) -> Markup {
-    let contenders =
-        group_by_frequency(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
+fn render_remedy(
+    desk: &Desk,
+    loser: Option<Party>,
+    resource: ContendedResource,
+    lost_conflicts: &[&TransactionConflict],
+) -> Markup {
+    let contenders = group_by_frequency(lost_conflicts.iter().copied(), |race| race.output)
+        .first()
+        .map_or(0, |(_, lost_conflicts)| lost_conflicts.len());
     let strategy = if contenders <= SERIAL_CONTENDERS_MAX {
         "serial"
     } else if contenders <= BATCHING_CONTENDERS_MAX {
@@ -98,11 +107,11 @@ fn advice(desk: &Desk, loser: Option<Party>, resource: ContendedResource, lost: 
     };
     html! {
         @match resource {
-            ContendedResource::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
+            ContendedResource::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own_party(&loser)) => {
                 "Another process also spends with this key. Send all of the party's instructions to one desk."
             },
             ContendedResource::Position(_) => {
-                "Use the strategy " code { (strategy) } " in a single process. Up to " (number(contenders + 1)) " transactions competed for one position."
+                "Use the strategy " code { (strategy) } " in a single process. Up to " (number_markup(contenders + 1)) " transactions competed for one position."
             },
             ContendedResource::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
                 sooner, or use a longer expiry.",

@@ -7,18 +7,18 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, PathParameter, QueryParameters};
 
-use super::components::{sentence, untrusted_text};
-use super::file_results::{self, amount, error_link, timestamp};
+use super::components::{format_sentence, untrusted_text_markup};
+use super::file_results::{self, error_link, render_amount_text, render_timestamp};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::UiRequest;
 use crate::http::results::{self, parse_failure_state, parse_optional_number};
-use crate::period::{period_end, period_start};
+use crate::period::{parse_period_end, parse_period_start};
 use crate::tokens::TokenRight;
 
 const ROWS_PER_PAGE: usize = 30;
 /// The maximum number of rows in each of the Today screen's lists of failed instructions and files with problems.
-const ATTENTION_ROWS: usize = 5;
+const TODAY_SCREEN_ROWS_MAX: usize = 5;
 
 pub(super) async fn show(
     ui_request: UiRequest,
@@ -29,34 +29,35 @@ pub(super) async fn show(
 
 pub(super) async fn dismiss(ui_request: UiRequest, PathParameter(id): PathParameter) -> Result<Redirect, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    results::dismiss(&ui_request.desk, &ui_request.principal, &id).await?;
+    results::dismiss_if_permitted(&ui_request.desk, &ui_request.principal, &id).await?;
     Ok(Redirect::to("/failures"))
 }
 
 /// Renders a card that lists the newest unresolved failures and the files that have problems or await approval. Returns
 /// `None` if there is nothing to list.
-pub(super) async fn attention_card(ui_request: &UiRequest) -> Result<Option<Markup>, Problem> {
+pub(super) async fn render_needs_attention_card(ui_request: &UiRequest) -> Result<Option<Markup>, Problem> {
     let store = &ui_request.desk.results;
     let open = FailureFilter {
         visibility: ui_request.visibility(),
         state: Some(FailureState::Open),
         ..FailureFilter::default()
     };
-    let page = store.failures(&open, None, ATTENTION_ROWS).await?;
-    let unfinished = FileFilter { visibility: ui_request.visibility(), needs_attention: true, ..FileFilter::default() };
-    let files = store.files(&unfinished, None, ATTENTION_ROWS).await?.files;
-    let waiting = super::file_approval::files_awaiting_approval(ui_request).await;
-    Ok((!page.failures.is_empty() || !files.is_empty() || waiting.is_some()).then(|| {
+    let page = store.list_failures(&open, None, TODAY_SCREEN_ROWS_MAX).await?;
+    let file_filter =
+        FileFilter { visibility: ui_request.visibility(), needs_attention: true, ..FileFilter::default() };
+    let files = store.list_files(&file_filter, None, TODAY_SCREEN_ROWS_MAX).await?.files;
+    let approval_list = super::file_approval::render_files_awaiting_approval(ui_request).await;
+    Ok((!page.failures.is_empty() || !files.is_empty() || approval_list.is_some()).then(|| {
         html! {
             section #failures .card {
-                @if let Some(waiting) = waiting { (waiting) }
+                @if let Some(approval_list) = approval_list { (approval_list) }
                 @if !page.failures.is_empty() {
                     .heading { h2 { "Failed" } a href="/failures" { @if page.next.is_some() { "More failures" } @else { "Search failures" } } }
-                    (table(ui_request, &page.failures))
+                    (render_failure_table(ui_request, &page.failures))
                 }
                 @if !files.is_empty() {
                     .heading { h2 { "Files with problems" } a href="/files" { "All files" } }
-                    (file_results::table(&files))
+                    (file_results::render_file_table(&files))
                 }
             }
         }
@@ -64,22 +65,22 @@ pub(super) async fn attention_card(ui_request: &UiRequest) -> Result<Option<Mark
 }
 
 async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, HttpFailure> {
-    let owned = |name| query.get(name).map(str::to_owned);
+    let get_owned = |name| query.get(name).map(str::to_owned);
     let filter = FailureFilter {
         visibility: ui_request.visibility(),
         state: parse_failure_state(query.get("state"))?,
-        reference: owned("reference"),
-        party: owned("party"),
-        amount: owned("amount"),
-        asset: owned("asset"),
-        file: parse_optional_number("file", query.get("file"))?,
-        since: query.get("since").map(|text| period_start(&ui_request.desk, "since", text)).transpose()?,
-        until: query.get("until").map(|text| period_end(&ui_request.desk, "until", text)).transpose()?,
+        reference: get_owned("reference"),
+        party: get_owned("party"),
+        amount: get_owned("amount"),
+        asset: get_owned("asset"),
+        file_id: parse_optional_number("file", query.get("file"))?,
+        start_time: query.get("since").map(|text| parse_period_start(&ui_request.desk, "since", text)).transpose()?,
+        end_time: query.get("until").map(|text| parse_period_end(&ui_request.desk, "until", text)).transpose()?,
     };
     let page = ui_request
         .desk
         .results
-        .failures(&filter, parse_optional_number("after", query.get("after"))?, ROWS_PER_PAGE)
+        .list_failures(&filter, parse_optional_number("after", query.get("after"))?, ROWS_PER_PAGE)
         .await?;
     let body = html! {
         .heading { h1 { "Failures" } a href="/files" { "File results" } }
@@ -87,15 +88,15 @@ async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, Http
             (search_form(&query))
             #found .stack data-live {
                 @match (page.failures.is_empty(), &page.next) {
-                    (false, _) => (table(&ui_request, &page.failures)),
+                    (false, _) => (render_failure_table(&ui_request, &page.failures)),
                     (true, Some(_)) => p .empty { "No matches on this page. Older failures may match." },
-                    (true, None) if query.non_empty().next().is_none() => p .empty { "No failures need attention." },
+                    (true, None) if query.non_empty_fields().next().is_none() => p .empty { "No failures need attention." },
                     (true, None) => p .empty { "No failures in the last 30 days match." },
                 }
                 @if page.next.is_some() || query.get("after").is_some() {
                     .pages {
-                        @if query.get("after").is_some() { a #newest href={ "/failures?" (query.with("after", "").query()) } { "← Newest" } }
-                        @if let Some(next) = &page.next { a #older href={ "/failures?" (query.with("after", next).query()) } { "Older →" } }
+                        @if query.get("after").is_some() { a #newest href={ "/failures?" (query.with_field("after", "").query_string()) } { "← Newest" } }
+                        @if let Some(next) = &page.next { a #older href={ "/failures?" (query.with_field("after", next).query_string()) } { "Older →" } }
                     }
                 }
             }
@@ -123,27 +124,27 @@ fn search_form(query: &FormValues) -> Markup {
     }
 }
 
-fn table(ui_request: &UiRequest, failures: &[FailureView]) -> Markup {
+fn render_failure_table(ui_request: &UiRequest, failures: &[FailureView]) -> Markup {
     html! {
         table .stacked.results {
             thead { tr { th { "Reference" } th { "Instruction and error" } th { "Sent (UTC)" } th .right { "State" } } }
-            tbody { @for failure in failures { (row(ui_request, failure)) } }
+            tbody { @for failure in failures { (render_failure_row(ui_request, failure)) } }
         }
     }
 }
 
-fn row(ui_request: &UiRequest, failure: &FailureView) -> Markup {
+fn render_failure_row(ui_request: &UiRequest, failure: &FailureView) -> Markup {
     let reference = failure.reference.as_deref().unwrap_or("No reference");
     html! {
         tr {
-            td { (untrusted_text(reference)) }
+            td { (untrusted_text_markup(reference)) }
             td {
                 p { (describe_terms(&failure.instruction)) }
-                p .wrong { bdi { (sentence(&failure.problem.detail)) } " " (error_link(&failure.problem)) }
-                @if failure.state == FailureState::Open { p .hint { (advice(failure)) } }
+                p .wrong { bdi { (format_sentence(&failure.problem.detail)) } " " (error_link(&failure.problem)) }
+                @if failure.state == FailureState::Open { p .hint { (remedy_text(failure)) } }
             }
             td .hint {
-                (timestamp(&failure.time)) " by " (untrusted_text(&failure.sender))
+                (render_timestamp(&failure.time)) " by " (untrusted_text_markup(&failure.sender))
                 @if let (Some(file), Some(line)) = (&failure.file, failure.line) {
                     p { a href={ "/files/" (file) "?after=" (line.saturating_sub(1)) } { "Line " (line) " of a file" } }
                 }
@@ -155,24 +156,24 @@ fn row(ui_request: &UiRequest, failure: &FailureView) -> Markup {
                 },
                 FailureState::Open => span .badge.failed { "open" },
                 FailureState::Resolved => span .badge.settled { "resolved" },
-                FailureState::Dismissed => span .badge { "dismissed by " (untrusted_text(failure.dismissed_by.as_deref().unwrap_or_default())) },
+                FailureState::Dismissed => span .badge { "dismissed by " (untrusted_text_markup(failure.dismissed_by.as_deref().unwrap_or_default())) },
             } }
         }
     }
 }
 
 fn describe_terms(terms: &WrittenTerms) -> Markup {
-    let party = |name: &str| html! { span .party { (untrusted_text(name)) } };
+    let party = |name: &str| html! { span .party { (untrusted_text_markup(name)) } };
     html! {
-        @if let Some(action) = &terms.action { (sentence(action).trim_end_matches('.')) ": " }
+        @if let Some(action) = &terms.action { (format_sentence(action).trim_end_matches('.')) ": " }
         @if let Some(name) = &terms.party { (party(name)) }
-        @if let Some(delivered) = &terms.deliver { " delivers " (amount(delivered)) }
+        @if let Some(delivered) = &terms.deliver { " delivers " (render_amount_text(delivered)) }
         @if let Some(name) = &terms.counterparty { @if terms.deliver.is_some() { " to " } @else { " with " } (party(name)) }
-        @if let Some(received) = &terms.receive { @if terms.deliver.is_some() { " against " } @else { " receives " } (amount(received)) }
+        @if let Some(received) = &terms.receive { @if terms.deliver.is_some() { " against " } @else { " receives " } (render_amount_text(received)) }
     }
 }
 
-fn advice(failure: &FailureView) -> &'static str {
+fn remedy_text(failure: &FailureView) -> &'static str {
     match (failure.problem.is_unknown, failure.problem.code, failure.file.is_some()) {
         (true, ..) => "The outcome is unknown. Resubmit the same instruction, which settles at most once.",
         (false, proto::problem::codes::REFERENCE_TAKEN, _) => {

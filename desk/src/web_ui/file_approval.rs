@@ -5,8 +5,8 @@ use futures::FutureExt;
 use maud::{Markup, html};
 use rest::{HttpFailure, PathParameter};
 
-use super::components::{pluralise, untrusted_text};
-use super::file_results::amount;
+use super::components::{pluralise, untrusted_text_markup};
+use super::file_results::render_amount_text;
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::UiRequest;
@@ -32,7 +32,7 @@ pub(super) async fn approve(
         .desk
         .engine
         .instruction_service()
-        .approve_file(&*ui_request.principal, id, Some(values.required("digest")?))
+        .approve_file(&*ui_request.principal, id, Some(values.get_required("digest")?))
         .await?;
     Ok(Redirect::to(&approval_path(id)))
 }
@@ -42,7 +42,7 @@ pub(super) fn approval_path(id: impl std::fmt::Display) -> String {
 }
 
 /// Renders the files awaiting approval, oldest first, or returns `None` if there are none.
-pub(super) async fn files_awaiting_approval(ui_request: &UiRequest) -> Option<Markup> {
+pub(super) async fn render_files_awaiting_approval(ui_request: &UiRequest) -> Option<Markup> {
     let (files, mut rows) = (
         ui_request.desk.engine.instruction_service().files_awaiting_approval(&ui_request.visibility()),
         Vec::new(),
@@ -54,7 +54,7 @@ pub(super) async fn files_awaiting_approval(ui_request: &UiRequest) -> Option<Ma
         html! {
             h2 { "Files awaiting approval" }
             table { tbody { @for (id, name, count) in rows {
-                tr { td { a href=(approval_path(id)) { (untrusted_text(&name)) } } td .right { (pluralise(count, "instruction", "instructions")) } }
+                tr { td { a href=(approval_path(id)) { (untrusted_text_markup(&name)) } } td .right { (pluralise(count, "instruction", "instructions")) } }
             } } }
             @if files.len() > LISTED_FILES_MAX { p .hint { "And " (pluralise(files.len() - LISTED_FILES_MAX, "later file", "later files")) "." } }
         }
@@ -63,7 +63,7 @@ pub(super) async fn files_awaiting_approval(ui_request: &UiRequest) -> Option<Ma
 
 /// Returns the file's name, or a label with its id if its results were deleted or are not visible to the caller.
 async fn file_name(ui_request: &UiRequest, id: u64) -> String {
-    let file = ui_request.desk.results.file(&ui_request.visibility(), id).await;
+    let file = ui_request.desk.results.file_summary(&ui_request.visibility(), id).await;
     file.ok().and_then(|file| file.name).unwrap_or_else(|| format!("File {id}"))
 }
 
@@ -72,25 +72,25 @@ async fn render(ui_request: UiRequest, id: u64) -> Result<Screen, HttpFailure> {
         ui_request.desk.engine.instruction_service().file_instructions(&ui_request.visibility(), id).await?,
         file_name(&ui_request, id).await,
     );
-    let has_results = ui_request.desk.results.file(&ui_request.visibility(), id).await.is_ok();
+    let has_results = ui_request.desk.results.file_summary(&ui_request.visibility(), id).await.is_ok();
     let body = html! {
         form #approval .card.narrow method="post" action=(approval_path(id)) {
-            h1 { (untrusted_text(&name)) }
+            h1 { (untrusted_text_markup(&name)) }
             @if let Some(approval) = &queued.approval {
                 p { "With your approval, " (pluralise(approval.instructions, "instruction settles", "instructions settle")) " as soon as possible. Totals:" }
-                ul { @for sum in &approval.delivers { li { span .party { (untrusted_text(&sum.party)) } " delivers " strong { (amount(&sum.amount)) } } } }
+                ul { @for sum in &approval.delivers { li { span .party { (untrusted_text_markup(&sum.party)) } " delivers " strong { (render_amount_text(&sum.amount)) } } } }
                 p .consequence { "Settlements cannot be undone." }
                 input type="hidden" name="digest" value=(approval.digest);
                 @if approval.authors.contains(&ui_request.principal.token.name) {
                     p .wrong { "You submitted or amended this file, so someone else must approve it. Send them the \
                         link to this page." }
                 } @else if ui_request.has_right(TokenRight::Settle) {
-                    p .hint { "Submitted by " (untrusted_text(&approval.authors.join(" and "))) "." }
+                    p .hint { "Submitted by " (untrusted_text_markup(&approval.authors.join(" and "))) "." }
                     .actions { button #confirm .primary { "Approve the whole file" } }
                 }
             } @else {
                 p { "No instruction in this file is awaiting approval." }
-                (super::file_results::instruction_states(&queued))
+                (super::file_results::render_instruction_states(&queued))
             }
             @if has_results { p { a href={ "/files/" (id) "?after=0" } { "View lines" } } }
         }

@@ -4,7 +4,7 @@ use desk_engine::{FileInstructions, FileState, FileSummary, LineResult, PastProb
 use maud::{Markup, html};
 use rest::HttpFailure;
 
-use super::components::{number, pluralise, sentence, untrusted_text};
+use super::components::{format_sentence, number_markup, pluralise, untrusted_text_markup};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::UiRequest;
@@ -12,39 +12,46 @@ use crate::http::results;
 
 const ROWS_PER_PAGE: usize = 100;
 
-pub(super) async fn screen(ui_request: UiRequest, id: String, query: FormValues) -> Result<Screen, HttpFailure> {
+pub(super) async fn render_results_screen(
+    ui_request: UiRequest,
+    id: String,
+    query: FormValues,
+) -> Result<Screen, HttpFailure> {
     let (store, path) = (&ui_request.desk.results, format!("/files/{id}"));
-    let file = store.file(&ui_request.visibility(), results::parse_id("file", &id)?).await?;
+    let file = store.file_summary(&ui_request.visibility(), results::parse_id("file", &id)?).await?;
     let (status, after) = (
         results::parse_line_status(query.get("status"))?,
         results::parse_optional_number("after", query.get("after"))?,
     );
-    let page = store.lines(&file, status, after.unwrap_or_default(), ROWS_PER_PAGE).await?;
-    let queued =
+    let page = store.line_results(&file, status, after.unwrap_or_default(), ROWS_PER_PAGE).await?;
+    let file_instructions =
         results::queued_instructions(&ui_request.desk, &ui_request.visibility(), &file, after.unwrap_or_default())
             .await?;
     let link = |status: &str, after: u64| {
-        format!("{path}?{}", query.with("status", status).with("after", &after.to_string()).query())
+        format!(
+            "{path}?{}",
+            query.with_field("status", status).with_field("after", &after.to_string()).query_string()
+        )
     };
     let body = html! {
-        #state .heading data-live { h1 { (name(&file)) " " (state_badge(&file)) } }
+        #state .heading data-live { h1 { (render_file_name(&file)) " " (state_badge(&file)) } }
         section #summary .card data-live {
-            p .hint { "Sent by " (untrusted_text(&file.sender)) ", " (timestamp(&file.time)) " UTC" }
-            @if let Some(problem) = &file.problem { .problem { p { (sentence(&problem.detail)) } p .hint { "No lines were executed. " (error_link(problem)) } } } @else {
+            p .hint { "Sent by " (untrusted_text_markup(&file.sender)) ", " (render_timestamp(&file.time)) " UTC" }
+            @if let Some(problem) = &file.problem { .problem { p { (format_sentence(&problem.detail)) } p .hint { "No lines were executed. " (error_link(problem)) } } } @else {
                 dl .facts {
-                    div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number(file.lines)) } } }
+                    div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number_markup(file.lines)) } } }
                     @for (status, count) in file.results.iter().rev() {
-                        div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { a href=(link(status, 0)) { (number(count)) } } }
+                        div { dt { (format_sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { a href=(link(status, 0)) { (number_markup(count)) } } }
                     }
                 }
             }
-            @if let Some(queued) = &queued { (instruction_states(queued)) }
+            @if let Some(file_instructions) = &file_instructions { (render_instruction_states(file_instructions)) }
             @if file.state == FileState::Interrupted { p .wrong { "Processing was interrupted, and later lines may \
                 also have settled. Resubmit the file. No line settles twice." } }
             @if file.is_cut { p .hint { "This file is too long to store in full, so its later lines are only \
                 counted. All of its failures are searchable." } }
             .actions {
-                @if queued.as_ref().is_some_and(|queued| queued.approval.is_some()) {
+                @if file_instructions.as_ref().is_some_and(|file_instructions| file_instructions.approval.is_some()) {
                     a #approve .button.primary href=(super::file_approval::approval_path(&id)) { "Review for approval" }
                 }
                 @if file.has_response() { a #answer .button href={ (path) "/answer" } download { "Download the response file" } }
@@ -55,10 +62,10 @@ pub(super) async fn screen(ui_request: UiRequest, id: String, query: FormValues)
             @if !page.lines.is_empty() {
                 section .card {
                     h2 { @match status { Some(status) => { "Lines with status “" (status) "”" }, None => "Results by line" } }
-                    (line_table(&page.lines))
+                    (render_line_table(&page.lines))
                     .pages {
                         @if after.is_some_and(|after| after > 0) { a href=(link(status.unwrap_or_default(), 0)) { "← First" } }
-                        @if let Some(next) = page.next { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
+                        @if let Some(next) = page.next_after_line { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
                     }
                 }
             }
@@ -68,18 +75,18 @@ pub(super) async fn screen(ui_request: UiRequest, id: String, query: FormValues)
     Ok(Screen::new(title, body).in_section("/files").with_auto_updates(file.state == FileState::Running))
 }
 
-pub(super) fn table(files: &[FileSummary]) -> Markup {
+pub(super) fn render_file_table(files: &[FileSummary]) -> Markup {
     html! {
         table .stacked.results {
             thead { tr { th { "File" } th { "Results" } th { "Sent (UTC)" } th .right { "State" } } }
             tbody { @for file in files {
                 tr {
-                    td { a href={ "/files/" (file.id) "?after=0" } { (name(file)) } }
+                    td { a href={ "/files/" (file.id) "?after=0" } { (render_file_name(file)) } }
                     td {
-                        @if let Some(problem) = &file.problem { (untrusted_text(&problem.detail)) }
+                        @if let Some(problem) = &file.problem { (untrusted_text_markup(&problem.detail)) }
                         @for (index, (status, count)) in file.results.iter().rev().enumerate() { @if index > 0 { ", " } (pluralise(count, status, status)) }
                     }
-                    td .hint { (timestamp(&file.time)) " by " (untrusted_text(&file.sender)) }
+                    td .hint { (render_timestamp(&file.time)) " by " (untrusted_text_markup(&file.sender)) }
                     td .right { (state_badge(file)) }
                 }
             } }
@@ -87,20 +94,20 @@ pub(super) fn table(files: &[FileSummary]) -> Markup {
     }
 }
 
-pub(super) fn instruction_states(queued: &FileInstructions) -> Markup {
+pub(super) fn render_instruction_states(queued: &FileInstructions) -> Markup {
     html! {
         @if !queued.states.is_empty() {
             p #now {
                 "Current state of its instructions: "
-                @for (index, (state, count)) in queued.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
+                @for (index, (state, count)) in queued.states.iter().enumerate() { @if index > 0 { ", " } (number_markup(count)) " " (state.replace('_', " ")) }
                 "."
             }
         }
     }
 }
 
-fn name(file: &FileSummary) -> Markup {
-    html! { @match &file.name { Some(name) => (untrusted_text(name)), None => { "File " (file.id) } } }
+fn render_file_name(file: &FileSummary) -> Markup {
+    html! { @match &file.name { Some(name) => (untrusted_text_markup(name)), None => { "File " (file.id) } } }
 }
 
 fn state_badge(file: &FileSummary) -> Markup {
@@ -115,17 +122,17 @@ fn state_badge(file: &FileSummary) -> Markup {
     html! { span class={ "badge " (class) } { (text) } }
 }
 
-pub(super) fn line_table(lines: &[LineResult]) -> Markup {
+pub(super) fn render_line_table(lines: &[LineResult]) -> Markup {
     html! {
         table .stacked.lines {
             thead { tr { th { "Line" } th { "Reference" } th { "Interpretation" } th .right { "Result" } } }
-            tbody { @for line in lines { (row(line)) } }
+            tbody { @for line in lines { (render_line_row(line)) } }
         }
     }
 }
 
-fn row(line: &LineResult) -> Markup {
-    let reference = untrusted_text(line.reference.as_deref().unwrap_or_default());
+fn render_line_row(line: &LineResult) -> Markup {
+    let reference = untrusted_text_markup(line.reference.as_deref().unwrap_or_default());
     html! {
         tr {
             td .hint { (line.line) }
@@ -136,8 +143,8 @@ fn row(line: &LineResult) -> Markup {
             } }
             td {
                 bdi { (line.understood.as_deref().unwrap_or_default()) }
-                @for warning in &line.warnings { p .wrong { "Warning: " (untrusted_text(warning)) } }
-                @if let Some(problem) = &line.problem { p .wrong { (untrusted_text(&problem.detail)) " (" (problem.code) " " (problem.name) ")" } }
+                @for warning in &line.warnings { p .wrong { "Warning: " (untrusted_text_markup(warning)) } }
+                @if let Some(problem) = &line.problem { p .wrong { (untrusted_text_markup(&problem.detail)) " (" (problem.code) " " (problem.name) ")" } }
             }
             td .right { span class={ "badge " (status_class(&line.status)) } { (line.status) } }
         }
@@ -166,17 +173,17 @@ pub(super) fn error_link(problem: &PastProblem) -> Markup {
 }
 
 /// Renders an RFC 3339 timestamp to the second.
-pub(super) fn timestamp(time: &str) -> Markup {
+pub(super) fn render_timestamp(time: &str) -> Markup {
     html! { time datetime=(time) { (time.get(.."2026-01-01T00:00:00".len()).unwrap_or(time).replace('T', " ")) } }
 }
 
 /// Renders an amount such as `1000.50 USD`. Text in any other form is shown as the sender wrote it.
-pub(super) fn amount(text: &str) -> Markup {
+pub(super) fn render_amount_text(text: &str) -> Markup {
     let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match text.split_once(' ').filter(|(digits, _)| is_number(digits)) {
         Some((digits, asset)) => {
-            html! { span .amount { (number(digits)) " " span .asset { (untrusted_text(asset)) } } }
+            html! { span .amount { (number_markup(digits)) " " span .asset { (untrusted_text_markup(asset)) } } }
         }
-        None => untrusted_text(text),
+        None => untrusted_text_markup(text),
     }
 }

@@ -9,7 +9,7 @@ use proto::Problem;
 use rest::HttpFailure;
 use serde::Deserialize;
 
-use super::components::{problem, sentence};
+use super::components::{format_sentence, problem_markup};
 use crate::desk::Desk;
 
 /// The maximum size of a submitted form, in bytes. It must be large enough for a transaction in hexadecimal.
@@ -29,10 +29,10 @@ impl<S: Send + Sync> FromRequest<S> for FormValues {
 
 impl FormValues {
     pub(super) async fn read(request: Request) -> Result<Self, Problem> {
-        let unreadable = |reason: String| Problem::bad_request("form", reason);
+        let invalid_form_error = |reason: String| Problem::bad_request("form", reason);
         let body = axum::body::to_bytes(request.into_body(), FORM_BYTES_MAX).await;
-        serde_urlencoded::from_bytes(&body.map_err(|fault| unreadable(fault.to_string()))?)
-            .map_err(|fault| unreadable(fault.to_string()))
+        serde_urlencoded::from_bytes(&body.map_err(|fault| invalid_form_error(fault.to_string()))?)
+            .map_err(|fault| invalid_form_error(fault.to_string()))
     }
 
     /// Returns a field's trimmed value, or `None` if it is missing or empty.
@@ -41,17 +41,17 @@ impl FormValues {
     }
 
     /// Returns the names and values of the non-empty fields.
-    pub(super) fn non_empty(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn non_empty_fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.keys().filter_map(|name| Some((name.as_str(), self.get(name)?)))
     }
 
     /// Returns whether the field was submitted, even if empty.
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn has_field(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
     /// Returns the name and untrimmed value of every submitted field, including empty fields.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn all_fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
@@ -62,22 +62,22 @@ impl FormValues {
         Some(asset.map_or_else(|| number.to_owned(), |asset| format!("{number} {asset}")))
     }
 
-    pub(super) fn required(&self, name: &str) -> Result<&str, Problem> {
+    pub(super) fn get_required(&self, name: &str) -> Result<&str, Problem> {
         self.get(name).ok_or_else(|| Problem::bad_request(name, "is missing"))
     }
 
-    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+    pub(super) fn with_field(&self, name: &str, value: &str) -> Self {
         let mut values = self.0.clone();
         values.insert(name.to_owned(), value.to_owned());
         Self(values)
     }
 
     /// Encodes all fields, including empty fields, as a query string.
-    pub(super) fn query_with_empty_fields(&self) -> String {
+    pub(super) fn query_string_with_empty_fields(&self) -> String {
         serde_urlencoded::to_string(&self.0).unwrap_or_default()
     }
 
-    pub(super) fn query(&self) -> String {
+    pub(super) fn query_string(&self) -> String {
         let non_empty: Vec<_> = self.0.iter().filter(|(_, value)| !value.is_empty()).collect();
         serde_urlencoded::to_string(non_empty).unwrap_or_default()
     }
@@ -91,7 +91,7 @@ pub(super) struct FilledForm {
 }
 
 impl FilledForm {
-    pub(super) fn failed(values: FormValues, failure: HttpFailure) -> Self {
+    pub(super) fn with_failure(values: FormValues, failure: HttpFailure) -> Self {
         Self { values, failure: Some(failure) }
     }
 
@@ -101,18 +101,18 @@ impl FilledForm {
 
     /// Renders the form's error, unless it is already shown next to one of `fields`.
     pub(super) fn general_error(&self, fields: &[&str]) -> Markup {
-        let is_shown = fields.iter().any(|field| self.error_of(field).is_some());
-        html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem(&failure.0)) } }
+        let is_shown = fields.iter().any(|field| self.field_error(field).is_some());
+        html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem_markup(&failure.0)) } }
     }
 
     /// Renders a labelled text field. `list` is the id of its `datalist` of suggestions.
-    pub(super) fn field(&self, name: &str, label: &str, hint: &str, list: Option<&str>) -> Markup {
-        self.labelled(name, label, hint, &self.input(name, name, list))
+    pub(super) fn text_field(&self, name: &str, label: &str, hint: &str, list: Option<&str>) -> Markup {
+        self.labelled_field(name, label, hint, &self.text_input(name, name, list))
     }
 
     /// Renders inputs for a number and an asset, named `NAME` and `NAME_asset`.
-    pub(super) fn amount(&self, name: &str, label: &str) -> Markup {
-        let (asset, is_invalid) = (format!("{name}_asset"), self.error_of(name).is_some());
+    pub(super) fn amount_field(&self, name: &str, label: &str) -> Markup {
+        let (asset, is_invalid) = (format!("{name}_asset"), self.field_error(name).is_some());
         let inputs = html! {
             .pair {
                 input id=(name) name=(name) value=[self.values.get(name)] inputmode="decimal" placeholder="0.00" autocomplete="off"
@@ -121,24 +121,24 @@ impl FilledForm {
                     required aria-label={ (label) ": asset" };
             }
         };
-        self.labelled(name, label, "", &inputs)
+        self.labelled_field(name, label, "", &inputs)
     }
 
-    pub(super) fn date(&self, name: &str, label: &str, hint: &str) -> Markup {
+    pub(super) fn date_field(&self, name: &str, label: &str, hint: &str) -> Markup {
         let input = html! {
             input type="date" id=(name) name=(name) value=[self.values.get(name)]
-                aria-invalid=[self.error_of(name).map(|_| "true")] aria-describedby={ (name) "-hint" };
+                aria-invalid=[self.field_error(name).map(|_| "true")] aria-describedby={ (name) "-hint" };
         };
-        self.labelled(name, label, hint, &input)
+        self.labelled_field(name, label, hint, &input)
     }
 
     /// Renders a labelled multi-line text field.
     pub(super) fn text_area(&self, name: &str, label: &str, hint: &str) -> Markup {
         let area = html! {
-            textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.error_of(name).map(|_| "true")]
+            textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.field_error(name).map(|_| "true")]
                 aria-describedby={ (name) "-hint" } { (self.values.get(name).unwrap_or_default()) }
         };
-        self.labelled(name, label, hint, &area)
+        self.labelled_field(name, label, hint, &area)
     }
 
     /// Renders a drop-down list from `(value, label)` pairs.
@@ -148,38 +148,38 @@ impl FilledForm {
                 @for (value, text) in options { option value=(value) selected[self.values.get(name) == Some(value)] { (text) } }
             }
         };
-        self.labelled(name, label, "", &select)
+        self.labelled_field(name, label, "", &select)
     }
 
     /// Renders a labelled text field with an explicit element id, for screens on which two fields have the same name.
-    pub(super) fn field_with_id(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
-        html! { .field { label for=(id) { (label) } (self.input(id, name, None)) (self.hint(id, name, hint)) } }
+    pub(super) fn text_field_with_id(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
+        html! { .field { label for=(id) { (label) } (self.text_input(id, name, None)) (self.hint_or_error(id, name, hint)) } }
     }
 
-    fn input(&self, id: &str, name: &str, list: Option<&str>) -> Markup {
-        let is_invalid = self.error_of(name).is_some();
+    fn text_input(&self, id: &str, name: &str, list: Option<&str>) -> Markup {
+        let is_invalid = self.field_error(name).is_some();
         html! {
             input id=(id) name=(name) value=[self.values.get(name)] list=[list] autocomplete="off" autocapitalize="off" spellcheck="false"
                 autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby={ (id) "-hint" };
         }
     }
 
-    fn labelled(&self, name: &str, label: &str, hint: &str, control: &Markup) -> Markup {
-        html! { .field { label for=(name) { (label) } (control) (self.hint(name, name, hint)) } }
+    fn labelled_field(&self, name: &str, label: &str, hint: &str, control: &Markup) -> Markup {
+        html! { .field { label for=(name) { (label) } (control) (self.hint_or_error(name, name, hint)) } }
     }
 
-    fn hint(&self, id: &str, name: &str, hint: &str) -> Markup {
+    fn hint_or_error(&self, id: &str, name: &str, hint: &str) -> Markup {
         html! {
-            @match self.error_of(name) {
+            @match self.field_error(name) {
                 Some(reason) => p .wrong id={ (id) "-hint" } role="alert" { (reason) },
                 None => p .hint id={ (id) "-hint" } { (hint) },
             }
         }
     }
 
-    fn error_of(&self, name: &str) -> Option<String> {
+    fn field_error(&self, name: &str) -> Option<String> {
         let reason = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
-        Some(sentence(&if reason.starts_with("is ") || reason.starts_with("must ") {
+        Some(format_sentence(&if reason.starts_with("is ") || reason.starts_with("must ") {
             format!("this {reason}")
         } else {
             reason.clone()
@@ -188,10 +188,10 @@ impl FilledForm {
 }
 
 /// Renders the `parties` and `assets` datalists for autocompletion.
-pub(super) fn suggestions(desk: &Desk, visibility: &desk_engine::Visibility) -> Markup {
-    let book = desk.engine.names().book();
+pub(super) fn autocomplete_lists(desk: &Desk, visibility: &desk_engine::Visibility) -> Markup {
+    let book = desk.engine.names().address_book();
     html! {
-        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| visibility.includes(party)) { option value=(name) {} } }
+        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| visibility.includes_party(party)) { option value=(name) {} } }
         datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
     }
 }

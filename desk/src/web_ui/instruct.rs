@@ -9,11 +9,11 @@ use proto::problem::codes;
 use rest::{HttpFailure, QueryParameters};
 use serde_json::{Map, Value};
 
-use super::components::{untrusted_text, warnings};
-use super::form::{FilledForm, FormValues, suggestions};
+use super::components::{duplicate_warnings_markup, untrusted_text_markup};
+use super::form::{FilledForm, FormValues, autocomplete_lists};
 use super::layout::Screen;
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_grouped_amounts};
+use super::review::{ReviewScreen, render_with_digit_grouping};
 use super::signing;
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
@@ -26,8 +26,8 @@ pub(super) async fn show(
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
-    let values = values.with("expires_in", values.get("expires_in").unwrap_or("1h"));
+    let values = values.with_field("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
+    let values = values.with_field("expires_in", values.get("expires_in").unwrap_or("1h"));
     Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
@@ -36,15 +36,15 @@ pub(super) fn new_reference(ui_request: &UiRequest) -> String {
     format!("T-{:010X}", ui_request.desk.engine.client().nonce() >> 24)
 }
 
-pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Response {
+pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Response {
     execute(&ui_request, &values)
         .await
-        .unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure)))
+        .unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::with_failure(values, failure)))
 }
 
 pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Response {
-    let reviewed = show_review(&ui_request, &values, "/new", &format!("/new?{}", values.query())).await;
-    reviewed.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure)))
+    let review_result = show_review(&ui_request, &values, "/new", &format!("/new?{}", values.query_string())).await;
+    review_result.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::with_failure(values, failure)))
 }
 
 /// Shows a preview of the instruction, with a confirmation button that posts to the route `action`.
@@ -81,22 +81,32 @@ pub(super) async fn show_review(
     };
     let preview = with_screen_timeout(check).await?;
     let summary = html! {
-        (warnings(&preview.warnings))
-        p .lead { (with_grouped_amounts(&preview.understood)) "." }
+        (duplicate_warnings_markup(&preview.warnings))
+        p .lead { (render_with_digit_grouping(&preview.understood)) "." }
         dl .facts {
-            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (untrusted_text(reference)) } } }
-            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (untrusted_text(time)) } } }
+            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (untrusted_text_markup(reference)) } } }
+            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (untrusted_text_markup(time)) } } }
         }
     };
     let (button, consequence) =
         if preview.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
-    Ok(Review { summary, consequence, button, action, back_path, section: "/blotter" }.respond(ui_request, values))
+    Ok(
+        ReviewScreen {
+            summary,
+            consequence,
+            button_label: button,
+            action_path: action,
+            back_path,
+            section: "/blotter",
+        }
+        .respond(ui_request, values),
+    )
 }
 
 fn is_signed_externally(ui_request: &UiRequest, instruction: &Instruction) -> Result<bool, Problem> {
     let names = ui_request.desk.engine.names();
     let party = names.party("party", &instruction.party)?;
-    Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
+    Ok(!names.is_own_party(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
 }
 
 /// Executes the instruction and redirects to its settlement, or shows the signing screen if the desk does not hold the
@@ -112,25 +122,27 @@ pub(super) async fn execute(ui_request: &UiRequest, values: &FormValues) -> Resu
     }
     let settlement =
         desk.engine.settler().settle(ui_request.principal.clone(), 0, instruction).await.map_err(http_failure)?;
-    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::journal_position) {
-        Some(position) => !desk.engine.journal().history_of(position).await.is_ok_and(|events| events.is_empty()),
+    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::JournalCursor::journal_position) {
+        Some(position) => {
+            !desk.engine.journal().settlement_history_at(position).await.is_ok_and(|events| events.is_empty())
+        }
         None => true,
     };
     // Prepare a blotter search as the fallback redirect. It is used if the instruction repeated a settlement that is
     // not in the journal, because that settlement has no screen of its own.
-    let search = FormValues::default().with("party", values.required("party")?);
-    let search = search.with("reference", values.get("reference").unwrap_or_default());
+    let search = FormValues::default().with_field("party", values.get_required("party")?);
+    let search = search.with_field("reference", values.get("reference").unwrap_or_default());
     let path = if is_in_journal {
         format!("/settlements/{}", settlement.position)
     } else {
-        format!("/blotter?{}", search.query())
+        format!("/blotter?{}", search.query_string())
     };
     Ok(Redirect::to(&path).into_response())
 }
 
 pub(super) fn parse_instruction(values: &FormValues) -> Result<Instruction, Problem> {
     let mut fields = Map::new();
-    values.required("party")?;
+    values.get_required("party")?;
     for name in FIELDS.into_iter().chain(["action", "terms"]) {
         // Ignore `expires_in` for a swap. Proposals and swaps share a form, but only proposals expire.
         let is_unused = name == "expires_in" && values.get("action") == Some("swap");
@@ -144,14 +156,16 @@ pub(super) fn parse_instruction(values: &FormValues) -> Result<Instruction, Prob
 
 /// Returns the name and label of each party that the user may act for.
 pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
-    let permitted = ui_request.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
-        ui_request.principal.token.may_act_for(party).is_ok() && !ui_request.desk.engine.names().is_key_missing(party)
-    });
-    let named = permitted.map(|(name, party)| match ui_request.desk.engine.names().is_own(&party) {
+    let permitted_parties =
+        ui_request.desk.engine.names().followed_parties_by_name().into_iter().filter(|(_, party)| {
+            ui_request.principal.token.check_may_act_for(party).is_ok()
+                && !ui_request.desk.engine.names().is_key_missing(party)
+        });
+    let options = permitted_parties.map(|(name, party)| match ui_request.desk.engine.names().is_own_party(&party) {
         true => (name.clone(), name),
         false => (name.clone(), format!("{name} (signs in a browser)")),
     });
-    named.collect()
+    options.collect()
 }
 
 /// Renders the switch between the immediate and queued settlement forms.
@@ -165,25 +179,27 @@ pub(super) fn mode_switch(is_queued: bool) -> Markup {
 }
 
 /// Returns a link that queues the same instruction, if it was refused for insufficient funds or a missing approval.
-fn queue_instead_path(form: &FilledForm) -> Option<String> {
+fn queue_form_link(form: &FilledForm) -> Option<String> {
     let failure = &form.failure.as_ref()?.0;
     let action = match form.values.get("action")? {
         "propose" => "trade",
         action @ ("pay" | "issue" | "swap") => action,
         _ => return None,
     };
-    let values = form.values.with("action", action).with("expires_in", "").with("terms", "");
-    let may_help = failure.code == codes::INSUFFICIENT || failure.has_resource_kind(desk_engine::APPROVAL_RESOURCE);
-    may_help.then(|| format!("/instructions/new?{}", values.query()))
+    let values = form.values.with_field("action", action).with_field("expires_in", "").with_field("terms", "");
+    let may_help =
+        failure.code == codes::INSUFFICIENT_FUNDS || failure.has_resource_kind(desk_engine::APPROVAL_RESOURCE);
+    may_help.then(|| format!("/instructions/new?{}", values.query_string()))
 }
 
 fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
-    let selected = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
-    let ((action, _), party_options) = (selected.unwrap_or(ACTIONS[0]), party_options(ui_request));
+    let selected_action = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
+    let ((action, _), party_options) = (selected_action.unwrap_or(ACTIONS[0]), party_options(ui_request));
     let (is_swap, is_issue) = (action == "propose", action == "issue");
     let names = ui_request.desk.engine.names();
-    let is_signed_here = |party: &Party| names.is_own(party) && ui_request.principal.token.may_act_for(party).is_ok();
-    let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
+    let is_signed_here =
+        |party: &Party| names.is_own_party(party) && ui_request.principal.token.check_may_act_for(party).is_ok();
+    let has_two_keys = names.followed_parties_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
         form .card.narrow method="post" action="/new/review" {
             .heading { h1 { "New settlement" } (mode_switch(false)) }
@@ -194,22 +210,22 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
                 p .empty { "You cannot act for any party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
                 (form.general_error(&FIELDS))
-                @if let Some(path) = queue_instead_path(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
+                @if let Some(path) = queue_form_link(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
                     (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))
                     // Place the optional recipient before the amount, so that pressing Enter after the amount does not
                     // skip the recipient.
                     @if is_issue {
-                        (form.field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
-                        (form.amount("deliver", "Issues"))
+                        (form.text_field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
+                        (form.amount_field("deliver", "Issues"))
                     } @else {
-                        (form.amount("deliver", "Delivers"))
-                        (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
+                        (form.amount_field("deliver", "Delivers"))
+                        (form.text_field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
                     }
-                    @if is_swap { (form.amount("receive", "Delivers in return")) }
-                    (form.field("reference", "Reference", "Your id for this settlement, visible to the counterparty. A reference settles only once.", None))
-                    @if is_swap { (form.field("expires_in", "Expires in", "For example, 90s, 15min or 2h.", None)) }
+                    @if is_swap { (form.amount_field("receive", "Delivers in return")) }
+                    (form.text_field("reference", "Reference", "Your id for this settlement, visible to the counterparty. A reference settles only once.", None))
+                    @if is_swap { (form.text_field("expires_in", "Expires in", "For example, 90s, 15min or 2h.", None)) }
                 }
                 .actions {
                     @if is_swap {
@@ -226,7 +242,7 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
                         span .hint { "Requires both parties' keys at this desk." }
                     }
                 }
-                (suggestions(&ui_request.desk, &ui_request.visibility()))
+                (autocomplete_lists(&ui_request.desk, &ui_request.visibility()))
             }
         }
     };

@@ -3,7 +3,7 @@
 use maud::{DOCTYPE, Markup, html};
 use rest::HttpFailure;
 
-use super::components::problem;
+use super::components::problem_markup;
 use crate::desk::Desk;
 use crate::tokens::{AccessToken, TokenRight};
 
@@ -11,7 +11,7 @@ use crate::tokens::{AccessToken, TokenRight};
 /// `GET /v1/parties` returns all warnings.
 const POLICY_WARNINGS_MAX: usize = 5;
 
-const SECTIONS: [(&str, &str); 7] = [
+const NAVIGATION_SECTIONS: [(&str, &str); 7] = [
     ("/", "Today"),
     ("/instructions", "Instructions"),
     ("/blotter", "Blotter"),
@@ -28,12 +28,12 @@ pub(super) struct Screen {
     section: &'static str,
     body: Markup,
     /// Whether the screen can still change, so that the browser should subscribe to updates.
-    pub(super) auto_updates: bool,
+    pub(super) has_auto_updates: bool,
 }
 
 impl Screen {
     pub(super) fn new(title: impl Into<String>, body: Markup) -> Self {
-        Self { title: title.into(), section: "", body, auto_updates: false }
+        Self { title: title.into(), section: "", body, has_auto_updates: false }
     }
 
     pub(super) fn in_section(self, section: &'static str) -> Self {
@@ -41,7 +41,7 @@ impl Screen {
     }
 
     pub(super) fn with_auto_updates(self, auto_updates: bool) -> Self {
-        Self { auto_updates, ..self }
+        Self { has_auto_updates: auto_updates, ..self }
     }
 }
 
@@ -49,14 +49,14 @@ pub(super) fn error_screen(failure: &HttpFailure) -> Screen {
     let body = html! {
         .card.narrow #failure data-live {
             h1 { (failure.0.title.trim_end_matches('.')) }
-            (problem(&failure.0))
+            (problem_markup(&failure.0))
             p { a href="/" { "Back to Today" } }
         }
     };
     Screen::new(failure.0.name, body).with_auto_updates(failure.0.status >= 500 && !failure.0.has_unknown_effect())
 }
 
-pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen) -> Markup {
+pub(super) fn render_document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -74,7 +74,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                     a .brand href="/" { img src="/page/icon.svg" alt="" width="22" height="22"; "Seriatim" }
                     @if let Some(token) = token {
                         nav aria-label="Sections" {
-                            @for (path, name) in SECTIONS.into_iter().chain(token.require_right(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
+                            @for (path, name) in NAVIGATION_SECTIONS.into_iter().chain(token.require_right(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
                                 a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
                             }
                             a href="/docs/" { "API" }
@@ -107,15 +107,15 @@ fn unresponsive_nodes_banner(nodes: &[u64]) -> Markup {
 /// Renders the `<main>` element, which the browser replaces on each automatic update of the screen.
 pub(super) fn main_element(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
-        main #main data-updates[screen.auto_updates] {
+        main #main data-updates[screen.has_auto_updates] {
             #trouble data-live role="status" {
                 @if let Some(reason) = desk.engine.not_ready_reason() { p .banner { "This page may be out of date: " (reason) "." } }
-                (unresponsive_nodes_banner(&desk.nodes.unresponsive()))
-                @if let Some(reason) = desk.engine.reader().missing_credentials_warning(&token.visibility()) {
-                    p .banner { bdi { (super::components::sentence(&reason)) } " See " a href="/parties" { "Parties" } "." }
+                (unresponsive_nodes_banner(&desk.node_watch.unresponsive_nodes()))
+                @if let Some(reason) = desk.engine.event_reader().missing_credentials_warning(&token.visibility()) {
+                    p .banner { bdi { (super::components::format_sentence(&reason)) } " See " a href="/parties" { "Parties" } "." }
                 }
-                @for warning in desk.policies.warnings(|party| token.visibility().includes(party)).iter().take(POLICY_WARNINGS_MAX) {
-                    p .banner { bdi { (super::components::sentence(warning)) } }
+                @for warning in desk.policy_watch.warnings(|party| token.visibility().includes_party(party)).iter().take(POLICY_WARNINGS_MAX) {
+                    p .banner { bdi { (super::components::format_sentence(warning)) } }
                 }
                 @if !token.is_scoped && !desk.engine.names().warnings().is_empty() {
                     p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }

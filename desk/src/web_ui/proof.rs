@@ -16,7 +16,9 @@ use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, parse_field};
 
-use super::components::{file_stem, number, pluralise, sentence, settlement_path, short_id, unavailable_notice};
+use super::components::{
+    format_sentence, number_markup, pluralise, safe_file_stem, settlement_path, short_id, unavailable_notice,
+};
 use super::request::UiRequest;
 use crate::desk::Desk;
 
@@ -24,84 +26,89 @@ use crate::desk::Desk;
 /// or, if there is none, the keys that the ledger reports.
 #[derive(Debug)]
 pub(super) struct CheckedProofs {
-    source: KeySource,
+    key_source: TrustedKeySource,
     transactions: Vec<CheckedTransaction>,
     /// The events whose proofs the ledger pruned before the desk fetched them.
     pruned_events: Vec<SettlementRecord>,
 }
 
 #[derive(Debug)]
-enum KeySource {
-    Trusted(Arc<TrustFile>),
-    Named { nodes: TrustedNodes, provers: TrustedProvers },
+enum TrustedKeySource {
+    TrustFile(Arc<TrustFile>),
+    ReportedByLedger { nodes: TrustedNodes, provers: TrustedProvers },
 }
 
 #[derive(Debug)]
 struct CheckedTransaction {
     proof: TransactionProof,
-    proved: Result<ProvedTransaction, InvalidProof>,
+    verification: Result<ProvedTransaction, InvalidProof>,
     /// The number of trusted node keys that may sign the receipt's head.
-    nodes: usize,
+    trusted_node_count: usize,
     provers: TrustedProvers,
 }
 
-impl KeySource {
+impl TrustedKeySource {
     async fn for_desk(desk: &Desk) -> Result<Self, Problem> {
-        if let Some(trust) = desk.trust.get() {
-            return Ok(Self::Trusted(trust.file()));
+        if let Some(trust) = desk.trust_watch.get() {
+            return Ok(Self::TrustFile(trust.file()));
         }
         let client = desk.engine.client();
         let (cluster, status) = tokio::try_join!(client.fetch_cluster(), client.proof_status(Consistency::Local))?;
         let keys: Vec<Party> =
             cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
-        let required = usize::from(status.required).max(1).min(status.provers.len());
-        Ok(Self::Named {
+        let required_prover_count = usize::from(status.required).max(1).min(status.provers.len());
+        Ok(Self::ReportedByLedger {
             nodes: TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys },
-            provers: TrustedProvers::new(status.provers.iter().map(|prover| prover.key), required),
+            provers: TrustedProvers::new(status.provers.iter().map(|prover| prover.key), required_prover_count),
         })
     }
 
-    fn check(
+    fn verify_proof(
         &self,
         proof: TransactionProof,
         statements: &[SignedPolicyStatement],
     ) -> Result<CheckedTransaction, Problem> {
         let (nodes, provers) = match self {
-            Self::Named { nodes, provers } => (nodes.clone(), provers.clone()),
-            Self::Trusted(file) => {
+            Self::ReportedByLedger { nodes, provers } => (nodes.clone(), provers.clone()),
+            Self::TrustFile(file) => {
                 let (trust, signed) = (file.trust(), &proof.receipt.head);
                 let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
-                let refused = |fault| {
+                let trust_file_error = |fault| {
                     Problem::new(
                         ProblemKind::NotFound,
                         format!("the proof cannot be verified against the trust file: {fault}"),
                     )
                 };
-                (trust.nodes_for(signed).map_err(refused)?, trust.provers_for(&signed.head, &attestations))
+                (trust.nodes_for(signed).map_err(trust_file_error)?, trust.provers_for(&signed.head, &attestations))
             }
         };
-        let proved = proof.verify_with_policies(&nodes, &provers.keys, statements);
-        Ok(CheckedTransaction { proved, proof, nodes: nodes.keys.len(), provers })
+        let verification_result = proof.verify_with_policies(&nodes, &provers.keys, statements);
+        Ok(CheckedTransaction {
+            verification: verification_result,
+            proof,
+            trusted_node_count: nodes.keys.len(),
+            provers,
+        })
     }
 
     /// Returns the `--trust` flag for the suggested `seriatim verify` command.
     fn trust_flag(&self) -> String {
         match self {
-            Self::Trusted(file) => {
+            Self::TrustFile(file) => {
                 format!("--trust {}", shell_quote(&file.path().file_name().unwrap_or_default().to_string_lossy()))
             }
-            Self::Named { .. } => "--trust trust.toml".to_owned(),
+            Self::ReportedByLedger { .. } => "--trust trust.toml".to_owned(),
         }
     }
 
-    fn hint(&self) -> String {
+    fn verification_hint(&self) -> String {
         match self {
-            Self::Trusted(file) => format!(
+            Self::TrustFile(file) => format!(
                 "The desk verified this proof against its trust file (fingerprint {}). Create your own trust file \
                  with `seriatim trust init`.",
                 file.trust().fingerprint()
             ),
-            Self::Named { .. } => {
+            Self::ReportedByLedger { .. } => {
                 "The desk verified this proof against the keys that the ledger reports. Create your own trust file \
                  with `seriatim trust init`."
                     .to_owned()
@@ -117,17 +124,17 @@ fn shell_quote(text: &str) -> String {
 impl CheckedProofs {
     pub(super) async fn fetch_and_verify(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
         let (source, proofs) =
-            tokio::try_join!(KeySource::for_desk(desk), desk.engine.proofs().for_settlement(events))?;
+            tokio::try_join!(TrustedKeySource::for_desk(desk), desk.engine.proofs().proofs_for_settlement(events))?;
         let transactions = proofs
             .transactions
             .into_iter()
-            .map(|proof| source.check(proof, &proofs.statements))
+            .map(|proof| source.verify_proof(proof, &proofs.statements))
             .collect::<Result<_, _>>()?;
-        Ok(Self { source, transactions, pruned_events: proofs.pruned_events })
+        Ok(Self { key_source: source, transactions, pruned_events: proofs.pruned_events })
     }
 
-    pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
-        let mut proved = self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok());
+    pub(super) fn transaction_body(&self, id: &TransactionId) -> Option<&Body> {
+        let mut proved = self.transactions.iter().filter_map(|checked| checked.verification.as_ref().ok());
         proved.find(|proved| proved.transaction.id() == *id).map(|proved| &proved.transaction.transaction().body)
     }
 
@@ -135,14 +142,14 @@ impl CheckedProofs {
     pub(super) fn are_complete(&self) -> bool {
         self.transactions
             .iter()
-            .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
+            .all(|it| it.verification.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
     }
 
     /// Counts the unrelated settlements that sharing this proof would disclose, because they are in the same
     /// transactions. Returns the total, and how many of them involve third parties.
-    fn count_disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
+    fn count_disclosed_settlements(&self, record: &SettlementRecord) -> (usize, usize) {
         let proved =
-            self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
+            self.transactions.iter().filter_map(|checked| checked.verification.as_ref().ok().zip(Some(&checked.proof)));
         let events = proved.flat_map(|(proved, proof)| proof.receipt.record.events(&proved.transaction));
         let (mut others, mut seen) = (Vec::new(), BTreeSet::new());
         for event in events {
@@ -157,14 +164,15 @@ impl CheckedProofs {
         (others.len(), others.into_iter().filter(|has_third_party| *has_third_party).count())
     }
 
-    fn verify_command(&self, record: &SettlementRecord) -> String {
+    fn verification_command(&self, record: &SettlementRecord) -> String {
         let is_in_proof = |kind: &EventKind| self.pruned_events.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
         // Normalise the reference, so that a command copied from the web UI contains no invisible characters.
         // `seriatim verify` also accepts the normalised form.
-        let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
-        let reference = plain.map(|it| format!(" --reference {}", shell_quote(&it))).unwrap_or_default();
-        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.trust_flag())
+        let normalised_reference =
+            reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
+        let reference = normalised_reference.map(|it| format!(" --reference {}", shell_quote(&it))).unwrap_or_default();
+        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.key_source.trust_flag())
     }
 }
 
@@ -173,7 +181,7 @@ pub(super) fn is_temporary(problem: &Problem) -> bool {
     !matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
 }
 
-pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, Problem>) -> Markup {
+pub(super) fn render_section(record: &SettlementRecord, proofs: &Result<CheckedProofs, Problem>) -> Markup {
     let proofs = match proofs {
         Ok(proofs) => proofs,
         Err(problem) => return unavailable_notice(problem),
@@ -187,31 +195,31 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
         @for checked in &proofs.transactions {
             h3 { "Transaction " (short_id(checked.proof.receipt.record.transaction)) }
             ul .checks {
-                @match &checked.proved {
-                    Ok(proved) => (checks(checked, proved)),
-                    Err(invalid) if has_other_signers(invalid) => li .waiting {
-                        (sentence(&invalid.to_string())) " If nodes or their keys have changed since, verify the \
+                @match &checked.verification {
+                    Ok(proved) => (render_checks(checked, proved)),
+                    Err(invalid) if has_too_few_signatures(invalid) => li .waiting {
+                        (format_sentence(&invalid.to_string())) " If nodes or their keys have changed since, verify the \
                             proof offline with the keys that were in use at the time."
                     },
-                    Err(invalid) => li .failed { (sentence(&invalid.to_string())) },
+                    Err(invalid) => li .failed { (format_sentence(&invalid.to_string())) },
                 }
             }
         }
-        @if proofs.transactions.iter().all(|checked| checked.proved.as_ref().err().is_none_or(has_other_signers)) {
+        @if proofs.transactions.iter().all(|checked| checked.verification.as_ref().err().is_none_or(has_too_few_signatures)) {
             .actions {
                 a #download .button.primary[proofs.are_complete()] href={ (settlement_path(record)) "/proof" } download { "Download the proof" }
                 span .hint { @if proofs.are_complete() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
             }
-            @if let (others @ 1.., third_party_count) = proofs.count_disclosed(record) {
+            @if let (others @ 1.., third_party_count) = proofs.count_disclosed_settlements(record) {
                 p #disclosed .hint[third_party_count == 0] .wrong[third_party_count > 0] {
                     "The file also discloses " (pluralise(others, "other settlement", "other settlements"))
-                    @if third_party_count > 0 { ", " (number(third_party_count)) " with other parties." } @else { " between the same parties." }
+                    @if third_party_count > 0 { ", " (number_markup(third_party_count)) " with other parties." } @else { " between the same parties." }
                 }
             }
             details #offline {
                 summary { "Verify offline" }
-                pre #command { (proofs.verify_command(record)) }
-                p .hint { (proofs.source.hint()) }
+                pre #command { (proofs.verification_command(record)) }
+                p .hint { (proofs.key_source.verification_hint()) }
             }
         }
     }
@@ -219,15 +227,18 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
 
 /// Returns whether a proof has too few recognised signatures, which can happen if a stored proof predates the ledger's
 /// current keys.
-const fn has_other_signers(invalid: &InvalidProof) -> bool {
+const fn has_too_few_signatures(invalid: &InvalidProof) -> bool {
     matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
 }
 
-fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction, proved: &ProvedTransaction) -> Markup {
+fn render_checks(
+    CheckedTransaction { proof, trusted_node_count: nodes, provers, .. }: &CheckedTransaction,
+    proved: &ProvedTransaction,
+) -> Markup {
     let receipt = &proof.receipt;
     html! {
         li .passed {
-            strong { "Receipt." } " The transaction is at position " (number(receipt.record.sequence)) " of the ledger's log, which "
+            strong { "Receipt." } " The transaction is at position " (number_markup(receipt.record.sequence)) " of the ledger's log, which "
             (proved.signatures) " of " (pluralise(*nodes, "node", "nodes")) " signed."
         }
         @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| provers.keys.contains(&attestation.prover)) {
@@ -250,12 +261,12 @@ fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction,
     }
 }
 
-fn reference_of(record: &SettlementRecord) -> Option<&str> {
+fn first_reference(record: &SettlementRecord) -> Option<&str> {
     record.references.first().map(|(_, reference, _)| reference.as_str())
 }
 
 fn file_name(record: &SettlementRecord) -> String {
-    format!("{}.proof", file_stem(reference_of(record).unwrap_or_default()))
+    format!("{}.proof", safe_file_stem(first_reference(record).unwrap_or_default()))
 }
 
 pub(super) async fn download(
@@ -265,7 +276,7 @@ pub(super) async fn download(
     let events = ui_request
         .desk
         .engine
-        .reader()
+        .event_reader()
         .settlement_history(&ui_request.visibility(), parse_field("position", &position)?)
         .await?;
     let file = ui_request.desk.engine.proofs().proof_file(&events).await?;

@@ -8,17 +8,17 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::untrusted_text;
-use super::form::{FilledForm, FormValues, suggestions};
+use super::components::untrusted_text_markup;
+use super::form::{FilledForm, FormValues, autocomplete_lists};
 use super::instruct::{mode_switch, new_reference};
 use super::layout::Screen;
 use super::queued::instruction_path;
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_grouped_amounts};
+use super::review::{ReviewScreen, render_with_digit_grouping};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
-pub(super) const FIELDS: &[&str] = &[
+pub(super) const FORM_FIELDS: &[&str] = &[
     "action",
     "party",
     "counterparty",
@@ -52,28 +52,28 @@ pub(super) async fn show(
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
-    let values = values.with("priority", values.get("priority").unwrap_or(DEFAULT_PRIORITY));
+    let values = values.with_field("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
+    let values = values.with_field("priority", values.get("priority").unwrap_or(DEFAULT_PRIORITY));
     Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
 pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
     let response = with_screen_timeout(show_review(&ui_request, &values)).await;
-    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure))))
+    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::with_failure(values, failure))))
 }
 
-pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    let queued = async {
+    let enqueue_future = async {
         let caller: Arc<dyn Caller> = ui_request.principal.clone();
         Box::pin(ui_request.desk.engine.instruction_service().enqueue(&caller, parse_request(&values)?))
             .await
             .map_err(http_failure)
     };
-    Ok(match queued.await {
+    Ok(match enqueue_future.await {
         Ok(view) => Redirect::to(&instruction_path(&view)).into_response(),
-        Err(failure) => render_form(&ui_request, &FilledForm::failed(values, failure)),
+        Err(failure) => render_form(&ui_request, &FilledForm::with_failure(values, failure)),
     })
 }
 
@@ -83,11 +83,11 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
         .await
         .map_err(http_failure)?;
     let summary = html! {
-        p { "The desk will queue this instruction for " (untrusted_text(&request.party)) ":" }
-        p .lead { (with_grouped_amounts(&preview.understood)) "." }
+        p { "The desk will queue this instruction for " (untrusted_text_markup(&request.party)) ":" }
+        p .lead { (render_with_digit_grouping(&preview.understood)) "." }
         dl .facts {
-            div { dt { "Reference" } dd { (untrusted_text(&preview.reference)) } }
-            @if let Some(common) = &request.common_reference { div { dt { "Common reference" } dd { (untrusted_text(common)) } } }
+            div { dt { "Reference" } dd { (untrusted_text_markup(&preview.reference)) } }
+            @if let Some(common) = &request.common_reference { div { dt { "Common reference" } dd { (untrusted_text_markup(common)) } } }
             @if let Some(priority) = request.priority { div { dt { "Priority" } dd { (priority) } } }
         }
     };
@@ -101,27 +101,32 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
             &format!("{} This may happen immediately, and settlement is final.", preview.when),
         ),
     };
-    let back_path = &format!("/instructions/new?{}", values.query());
-    Ok(
-        Review { summary, consequence, button, action: "/instructions", back_path, section: "/instructions" }
-            .respond(ui_request, values),
-    )
+    let back_path = &format!("/instructions/new?{}", values.query_string());
+    Ok(ReviewScreen {
+        summary,
+        consequence,
+        button_label: button,
+        action_path: "/instructions",
+        back_path,
+        section: "/instructions",
+    }
+    .respond(ui_request, values))
 }
 
 fn parse_request(values: &FormValues) -> Result<QueuedRequest, Problem> {
-    let owned = |name| values.get(name).map(str::to_owned);
+    let get_owned = |name| values.get(name).map(str::to_owned);
     let action = ACTIONS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
     let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "must be trade, swap, pay or issue"))?;
-    let (party, reference) = (values.required("party")?.to_owned(), values.required("reference")?.to_owned());
+    let (party, reference) = (values.get_required("party")?.to_owned(), values.get_required("reference")?.to_owned());
     let deliver = values.amount_text("deliver", "deliver_asset");
     let deliver = deliver.ok_or_else(|| Problem::bad_request("deliver", "is missing"))?;
     Ok(QueuedRequest {
-        counterparty: owned("counterparty"),
+        counterparty: get_owned("counterparty"),
         receive: values.amount_text("receive", "receive_asset"),
-        common_reference: owned("common_reference"),
-        tolerance: owned("tolerance"),
-        settlement_date: owned("settlement_date"),
-        last_day: owned("last_day"),
+        common_reference: get_owned("common_reference"),
+        tolerance: get_owned("tolerance"),
+        settlement_date: get_owned("settlement_date"),
+        last_day: get_owned("last_day"),
         priority: values.get("priority").map(|text| parse_field("priority", text)).transpose()?,
         hold: values.get("hold").map(|text| parse_field("hold", text)).transpose()?.unwrap_or_default(),
         ..QueuedRequest::new(action, party, reference, deliver)
@@ -129,26 +134,27 @@ fn parse_request(values: &FormValues) -> Result<QueuedRequest, Problem> {
 }
 
 /// Returns the form values for queueing a copy of an existing instruction. The reference and dates are not copied.
-pub(super) fn copy_form_values(view: &QueuedView) -> FormValues {
-    let mut values = FormValues::default().with("action", view.action.name()).with("party", &view.party);
+pub(super) fn requeue_form_values(view: &QueuedView) -> FormValues {
+    let mut values = FormValues::default().with_field("action", view.action.name()).with_field("party", &view.party);
     for (name, text) in [("deliver", Some(&view.deliver)), ("receive", view.receive.as_ref())] {
         if let Some((number, asset)) = text.and_then(|text| text.split_once(' ')) {
-            values = values.with(name, number).with(&format!("{name}_asset"), asset);
+            values = values.with_field(name, number).with_field(&format!("{name}_asset"), asset);
         }
     }
-    let values = values.with("common_reference", view.common_reference.as_deref().unwrap_or_default());
-    values.with("counterparty", &view.counterparty).with("priority", &view.priority.to_string())
+    let values = values.with_field("common_reference", view.common_reference.as_deref().unwrap_or_default());
+    values.with_field("counterparty", &view.counterparty).with_field("priority", &view.priority.to_string())
 }
 
 /// Returns the options of the party dropdown. A party is listed if the user may act for it and the desk holds its key.
 pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
     let names = ui_request.desk.engine.names();
-    let parties = names.followed_by_name().into_iter();
-    let own = parties.filter(|(_, party)| names.is_own(party) && ui_request.principal.token.may_act_for(party).is_ok());
-    own.map(|(name, _)| (name.clone(), name)).collect()
+    let parties = names.followed_parties_by_name().into_iter();
+    let own_parties = parties
+        .filter(|(_, party)| names.is_own_party(party) && ui_request.principal.token.check_may_act_for(party).is_ok());
+    own_parties.map(|(name, _)| (name.clone(), name)).collect()
 }
 
-pub(super) fn priorities() -> Vec<(String, String)> {
+pub(super) fn priority_options() -> Vec<(String, String)> {
     let text = |priority| match priority {
         1 => "1: funded first".to_owned(),
         9 => "9: funded last".to_owned(),
@@ -160,11 +166,11 @@ pub(super) fn priorities() -> Vec<(String, String)> {
 /// Renders the optional fields for an instruction's settlement dates and trade matching.
 pub(super) fn timing_fields(ui_request: &UiRequest, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
-        (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", ui_request.desk.engine.instruction_service().time_zone())))
-        (form.date("last_day", "Last day", "If empty, the instruction expires after 30 days."))
+        (form.date_field("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", ui_request.desk.engine.instruction_service().time_zone())))
+        (form.date_field("last_day", "Last day", "If empty, the instruction expires after 30 days."))
         @if is_trade {
-            (form.field("common_reference", "Common reference", "A trade id shared by both firms, if there is one.", None))
-            (form.field("tolerance", "Cash tolerance", "Buyer only. For example, 25.00 USD.", None))
+            (form.text_field("common_reference", "Common reference", "A trade id shared by both firms, if there is one.", None))
+            (form.text_field("tolerance", "Cash tolerance", "Buyer only. For example, 25.00 USD.", None))
         }
     }
 }
@@ -175,7 +181,7 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
     let (is_issue, has_two_legs) =
         (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
     let inline_error_fields: Vec<&str> =
-        FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
+        FORM_FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
     let body = html! {
         form .card.narrow method="post" action="/instructions/review" {
             .heading { h1 { "New settlement" } (mode_switch(true)) }
@@ -192,17 +198,17 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
                 input type="hidden" name="action" value=(action.name());
                 .two {
                     (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))
-                    (form.amount("deliver", if is_issue { "Issues" } else { "Delivers" }))
-                    (form.field("counterparty", if has_two_legs { "Counterparty" } else { "To" },
+                    (form.amount_field("deliver", if is_issue { "Issues" } else { "Delivers" }))
+                    (form.text_field("counterparty", if has_two_legs { "Counterparty" } else { "To" },
                         if is_issue { "Leave empty to credit the issuer." } else { "A name or an address." }, Some("parties")))
-                    @if has_two_legs { (form.amount("receive", "Delivers in return")) }
-                    (form.field("reference", "Reference", "Your id for this instruction. A reference settles only once.", None))
-                    (form.dropdown("priority", "Priority", &priorities()))
+                    @if has_two_legs { (form.amount_field("receive", "Delivers in return")) }
+                    (form.text_field("reference", "Reference", "Your id for this instruction. A reference settles only once.", None))
+                    (form.dropdown("priority", "Priority", &priority_options()))
                     (timing_fields(ui_request, form, action == QueuedAction::Trade))
                 }
                 label .check { input #hold type="checkbox" name="hold" value="true" checked[form.values.get("hold") == Some("true")]; "Start on hold" }
                 .actions { button .primary { "Queue…" } span .hint { "You can review the details before confirming." } }
-                (suggestions(&ui_request.desk, &ui_request.visibility()))
+                (autocomplete_lists(&ui_request.desk, &ui_request.visibility()))
             }
         }
     };

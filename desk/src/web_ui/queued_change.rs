@@ -4,23 +4,23 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::{Amendment, Caller, QueuedAction, QueuedChange, QueuedName, QueuedView};
+use desk_engine::{Amendment, Caller, InstructionSelector, QueuedAction, QueuedChange, QueuedView};
 use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::{problem, untrusted_text};
-use super::file_results::amount;
-use super::form::{FilledForm, FormValues, suggestions};
+use super::components::{problem_markup, untrusted_text_markup};
+use super::file_results::render_amount_text;
+use super::form::{FilledForm, FormValues, autocomplete_lists};
 use super::layout::Screen;
-use super::queue_form::{priorities, timing_fields};
-use super::queued::{self, field_label, instruction_path, near_matches};
+use super::queue_form::{priority_options, timing_fields};
+use super::queued::{self, field_label, instruction_path, render_near_matches};
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_grouped_amounts};
+use super::review::{ReviewScreen, render_with_digit_grouping};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
-pub(super) const FIELDS: &[&str] = &[
+pub(super) const FORM_FIELDS: &[&str] = &[
     "party",
     "reference",
     "version",
@@ -42,35 +42,41 @@ pub(super) async fn show_amendment(
     QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let view = find_instruction(&ui_request, &query).await?;
-    let present = amendable_fields(&view).into_iter().filter(|(name, _)| !query.has(name));
-    let values = present.fold(query.clone(), |values, (name, value)| values.with(name, &value));
+    let present = amendable_fields(&view).into_iter().filter(|(name, _)| !query.has_field(name));
+    let values = present.fold(query.clone(), |values, (name, value)| values.with_field(name, &value));
     Ok(amendment_form(&ui_request, &view, &FilledForm { values, failure: None }))
 }
 
 pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let view = find_instruction(&ui_request, &values).await?;
     // Pin the version, so that the confirmation applies only to the instruction as shown.
-    let values = if values.has("version") { values } else { values.with("version", &view.version.to_string()) };
+    let values =
+        if values.has_field("version") { values } else { values.with_field("version", &view.version.to_string()) };
     let response = with_screen_timeout(show_review(&ui_request, &view, &values)).await;
-    Ok(response.unwrap_or_else(|failure| show_failure(&ui_request, &view, FilledForm::failed(values, failure))))
+    Ok(response.unwrap_or_else(|failure| show_failure(&ui_request, &view, FilledForm::with_failure(values, failure))))
 }
 
-pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let view = find_instruction(&ui_request, &values).await?;
-    let changed = async {
+    let change_future = async {
         let (caller, (name, change)): (Arc<dyn Caller>, _) =
             (ui_request.principal.clone(), parse_change(&view, &values)?);
         Box::pin(ui_request.desk.engine.instruction_service().change(&caller, name, change)).await.map_err(http_failure)
     };
-    Ok(match changed.await {
+    Ok(match change_future.await {
         Ok(view) => Redirect::to(&instruction_path(&view)).into_response(),
-        Err(failure) => show_failure(&ui_request, &view, FilledForm::failed(values, failure)),
+        Err(failure) => show_failure(&ui_request, &view, FilledForm::with_failure(values, failure)),
     })
 }
 
 async fn find_instruction(ui_request: &UiRequest, values: &FormValues) -> Result<QueuedView, Problem> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
-    ui_request.desk.engine.instruction_service().get(&ui_request.visibility(), &queued::parse_name(values)?).await
+    ui_request
+        .desk
+        .engine
+        .instruction_service()
+        .get(&ui_request.visibility(), &queued::parse_instruction_identifier(values)?)
+        .await
 }
 
 /// Returns the name and current value of each field that an amendment may change.
@@ -89,16 +95,17 @@ fn amendable_fields(view: &QueuedView) -> [(&'static str, String); 8] {
 }
 
 /// Returns the changed fields, each with its old and new value. An empty new value removes the field.
-fn differences(view: &QueuedView, values: &FormValues) -> Vec<(&'static str, String, String)> {
-    let sent = amendable_fields(view).into_iter().filter(|(name, _)| values.has(name));
-    let both = sent.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));
-    both.filter(|(_, before, after)| before != after).collect()
+fn changed_fields(view: &QueuedView, values: &FormValues) -> Vec<(&'static str, String, String)> {
+    let submitted_fields = amendable_fields(view).into_iter().filter(|(name, _)| values.has_field(name));
+    let old_and_new_values =
+        submitted_fields.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));
+    old_and_new_values.filter(|(_, before, after)| before != after).collect()
 }
 
-fn parse_change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedChange), Problem> {
-    let differences = differences(view, values);
+fn parse_change(view: &QueuedView, values: &FormValues) -> Result<(InstructionSelector, QueuedChange), Problem> {
+    let differences = changed_fields(view, values);
     let new = |name| differences.iter().find(|(field, ..)| *field == name).map(|(.., after)| after.clone());
-    let change = match values.required("change")? {
+    let change = match values.get_required("change")? {
         "amend" => QueuedChange::Amend(Box::new(Amendment {
             counterparty: new("counterparty"),
             deliver: new("deliver"),
@@ -118,7 +125,7 @@ fn parse_change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, Q
         "cancel" => QueuedChange::Cancel,
         _ => return Err(Problem::bad_request("change", "must be hold, release, approve, amend or cancel")),
     };
-    Ok((queued::parse_name(values)?, change))
+    Ok((queued::parse_instruction_identifier(values)?, change))
 }
 
 async fn show_review(ui_request: &UiRequest, view: &QueuedView, values: &FormValues) -> Result<Response, HttpFailure> {
@@ -151,17 +158,17 @@ async fn show_review(ui_request: &UiRequest, view: &QueuedView, values: &FormVal
             format!("{} Settlement is final.", preview.when)
         }
     };
-    let differences = differences(view, values);
+    let differences = changed_fields(view, values);
     let value = |text: &str| {
         if text.is_empty() {
             html! { span .hint { "none" } }
         } else {
-            amount(text)
+            render_amount_text(text)
         }
     };
     let summary = html! {
-        p { (introduction) (untrusted_text(&view.party)) "’s instruction " strong { (untrusted_text(&view.reference)) } ":" }
-        p .lead { (with_grouped_amounts(&preview.understood)) "." }
+        p { (introduction) (untrusted_text_markup(&view.party)) "’s instruction " strong { (untrusted_text_markup(&view.reference)) } ":" }
+        p .lead { (render_with_digit_grouping(&preview.understood)) "." }
         @if !differences.is_empty() {
             table .near {
                 thead { tr { th { "Field" } th { "Current" } th { "New" } } }
@@ -171,13 +178,20 @@ async fn show_review(ui_request: &UiRequest, view: &QueuedView, values: &FormVal
     };
     let is_amendment = matches!(change, QueuedChange::Amend(_));
     let back_path = if is_amendment {
-        format!("/instruction/amend?{}", values.query_with_empty_fields())
+        format!("/instruction/amend?{}", values.query_string_with_empty_fields())
     } else {
         instruction_path(view)
     };
     let (consequence, back_path) = (&consequence, &back_path);
-    Ok(Review { summary, consequence, button, action: "/instruction", back_path, section: "/instructions" }
-        .respond(ui_request, values))
+    Ok(ReviewScreen {
+        summary,
+        consequence,
+        button_label: button,
+        action_path: "/instruction",
+        back_path,
+        section: "/instructions",
+    }
+    .respond(ui_request, values))
 }
 
 fn show_failure(ui_request: &UiRequest, view: &QueuedView, form: FilledForm) -> Response {
@@ -189,8 +203,8 @@ fn show_failure(ui_request: &UiRequest, view: &QueuedView, form: FilledForm) -> 
     let body = html! {
         section .card.narrow {
             h1 { @if is_unknown { "The instruction may have been changed" } @else { "The instruction was not changed" } }
-            @if let Some(failure) = &form.failure { (problem(&failure.0)) }
-            p { a href=(instruction_path(view)) { "View " (untrusted_text(&view.reference)) " in its current state" } }
+            @if let Some(failure) = &form.failure { (problem_markup(&failure.0)) }
+            p { a href=(instruction_path(view)) { "View " (untrusted_text_markup(&view.reference)) " in its current state" } }
         }
     };
     ui_request.respond(form.status(), &Screen::new(&view.reference, body).in_section("/instructions"))
@@ -201,21 +215,21 @@ fn amendment_form(ui_request: &UiRequest, view: &QueuedView, form: &FilledForm) 
     let version = form.values.get("version").map_or_else(|| view.version.to_string(), str::to_owned);
     let body = html! {
         form .card.narrow method="post" action="/instruction/review" {
-            h1 { "Amend " (untrusted_text(&view.reference)) }
+            h1 { "Amend " (untrusted_text_markup(&view.reference)) }
             (form.general_error(&amendable_fields(view).map(|(name, _)| name)))
-            (near_matches(view, 1))
-            @for (name, value) in queued::identifying_fields(view).with("change", "amend").with("version", &version).all() {
+            (render_near_matches(view, 1))
+            @for (name, value) in queued::identifying_fields(view).with_field("change", "amend").with_field("version", &version).all_fields() {
                 input type="hidden" name=(name) value=(value);
             }
             .two {
-                (form.field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
-                @if view.action != QueuedAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
-                @if view.receive.is_some() { (form.field("receive", "Receives in return", "", None)) }
-                (form.dropdown("priority", "Priority", &priorities()))
+                (form.text_field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
+                @if view.action != QueuedAction::Swap { (form.text_field("counterparty", "Counterparty", "", Some("parties"))) }
+                @if view.receive.is_some() { (form.text_field("receive", "Receives in return", "", None)) }
+                (form.dropdown("priority", "Priority", &priority_options()))
                 (timing_fields(ui_request, form, is_trade))
             }
             .actions { button .primary { "Amend…" } a href=(instruction_path(view)) { "Go back" } }
-            (suggestions(&ui_request.desk, &ui_request.visibility()))
+            (autocomplete_lists(&ui_request.desk, &ui_request.visibility()))
         }
     };
     ui_request.respond(form.status(), &Screen::new("Amend", body).in_section("/instructions"))

@@ -7,15 +7,15 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::{problem, untrusted_text};
-use super::file_results::amount;
+use super::components::{problem_markup, untrusted_text_markup};
+use super::file_results::render_amount_text;
 use super::form::FormValues;
 use super::layout::Screen;
-use super::queued::{self, badge, near_matches, reason};
+use super::queued::{self, render_near_matches, render_state_reason, state_badge};
 use super::request::UiRequest;
 use crate::tokens::TokenRight;
 
-pub(super) const PARAMETERS: &[&str] =
+pub(super) const QUERY_PARAMETERS: &[&str] =
     &["search", "amount", "asset", "party", "state", "from", "to", "exception", "before"];
 const ROWS_PER_PAGE: usize = 30;
 
@@ -27,7 +27,7 @@ pub(super) async fn show(
 }
 
 async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, HttpFailure> {
-    let found = match find(&ui_request, &query).await {
+    let found = match search_instructions(&ui_request, &query).await {
         // On invalid input, show the form again with the user's values.
         Err(failure) if failure.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(failure)),
         found => Ok(found?),
@@ -43,27 +43,27 @@ async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, Http
         section .card {
             (search_form(&ui_request, &query))
             #found .stack data-live {
-                @match &found { Ok(page) => (render_results(page, &query)), Err(failure) => (problem(&failure.0)) }
+                @match &found { Ok(page) => (render_results(page, &query)), Err(failure) => (problem_markup(&failure.0)) }
             }
         }
     };
     Ok(Screen::new("Instructions", body).in_section("/instructions").with_auto_updates(is_cheap))
 }
 
-async fn find(ui_request: &UiRequest, query: &FormValues) -> Result<QueuedPage, Problem> {
-    let owned = |name| query.get(name).map(str::to_owned);
+async fn search_instructions(ui_request: &UiRequest, query: &FormValues) -> Result<QueuedPage, Problem> {
+    let get_owned = |name| query.get(name).map(str::to_owned);
     let state = |name| {
-        let unknown = || Problem::bad_request("state", "must be one of the listed states");
-        QueuedState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
+        let unknown_state_error = || Problem::bad_request("state", "must be one of the listed states");
+        QueuedState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown_state_error)
     };
     let search = QueuedSearch {
         state: query.get("state").map(state).transpose()?,
-        party: owned("party"),
-        search: owned("search"),
+        party: get_owned("party"),
+        search: get_owned("search"),
         amount: query.amount_text("amount", "asset"),
-        asset: owned("asset"),
-        from: owned("from"),
-        to: owned("to"),
+        asset: get_owned("asset"),
+        from: get_owned("from"),
+        to: get_owned("to"),
         before: query.get("before").map(|before| parse_field("before", before)).transpose()?,
         exception: query.get("exception").map(|text| parse_field("exception", text)).transpose()?,
         limit: Some(ROWS_PER_PAGE),
@@ -73,14 +73,14 @@ async fn find(ui_request: &UiRequest, query: &FormValues) -> Result<QueuedPage, 
 }
 
 fn search_form(ui_request: &UiRequest, query: &FormValues) -> Markup {
-    let (parties, visibility) = (ui_request.desk.engine.names().followed_by_name(), ui_request.visibility());
+    let (parties, visibility) = (ui_request.desk.engine.names().followed_parties_by_name(), ui_request.visibility());
     let texts = [("search", "Reference contains"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
         form .filters.search role="search" action="/instructions" {
             @for (name, label) in texts { input type="search" name=(name) value=[query.get(name)] placeholder=(label) aria-label=(label); }
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
-                @for (name, _) in parties.iter().filter(|(_, party)| visibility.includes(party)) { option selected[query.get("party") == Some(name)] { (name) } }
+                @for (name, _) in parties.iter().filter(|(_, party)| visibility.includes_party(party)) { option selected[query.get("party") == Some(name)] { (name) } }
             }
             select name="state" aria-label="State" {
                 option value="" { "Any state" }
@@ -95,21 +95,21 @@ fn search_form(ui_request: &UiRequest, query: &FormValues) -> Markup {
 }
 
 fn render_results(page: &QueuedPage, query: &FormValues) -> Markup {
-    let link = |before: &str| format!("/instructions?{}", query.with("before", before).query());
+    let link = |before: &str| format!("/instructions?{}", query.with_field("before", before).query_string());
     html! {
         @match (page.instructions.is_empty(), page.next) {
             (true, Some(_)) => p .empty { "No matches on this page. Older instructions may match." },
-            (true, None) if query.non_empty().next().is_none() => p .empty { "No instructions have been queued yet." },
+            (true, None) if query.non_empty_fields().next().is_none() => p .empty { "No instructions have been queued yet." },
             (true, None) => p .empty { "No instruction matches." },
             (false, _) => table .stacked.kept {
                 thead { tr { th { "Reference" } th { "Instruction" } th { "Date" } th .right { "State" } } }
                 tbody {
                     @for view in &page.instructions {
                         tr {
-                            td { a href=(queued::instruction_path(view)) { (untrusted_text(&view.reference)) } }
-                            td { p { (terms(view)) } @if !has_settled_normally(view) { p .hint { (reason(view)) } } }
+                            td { a href=(queued::instruction_path(view)) { (untrusted_text_markup(&view.reference)) } }
+                            td { p { (render_terms(view)) } @if !has_settled_normally(view) { p .hint { (render_state_reason(view)) } } }
                             td .hint { (view.settlement_date.as_deref().unwrap_or_default()) }
-                            td .right { (badge(view.state)) }
+                            td .right { (state_badge(view.state)) }
                         }
                     }
                 }
@@ -129,15 +129,15 @@ fn has_settled_normally(view: &QueuedView) -> bool {
 }
 
 /// Renders the instructions that need attention, each with its reason and available actions.
-pub(super) async fn exceptions(ui_request: &UiRequest, views: &[QueuedView]) -> Markup {
+pub(super) async fn render_exceptions(ui_request: &UiRequest, views: &[QueuedView]) -> Markup {
     html! {
         ul .exceptions {
             @for view in views {
                 li {
                     div {
-                        p { a .reference href=(queued::instruction_path(view)) { (untrusted_text(&view.reference)) } " " (terms(view)) }
-                        p .hint { (reason(view)) }
-                        (near_matches(view, 1))
+                        p { a .reference href=(queued::instruction_path(view)) { (untrusted_text_markup(&view.reference)) } " " (render_terms(view)) }
+                        p .hint { (render_state_reason(view)) }
+                        (render_near_matches(view, 1))
                     }
                     (queued::action_buttons(ui_request, view, queued::suggested_actions(view.state)).await)
                 }
@@ -146,11 +146,11 @@ pub(super) async fn exceptions(ui_request: &UiRequest, views: &[QueuedView]) -> 
     }
 }
 
-fn terms(view: &QueuedView) -> Markup {
+fn render_terms(view: &QueuedView) -> Markup {
     html! {
-        span .party { (untrusted_text(&view.party)) }
-        @if view.action == desk_engine::QueuedAction::Issue { " issues " } @else { " delivers " } (amount(&view.deliver))
-        @if view.counterparty != view.party { " to " span .party { (untrusted_text(&view.counterparty)) } }
-        @if let Some(receive) = &view.receive { " for " (amount(receive)) }
+        span .party { (untrusted_text_markup(&view.party)) }
+        @if view.action == desk_engine::QueuedAction::Issue { " issues " } @else { " delivers " } (render_amount_text(&view.deliver))
+        @if view.counterparty != view.party { " to " span .party { (untrusted_text_markup(&view.counterparty)) } }
+        @if let Some(receive) = &view.receive { " for " (render_amount_text(receive)) }
     }
 }

@@ -25,12 +25,12 @@ use crate::tokens::TokenRight;
 const SCREEN_TIMEOUT: Duration = Duration::from_secs(6);
 /// The time limit for loading the data for one part of a screen. On a timeout, that part reports that no node is
 /// responding.
-const PART_TIMEOUT: Duration = Duration::from_secs(2);
+const SCREEN_PART_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum pause between two automatic updates of a screen.
 const UPDATE_PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The pause between screen updates, as a multiple of the last update's rendering time. The pause keeps open screens
 /// from slowing down the processing of instructions.
-const PAUSE_FACTOR: u32 = 4;
+const UPDATE_PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long an update stream stays open before the browser has to reconnect.
 const STREAM_DURATION: Duration = Duration::from_secs(600);
@@ -51,7 +51,7 @@ impl FromRequestParts<Arc<Desk>> for UiRequest {
 
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
         let MaySee(principal) = MaySee::from_request_parts(parts, desk).await?;
-        desk.nodes.refresh().await;
+        desk.node_watch.refresh().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
         let session_secret = parts.extensions.get().map(|BrowserSession { session_secret, .. }| session_secret.clone());
         Ok(Self { desk: Arc::clone(desk), principal, session_secret, wants_updates })
@@ -68,7 +68,8 @@ impl UiRequest {
     }
 
     pub(super) fn respond(&self, status: StatusCode, screen: &Screen) -> Response {
-        (status, Html(layout::document(&self.desk, Some(&self.principal.token), screen).into_string())).into_response()
+        (status, Html(layout::render_document(&self.desk, Some(&self.principal.token), screen).into_string()))
+            .into_response()
     }
 
     /// Responds with the rendered screen, or with a stream of its updates if the browser requested one.
@@ -84,7 +85,7 @@ impl UiRequest {
 
     /// Streams updates until the screen can no longer change, the token is revoked or the session ends.
     fn stream_updates(self, render: Arc<dyn Fn(Self) -> RenderFuture + Send + Sync>) -> Response {
-        let stopping = self.desk.engine.until_stopped();
+        let shutdown_signal = self.desk.engine.wait_until_stopped();
         let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {
             let (ui_request, render) = (self.clone(), Arc::clone(&render));
             async move {
@@ -95,22 +96,22 @@ impl UiRequest {
                     if let Some(session_secret) = &ui_request.session_secret {
                         ui_request.desk.sessions.token(session_secret, ui_request.desk.engine.client().now())?;
                     }
-                    ui_request.desk.nodes.refresh().await;
+                    ui_request.desk.node_watch.refresh().await;
                     let started_at = Instant::now();
                     let screen = with_screen_timeout(render(ui_request.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| layout::error_screen(&failure));
-                    pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
+                    pause = (started_at.elapsed() * UPDATE_PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
                     let markup = layout::main_element(&ui_request.desk, &ui_request.principal.token, &screen)
                         .into_string()
                         .replace('\r', "");
                     if markup != last_markup {
-                        let next = screen.auto_updates.then(|| (markup.clone(), pause));
+                        let next = screen.has_auto_updates.then(|| (markup.clone(), pause));
                         return Some((Ok::<_, Infallible>(Event::default().data(markup)), next));
                     }
                 }
             }
         });
-        let updates = updates.take_until(sleep(STREAM_DURATION)).take_until(stopping);
+        let updates = updates.take_until(sleep(STREAM_DURATION)).take_until(shutdown_signal);
         Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
     }
 }
@@ -121,9 +122,11 @@ pub(super) async fn with_screen_timeout<T>(
     with_timeout(SCREEN_TIMEOUT, screen).await
 }
 
-/// Awaits the data for one part of a screen, and fails with "no node is responding" after `PART_TIMEOUT`.
-pub(super) async fn with_part_timeout<T, E: From<Problem>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    with_timeout(PART_TIMEOUT, part).await
+/// Awaits the data for one part of a screen, and fails with "no node is responding" after `SCREEN_PART_TIMEOUT`.
+pub(super) async fn with_screen_part_timeout<T, E: From<Problem>>(
+    part: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    with_timeout(SCREEN_PART_TIMEOUT, part).await
 }
 
 async fn with_timeout<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {

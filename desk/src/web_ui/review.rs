@@ -9,38 +9,38 @@ use axum::response::Response;
 use client::visible_text;
 use maud::{Markup, html};
 
-use super::components::number;
+use super::components::number_markup;
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::UiRequest;
 
 #[derive(Debug)]
-pub(super) struct Review<'a> {
+pub(super) struct ReviewScreen<'a> {
     /// A description of the action to confirm.
     pub(super) summary: Markup,
     /// Tells the user whether and how the action can be undone.
     pub(super) consequence: &'a str,
-    pub(super) button: &'a str,
+    pub(super) button_label: &'a str,
     /// The route that performs the action on confirmation.
-    pub(super) action: &'a str,
+    pub(super) action_path: &'a str,
     /// The URL of the original form, for the "Go back" link.
     pub(super) back_path: &'a str,
     pub(super) section: &'static str,
 }
 
-impl Review<'_> {
+impl ReviewScreen<'_> {
     /// Renders the review screen. It has no text field and the button is not focused, so pressing Enter twice does not
     /// confirm.
     pub(super) fn respond(&self, ui_request: &UiRequest, values: &FormValues) -> Response {
         let body = html! {
-            form #review .card.narrow method="post" action=(self.action) {
+            form #review .card.narrow method="post" action=(self.action_path) {
                 h1 { "Review and confirm" }
                 p .hint { "Nothing has happened yet." }
                 (self.summary)
                 p .consequence { (self.consequence) }
-                @for (name, value) in values.all() { input type="hidden" name=(name) value=(value); }
+                @for (name, value) in values.all_fields() { input type="hidden" name=(name) value=(value); }
                 p .wrong role="alert" data-failure {}
-                .actions { button #confirm .primary { (self.button) } a #back href=(self.back_path) { "Go back" } }
+                .actions { button #confirm .primary { (self.button_label) } a #back href=(self.back_path) { "Go back" } }
             }
         };
         ui_request.respond(StatusCode::OK, &Screen::new("Review", body).in_section(self.section))
@@ -48,7 +48,7 @@ impl Review<'_> {
 }
 
 /// Renders a sentence with thousands separators in its amounts, so that an accidental extra zero is easy to notice.
-pub(super) fn with_grouped_amounts(sentence: &str) -> Markup {
+pub(super) fn render_with_digit_grouping(sentence: &str) -> Markup {
     let sentence = visible_text(sentence);
     let words: Vec<&str> = sentence.split(' ').collect();
     // Treat digits as an amount only after a word such as "pays", because a party name can also consist of digits.
@@ -62,7 +62,7 @@ pub(super) fn with_grouped_amounts(sentence: &str) -> Markup {
         bdi {
             @for (index, word) in words.iter().enumerate() {
                 @if index > 0 { " " }
-                @if is_amount(index) { (number(word)) } @else { (word) }
+                @if is_amount(index) { (number_markup(word)) } @else { (word) }
             }
         }
     }

@@ -13,7 +13,7 @@ use rest::HttpFailure;
 use super::form::FormValues;
 use super::layout::{self, Screen};
 use crate::desk::Desk;
-use crate::http::guard::{BrowserSession, requester};
+use crate::http::guard::{BrowserSession, identify_requester};
 use crate::sessions::SESSION_LIFETIME;
 
 /// Returns the session identified by the request's cookie, or `None` if there is no valid session.
@@ -28,8 +28,9 @@ fn session_secrets(headers: &HeaderMap) -> Vec<String> {
     let cookies =
         headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
     let name = cookie_name(headers);
-    let matching = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
-    matching.map(|(_, session_secret)| session_secret.to_owned()).collect()
+    let session_cookies =
+        cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
+    session_cookies.map(|(_, session_secret)| session_secret.to_owned()).collect()
 }
 
 /// Returns the session cookie's name. It includes the port, because browsers share cookies across all ports of a host.
@@ -52,12 +53,12 @@ pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
         .ok_or_else(|| Problem::new(ProblemKind::Forbidden, "this form was submitted from another site"))
 }
 
-pub(super) async fn show() -> Redirect {
+pub(super) async fn redirect_to_home() -> Redirect {
     Redirect::to("/")
 }
 
 /// Renders the sign-in screen. `next` is the path to redirect to after signing in.
-pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
+pub(super) fn sign_in_screen(next: &str, refusal: Option<&str>) -> Screen {
     let body = html! {
         form #sign-in .card.narrow method="post" action="/sign-in" {
             h1 { "Sign in" }
@@ -78,7 +79,7 @@ pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
 }
 
 pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
-    let (headers, mut caller) = (request.headers().clone(), requester(&desk, &request, None));
+    let (headers, mut caller) = (request.headers().clone(), identify_requester(&desk, &request, None));
     let form = FormValues::read(request).await?;
     // Redirect only to local paths. Browsers treat two slashes, or a slash and a backslash, as the start of another
     // host.
@@ -95,10 +96,14 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
             let (replaced, now) = (session_secrets(&headers), desk.engine.client().now());
             let session_secret =
                 desk.run_blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
-            (cookie(&headers, &session_secret, SESSION_LIFETIME), Redirect::to(next)).into_response()
+            (set_cookie_header(&headers, &session_secret, SESSION_LIFETIME), Redirect::to(next)).into_response()
         }
         None => {
-            let page = layout::document(&desk, None, &screen(next, Some("This desk does not recognise the token.")));
+            let page = layout::render_document(
+                &desk,
+                None,
+                &sign_in_screen(next, Some("This desk does not recognise the token.")),
+            );
             (StatusCode::FORBIDDEN, Html(page.into_string())).into_response()
         }
     };
@@ -108,20 +113,24 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
 
 pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
     let headers = request.headers().clone();
-    let response = (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
+    let response = (set_cookie_header(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
     let Some(BrowserSession { token, .. }) = current_session(&desk, &headers) else { return Ok(response) };
-    let (caller, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
+    let (caller, now) = (identify_requester(&desk, &request, Some(&token)), desk.engine.client().now());
     desk.run_blocking(move |desk| Ok(desk.sessions.end(&session_secrets(&headers), now)?)).await?;
     // Do not fail the sign-out if the access log cannot be written, because the session has already ended.
     drop(desk.access_log.write_request(&caller, "POST", "/sign-out", response.status().as_u16()));
     Ok(response)
 }
 
-fn cookie(headers: &HeaderMap, session_secret: &str, length: Duration) -> [(header::HeaderName, String); 1] {
+fn set_cookie_header(
+    headers: &HeaderMap,
+    session_secret: &str,
+    lifetime: Duration,
+) -> [(header::HeaderName, String); 1] {
     let is_secure = headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
     let (name, secure) = (cookie_name(headers), if is_secure { "; Secure" } else { "" });
     [(
         header::SET_COOKIE,
-        format!("{name}={session_secret}; Path=/; Max-Age={}; HttpOnly; SameSite=Lax{secure}", length.as_secs()),
+        format!("{name}={session_secret}; Path=/; Max-Age={}; HttpOnly; SameSite=Lax{secure}", lifetime.as_secs()),
     )]
 }

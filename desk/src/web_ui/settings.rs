@@ -6,14 +6,14 @@ use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::untrusted_text;
+use super::components::untrusted_text_markup;
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::Review;
+use super::review::ReviewScreen;
 use crate::tokens::TokenRight;
 
-pub(super) const FIELDS: &[&str] = &[
+pub(super) const FORM_FIELDS: &[&str] = &[
     "time_zone",
     "approval_above",
     "tolerances",
@@ -23,8 +23,8 @@ pub(super) const FIELDS: &[&str] = &[
     "closed_weekdays",
     "holidays",
 ];
-/// The label and hint of each field in [`FIELDS`].
-const FIELD_LABELS: [(&str, &str); FIELDS.len()] = [
+/// The label and hint of each field in [`FORM_FIELDS`].
+const FIELD_LABELS: [(&str, &str); FORM_FIELDS.len()] = [
     ("Time zone", "Determines the desk's business date. For example, Europe/Zurich."),
     (
         "Approval thresholds",
@@ -65,31 +65,31 @@ pub(super) async fn show(
 ) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Administer)?;
     let current = with_screen_timeout(current_settings(&ui_request)).await?;
-    let current = FIELDS.iter().zip(current).filter(|(name, _)| !query.has(name));
-    let values = current.fold(query.clone(), |values, (name, lines)| values.with(name, &lines.join("\n")));
+    let current = FORM_FIELDS.iter().zip(current).filter(|(name, _)| !query.has_field(name));
+    let values = current.fold(query.clone(), |values, (name, lines)| values.with_field(name, &lines.join("\n")));
     Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
 pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Administer)?;
     let response = with_screen_timeout(show_review(&ui_request, &values)).await;
-    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure))))
+    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::with_failure(values, failure))))
 }
 
-pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Administer)?;
-    let changed = async {
+    let change_future = async {
         let change = parse_change(&values)?;
         ui_request.principal.log_change("settings", &change)?;
         Box::pin(ui_request.desk.engine.instruction_service().change_settings(&change, false)).await
     };
-    Ok(match changed.await {
+    Ok(match change_future.await {
         Ok(_) => Redirect::to("/settings").into_response(),
-        Err(problem) => render_form(&ui_request, &FilledForm::failed(values, problem.into())),
+        Err(problem) => render_form(&ui_request, &FilledForm::with_failure(values, problem.into())),
     })
 }
 
-async fn current_settings(ui_request: &UiRequest) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
+async fn current_settings(ui_request: &UiRequest) -> Result<[Vec<String>; FORM_FIELDS.len()], HttpFailure> {
     Ok(settings_lines(
         ui_request.desk.engine.instruction_service().settings(&ui_request.visibility()).await?,
     ))
@@ -100,7 +100,7 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
         Box::pin(ui_request.desk.engine.instruction_service().change_settings(&parse_change(values)?, true)).await?,
     );
     let before = current_settings(ui_request).await?;
-    let list = |lines: &[String]| html! { @for line in lines { p { (untrusted_text(line)) } } @if lines.is_empty() { span .hint { "none" } } };
+    let list = |lines: &[String]| html! { @for line in lines { p { (untrusted_text_markup(line)) } } @if lines.is_empty() { span .hint { "none" } } };
     let summary = html! {
         @if before != after {
             p .lead { "These settings will change, for all parties of the desk:" }
@@ -121,20 +121,20 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
              time zone may immediately make queued instructions due, or expire them."
         }
     };
-    let back_path = &format!("/settings?{}", values.query_with_empty_fields());
-    let review = Review {
+    let back_path = &format!("/settings?{}", values.query_string_with_empty_fields());
+    let review = ReviewScreen {
         summary,
         consequence,
-        button: "Save the settings",
-        action: "/settings",
+        button_label: "Save the settings",
+        action_path: "/settings",
         back_path,
         section: "/settings",
     };
     Ok(review.respond(ui_request, values))
 }
 
-/// Formats each setting as lines of text, in the order of [`FIELDS`].
-fn settings_lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
+/// Formats each setting as lines of text, in the order of [`FORM_FIELDS`].
+fn settings_lines(settings: DaySettings) -> [Vec<String>; FORM_FIELDS.len()] {
     let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SEPARATOR} {amount}");
     [
         settings.time_zone.into_iter().collect(),
@@ -158,7 +158,7 @@ fn parse_change(values: &FormValues) -> Result<DaySettings, Problem> {
     let items = |text: &str, separator: char| -> Vec<String> {
         text.split(separator).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
-    let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
+    let lines = |name| values.has_field(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
     let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SEPARATOR)) {
         Ok([party, amount]) => Ok(CashTolerance { party, amount }),
         Err(_) => Err(Problem::bad_request("tolerances", format!("{line:?} must have the form PARTY = AMOUNT"))),
@@ -172,7 +172,10 @@ fn parse_change(values: &FormValues) -> Result<DaySettings, Problem> {
         daily_approval_above: lines("daily_approval_above"),
         closed_weekdays: lines("closed_weekdays"),
         holidays: lines("holidays"),
-        time_zone: values.has("time_zone").then(|| values.required("time_zone").map(str::to_owned)).transpose()?,
+        time_zone: values
+            .has_field("time_zone")
+            .then(|| values.get_required("time_zone").map(str::to_owned))
+            .transpose()?,
         approval_above: lines("approval_above"),
         tolerances: lines("tolerances").map(|lines| lines.iter().map(tolerance).collect()).transpose()?,
         netting_groups: lines("netting_groups")
@@ -184,9 +187,9 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/settings/review" {
             h1 { "Settings" }
-            (form.general_error(FIELDS))
-            @for (name, (title, hint)) in FIELDS.iter().zip(FIELD_LABELS) {
-                @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.text_area(name, title, hint)) }
+            (form.general_error(FORM_FIELDS))
+            @for (name, (title, hint)) in FORM_FIELDS.iter().zip(FIELD_LABELS) {
+                @if *name == "time_zone" { (form.text_field(name, title, hint, None)) } @else { (form.text_area(name, title, hint)) }
             }
             .actions { button .primary { "Save…" } span .hint { "You can review the changes before confirming." } }
         }

@@ -1,20 +1,21 @@
 //! The screen for one settlement: its terms, available actions, timeline and proof.
 
 use axum::response::Response;
-use desk_engine::{ReaderPosition, SettlementRecord, SettlementStatus};
+use desk_engine::{JournalCursor, SettlementRecord, SettlementStatus};
 use futures::FutureExt;
 use ledger::Party;
 use maud::{Markup, html};
 use rest::{HttpFailure, PathParameter, parse_field};
 
 use super::components::{
-    legs_markup, party_markup, settlement_path, short_id, status_badge, time, unavailable_notice, untrusted_text,
+    legs_markup, party_markup, settlement_path, short_id, status_badge, time_markup, unavailable_notice,
+    untrusted_text_markup,
 };
 use super::form::{FilledForm, FormValues};
 use super::instruct::{execute, show_review};
 use super::layout::Screen;
 use super::proof::CheckedProofs;
-use super::request::{UiRequest, with_part_timeout, with_screen_timeout};
+use super::request::{UiRequest, with_screen_part_timeout, with_screen_timeout};
 use super::timeline::render_timeline;
 use crate::desk::Desk;
 use crate::tokens::TokenRight;
@@ -34,7 +35,7 @@ pub(super) async fn review(
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
-    let path = format!("/settlements/{}", parse_field::<ReaderPosition>("position", &position)?);
+    let path = format!("/settlements/{}", parse_field::<JournalCursor>("position", &position)?);
     match show_review(&ui_request, &instruction_values(&values), &path, &path).await {
         Ok(review) => Ok(review),
         Err(failure) => show_failure(ui_request, &position, values, failure).await,
@@ -56,7 +57,7 @@ pub(super) async fn respond_to_proposal(
 /// Converts the form that accepts, rejects or withdraws a proposal to an instruction's fields. The reference is cleared
 /// unless the action is `accept`, because only an acceptance uses it.
 fn instruction_values(values: &FormValues) -> FormValues {
-    if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") }
+    if values.get("action") == Some("accept") { values.clone() } else { values.with_field("reference", "") }
 }
 
 async fn show_failure(
@@ -65,7 +66,7 @@ async fn show_failure(
     values: FormValues,
     failure: HttpFailure,
 ) -> Result<Response, HttpFailure> {
-    let form = FilledForm::failed(values, failure.clone());
+    let form = FilledForm::with_failure(values, failure.clone());
     // If rendering also fails, report the original failure, because the user must learn the instruction's outcome.
     let screen = with_screen_timeout(render(ui_request.clone(), parse_field("position", position)?, form.clone()))
         .await
@@ -73,28 +74,28 @@ async fn show_failure(
     Ok(ui_request.respond(form.status(), &screen.with_auto_updates(false)))
 }
 
-async fn render(ui_request: UiRequest, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
+async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm) -> Result<Screen, HttpFailure> {
     let (desk, events) = (
         &ui_request.desk,
-        ui_request.desk.engine.reader().settlement_history(&ui_request.visibility(), position).await?,
+        ui_request.desk.engine.event_reader().settlement_history(&ui_request.visibility(), position).await?,
     );
     let record = events.last().expect("there is an event");
-    let proofs = with_part_timeout(CheckedProofs::fetch_and_verify(desk, &events)).await;
+    let proofs = with_screen_part_timeout(CheckedProofs::fetch_and_verify(desk, &events)).await;
     let title = desk.engine.presenter().display_reference(record, None).unwrap_or("No reference");
-    let decimals = desk.engine.assets().decimals_in(std::slice::from_ref(record)).await?;
+    let decimals = desk.engine.assets().decimals_for_settlements(std::slice::from_ref(record)).await?;
     let body = html! {
         #summary data-live {
-            .heading { h1 { (untrusted_text(title)) " " (status_badge(record.status())) } }
+            .heading { h1 { (untrusted_text_markup(title)) " " (status_badge(record.status())) } }
             section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (render_details(desk, record)) }
         }
-        @if let Err(unknown) = record.expect_known_outcome() { (unavailable_notice(&unknown)) }
-        (super::components::warnings(&desk.engine.presenter().warnings().for_settlement(record, None).await))
+        @if let Err(unknown) = record.check_outcome_known() { (unavailable_notice(&unknown)) }
+        (super::components::duplicate_warnings_markup(&desk.engine.presenter().warnings().for_settlement(record, None).await))
         (form.general_error(&[]))
         #answers data-live {
             @if record.status() == SettlementStatus::Open && ui_request.has_right(TokenRight::Settle) { (response_forms(&ui_request, record, &form.values)) }
         }
         section #life .card data-live { h2 { "Lifecycle" } (render_timeline(desk, &events, proofs.as_ref().ok()).await?) }
-        section #proof .card data-live { h2 { "Proof" } (super::proof::section(record, &proofs)) }
+        section #proof .card data-live { h2 { "Proof" } (super::proof::render_section(record, &proofs)) }
     };
     let is_proved =
         proofs.as_ref().map_or_else(|problem| !super::proof::is_temporary(problem), CheckedProofs::are_complete);
@@ -107,10 +108,10 @@ fn render_details(desk: &Desk, record: &SettlementRecord) -> Markup {
     html! {
         dl .facts {
             @for (party, reference, _) in &record.references {
-                div { dt { "Reference of " (party_markup(desk, party)) } dd { (untrusted_text(reference.as_str())) } }
+                div { dt { "Reference of " (party_markup(desk, party)) } dd { (untrusted_text_markup(reference.as_str())) } }
             }
             @if let Some(expiry) = record.allocations.iter().map(|(_, locked)| locked.expires_at).min() {
-                div { dt { "Open until" } dd { (time(expiry, desk.engine.client().now())) " UTC" } }
+                div { dt { "Open until" } dd { (time_markup(expiry, desk.engine.client().now())) " UTC" } }
             }
             @if let Some(terms) = record.terms { div { dt { "Terms" } dd { (short_id(terms)) } } }
         }
@@ -121,8 +122,8 @@ fn render_details(desk: &Desk, record: &SettlementRecord) -> Markup {
 fn response_forms(ui_request: &UiRequest, record: &SettlementRecord, values: &FormValues) -> Markup {
     let desk = &ui_request.desk;
     let has_locked = |party: &Party| record.allocations.iter().any(|(_, locked)| locked.payer == *party);
-    let mut parties: Vec<_> = desk.engine.names().followed_by_name().into_iter().collect();
-    parties.retain(|(_, party)| record.involves(party) && ui_request.principal.token.may_act_for(party).is_ok());
+    let mut parties: Vec<_> = desk.engine.names().followed_parties_by_name().into_iter().collect();
+    parties.retain(|(_, party)| record.involves(party) && ui_request.principal.token.check_may_act_for(party).is_ok());
     parties.sort_by_key(|(_, party)| has_locked(party));
     let proposed_as = record.references.first().map(|(_, reference, _)| client::plain_text(reference.as_str()));
     html! {

@@ -8,7 +8,7 @@ use ledger::policy::{KEYS_MAX, PolicyState};
 use maud::{Markup, html};
 use rest::HttpFailure;
 
-use super::components::{party_markup, problem, settlement_path};
+use super::components::{party_markup, problem_markup, settlement_path};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::UiRequest;
@@ -19,7 +19,9 @@ pub(super) async fn request_signature(ui_request: &UiRequest, prepared: &Prepare
     signing_form(
         ui_request,
         prepared,
-        super::components::warnings(&ui_request.desk.engine.presenter().transaction_warnings(prepared.body()).await),
+        super::components::duplicate_warnings_markup(
+            &ui_request.desk.engine.presenter().transaction_warnings(prepared.body()).await,
+        ),
     )
     .await
 }
@@ -52,7 +54,7 @@ async fn signing_form(ui_request: &UiRequest, prepared: &Prepared, warnings: Mar
             (warnings)
             ul .words { @for words in desk.engine.presenter().describe_transaction(body).await? { li { bdi { (words) } } } }
             input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
-            @if let Some(state) = &policy { (quorum_fields(state, &message)) } @else {
+            @if let Some(state) = &policy { (render_policy_signature_fields(state, &message)) } @else {
                 details #by-hand {
                     summary { "Sign elsewhere" }
                     p .hint { "Sign these bytes with Ed25519, and paste the signature in hexadecimal." }
@@ -72,7 +74,7 @@ async fn signing_form(ui_request: &UiRequest, prepared: &Prepared, warnings: Mar
     Ok(ui_request.respond(StatusCode::OK, &Screen::new("Sign", markup).in_section("/blotter")))
 }
 
-fn quorum_fields(PolicyState { id, policy, .. }: &PolicyState, message: &str) -> Markup {
+fn render_policy_signature_fields(PolicyState { id, policy, .. }: &PolicyState, message: &str) -> Markup {
     html! {
         p .hint { "Sign these bytes with at least " (policy.spend.threshold) " of the party's keys, and paste the signatures in hexadecimal." }
         pre { (message) }
@@ -102,7 +104,7 @@ fn policy_signatures(values: &FormValues) -> Vec<PolicySignature> {
 pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Settle)?;
     let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
-    let (body, by_policy) = (values.required("body")?, policy_signatures(&values));
+    let (body, by_policy) = (values.get_required("body")?, policy_signatures(&values));
     let failure = match submit_signed(&ui_request.desk, &ui_request.principal, body, &signatures, &by_policy).await {
         Ok((_, _, records)) => {
             return Ok(
@@ -116,7 +118,7 @@ pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<
     let markup = html! {
         form .card.narrow method="post" action="/submit" {
             h1 { @if failure.0.has_unknown_effect() { "The outcome is unknown" } @else { "The transaction was not sent" } }
-            (problem(&failure.0))
+            (problem_markup(&failure.0))
             input type="hidden" name="body" value=(body);
             @for (index, signature) in signatures.iter().enumerate() { input type="hidden" name={ "signature-" (index) } value=(signature); }
             @for (index, signed) in by_policy.iter().enumerate() {
@@ -127,6 +129,8 @@ pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<
             .actions { button .primary { "Resubmit" } span .hint { "The transaction takes effect at most once." } }
         }
     };
-    Ok(ui_request
-        .respond(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).in_section("/blotter")))
+    Ok(ui_request.respond(
+        FilledForm::with_failure(values, failure).status(),
+        &Screen::new("Sign", markup).in_section("/blotter"),
+    ))
 }

@@ -2,22 +2,22 @@
 //! asset.
 
 use axum::response::Response;
-use desk_engine::{MinorUnits, Movement, MovementKind, Posting, StatementRequest, time_text};
+use desk_engine::{MinorUnits, Movement, MovementKind, Posting, StatementRequest, format_rfc3339};
 use futures::FutureExt;
 use ledger::{AssetType, LogTime};
 use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::{asset_markup, number, party_markup, pluralise, short_id, untrusted_text};
+use super::components::{asset_markup, number_markup, party_markup, pluralise, short_id, untrusted_text_markup};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::UiRequest;
 use crate::desk::Desk;
-use crate::period::{date_text, period_end, period_start};
+use crate::period::{date_text, parse_period_end, parse_period_start};
 use crate::statements::{StatementFormat, StatementReport};
 
-pub(super) const PARAMETERS: &[&str] = &["party", "from", "to"];
+pub(super) const QUERY_PARAMETERS: &[&str] = &["party", "from", "to"];
 pub(super) const DOWNLOAD_PARAMETERS: &[&str] = &["party", "from", "to", "format"];
 
 /// The approximate number of movements per screen. Movements in the same millisecond are never split across screens.
@@ -46,7 +46,9 @@ pub(super) async fn download(
     let (.., format) =
         format.ok_or_else(|| Problem::bad_request("format", "must be xlsx, csv, semt.002 or semt.017"))?;
     let request = match parse_request(&ui_request, &query)? {
-        StatementRequest { party, to, .. } if format == StatementFormat::Holdings => StatementRequest::at(party, to),
+        StatementRequest { party, to, .. } if format == StatementFormat::Holdings => {
+            StatementRequest::balances_at(party, to)
+        }
         request => request,
     };
     StatementReport::load(&ui_request.desk, &ui_request.visibility(), request)
@@ -57,33 +59,39 @@ pub(super) async fn download(
 
 fn parse_request(ui_request: &UiRequest, query: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &ui_request.desk;
-    let party = desk.engine.names().party("party", query.required("party")?)?;
+    let party = desk.engine.names().party("party", query.get_required("party")?)?;
     // Replace the space between the date and the time with `T`. Forms percent-encode `+`, so the space cannot be the
     // decoded sign of a UTC offset.
     let time_parameter =
         |name| query.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
-    let from = time_parameter("from").map(|text| period_start(desk, "from", &text)).transpose()?;
-    let to = time_parameter("to").map(|text| period_end(desk, "to", &text)).transpose()?;
-    Ok(StatementRequest { skip_gaps: true, ..StatementRequest::between(party, from, to) })
+    let from = time_parameter("from").map(|text| parse_period_start(desk, "from", &text)).transpose()?;
+    let to = time_parameter("to").map(|text| parse_period_end(desk, "to", &text)).transpose()?;
+    Ok(StatementRequest { skip_gaps: true, ..StatementRequest::for_period(party, from, to) })
 }
 
 async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, HttpFailure> {
     let (desk, visibility) = (&ui_request.desk, ui_request.visibility());
-    let followed = desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| visibility.includes(party));
-    let parties: Vec<(String, String)> = followed.map(|(name, _)| (name.clone(), name)).collect();
+    let visible_parties = desk
+        .engine
+        .names()
+        .followed_parties_by_name()
+        .into_iter()
+        .filter(|(_, party)| visibility.includes_party(party));
+    let parties: Vec<(String, String)> = visible_parties.map(|(name, _)| (name.clone(), name)).collect();
     let Some((first, _)) = parties.first() else {
         let body = html! { h1 { "Statement" } section .card { p .empty { "The desk has no parties yet." } } };
         return Ok(Screen::new("Statement", body).in_section("/statements"));
     };
     if query.get("party").is_none() {
-        query = query.with("party", first);
+        query = query.with_field("party", first);
     }
     if query.get("from").is_none() {
-        let last = query.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
-        query = query.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.instruction_service().now())));
+        let end_date = query.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
+        query = query
+            .with_field("from", &end_date.unwrap_or_else(|| date_text(desk, desk.engine.instruction_service().now())));
     }
-    if let Ok(party) = desk.engine.names().party("party", query.required("party")?) {
-        ui_request.principal.token.may_see(&party)?;
+    if let Ok(party) = desk.engine.names().party("party", query.get_required("party")?) {
+        ui_request.principal.token.check_may_see(&party)?;
     }
     let report = async {
         StatementReport::load(
@@ -95,7 +103,7 @@ async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, 
     };
     let (report, form) = match report.await {
         Ok(report) => (Some(report), FilledForm { values: query.clone(), failure: None }),
-        Err(problem) => (None, FilledForm::failed(query.clone(), problem.into())),
+        Err(problem) => (None, FilledForm::with_failure(query.clone(), problem.into())),
     };
     let body = html! {
         .heading {
@@ -103,59 +111,60 @@ async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, 
             @if report.is_some() {
                 .actions {
                     @for (format, label, _) in FORMATS {
-                        a .button href={ "/statements/download?" (query.with("format", format).query()) } { (label) }
+                        a .button href={ "/statements/download?" (query.with_field("format", format).query_string()) } { (label) }
                     }
                 }
             }
         }
         form .card.period action="/statements" {
             (form.dropdown("party", "Party", &parties))
-            (form.field("from", "From", "2027-03-31, or 2027-03-31 09:00", None))
-            (form.field("to", "To", "Dates are inclusive. Defaults to now", None))
+            (form.text_field("from", "From", "2027-03-31, or 2027-03-31 09:00", None))
+            (form.text_field("to", "To", "Dates are inclusive. Defaults to now", None))
             button { "Show" }
         }
-        (form.general_error(PARAMETERS))
-        @if let Some(report) = &report { (statement(desk, report, &query)) }
+        (form.general_error(QUERY_PARAMETERS))
+        @if let Some(report) = &report { (render_statement(desk, report, &query)) }
     };
     Ok(Screen::new("Statement", body).in_section("/statements"))
 }
 
-fn statement(desk: &Desk, report: &StatementReport, query: &FormValues) -> Markup {
+fn render_statement(desk: &Desk, report: &StatementReport, query: &FormValues) -> Markup {
     let (statement, mut lines) = (&report.statement, report.movements_by_asset());
     let (head, signatures) = (&statement.head.head, statement.head.signatures.len());
     html! {
         @for remark in report.remarks() { p .banner { (remark) } }
         @if report.assets.is_empty() { section .card { p .empty { "The party had no balances or movements in this period." } } }
-        @for asset in report.assets.iter().take(ASSETS_MAX) { (account(desk, report, asset, &lines.remove(asset).unwrap_or_default())) }
+        @for asset in report.assets.iter().take(ASSETS_MAX) { (render_asset_account(desk, report, asset, &lines.remove(asset).unwrap_or_default())) }
         @if report.assets.len() > ASSETS_MAX {
             p .banner { "The downloads contain " (pluralise(report.assets.len() - ASSETS_MAX, "more asset", "more assets")) "." }
         }
         @if statement.has_more {
-            .pages { a #later href={ "/statements?" (query.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
+            .pages { a #later href={ "/statements?" (query.with_field("from", &format_rfc3339(statement.to)).query_string()) } { "Later movements →" } }
         }
         p #head .hint {
-            "Times are in " (desk.engine.instruction_service().time_zone()) ". This statement covers the ledger up to head " (short_id(head.hash())) " of batch " (number(head.batch))
+            "Times are in " (desk.engine.instruction_service().time_zone()) ". This statement covers the ledger up to head " (short_id(head.hash())) " of batch " (number_markup(head.batch))
             ", signed by " (pluralise(signatures, "node", "nodes")) "."
             @if !statement.is_final() { " Later batches may add movements to this period." }
         }
     }
 }
 
-fn account(
+fn render_asset_account(
     desk: &Desk,
     report: &StatementReport,
     asset: &AssetType,
     lines: &[(&Posting, &Movement, MinorUnits)],
 ) -> Markup {
-    let ([opening, closing], figure) =
-        (report.opening_and_closing(asset), |units| number(report.format_amount(asset, units)));
+    let ([opening, closing], figure) = (report.opening_and_closing_balances(asset), |units| {
+        number_markup(report.format_amount(asset, units))
+    });
     let changes = || lines.iter().map(|(_, movement, _)| movement.change.total());
     let sum = |is_outflow| {
         changes()
             .filter(|units| (*units < MinorUnits::ZERO) == is_outflow)
             .fold(MinorUnits::ZERO, |sum, units| sum + units)
     };
-    let timestamp = |at: LogTime| html! { time datetime=(time_text(at)) title=(time_text(at)) { (desk.engine.instruction_service().time_zone().local_time_text(at)) } };
+    let timestamp = |at: LogTime| html! { time datetime=(format_rfc3339(at)) title=(format_rfc3339(at)) { (desk.engine.instruction_service().time_zone().local_time_text(at)) } };
     html! {
         section .card {
             .heading {
@@ -180,7 +189,7 @@ fn account(
                                 (describe_movement(desk, movement)) @if report.is_netted(posting) { " (netted)" }
                                 @if is_lock { ": " (figure(movement.change.locked.max(movement.change.free))) }
                             }
-                            td { (reference(posting, movement)) }
+                            td { (render_reference(posting, movement)) }
                             td .right { @if !is_lock { (figure(movement.change.total())) } }
                             td .right { (figure(*total)) }
                         }
@@ -207,15 +216,15 @@ fn describe_movement(desk: &Desk, movement: &Movement) -> Markup {
     html! { (label) @if let Some(other) = &movement.counterparty { (link) (party_markup(desk, other)) } }
 }
 
-fn reference(posting: &Posting, movement: &Movement) -> Markup {
+fn render_reference(posting: &Posting, movement: &Movement) -> Markup {
     let text = movement
         .reference
         .as_ref()
         .or(movement.counterparty_reference.as_ref())
         .map_or("No reference", |given| given.as_str());
     html! {
-        @match (movement.event, posting.transaction) {
-            (Some(position), _) => a href={ "/settlements/" (position) } { (untrusted_text(text)) },
+        @match (movement.event_position, posting.transaction) {
+            (Some(position), _) => a href={ "/settlements/" (position) } { (untrusted_text_markup(text)) },
             (None, Some(id)) => span .hint { (short_id(id)) },
             (None, None) => {},
         }

@@ -8,7 +8,7 @@ use ledger::{Allocation, Body, Contract, EventKind, Intent, Leg, Position};
 use maud::{Markup, html};
 use proto::Problem;
 
-use super::components::{amount_markup, party_markup, pluralise, short_id, time};
+use super::components::{amount_markup, party_markup, pluralise, short_id, time_markup};
 use super::proof::CheckedProofs;
 use crate::desk::Desk;
 
@@ -24,15 +24,15 @@ pub(super) async fn render_timeline(
     Ok(html! {
         .flow.captions aria-hidden="true" { span { "Inputs" } span {} span { "Transaction" } span {} span { "Outputs" } }
         @for record in events {
-            @let body = proofs.and_then(|proofs| proofs.body_of(&record.transaction));
+            @let body = proofs.and_then(|proofs| proofs.transaction_body(&record.transaction));
             @let [inputs, outputs] = render_inputs_and_outputs(desk, record, body).await?;
             .flow {
                 ul aria-label="Inputs" { @for input in &inputs { (input) } }
                 (connector_curves(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
-                    strong { @if record.expect_known_outcome().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
-                    @if record.is_from_state() { span { "before " (time(record.time, now)) } } @else {
-                        span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
+                    strong { @if record.check_outcome_known().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
+                    @if record.is_from_ledger_state() { span { "before " (time_markup(record.time, now)) } } @else {
+                        span { (time_markup(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
                     }
                     (short_id(record.transaction))
                     @if let Some(others @ 1..) = body.map(|body| settlement_count(body).saturating_sub(1)) {
@@ -90,7 +90,7 @@ async fn render_inputs_and_outputs(
         movements.inputs.iter().map(|input| &input.contract).filter(belongs).copied().collect();
     let mut outputs: Vec<Contract> = movements.outputs.iter().filter(belongs).copied().collect();
     if body.is_some_and(|body| settlement_count(body) > 1) {
-        [inputs, outputs] = settlement_share(record, &inputs, &outputs);
+        [inputs, outputs] = settlement_inputs_and_outputs(record, &inputs, &outputs);
     }
     let (inputs, outputs) = (
         render_contracts(desk, inputs.iter().collect()).await?,
@@ -101,33 +101,37 @@ async fn render_inputs_and_outputs(
 }
 
 /// Returns the inputs and outputs attributable to one settlement, for a transaction that combines several settlements.
-fn settlement_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
+fn settlement_inputs_and_outputs(
+    record: &SettlementRecord,
+    inputs: &[Contract],
+    outputs: &[Contract],
+) -> [Vec<Contract>; 2] {
     let allocations = |contracts: &[Contract]| -> Vec<Allocation> {
         let locked =
             |contract: &Contract| if let Contract::Allocation(locked) = contract { Some(*locked) } else { None };
         contracts.iter().filter_map(locked).collect()
     };
     let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
-    let both = |locked: Vec<Allocation>| -> (Vec<Contract>, Vec<Contract>) {
+    let positions_and_allocations = |locked: Vec<Allocation>| -> (Vec<Contract>, Vec<Contract>) {
         locked.into_iter().map(|it| (position(it.return_to, it.asset, it.quantity), Contract::Allocation(it))).unzip()
     };
-    let received = record.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
+    let received_positions = record.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
     match record.event {
-        EventKind::Issued => [Vec::new(), received],
+        EventKind::Issued => [Vec::new(), received_positions],
         EventKind::Paid | EventKind::Settled => {
             let locked = allocations(inputs);
             let paid = (0..).zip(&record.legs).map(|(number, leg)| match locked.iter().find(|it| it.leg == number) {
                 Some(locked) => Contract::Allocation(*locked),
                 None => position(leg.payer, leg.asset, leg.quantity),
             });
-            [paid.collect(), received]
+            [paid.collect(), received_positions]
         }
         EventKind::Proposed => {
-            let (free, locked) = both(allocations(outputs));
+            let (free, locked) = positions_and_allocations(allocations(outputs));
             [free, locked]
         }
         EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => {
-            let (free, locked) = both(allocations(inputs));
+            let (free, locked) = positions_and_allocations(allocations(inputs));
             [locked, free]
         }
     }
@@ -142,25 +146,25 @@ async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Opti
     {
         let (is_free, holder) = (matches!(contract, Contract::Position(_)), contract.holder());
         let (sum, count) =
-            sums.entry((is_free, desk.engine.names().book().party_text(&holder), holder, asset)).or_default();
+            sums.entry((is_free, desk.engine.names().address_book().party_text(&holder), holder, asset)).or_default();
         sum.add(quantity);
         *count += 1;
     }
     let assets = sums.keys().take(POSITIONS_MAX).map(|(.., asset)| *asset).collect();
     let decimals = desk.engine.assets().decimals(assets).await?;
-    let mut shown = Vec::new();
+    let mut list_items = Vec::new();
     for ((is_free, _, holder, asset), (sum, count)) in sums.iter().take(POSITIONS_MAX) {
-        shown.push(html! {
+        list_items.push(html! {
             li .locked[!is_free] {
                 span { (party_markup(desk, holder)) @if !is_free { ", locked" } @if *count > 1 { span .hint { " in " (count) " parts" } } }
                 (amount_markup(desk, &decimals, asset, sum))
             }
         });
     }
-    if let more @ 1.. = sums.len() - shown.len() {
-        shown.push(html! { li .note { "and " (more) " more" } });
+    if let more @ 1.. = sums.len() - list_items.len() {
+        list_items.push(html! { li .note { "and " (more) " more" } });
     }
-    Ok(Some(shown).filter(|shown| !shown.is_empty()))
+    Ok(Some(list_items).filter(|list_items| !list_items.is_empty()))
 }
 
 /// Draws the timeline's curved lines that connect `count` input or output rows to their transaction's box.

@@ -13,7 +13,7 @@ fn issue(reference: &str, amount: &str) -> Value {
     json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": amount })
 }
 
-async fn describe(desk: &TestDesk, symbol: &str, decimals: u8) -> Value {
+async fn describe_asset(desk: &TestDesk, symbol: &str, decimals: u8) -> Value {
     desk.post_ok("assets", json!({ "issuer": "alice", "symbol": symbol, "name": symbol, "decimals": decimals })).await
 }
 
@@ -28,7 +28,7 @@ fn every_desk_requires_a_decimal_point_once_a_used_asset_has_decimals() {
         first.settle(issue("I", "5000 EUR@alice")).await;
         first.settle(pay("P", "1000 EUR@alice")).await;
         let second = TestDesk::open(ledger, directory, "second").await;
-        assert_eq!(describe(&second, "EUR", 2).await["needs_decimal_point"], true);
+        assert_eq!(describe_asset(&second, "EUR", 2).await["needs_decimal_point"], true);
         let third = TestDesk::open(ledger, directory, "third").await;
         for desk in [&first, &second, &third] {
             let refused = desk.post("settlements", pay("Q", "1000 EUR@alice")).await;
@@ -53,7 +53,7 @@ fn new_decimals_apply_immediately_to_reads_and_files() {
     with_desk(async |first, ledger, directory| {
         first.settle(issue("I", "500000 EUR@alice")).await;
         assert_eq!(first.free_balances("alice").await, ["1000.00 USD", "500000 EUR@alice"]);
-        describe(&TestDesk::open(ledger, directory, "second").await, "EUR", 2).await;
+        describe_asset(&TestDesk::open(ledger, directory, "second").await, "EUR", 2).await;
         assert!(first.free_balances("alice").await[1].starts_with("5000.00 EUR"));
         let third = TestDesk::open(ledger, directory, "third").await;
         let file = "reference,payer,payee,amount,currency\nA,alice,bob,1000,EUR\nB,alice,bob,1000.00,EUR\n";
@@ -68,7 +68,7 @@ fn resubmitting_a_payment_in_minor_units_returns_the_original_settlement() {
     with_desk(async |first, ledger, directory| {
         first.settle(issue("I", "500000 EUR@alice")).await;
         let paid = first.settle(pay("P", "1000 EUR@alice")).await;
-        describe(&first, "EUR", 2).await;
+        describe_asset(&first, "EUR", 2).await;
         first.settle(pay("Q", "10.00 EUR")).await;
         for desk in [&first, &TestDesk::open(ledger, directory, "second").await] {
             assert_eq!(desk.settle(pay("P", "1000 EUR@alice")).await["transaction"], paid["transaction"]);
@@ -103,14 +103,14 @@ fn use_of_an_undescribed_asset_is_recorded_before_its_first_issue() {
 }
 
 #[test]
-fn a_first_issue_that_was_prepared_in_minor_units_is_refused_after_a_description() {
+fn a_first_issuance_prepared_in_minor_units_is_refused_once_the_asset_has_decimals() {
     with_desk(async |desk, _, directory| {
         let key = Key::load(&directory.join("keys/alice.key")).unwrap();
         let early = desk.post_ok("prepare", issue("E", "1000 EUR@alice")).await;
         let in_time = sign_prepared(&desk.post_ok("prepare", issue("C", "1000 CHF@alice")).await, &key);
         let settled = desk.post_ok("submit", in_time.clone()).await;
-        describe(&desk, "EUR", 2).await;
-        describe(&desk, "CHF", 2).await;
+        describe_asset(&desk, "EUR", 2).await;
+        describe_asset(&desk, "CHF", 2).await;
         expect_ambiguous(&desk.post("submit", sign_prepared(&early, &key)).await);
         assert_eq!(desk.post_ok("submit", in_time).await["transaction"], settled["transaction"]);
         assert_eq!(desk.free_balances("alice").await, ["10.00 CHF", "1000.00 USD"]);
@@ -155,7 +155,7 @@ fn a_transaction_that_exceeds_a_new_validity_limit_must_be_prepared_again() {
 fn an_ambiguous_iso_20022_amount_needs_a_decimal_point() {
     with_desk(async |desk, _, _| {
         desk.settle(issue("I", "500000 EUR@alice")).await;
-        describe(&desk, "EUR", 2).await;
+        describe_asset(&desk, "EUR", 2).await;
         let message = |amount: &str| {
             format!(
                 r#"<Document xmlns="urn:iso:std:iso:20022:tech:xsd:sese.023.001.09"><SctiesSttlmTxInstr><TxId>T</TxId>

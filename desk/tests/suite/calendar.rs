@@ -15,7 +15,7 @@ async fn today(desk: &TestDesk) -> SettlementDate {
 }
 
 #[test]
-fn an_idle_ledger_advances_once_for_a_statement_of_a_past_day() {
+fn finalising_a_past_days_statement_on_an_idle_ledger_takes_one_transaction() {
     with_desk(async |desk, ledger, _| {
         let (path, size) = (format!("parties/alice/statement?to={}", today(&desk).await), ledger.size());
         assert_eq!((&desk.get(&path).await["is_final"], ledger.size()), (&json!(false), size));
@@ -45,7 +45,7 @@ fn a_queued_instruction_waits_for_a_business_day() {
         assert_eq!(desk.get("instructions/P-1").await["state"], "not_due");
         ledger.clock().advance(DAY);
         for reference in ["P-1", "P-2"] {
-            desk.until_state(reference, "settled").await;
+            desk.wait_for_state(reference, "settled").await;
         }
     });
 }

@@ -104,7 +104,7 @@ fn a_dry_run_counts_the_funds_of_earlier_instructions_and_the_limits_of_its_toke
             [true, true, true, false]
         );
         let token = json!({ "name": "t", "rights": ["settle"], "parties": ["alice"], "limits": ["5.00 USD"] });
-        let limited = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let limited = desk.with_token(&desk.post_ok("tokens", token).await["secret"]);
         let results = limited.post(DRY_RUN_PATH, json!([pay("A", "5 USD"), pay("B", "6 USD"), accept("T")])).await;
         assert_eq!(strings_at(&results, "/problem/name"), ["", "Forbidden", "Forbidden"]);
     });

@@ -33,8 +33,8 @@ fn older_cycle_wins(later_cycle_amount: &str, rates: &Value, unrelated: &[Value]
         }
         desk.fund("GILTS", "10 GILT").await;
         wins = tokio::select! {
-            _ = desk.until_state("bob", "settled") => true,
-            _ = desk.until_state("carol", "settled") => false,
+            _ = desk.wait_for_state("bob", "settled") => true,
+            _ = desk.wait_for_state("carol", "settled") => false,
         };
     });
     wins

@@ -76,7 +76,7 @@ fn a_file_is_previewed_and_then_settles_once() {
 }
 
 #[test]
-fn every_sample_settles() {
+fn every_sample_file_settles() {
     with_desk(async |desk, _, _| {
         let instructions = include_str!("../../trades/samples/instructions.csv");
         let expected = ["settled", "settled", "open", "settled", "open", "settled"];
@@ -152,11 +152,12 @@ fn a_line_can_spend_funds_received_in_an_earlier_line() {
 fn a_token_acts_for_its_parties_within_its_limits() {
     with_desk(async |desk, _, directory| {
         let token = json!({ "name": "t", "rights": ["settle"], "parties": ["alice"], "limits": ["300.00 USD"] });
-        let trader = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let trader = desk.with_token(&desk.post_ok("tokens", token).await["secret"]);
         assert_eq!(line_results(&trader, "dry_run", TRADES).await, ["320", "understood", "understood", "not due"]);
         assert_eq!(line_results(&trader, "", TRADES).await, ["320", "open", "open", "not due"]);
         assert_eq!(line_results(&trader, "", "reference,payer,payee,amount,asset\nP,bob,alice,1,BOND").await, ["320"]);
-        let reader = desk.as_token(&desk.post_ok("tokens", json!({ "name": "r", "rights": ["see"] })).await["secret"]);
+        let reader =
+            desk.with_token(&desk.post_ok("tokens", json!({ "name": "r", "rights": ["see"] })).await["secret"]);
         assert_eq!(file_error(&reader, "", TRADES).await["code"], 320);
         let logs = std::fs::read_dir(directory.join("first/access")).unwrap();
         let log: String = logs.map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
@@ -168,7 +169,7 @@ fn a_token_acts_for_its_parties_within_its_limits() {
 pub(crate) fn with_two_desks(test: impl AsyncFnOnce(TestDesk, TestDesk, &LocalLedger)) {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         let parties = desk.get("parties").await;
         let entries = strings_at(&parties, "/name").into_iter().zip(strings_at(&parties, "/address"));
         let names: String = entries.map(|(name, address)| format!("{name} = \"{address}\"\n")).collect();
@@ -246,7 +247,7 @@ fn a_trade_that_has_expired_settles_if_the_counterparty_proposes_it() {
 }
 
 #[test]
-fn a_file_may_have_more_lines_than_run_at_once() {
+fn a_file_may_have_more_lines_than_the_concurrency_limit() {
     with_desk(async |desk, _, _| {
         // Use enough lines for the references to spill from the cache to disk.
         let rows: String = (0..40_000).map(|number| format!("P-{},alice,bob,0.01,USD\n", number % 39_999)).collect();

@@ -72,7 +72,7 @@ impl TestDesk {
     }
 
     /// Opens a desk, creates the parties Alice and Bob, and issues 1000.00 USD to Alice and 50 BOND to Bob.
-    pub(crate) async fn funded(ledger: &LocalLedger, directory: &Path) -> Self {
+    pub(crate) async fn open_funded(ledger: &LocalLedger, directory: &Path) -> Self {
         let desk = Self::open(ledger, directory, "first").await;
         for (party, symbol, decimals, amount) in [("alice", "USD", 2, "1000 USD"), ("bob", "BOND", 0, "50 BOND")] {
             desk.post_ok("parties", json!({ "name": party })).await;
@@ -88,7 +88,7 @@ impl TestDesk {
         (self.router, self.desk) = (desk.router(), Arc::clone(desk));
     }
 
-    pub(crate) fn as_token(&self, token: &Value) -> Self {
+    pub(crate) fn with_token(&self, token: &Value) -> Self {
         Self { token: token.as_str().unwrap().to_owned(), ..self.clone() }
     }
 
@@ -188,7 +188,9 @@ pub(crate) fn accept(reference: &str) -> Value {
 /// Runs a test with a funded desk on a new ledger.
 pub(crate) fn with_desk(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    run_process(async { test(TestDesk::funded(&ledger, directory.path()).await, &ledger, directory.path()).await });
+    run_process(async {
+        test(TestDesk::open_funded(&ledger, directory.path()).await, &ledger, directory.path()).await
+    });
 }
 
 /// Pays `cents` from Alice to Bob directly on the ledger, bypassing the desk's holds and cancellations.

@@ -17,7 +17,7 @@ fn confirmed_purchase_csv(number: usize) -> String {
 }
 
 #[test]
-fn a_hold_or_a_later_date_withdraws_the_proposal_until_the_line_comes_again() {
+fn holding_or_postponing_a_trade_withdraws_its_proposal_until_it_is_resubmitted() {
     with_two_desks(async |alice, bob, _| {
         for (number, stop) in
             [(1, purchases_csv([1], "on hold", "2025-11-17")), (2, purchases_csv([2], "confirmed", "2999-01-01"))]
@@ -49,7 +49,7 @@ fn a_hold_or_a_later_date_withdraws_the_proposal_until_the_line_comes_again() {
 }
 
 #[test]
-fn a_released_trade_accepts_what_the_counterparty_has_proposed_meanwhile() {
+fn a_released_trade_accepts_a_counterparty_proposal_made_during_the_hold() {
     with_two_desks(async |alice, bob, _| {
         assert_eq!(line_results(&alice, "", &confirmed_purchase_csv(1)).await, ["open"]);
         assert_eq!(line_results(&alice, "", &purchases_csv([1], "on hold", "")).await, ["not due"]);
@@ -115,7 +115,7 @@ async fn submit_payments(desk: &TestDesk, rows: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_payment_that_has_settled_is_never_called_not_due() {
+fn a_settled_payment_is_never_reported_as_not_due() {
     with_desk(async |desk, _, _| {
         assert_eq!(submit_payments(&desk, "P-1,bob,1.00 USD,,").await, ["settled"]);
         assert_eq!(submit_payments(&desk, "P-1,bob,1.00 USD,,2999-01-01").await, ["settled"]);
@@ -159,7 +159,7 @@ fn a_row_does_not_act_for_a_counterparty_that_has_held_the_trade() {
 }
 
 #[test]
-fn a_line_that_cannot_be_read_says_that_its_proposal_stays_open() {
+fn the_error_for_an_invalid_line_warns_that_its_proposal_stays_open() {
     with_two_desks(async |alice, _, _| {
         assert_eq!(line_results(&alice, "", &confirmed_purchase_csv(1)).await, ["open"]);
         for file in [purchases_csv([1], "amended", ""), purchases_csv([1], "", "TBD")] {

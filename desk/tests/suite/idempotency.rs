@@ -27,7 +27,7 @@ fn a_reference_cannot_be_reused_for_a_different_instruction() {
 }
 
 #[test]
-fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
+fn instructions_sent_to_two_desks_concurrently_settle_only_once() {
     with_desk(async |one, ledger, directory| {
         let other = TestDesk::open(ledger, directory, "second").await;
         // The instructions spend all of Alice's funds, so the slower desk also sees insufficient funds.
@@ -49,14 +49,18 @@ fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
 /// Crashes a desk while a payment is in its outbox but has not yet reached the ledger. Returns the payment's
 /// transaction.
 pub(crate) fn crash_while_paying(ledger: &LocalLedger, directory: &Path) -> client::SignedTransaction {
-    crash_during(ledger, directory, pay("crash", "10 USD"))
+    crash_during_instruction(ledger, directory, pay("crash", "10 USD"))
 }
 
 /// Crashes a desk while an instruction is in its outbox, and returns the transaction. The instruction's reference must
 /// be `crash`.
-pub(crate) fn crash_during(ledger: &LocalLedger, directory: &Path, instruction: Value) -> client::SignedTransaction {
+pub(crate) fn crash_during_instruction(
+    ledger: &LocalLedger,
+    directory: &Path,
+    instruction: Value,
+) -> client::SignedTransaction {
     run_process(async {
-        let desk = TestDesk::funded(ledger, directory).await;
+        let desk = TestDesk::open_funded(ledger, directory).await;
         desk.node.plan([Mishap::Hang]);
         drop(tokio::spawn(async move { desk.settle(instruction).await }));
         let is_payment = |file: std::io::Result<std::fs::DirEntry>| {
@@ -104,7 +108,7 @@ fn a_reference_whose_outcome_was_pruned_is_never_resubmitted() {
 fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
     let directory = tempfile::tempdir().unwrap();
     run_process(async {
-        TestDesk::funded(&LocalLedger::new("desk"), directory.path()).await.settle(pay("P", "1 USD")).await
+        TestDesk::open_funded(&LocalLedger::new("desk"), directory.path()).await.settle(pay("P", "1 USD")).await
     });
     // Use a different ledger with the same name. Its history is shorter than the desk's journal in the first iteration,
     // and longer in the second.
@@ -114,7 +118,7 @@ fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
             let refused = TestDesk::open_with_options(&other, options(directory.path(), "first")).await.err();
             assert!(matches!(refused, Some(DeskFault::OtherLedger { .. })), "{refused:?}");
             let elsewhere = tempfile::tempdir().unwrap();
-            let desk = TestDesk::funded(&other, elsewhere.path()).await;
+            let desk = TestDesk::open_funded(&other, elsewhere.path()).await;
             desk.settle(propose("T")).await;
             desk.settle(accept("T")).await;
         });
@@ -155,12 +159,12 @@ fn an_idempotency_key_replays_its_first_response_and_refuses_other_payloads() {
         assert_eq!(keyed(&desk, "settlements").await, (200, false));
         assert_eq!(keyed(&desk, "settlements").await, (200, true));
         assert_eq!(keyed(&desk, "settlements?dry_run=false").await, (422, false));
-        assert_eq!(keyed(&desk.as_token(&other["secret"]), "settlements").await, (200, false));
+        assert_eq!(keyed(&desk.with_token(&other["secret"]), "settlements").await, (200, false));
     });
 }
 
 #[test]
-fn a_desk_that_cannot_reach_the_ledger_confirms_no_repeat_and_warns_in_reads() {
+fn a_disconnected_desk_does_not_confirm_resubmissions_and_adds_a_warning_to_reads() {
     with_desk(async |desk, _, _| {
         let body = pay("P", "1 USD").to_string();
         let keyed = async || {

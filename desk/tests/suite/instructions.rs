@@ -33,7 +33,7 @@ fn a_swap_settles_only_if_both_sides_give_the_same_terms() {
 fn a_proposal_is_withdrawn_rejected_or_returned_after_its_expiry() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         let withdraw = json!({ "action": "withdraw", "party": "alice", "reference": "W" });
         let reject = json!({ "action": "reject", "party": "bob", "counterparty": "alice", "reference": "R" });
         for (reference, cancel, status) in [("W", &withdraw, "withdrawn"), ("R", &reject, "rejected")] {
@@ -88,7 +88,7 @@ fn an_invalid_instruction_is_refused_with_its_field_and_moves_nothing() {
 }
 
 #[test]
-fn a_description_is_immutable_and_does_not_rescale_amounts_in_minor_units() {
+fn an_asset_description_is_immutable_and_does_not_rescale_amounts_in_minor_units() {
     with_desk(async |desk, _, _| {
         let issue =
             |reference, amount| json!({ "action": "issue", "reference": reference, "party": "bob", "deliver": amount });
@@ -107,7 +107,7 @@ fn a_description_is_immutable_and_does_not_rescale_amounts_in_minor_units() {
 }
 
 #[test]
-fn each_of_many_instructions_has_its_own_result() {
+fn each_instruction_in_a_bulk_request_has_its_own_result() {
     with_desk(async |desk, _, _| {
         let many = json!([accept("T"), pay("A", "1 USD"), { "action": 7 }, propose("T"), pay("A", "1 USD"), pay("A", "2 USD")]);
         let results = desk.post("settlements", many.clone()).await;
@@ -129,9 +129,9 @@ fn each_of_many_instructions_has_its_own_result() {
 }
 
 #[test]
-fn an_asset_is_paid_by_its_own_strategy() {
+fn payments_use_the_strategy_configured_for_their_asset() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    run_process(async { TestDesk::funded(&ledger, directory.path()).await.settle(pay("first", "500 USD")).await });
+    run_process(async { TestDesk::open_funded(&ledger, directory.path()).await.settle(pay("first", "500 USD")).await });
     run_process(async {
         let mut options = options(directory.path(), "first");
         options.strategies.by_asset = vec![("BOND".to_owned(), "serial".parse().unwrap())];
@@ -149,7 +149,7 @@ fn an_asset_is_paid_by_its_own_strategy() {
 }
 
 #[test]
-fn a_description_made_at_another_desk_applies_at_once() {
+fn an_asset_description_published_by_another_desk_applies_immediately() {
     with_desk(async |desk, ledger, directory| {
         let other = TestDesk::open(ledger, directory, "second").await;
         assert_eq!(other.get("assets/EUR@alice").await["decimals"], json!(null));

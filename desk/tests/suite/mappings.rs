@@ -10,11 +10,11 @@ use crate::fixture::{TestDesk, response_json, strings_at, with_desk};
 use crate::web_ui::{request_ui, session_cookie};
 
 const FILE_WITH_FEE: &str = "Ref;Account;To;Amount;Fee;Note\nP-1;alice;bob;1,500 USD;0,500;rent\n";
-const JSON_LINES: [(&str, &str); 1] = [("accept", "application/x-ndjson")];
+const ACCEPT_JSON_LINES: [(&str, &str); 1] = [("accept", "application/x-ndjson")];
 
 /// Submits a file and returns its first line report, or the error if the file is refused.
 async fn first_report(desk: &TestDesk, query: &str, file: &[u8]) -> Value {
-    let response = desk.send("POST", &format!("files?party=alice&{query}"), &JSON_LINES, file.to_vec()).await;
+    let response = desk.send("POST", &format!("files?party=alice&{query}"), &ACCEPT_JSON_LINES, file.to_vec()).await;
     let body = response.into_body().collect().await.unwrap().to_bytes();
     serde_json::Deserializer::from_slice(&body).into_iter().next().unwrap().unwrap()
 }
@@ -27,7 +27,7 @@ fn a_saved_mapping_resolves_the_ambiguities_of_later_files() {
         assert!(ambiguity["detail"].as_str().unwrap().contains("Not read: Account | Fee | Note"), "{ambiguity}");
         let choices = "decimal_mark=comma&columns=fee:added_amount&dry_run&save_mapping=Bank";
         let token = desk.post_ok("tokens", json!({ "name": "t", "rights": ["settle"] })).await;
-        let trader = desk.as_token(&token["secret"]);
+        let trader = desk.with_token(&token["secret"]);
         assert_eq!(first_report(&trader, choices, FILE_WITH_FEE.as_bytes()).await["code"], 320);
         assert_eq!(first_report(&desk, choices, FILE_WITH_FEE.as_bytes()).await["status"], "understood");
         assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);

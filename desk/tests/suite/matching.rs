@@ -33,7 +33,7 @@ async fn single_party_desk(ledger: &LocalLedger, directory: &Path, party: &str, 
 }
 
 /// Opens one desk for Alice and one for Bob, and funds both parties. Each desk has only its own party's key.
-pub(crate) async fn two_desks(ledger: &LocalLedger, directory: &Path) -> [TestDesk; 2] {
+pub(crate) async fn open_two_desks(ledger: &LocalLedger, directory: &Path) -> [TestDesk; 2] {
     let mut desks = Vec::new();
     for name in ["alice", "bob"] {
         desks.push(single_party_desk(ledger, directory, name, name).await);
@@ -60,7 +60,7 @@ fn with_shared_and_separate_desks(test: impl AsyncFn(&TestDesk, &TestDesk)) {
 pub(crate) fn with_two_desks(test: impl AsyncFnOnce(&TestDesk, &TestDesk)) {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
-        let [buyer, seller] = two_desks(&ledger, directory.path()).await;
+        let [buyer, seller] = open_two_desks(&ledger, directory.path()).await;
         test(&buyer, &seller).await;
     });
 }
@@ -78,8 +78,8 @@ fn trades_match_by_common_reference_first_and_then_in_arrival_order() {
             [("B-1", json!("X-9"), "S-3"), ("B-2", json!(null), "S-1"), ("B-3", json!(null), "S-2")]
         {
             buyer.queue(buy(reference, json!({ "common_reference": common }))).await;
-            assert_eq!(buyer.until_state(reference, "settled").await["counterparty_reference"], seller_reference);
-            assert_eq!(seller.until_state(seller_reference, "settled").await["counterparty_reference"], reference);
+            assert_eq!(buyer.wait_for_state(reference, "settled").await["counterparty_reference"], seller_reference);
+            assert_eq!(seller.wait_for_state(seller_reference, "settled").await["counterparty_reference"], reference);
             assert_eq!(
                 seller.get(&format!("settlements/{seller_reference}?party=bob")).await["reference"],
                 seller_reference
@@ -104,12 +104,12 @@ fn a_near_match_is_shown_and_settles_within_the_buyers_tolerance() {
         let near = buyer.post_ok("instructions/B-1/amend", amendment).await;
         assert_eq!(strings_at(&near["near_matches"][0]["differences"], "/theirs"), ["2024-01-02"]);
         buyer.post_ok("instructions/B-1/amend", json!({ "settlement_date": "" })).await;
-        assert_eq!(buyer.until_state("B-1", "settled").await["settlement"]["delivered"], "100.25 USD");
+        assert_eq!(buyer.wait_for_state("B-1", "settled").await["settlement"]["delivered"], "100.25 USD");
     });
 }
 
 #[test]
-fn a_seller_that_has_stopped_its_side_delivers_nothing() {
+fn a_held_or_cancelled_sale_delivers_nothing() {
     with_shared_and_separate_desks(async |buyer, seller| {
         seller.queue(sell("S-1", json!({}))).await;
         assert_eq!(seller.change_instruction("S-1/hold").await["state"], "on_hold");
@@ -119,11 +119,11 @@ fn a_seller_that_has_stopped_its_side_delivers_nothing() {
         seller.change_instruction("S-1/release").await;
         assert_eq!(seller.change_instruction("S-1/cancel").await["state"], "cancelled");
         assert_eq!(seller.free_balances("bob").await, ["50 BOND"]);
-        buyer.until_state("B-1", "unmatched").await;
+        buyer.wait_for_state("B-1", "unmatched").await;
 
         seller.queue(sell("S-2", json!({ "hold": true }))).await;
         seller.change_instruction("S-2/release").await;
-        assert_eq!(buyer.until_state("B-1", "settled").await["counterparty_reference"], "S-2");
+        assert_eq!(buyer.wait_for_state("B-1", "settled").await["counterparty_reference"], "S-2");
         assert_eq!(seller.change_instruction("S-2/cancel").await["code"], 423);
     });
 }
@@ -137,21 +137,21 @@ fn a_renewed_offer_has_a_new_reference_and_a_rejected_offer_is_held() {
         let rejection =
             json!({ "action": "reject", "party": "alice", "counterparty": "bob", "reference": "S-1 (offer 2)" });
         buyer.settle(rejection).await;
-        assert_eq!(seller.until_state("S-1", "on_hold").await["reason"], "its offer was rejected");
+        assert_eq!(seller.wait_for_state("S-1", "on_hold").await["reason"], "its offer was rejected");
         buyer.queue(buy("B-1", json!({}))).await;
         seller.change_instruction("S-1/release").await;
-        seller.until_state("S-1", "settled").await;
+        seller.wait_for_state("S-1", "settled").await;
         let references = strings_at(&seller.get("settlements/S-1").await["references"], "/reference");
         assert_eq!(references, ["S-1 (offer 1)", "S-1 (offer 2)", "S-1 (offer 3)", "B-1"]);
     });
 }
 
 #[test]
-fn a_sellers_reference_has_one_offer_at_all_desks_and_after_a_backup() {
+fn an_offers_reference_cannot_be_reused_at_another_desk_or_after_a_restore() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let directory = directory.path();
     run_process(async {
-        let [buyer, seller] = two_desks(&ledger, directory).await;
+        let [buyer, seller] = open_two_desks(&ledger, directory).await;
         seller.queue(sell("S-1", json!({}))).await;
         back_up(&directory.join("bob"), DeskLocations::default(), &directory.join("copy"), &|_, _| {}).unwrap();
         seller.post_ok("instructions/S-1/amend", json!({ "deliver": "6 BOND" })).await;
@@ -175,12 +175,12 @@ fn a_restored_desk_reports_a_trade_that_settled_on_amended_terms() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let directory = directory.path();
     run_process(async {
-        let [buyer, seller] = two_desks(&ledger, directory).await;
+        let [buyer, seller] = open_two_desks(&ledger, directory).await;
         seller.queue(sell("S-1", json!({}))).await;
         back_up(&directory.join("bob"), DeskLocations::default(), &directory.join("copy"), &|_, _| {}).unwrap();
         seller.post_ok("instructions/S-1/amend", json!({ "deliver": "6 BOND" })).await;
         buyer.queue(buy("B-1", json!({ "receive": "6 BOND" }))).await;
-        seller.until_state("S-1", "settled").await;
+        seller.wait_for_state("S-1", "settled").await;
     });
     run_process(async {
         let restored = single_party_desk(&ledger, directory, "bob", "copy").await;
@@ -195,7 +195,7 @@ fn a_restored_desk_reports_a_trade_that_settled_on_amended_terms() {
 fn a_row_cancels_an_offer_queued_at_another_desk() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async {
-        let [_buyer, seller] = two_desks(&ledger, directory.path()).await;
+        let [_buyer, seller] = open_two_desks(&ledger, directory.path()).await;
         seller.queue(sell("S-1", json!({}))).await;
         let second = single_party_desk(&ledger, directory.path(), "bob", "second").await;
         let file = "reference,side,counterparty,quantity,security,amount,currency,status\nS-1,sell,alice,5,BOND,100.00,USD,cancelled\n";
@@ -210,10 +210,10 @@ fn a_queued_sale_settles_against_an_immediate_proposal() {
     with_shared_and_separate_desks(async |buyer, seller| {
         seller.queue(sell("S-1", json!({}))).await;
         buyer.settle(buy("B-1", json!({ "action": "propose" }))).await;
-        assert_eq!(seller.until_state("S-1", "settled").await["counterparty_reference"], "B-1");
+        assert_eq!(seller.wait_for_state("S-1", "settled").await["counterparty_reference"], "B-1");
         buyer.settle(buy("B-2", json!({ "action": "propose" }))).await;
         seller.queue(sell("S-2", json!({}))).await;
-        seller.until_state("S-2", "settled").await;
+        seller.wait_for_state("S-2", "settled").await;
         assert_eq!(seller.free_balances("bob").await, ["200.00 USD", "40 BOND"]);
     });
 }

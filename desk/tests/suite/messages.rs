@@ -59,7 +59,7 @@ async fn status_codes(desk: &TestDesk, file: &str) -> Vec<String> {
     response.split("<Document ").skip(1).map(codes).collect()
 }
 
-async fn securities(desk: &TestDesk, party: &str) -> u32 {
+async fn free_security_balance(desk: &TestDesk, party: &str) -> u32 {
     let free = desk.free_balances(party).await;
     free.iter().find_map(|amount| amount.strip_suffix(ISIN)).map_or(0, |number| number.trim().parse().unwrap())
 }
@@ -69,7 +69,7 @@ fn free_of_payment(message: &str) -> String {
     lines.collect::<String>().replace("APMT", "FREE")
 }
 
-pub(crate) fn cancellation(instruction: &str, party: &str) -> String {
+pub(crate) fn cancellation_message(instruction: &str, party: &str) -> String {
     let owner =
         format!("</AcctOwnrTxId><AcctOwnr><Id><PrtryId><Id>{party}</Id><Issr>TEST</Issr></PrtryId></Id></AcctOwnr>");
     let message = CANCELLATION_FILE.lines().find(|line| line.contains("sese.020")).unwrap();
@@ -88,34 +88,34 @@ fn a_held_instruction_cannot_be_settled_until_it_is_released() {
         assert_eq!(status_codes(&firma, held).await, ["PREA"]);
         assert_eq!(status_codes(&firmb, BUYER_MESSAGE).await, ["CMIS"]);
         assert_eq!(status_codes(&firma, held).await, ["PREA"]);
-        assert_eq!(securities(&firma, "firma").await, 100);
+        assert_eq!(free_security_balance(&firma, "firma").await, 100);
         for (desk, file) in
             [(&firma, SELLER_MESSAGE), (&firmb, BUYER_MESSAGE), (&firma, SELLER_MESSAGE), (&firma, held)]
         {
             assert_eq!(status_codes(desk, file).await, ["settled"]);
         }
-        assert_eq!(securities(&firma, "firma").await, 90);
+        assert_eq!(free_security_balance(&firma, "firma").await, 90);
     });
 }
 
 #[test]
-fn each_instruction_of_a_trade_is_a_delivery_of_its_own() {
+fn each_instruction_of_a_split_trade_settles_as_a_separate_delivery() {
     with_market(async |desk, _, _| {
         let split = include_str!("../cases/split-delivery-common-id.xml");
         assert_eq!(status_codes(&desk, split).await, ["CMIS"; 2]);
-        assert_eq!(securities(&desk, "alice").await, 0);
+        assert_eq!(free_security_balance(&desk, "alice").await, 0);
         let bought = BUYER_MESSAGE.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
         assert_eq!(status_codes(&desk, &bought).await, ["settled"]);
         assert_eq!(status_codes(&desk, split).await, ["settled", "CMIS"]);
         let three = ["HB-1", "HB-2", "HB-3"].map(|id| bought.replace("HB-1", id)).concat();
         assert_eq!(status_codes(&desk, &three).await, ["settled", "settled", "CMIS"]);
         assert_eq!(status_codes(&desk, split).await, ["settled"; 2]);
-        assert_eq!(securities(&desk, "alice").await, 20);
+        assert_eq!(free_security_balance(&desk, "alice").await, 20);
     });
 }
 
 #[test]
-fn two_sides_of_one_file_settle_in_one_transaction() {
+fn both_sides_of_a_trade_in_one_file_settle_in_one_transaction() {
     with_market(async |desk, ledger, directory| {
         let (size, both) = (ledger.size(), format!("{SELLER_MESSAGE}{BUYER_MESSAGE}"));
         assert_eq!(status_codes(&desk, &both).await, ["settled"; 2]);
@@ -129,12 +129,12 @@ fn two_sides_of_one_file_settle_in_one_transaction() {
         let further = both.replace("HS-1", "HS-2").replace("HB-1", "HB-2");
         assert_eq!(status_codes(&desk, &format!("{both}{further}")).await, ["settled"; 4]);
         assert_eq!(desk.get("settlements/HB-2").await["references"][2]["reference"], "HOLD-1 (part 2)");
-        assert_eq!(securities(&desk, "firma").await, 80);
+        assert_eq!(free_security_balance(&desk, "firma").await, 80);
     });
 }
 
 #[test]
-fn one_free_delivery_is_confirmed_to_one_receipt() {
+fn a_free_of_payment_delivery_matches_only_one_receive_instruction() {
     with_market(async |desk, _, _| {
         let [delivery, receipt] = [SELLER_MESSAGE, BUYER_MESSAGE].map(free_of_payment);
         let receipts = [receipt.clone(), receipt.replace("HB-1", "HB-2")].concat();
@@ -142,12 +142,12 @@ fn one_free_delivery_is_confirmed_to_one_receipt() {
         assert_eq!(status_codes(&desk, &receipt.replace("HB-1", "HB-3").replace("HOLD-1", "OTHER")).await, ["CMIS"]);
         assert_eq!(status_codes(&desk, &delivery.replace("HS-1", "HS-2")).await, ["settled"]);
         assert_eq!(status_codes(&desk, &format!("{delivery}{receipts}")).await, ["settled"; 3]);
-        assert_eq!(securities(&desk, "firmb").await, 20);
+        assert_eq!(free_security_balance(&desk, "firmb").await, 20);
     });
 }
 
 #[test]
-fn a_receipt_finds_the_delivery_of_another_desk() {
+fn a_receive_instruction_matches_a_delivery_made_by_another_desk() {
     with_market(async |_, ledger, directory| {
         let (firma, firmb) = (
             single_party_desk(ledger, directory, "firma").await,
@@ -167,7 +167,7 @@ fn a_receipt_finds_the_delivery_of_another_desk() {
 }
 
 #[test]
-fn a_free_delivery_neither_matches_a_paid_instruction_nor_repeats_as_a_csv_row() {
+fn a_free_delivery_does_not_match_a_dvp_instruction_or_settle_again_from_csv() {
     with_market(async |_, ledger, directory| {
         let (firma, firmb) = (
             single_party_desk(ledger, directory, "firma").await,
@@ -181,21 +181,21 @@ fn a_free_delivery_neither_matches_a_paid_instruction_nor_repeats_as_a_csv_row()
         );
         let row = format!("reference,payee,amount,asset\nFREE-1,firmb,10,{ISIN}\n");
         assert_eq!(crate::files::line_results(&firma, "", &row).await, ["419"]);
-        assert_eq!(securities(&firma, "firma").await, 90);
+        assert_eq!(free_security_balance(&firma, "firma").await, 90);
     });
 }
 
 #[test]
-fn an_instruction_that_was_taken_on_hold_can_be_cancelled() {
+fn an_instruction_submitted_on_hold_can_be_cancelled() {
     with_market(async |desk, _, _| {
         assert_eq!(status_codes(&desk, include_str!("../cases/hold-2-seller-holds.xml")).await, ["PREA"]);
-        assert_eq!(status_codes(&desk, &cancellation("HS-1", "firma")).await, ["CANI"]);
+        assert_eq!(status_codes(&desk, &cancellation_message("HS-1", "firma")).await, ["CANI"]);
         assert_eq!(status_codes(&desk, SELLER_MESSAGE).await, ["CANI"]);
     });
 }
 
 #[test]
-fn an_instruction_settles_once_whichever_trade_it_names() {
+fn an_instruction_resubmitted_with_another_trade_id_settles_only_once() {
     with_market(async |desk, ledger, directory| {
         let free = free_of_payment(SELLER_MESSAGE).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
         assert_eq!(status_codes(&desk, &format!("{SELLER_MESSAGE}{BUYER_MESSAGE}{free}")).await, ["settled"; 3]);
@@ -215,12 +215,12 @@ fn an_instruction_settles_once_whichever_trade_it_names() {
         for _ in 0..2 {
             assert_eq!(status_codes(&second, &crossed).await, ["settled"]);
         }
-        assert_eq!(securities(&desk, "firma").await, 70);
+        assert_eq!(free_security_balance(&desk, "firma").await, 70);
     });
 }
 
 #[test]
-fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
+fn an_instruction_sent_to_two_desks_concurrently_is_proposed_only_once() {
     with_market(async |desk, ledger, directory| {
         let second = TestDesk::open(ledger, directory, "second").await;
         let other_trade = SELLER_MESSAGE.replace("HOLD-1", "OTHER");
@@ -234,7 +234,7 @@ fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
             <[_; 2]>::from(tokio::join!(status_codes(&desk, &one), status_codes(&second, &two))).concat(),
             ["CMIS"; 2]
         );
-        assert_eq!(securities(&desk, "firma").await, 70);
+        assert_eq!(free_security_balance(&desk, "firma").await, 70);
     });
 }
 
@@ -254,7 +254,7 @@ fn a_message_executed_under_its_common_id_alone_is_not_executed_again() {
         assert_eq!(status_codes(&desk, &format!("{free}{SELLER_MESSAGE}")).await, ["settled", "CMIS"]);
         assert_eq!(status_codes(&desk, &free.replace("F-1", "F-2")).await, ["REFE"]);
         assert_eq!(status_codes(&desk, &format!("{BUYER_MESSAGE}{SELLER_MESSAGE}")).await, ["settled"; 2]);
-        assert_eq!(securities(&desk, "firma").await, 80);
+        assert_eq!(free_security_balance(&desk, "firma").await, 80);
     });
 }
 
@@ -299,7 +299,10 @@ fn both_sides_of_a_mismatch_get_its_reason_code() {
             status_codes(&desk, &format!("{}{BUYER_MESSAGE}", free_of_payment(SELLER_MESSAGE))).await,
             ["FRAP"; 2]
         );
-        assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
+        assert_eq!(
+            (free_security_balance(&desk, "bob").await, free_security_balance(&desk, "firma").await),
+            (100, 100)
+        );
         assert_eq!(status_codes(&desk, SELLER_MESSAGE).await, ["CMIS"]);
         assert_eq!(status_codes(&desk, &BUYER_MESSAGE.replace("1000.00", "999.00")).await, ["DMON"]);
     });
@@ -323,15 +326,18 @@ fn a_cancellation_stops_its_instruction_whichever_arrives_first() {
             assert_eq!(status_codes(&desk, CANCELLATION_FILE).await, ["CANI"; 2]);
         }
         assert_eq!(status_codes(&desk, SELLER_MESSAGE).await, ["CMIS"]);
-        let file = format!("{BUYER_MESSAGE}{}", cancellation("HS-1", "firma"));
+        let file = format!("{BUYER_MESSAGE}{}", cancellation_message("HS-1", "firma"));
         assert_eq!(status_codes(&desk, &file).await, ["CMIS", "CANI"]);
         assert_eq!(status_codes(&desk, SELLER_MESSAGE).await, ["CANI"]);
-        assert_eq!(status_codes(&desk, &cancellation("HS-2", "firma")).await, ["REFE"]);
+        assert_eq!(status_codes(&desk, &cancellation_message("HS-2", "firma")).await, ["REFE"]);
         assert_eq!(status_codes(&desk, &SELLER_MESSAGE.replace("HS-1", "HS-2")).await, ["CANI"]);
-        assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
+        assert_eq!(
+            (free_security_balance(&desk, "bob").await, free_security_balance(&desk, "firma").await),
+            (100, 100)
+        );
         // A replacement instruction settles, and can then no longer be cancelled.
         assert_eq!(status_codes(&desk, &SELLER_MESSAGE.replace("HS-1", "HS-3")).await, ["settled"]);
-        let late = submit_file(&desk, "", &[], &cancellation("HS-3", "firma")).await;
+        let late = submit_file(&desk, "", &[], &cancellation_message("HS-3", "firma")).await;
         assert!(late.contains("<Id>DSET</Id>") && !late.contains("Rjctd"), "{late}");
     });
 }
@@ -350,14 +356,14 @@ fn a_response_lists_the_read_and_unread_elements() {
 }
 
 #[test]
-fn a_copy_does_not_settle_and_a_duplicate_settles_once() {
+fn a_message_marked_as_a_copy_does_not_settle_and_a_duplicate_settles_once() {
     with_market(async |desk, _, _| {
         let copy = include_str!("../cases/copy-header.xml");
         assert_eq!(status_codes(&desk, copy).await, ["OTHR"]);
-        assert_eq!(securities(&desk, "alice").await, 0);
+        assert_eq!(free_security_balance(&desk, "alice").await, 0);
         let file = format!("{copy}{0}{0}", copy.replace("COPY", "DUPL"));
         assert_eq!(status_codes(&desk, &file).await, ["OTHR", "settled", "settled"]);
-        assert_eq!(securities(&desk, "alice").await, 10);
+        assert_eq!(free_security_balance(&desk, "alice").await, 10);
     });
 }
 
@@ -375,7 +381,7 @@ fn sides_without_a_common_id_are_reported_as_possible_matches() {
         for message in [&named, &named, messages[1]] {
             assert_eq!(status_codes(&desk, message).await, ["settled"]);
         }
-        assert_eq!((securities(&desk, "alice").await, securities(&desk, "bob").await), (10, 90));
+        assert_eq!((free_security_balance(&desk, "alice").await, free_security_balance(&desk, "bob").await), (10, 90));
     });
 }
 
@@ -399,7 +405,7 @@ fn a_message_with_conflicting_parties_or_securities_is_refused() {
 }
 
 #[test]
-fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
+fn a_cancellation_is_rejected_unless_its_details_match_the_instruction() {
     for (query, path, field, waiting) in
         [("", "settlements/HOLD-1", "status", "open"), ("keep=true", "instructions/HS-1", "state", "unmatched")]
     {
@@ -407,7 +413,7 @@ fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
             submit_file(&desk, query, &[], &backdate(SELLER_MESSAGE)).await;
             let unowned =
                 CANCELLATION_FILE.lines().find(|line| line.contains("sese.020")).unwrap().replace("CN-1", "HS-1");
-            let own = cancellation("HS-1", "firma");
+            let own = cancellation_message("HS-1", "firma");
             let with = |more: &str| own.replace("</SfkpgAcct>", &format!("</SfkpgAcct>{more}"));
             let details = |units| {
                 with(&format!(
@@ -417,7 +423,7 @@ fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
             for (request, expected_reason) in [
                 (unowned.replace("ACC-1", "alice"), "alice has no such proposal"),
                 (unowned, "AcctOwnr: is missing"),
-                (cancellation("HS-1", "nobody"), "AcctOwnr: "),
+                (cancellation_message("HS-1", "nobody"), "AcctOwnr: "),
                 (own.replace("ACC-1", "alice"), "a party other than firma"),
                 (own.replace("DELI", "RECE"), "SctiesMvmntTp: differs"),
                 (details(4), "TxDtls/SttlmQty"),

@@ -14,7 +14,7 @@ use crate::fixture::{TestDesk, options, pay, response_json, run_process, strings
 const NAME_TAKEN: u16 = proto::problem::codes::NAME_TAKEN;
 const NO_KEY: u16 = proto::problem::codes::NO_KEY;
 
-async fn party(desk: &TestDesk, name: &str) -> Value {
+async fn find_party(desk: &TestDesk, name: &str) -> Value {
     let all = desk.get("parties").await;
     all.as_array().unwrap().iter().find(|party| party["name"] == name).cloned().unwrap_or_default()
 }
@@ -24,9 +24,9 @@ fn field_contains(response: &Value, field: &str, expected: &str) -> bool {
 }
 
 /// Populates `directory` by starting a desk, funding Alice and Bob, and stopping the desk. Returns Alice's address.
-fn stopped_desk(ledger: &LocalLedger, directory: &Path) -> String {
+fn set_up_desk_directory(ledger: &LocalLedger, directory: &Path) -> String {
     run_process(async {
-        party(&TestDesk::funded(ledger, directory).await, "alice").await["address"].as_str().unwrap().into()
+        find_party(&TestDesk::open_funded(ledger, directory).await, "alice").await["address"].as_str().unwrap().into()
     })
 }
 
@@ -39,7 +39,7 @@ fn real_world_party_names_are_accepted() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let names = ["Société Générale", "0161", "529900T8BM49AURSDO55", "deutdeff", "Nord A/S", "a/../../b"];
     let parties = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         for name in names {
             assert_eq!(desk.post_ok("parties", json!({ "name": name })).await["name"], name);
             desk.settle(with_fields(&pay(name, "1.00 USD"), json!({ "counterparty": name.to_uppercase() }))).await;
@@ -69,11 +69,11 @@ fn real_world_party_names_are_accepted() {
 }
 
 #[test]
-fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
+fn a_name_stays_bound_to_its_party_while_its_key_is_missing_or_replaced() {
     // Vary whether the address book has the name, and whether the key was replaced by another.
     for (has_entry, is_replaced) in [(true, false), (false, false), (true, true), (false, true)] {
         let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-        let (directory, address) = (directory.path(), stopped_desk(&ledger, directory.path()));
+        let (directory, address) = (directory.path(), set_up_desk_directory(&ledger, directory.path()));
         let (key, moved_key) = (directory.join("keys/alice.key"), directory.join("away"));
         fs::rename(&key, &moved_key).unwrap();
         if is_replaced {
@@ -88,7 +88,7 @@ fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
                     TestDesk::open_with_options(&ledger, DeskOptions { new_journal, ..options(directory, "first") })
                         .await
                         .unwrap();
-                let alice = party(&desk, "alice").await;
+                let alice = find_party(&desk, "alice").await;
                 assert!(
                     alice["address"] == address
                         && alice["has_key"] == false
@@ -124,7 +124,7 @@ fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
 fn a_missing_key_is_detected_in_a_directory_without_name_bindings() {
     for is_replaced in [false, true] {
         let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-        let (directory, address) = (directory.path(), stopped_desk(&ledger, directory.path()));
+        let (directory, address) = (directory.path(), set_up_desk_directory(&ledger, directory.path()));
         for file in ["first/names.txt", "address-book.toml", "keys/alice.key"] {
             fs::remove_file(directory.join(file)).unwrap();
         }
@@ -147,9 +147,9 @@ fn a_missing_key_is_detected_in_a_directory_without_name_bindings() {
 }
 
 #[test]
-fn a_wrong_directory_or_a_renamed_key_gives_no_name_a_new_key() {
+fn a_name_gets_no_new_key_if_the_key_directory_is_wrong_or_its_key_file_is_renamed() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let (directory, address) = (directory.path(), stopped_desk(&ledger, directory.path()));
+    let (directory, address) = (directory.path(), set_up_desk_directory(&ledger, directory.path()));
     fs::remove_file(directory.join("address-book.toml")).unwrap();
     run_process(async {
         let keys = Arc::new(KeyDirectory(directory.join("wrong")));
@@ -161,7 +161,7 @@ fn a_wrong_directory_or_a_renamed_key_gives_no_name_a_new_key() {
     for expected in ["carol", &address] {
         run_process(async {
             let desk = TestDesk::open(&ledger, directory, "first").await;
-            assert_eq!(party(&desk, "carol").await["address"], address);
+            assert_eq!(find_party(&desk, "carol").await["address"], address);
             let refused = desk.post("parties", json!({ "name": "alice" })).await;
             assert!(refused["code"] == NAME_TAKEN && field_contains(&refused, "detail", expected), "{refused}");
         });
@@ -171,7 +171,7 @@ fn a_wrong_directory_or_a_renamed_key_gives_no_name_a_new_key() {
 #[test]
 fn an_unusable_key_or_one_that_contradicts_the_address_book_prevents_startup() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let (directory, _) = (directory.path(), stopped_desk(&ledger, directory.path()));
+    let (directory, _) = (directory.path(), set_up_desk_directory(&ledger, directory.path()));
     let fault =
         || run_process(TestDesk::open_with_options(&ledger, options(directory, "first"))).err().unwrap().to_string();
     other_key().save(&directory.join("keys/\u{410}LICE.key")).unwrap();
@@ -187,14 +187,14 @@ fn an_unusable_key_or_one_that_contradicts_the_address_book_prevents_startup() {
 #[test]
 fn reassigning_a_name_or_symbol_in_the_address_book_gives_a_warning() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let (directory, old) = (directory.path(), stopped_desk(&ledger, directory.path()));
+    let (directory, old) = (directory.path(), set_up_desk_directory(&ledger, directory.path()));
     let (book, new) = (directory.join("address-book.toml"), other_key().party().address());
     fs::remove_file(directory.join("keys/alice.key")).unwrap();
     other_key().save(&directory.join("keys/alice.key")).unwrap();
     fs::write(&book, fs::read_to_string(&book).unwrap().replace(&old, &new)).unwrap();
     run_process(async {
         let desk = TestDesk::open(&ledger, directory, "first").await;
-        let alice = party(&desk, "alice").await;
+        let alice = find_party(&desk, "alice").await;
         assert!(
             alice["address"] == new && alice["has_key"] == true && field_contains(&alice, "warning", &old),
             "{alice}"
@@ -205,13 +205,13 @@ fn reassigning_a_name_or_symbol_in_the_address_book_gives_a_warning() {
         let edited = fs::read_to_string(&book).unwrap().replace(&old, &new);
         fs::write(&book, format!("# by hand\n{edited}")).unwrap();
         desk.post_ok("parties", json!({ "name": "later", "address": old })).await;
-        assert!(field_contains(&party(&desk, "bank").await, "warning", &format!("from {old} to {new}")));
+        assert!(field_contains(&find_party(&desk, "bank").await, "warning", &format!("from {old} to {new}")));
         assert!(fs::read_to_string(&book).unwrap().starts_with("# by hand\n"));
     });
 }
 
 #[test]
-fn two_desks_with_one_directory_of_keys_make_one_key_for_a_name() {
+fn desks_that_share_a_key_directory_create_only_one_key_per_name() {
     with_desk(async |desk, ledger, directory| {
         let second = TestDesk::open(ledger, directory, "second").await;
         for (name, again) in [("carol", "carol"), ("Crédit Agricole", "CRÉDIT AGRICOLE")] {

@@ -43,10 +43,10 @@ fn payment_cycle(name: &str, amounts: [&str; 3]) -> Value {
 }
 
 /// Waits until the instructions have settled, and checks that they were netted in one transaction.
-async fn until_netted(desk: &TestDesk, references: &[&str]) {
+async fn wait_until_netted(desk: &TestDesk, references: &[&str]) {
     let mut transactions = BTreeSet::new();
     for reference in references {
-        let queued = desk.until_state(reference, "settled").await;
+        let queued = desk.wait_for_state(reference, "settled").await;
         assert_eq!(queued["settlement"]["netted"], true, "{queued}");
         transactions.insert(queued["settlement"]["transaction"].to_string());
     }
@@ -58,10 +58,10 @@ async fn until_netted(desk: &TestDesk, references: &[&str]) {
 async fn wait_for_netting_round(desk: &TestDesk, name: &str) {
     let [there, back] = ["there", "back"].map(|way| format!("{name}-{way}"));
     desk.queue(json!([payment(&there, "alice", "bob", "9999 USD"), payment(&back, "bob", "alice", "9999 USD")])).await;
-    until_netted(desk, &[&there, &back]).await;
+    wait_until_netted(desk, &[&there, &back]).await;
 }
 
-async fn state(desk: &TestDesk, reference: &str) -> Value {
+async fn instruction_state(desk: &TestDesk, reference: &str) -> Value {
     desk.get(&format!("instructions/{reference}")).await["state"].clone()
 }
 
@@ -79,7 +79,7 @@ fn a_chain_through_a_firm_without_funds_settles_and_each_trade_keeps_its_own_ref
         desk.queue(side("B-sells", "bob", "carol", "5 BOND", "500 USD")).await;
         desk.queue(side("C-sells", "carol", "alice", "5 BOND", "510 USD")).await;
         desk.queue(side("A-buys", "alice", "carol", "510 USD", "5 BOND")).await;
-        until_netted(&desk, &["C-buys", "B-sells", "C-sells", "A-buys"]).await;
+        wait_until_netted(&desk, &["C-buys", "B-sells", "C-sells", "A-buys"]).await;
         assert_eq!(desk.free_balances("carol").await, ["10.00 USD"]);
         assert_eq!(desk.free_balances("alice").await, ["490.00 USD", "5 BOND"]);
         let settlement = desk.get("settlements/C-buys").await;
@@ -97,7 +97,7 @@ fn a_cycle_of_trades_settles_without_any_funds() {
             desk.queue(purchase(&format!("T-{index}"), FIRMS[index], FIRMS[(index + 1) % 3], "700 USD", "7 BOND"))
                 .await;
         }
-        until_netted(&desk, &["T-0", "T-1", "T-2"]).await;
+        wait_until_netted(&desk, &["T-0", "T-1", "T-2"]).await;
         for firm in FIRMS {
             assert_eq!(desk.free_balances(firm).await, [""; 0]);
         }
@@ -107,28 +107,28 @@ fn a_cycle_of_trades_settles_without_any_funds() {
 }
 
 #[test]
-fn offsetting_trades_wait_until_their_difference_has_arrived() {
+fn offsetting_trades_wait_until_their_net_amount_is_funded() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         desk.queue(purchase("T-1", "carol", "dave", "1030 USD", "10 BOND")).await;
         desk.queue(purchase("T-2", "dave", "carol", "1000 USD", "10 BOND")).await;
         issue_to(&desk, "first", "carol", "29.99 USD").await;
         wait_for_netting_round(&desk, "look").await;
-        assert_eq!(state(&desk, "T-1").await, "lacking_funds");
+        assert_eq!(instruction_state(&desk, "T-1").await, "lacking_funds");
         issue_to(&desk, "second", "carol", "0.01 USD").await;
-        until_netted(&desk, &["T-1", "T-2"]).await;
+        wait_until_netted(&desk, &["T-1", "T-2"]).await;
         assert_eq!([desk.free_balances("carol").await, desk.free_balances("dave").await], [vec![], vec!["30.00 USD"]]);
     });
 }
 
 #[test]
-fn a_netted_payment_is_a_payment_in_look_ups_receipts_and_proofs() {
+fn a_netted_payment_appears_as_an_ordinary_payment_in_lookups_receipts_and_proofs() {
     with_desk(async |desk, ledger, _| {
         add_firms(&desk).await;
         issue_to(&desk, "funds", "carol", "5 USD").await;
         let payments = payment_cycle("P", ["105 USD", "100 USD", "100 USD"]);
         desk.queue(payments.clone()).await;
-        until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
+        wait_until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
         let settlement = desk.get("settlements/P-1").await;
         assert_eq!(settlement["kind"], "payment");
         assert_eq!(strings_at(&settlement["legs"], "/amount"), ["105.00 USD"]);
@@ -159,8 +159,8 @@ fn netting_prefers_higher_value_unless_priority_outweighs_it() {
             let (large, back) =
                 (payment("large", "carol", "erin", "310 USD"), payment("B-2", "erin", "carol", "300 USD"));
             desk.queue(json!([small, payment("B-1", "dave", "carol", "100 USD"), large, back])).await;
-            until_netted(&desk, &[winner]).await;
-            assert_eq!(state(&desk, loser).await, "lacking_funds");
+            wait_until_netted(&desk, &[winner]).await;
+            assert_eq!(instruction_state(&desk, loser).await, "lacking_funds");
         });
     }
 }
@@ -174,23 +174,23 @@ fn in_a_bulk_submission_a_small_payment_does_not_take_the_funds_of_a_cycle() {
         all.extend(payment_cycle("P", ["510 USD", "500 USD", "500 USD"]).as_array().unwrap().clone());
         all.extend((0..20).map(|number| pay(&format!("other-{number}"), "1 USD")));
         desk.queue(json!(all)).await;
-        until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
-        assert_eq!(desk.until_state("other-19", "settled").await["settlement"]["netted"], false);
-        desk.until_state("small", "lacking_funds").await;
+        wait_until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
+        assert_eq!(desk.wait_for_state("other-19", "settled").await["settlement"]["netted"], false);
+        desk.wait_for_state("small", "lacking_funds").await;
     });
 }
 
 #[test]
-fn a_small_netting_does_not_use_funds_reserved_for_a_large_payment() {
+fn netting_small_payments_does_not_use_funds_reserved_for_a_large_payment() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         desk.queue(payment("large", "carol", "frank", "900 USD")).await;
         issue_to(&desk, "first", "carol", "10 USD").await;
         desk.queue(payment_cycle("small", ["30 USD", "20 USD", "20 USD"])).await;
         wait_for_netting_round(&desk, "look").await;
-        assert_eq!(state(&desk, "small-1").await, "lacking_funds");
+        assert_eq!(instruction_state(&desk, "small-1").await, "lacking_funds");
         desk.queue(payment_cycle("larger", ["5005 USD", "5000 USD", "5000 USD"])).await;
-        until_netted(&desk, &["larger-1", "larger-2", "larger-3"]).await;
+        wait_until_netted(&desk, &["larger-1", "larger-2", "larger-3"]).await;
     });
 }
 
@@ -202,9 +202,9 @@ fn a_held_instruction_is_not_netted_until_it_is_released() {
         payments[1]["hold"] = json!(true);
         desk.queue(payments).await;
         wait_for_netting_round(&desk, "look").await;
-        assert_eq!(state(&desk, "P-1").await, "lacking_funds");
+        assert_eq!(instruction_state(&desk, "P-1").await, "lacking_funds");
         desk.change_instruction("P-2/release").await;
-        until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
+        wait_until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
 
@@ -216,41 +216,41 @@ fn a_cycle_is_found_in_a_queue_longer_than_the_netting_window() {
         desk.queue(json!([payments[0], payments[1]])).await;
         desk.queue((0..1_500).map(|number| payment(&format!("H-{number}"), "frank", "bob", "1 USD")).collect()).await;
         desk.queue(payments[2].clone()).await;
-        until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
+        wait_until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
 
 #[test]
-fn more_trades_than_a_transaction_holds_settle_in_several() {
+fn netting_uses_several_transactions_if_the_trades_do_not_fit_in_one() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         let trade =
             |index: usize| purchase(&format!("T-{index}"), FIRMS[index % 2], FIRMS[1 - index % 2], "70 USD", "7 BOND");
         desk.queue((0..300).map(trade).collect()).await;
         for index in 0..300 {
-            desk.until_state(&format!("T-{index}"), "settled").await;
+            desk.wait_for_state(&format!("T-{index}"), "settled").await;
         }
         assert_eq!(desk.get("day").await["netted"]["instructions"], 300);
     });
 }
 
 #[test]
-fn a_netting_that_a_node_refuses_is_tried_again() {
+fn a_refused_netting_transaction_is_retried() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         desk.node.plan([Mishap::Refuse(proto::Problem::bad_request("body", "held up")), Mishap::LoseAnswer]);
         desk.queue(payment_cycle("P", ["100 USD"; 3])).await;
-        until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
+        wait_until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
 
 #[test]
-fn a_netting_that_a_crash_interrupts_settles_once() {
+fn a_netting_transaction_interrupted_by_a_crash_settles_once() {
     for has_reached_ledger in [false, true] {
         let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
         let outbox = directory.path().join("first/outbox");
         run_process(async {
-            let desk = TestDesk::funded(&ledger, directory.path()).await;
+            let desk = TestDesk::open_funded(&ledger, directory.path()).await;
             add_firms(&desk).await;
             issue_to(&desk, "funds", "carol", "50 USD").await;
             desk.node.plan([Mishap::Hang]);
@@ -269,7 +269,7 @@ fn a_netting_that_a_crash_interrupts_settles_once() {
         run_process(async {
             assert!(!has_reached_ledger || ledger.client().submit(&sent).await.is_committed());
             let desk = TestDesk::open(&ledger, directory.path(), "first").await;
-            until_netted(&desk, &["crash-1", "crash-2", "crash-3"]).await;
+            wait_until_netted(&desk, &["crash-1", "crash-2", "crash-3"]).await;
             assert_eq!(desk.get("settlements/crash-1").await["transaction"], sent.id().to_string());
             wait_for_netting_round(&desk, "look").await;
             assert_eq!(
@@ -289,13 +289,13 @@ fn with_scoped_tokens_netting_is_bilateral_or_within_a_netting_group() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         let token = json!({ "name": "carol", "rights": ["see"], "parties": ["carol"], "confined": true });
-        let carol = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let carol = desk.with_token(&desk.post_ok("tokens", token).await["secret"]);
         desk.queue(payment_cycle("secret", ["123.45 USD"; 3])).await;
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "frank"], ["dave", "erin"]] })).await;
         wait_for_netting_round(&desk, "look").await;
-        assert_eq!(state(&desk, "secret-1").await, "lacking_funds");
+        assert_eq!(instruction_state(&desk, "secret-1").await, "lacking_funds");
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "erin"]] })).await;
-        until_netted(&desk, &["secret-1", "secret-2", "secret-3"]).await;
+        wait_until_netted(&desk, &["secret-1", "secret-2", "secret-3"]).await;
 
         // Carol's token can read her own payment, but not the second payment, to which she is not a party.
         let own = carol.get("settlements/secret-1").await;

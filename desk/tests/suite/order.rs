@@ -12,7 +12,7 @@ use crate::fixture::{TestDesk, accept, pay, propose, strings_at, with_fields};
 fn with_multi_threaded_desk(test: impl AsyncFnOnce(TestDesk)) {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
-    runtime.block_on(Box::pin(async { test(TestDesk::funded(&ledger, directory.path()).await).await }));
+    runtime.block_on(Box::pin(async { test(TestDesk::open_funded(&ledger, directory.path()).await).await }));
 }
 
 /// Returns the settlement status of each result in a bulk response, or the error name if the instruction failed.

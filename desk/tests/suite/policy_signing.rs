@@ -6,15 +6,15 @@ use ledger::policy::{P256Key, Policy, Quorum};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, pay, run_process, with_fields};
-use crate::rotation::{apply, status};
+use crate::rotation::{policy_status, sign_and_apply_policy_change};
 use crate::web_ui_review::fetch_screen;
 
-fn with_policy_party(test: impl AsyncFnOnce(TestDesk, &LocalLedger, (Key, P256Key))) {
+fn with_multi_signature_party(test: impl AsyncFnOnce(TestDesk, &LocalLedger, (Key, P256Key))) {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     ledger.set_incarnation([1; 16]);
     run_process(async {
         let (desk, keys) = (
-            TestDesk::funded(&ledger, directory.path()).await,
+            TestDesk::open_funded(&ledger, directory.path()).await,
             (Key::from_seed([3; 32]), P256Key::from_seed([4; 32])),
         );
         desk.post_ok("parties", json!({ "name": "carol", "address": keys.0.party().address(), "follow": true })).await;
@@ -26,8 +26,8 @@ fn with_policy_party(test: impl AsyncFnOnce(TestDesk, &LocalLedger, (Key, P256Ke
 
 async fn set_policy(ledger: &LocalLedger, (founding, other): &(Key, P256Key)) {
     let quorum = Quorum::new(2, [founding.public_key(), other.public_key()]);
-    let change = status(ledger, founding.party()).await.set(Policy::new(quorum.clone(), quorum)).unwrap();
-    apply(ledger, change, &[founding, other]).await;
+    let change = policy_status(ledger, founding.party()).await.set(Policy::new(quorum.clone(), quorum)).unwrap();
+    sign_and_apply_policy_change(ledger, change, &[founding, other]).await;
 }
 
 /// Signs a prepared message with both keys, encoding the P-256 signature in DER.
@@ -45,7 +45,7 @@ async fn prepare(desk: &TestDesk, reference: &str) -> Value {
 
 #[test]
 fn only_a_full_quorum_of_the_current_policy_is_accepted() {
-    with_policy_party(async |desk, ledger, keys| {
+    with_multi_signature_party(async |desk, ledger, keys| {
         let (prepared, late) = (prepare(&desk, "P").await, prepare(&desk, "L").await);
         let request =
             |prepared: &Value, signatures| json!({ "body": prepared["body"], "policy_signatures": signatures });
@@ -73,7 +73,7 @@ fn only_a_full_quorum_of_the_current_policy_is_accepted() {
 
 #[test]
 fn the_web_ui_accepts_policy_signatures() {
-    with_policy_party(async |desk, _, keys| {
+    with_multi_signature_party(async |desk, _, keys| {
         let prepared = prepare(&desk, "P").await;
         let [one, two] = sign(&prepared, &keys);
         let form = json!({
@@ -87,7 +87,7 @@ fn the_web_ui_accepts_policy_signatures() {
 
 #[test]
 fn a_read_credential_needs_a_key_of_the_current_policy() {
-    with_policy_party(async |desk, ledger, keys| {
+    with_multi_signature_party(async |desk, ledger, keys| {
         let prepared = desk.post_ok("prepare/pass", json!({ "party": "carol" })).await;
         let [_, signed] = sign(&prepared, &keys);
         let text = [&prepared["content"], &signed["signature"]].map(|it| it.as_str().unwrap()).concat();

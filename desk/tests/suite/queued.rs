@@ -19,7 +19,7 @@ impl TestDesk {
     }
 
     /// Waits until the queued instruction with `reference` reaches `state`, and returns the instruction.
-    pub(crate) async fn until_state(&self, reference: &str, state: &str) -> Value {
+    pub(crate) async fn wait_for_state(&self, reference: &str, state: &str) -> Value {
         loop {
             let queued = self.get(&format!("instructions/{reference}")).await;
             if queued["state"] == state {
@@ -35,7 +35,7 @@ impl TestDesk {
     }
 
     pub(crate) async fn with_new_token(&self, token: Value) -> Self {
-        self.as_token(&self.post_ok("tokens", token).await["secret"])
+        self.with_token(&self.post_ok("tokens", token).await["secret"])
     }
 
     /// Sets the desk's time zone and returns the resulting business date.
@@ -66,11 +66,11 @@ fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
         let unfunded = desk.queue(with_fields(&pay("P-2", "5000 USD"), json!({ "last_day": today }))).await;
         assert_eq!(unfunded["reason"], "alice must deliver 5000.00 USD, but has 1000.00 USD available");
         desk.set_time_zone(EASTERN_ZONE).await;
-        let settled = desk.until_state("P-1", "settled").await;
+        let settled = desk.wait_for_state("P-1", "settled").await;
         assert_eq!(desk.get("settlements/P-1").await["transaction"], settled["settlement"]["transaction"]);
         assert_eq!(strings_at(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);
         assert!(
-            desk.until_state("P-2", "expired").await["reason"]
+            desk.wait_for_state("P-2", "expired").await["reason"]
                 .as_str()
                 .unwrap()
                 .starts_with("the instruction was still lacking funds")
@@ -88,7 +88,7 @@ fn a_payment_chain_in_reverse_order_settles_once_even_if_resubmitted() {
         };
         let chain = json!([link("C-3", "carol", "alice"), link("C-2", "bob", "carol"), link("C-1", "alice", "bob"), { "action": "pay" }]);
         assert_eq!(desk.post("instructions", chain.clone()).await[3]["problem"]["status"], 400);
-        desk.until_state("C-3", "settled").await;
+        desk.wait_for_state("C-3", "settled").await;
         assert_eq!(
             strings_at(&desk.post("instructions", chain).await, "/instruction/state"),
             ["settled", "settled", "settled", ""]
@@ -101,7 +101,7 @@ fn a_payment_chain_in_reverse_order_settles_once_even_if_resubmitted() {
 }
 
 #[test]
-fn funds_go_by_priority_and_age_and_small_payments_do_not_starve_a_large_one() {
+fn funds_are_allocated_by_priority_and_age_without_starving_a_large_payment() {
     with_desk(async |desk, _, _| {
         desk.settle(pay("first", "10 USD")).await;
         assert_eq!(desk.queue(payment_from_bob("large", "100 USD")).await["state"], "lacking_funds");
@@ -114,13 +114,13 @@ fn funds_go_by_priority_and_age_and_small_payments_do_not_starve_a_large_one() {
             "settled"
         );
         desk.settle(pay("third", "45 USD")).await;
-        desk.until_state("large", "settled").await;
-        assert_eq!(desk.until_state("small", "lacking_funds").await["lacking"], json!(["bob"]));
+        desk.wait_for_state("large", "settled").await;
+        assert_eq!(desk.wait_for_state("small", "lacking_funds").await["lacking"], json!(["bob"]));
     });
 }
 
 #[test]
-fn the_response_to_a_change_reports_the_actual_outcome() {
+fn changing_a_queued_instruction_reports_the_actual_outcome() {
     with_desk(async |desk, _, _| {
         desk.queue(pay("P-1", "2000 USD")).await;
         assert_eq!(desk.change_instruction("P-1/hold").await["reason"], "admin has put it on hold");
@@ -239,7 +239,7 @@ fn queued_instructions_survive_a_crash_and_cancellations_survive_a_restore() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let directory = directory.path();
     run_process(async {
-        let desk = TestDesk::funded(&ledger, directory).await;
+        let desk = TestDesk::open_funded(&ledger, directory).await;
         for reference in ["settles", "is-cancelled", "waits"] {
             desk.queue(payment_from_bob(reference, "10 USD")).await;
         }
@@ -249,7 +249,7 @@ fn queued_instructions_survive_a_crash_and_cancellations_survive_a_restore() {
     run_process(async {
         let desk = TestDesk::open(&ledger, directory, "first").await;
         desk.settle(pay("first", "10 USD")).await;
-        desk.until_state("settles", "settled").await;
+        desk.wait_for_state("settles", "settled").await;
         assert_eq!(desk.get("instructions/is-cancelled").await["state"], "cancelled");
     });
     run_process(async {
@@ -261,7 +261,7 @@ fn queued_instructions_survive_a_crash_and_cancellations_survive_a_restore() {
         );
         let released = crate::fixture::response_json(desk.send("POST", "day/release", &[], ()).await).await;
         assert_eq!(released, json!({ "released": 1 }));
-        desk.until_state("waits", "settled").await;
+        desk.wait_for_state("waits", "settled").await;
         assert_eq!(desk.free_balances("bob").await, ["20.00 USD", "50 BOND"]);
     });
 }
@@ -270,7 +270,7 @@ fn queued_instructions_survive_a_crash_and_cancellations_survive_a_restore() {
 fn a_settled_instruction_missing_from_a_new_ledger_is_put_on_hold() {
     let directory = tempfile::tempdir().unwrap();
     run_process(async {
-        let desk = TestDesk::funded(&LocalLedger::new("desk"), directory.path()).await;
+        let desk = TestDesk::open_funded(&LocalLedger::new("desk"), directory.path()).await;
         assert_eq!(desk.queue(pay("P-1", "10 USD")).await["state"], "settled");
     });
     run_process(async {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::files::{line_reports, line_results, single_party_desk, submit_file};
 use crate::fixture::{TestDesk, pay, pay_by_wallet, response_json, run_process, strings_at, with_desk, with_fields};
 use crate::messages::{backdate, with_market};
-use crate::results::screen;
+use crate::results::fetch_ui_body;
 use crate::web_ui;
 
 const QUEUE_QUERY: &str = "keep=true";
@@ -36,15 +36,17 @@ async fn status_codes(desk: &TestDesk, file: &str) -> Vec<String> {
     response.split("<Document ").skip(1).map(codes).collect()
 }
 
-async fn fund(desk: &TestDesk, amount: &str) {
+async fn fund_alice(desk: &TestDesk, amount: &str) {
     desk.settle(json!({ "action": "issue", "reference": amount, "party": "alice", "deliver": amount })).await;
 }
 
-async fn token(desk: &TestDesk, token: Value) -> TestDesk {
-    desk.as_token(&desk.post_ok("tokens", with_fields(&json!({ "rights": ["see", "settle"] }), token)).await["secret"])
+async fn with_trader_token(desk: &TestDesk, token: Value) -> TestDesk {
+    desk.with_token(
+        &desk.post_ok("tokens", with_fields(&json!({ "rights": ["see", "settle"] }), token)).await["secret"],
+    )
 }
 
-async fn newest_file(desk: &TestDesk) -> String {
+async fn newest_file_id(desk: &TestDesk) -> String {
     desk.get("files").await["files"][0]["id"].as_str().unwrap().to_owned()
 }
 
@@ -53,7 +55,7 @@ async fn approve(desk: &TestDesk, id: &str, query: &str) -> Value {
 }
 
 #[test]
-fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
+fn a_future_dated_line_survives_a_restart_and_settles_on_its_date() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     // Change the business date by switching between two time zones whose dates always differ.
     let set_time_zone = async |desk: &TestDesk, zone: &str| {
@@ -61,7 +63,7 @@ fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
         desk.get("day").await["date"].as_str().unwrap().to_owned()
     };
     let file = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         let later = set_time_zone(&desk, "Etc/GMT-14").await;
         set_time_zone(&desk, "Etc/GMT+12").await;
         let file = format!(
@@ -85,7 +87,7 @@ fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
     run_process(async {
         let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         set_time_zone(&desk, "Etc/GMT-14").await;
-        let transaction = desk.until_state("T-1", "settled").await["settlement"]["transaction"].clone();
+        let transaction = desk.wait_for_state("T-1", "settled").await["settlement"]["transaction"].clone();
         for query in [QUEUE_QUERY, ""] {
             let again = line_reports(&desk, query, &file).await;
             assert_eq!(
@@ -211,7 +213,7 @@ fn a_message_holds_releases_and_cancels_its_instruction() {
                 .await,
             ["matched LACK", "matched CLAC"]
         );
-        let cancellation = |id: &str| crate::messages::cancellation(id, "firma");
+        let cancellation = |id: &str| crate::messages::cancellation_message(id, "firma");
         assert_eq!(status_codes(&desk, &cancellation("LHS-1")).await, ["CANI"]);
         assert_eq!(status_codes(&desk, &large(SELLER_MESSAGE)).await, ["CANI"]);
         assert_eq!(status_codes(&desk, &large(BUYER_MESSAGE)).await, ["CMIS"]);
@@ -230,7 +232,7 @@ fn messages_at_two_desks_settle_and_are_both_confirmed() {
         );
         assert_eq!(status_codes(&firma, SELLER_MESSAGE).await, ["CMIS"]);
         status_codes(&firmb, BUYER_MESSAGE).await;
-        firma.until_state("HS-1", "settled").await;
+        firma.wait_for_state("HS-1", "settled").await;
         let confirmed = submit_file(&firma, QUEUE_QUERY, &[], &backdate(SELLER_MESSAGE)).await;
         let transaction = firma.get("instructions/HS-1").await["settlement"]["transaction"].clone();
         assert!(confirmed.contains("sese.025") && confirmed.contains(transaction.as_str().unwrap()), "{confirmed}");
@@ -259,8 +261,8 @@ fn resubmitting_a_file_does_not_undo_amendments_or_cancellations() {
             assert_eq!(line_results(&desk, query, &first).await, ["lacking funds", "cancelled", "on hold"]);
         }
         assert_eq!(line_results(&desk, QUEUE_QUERY, &second).await[0], "419");
-        fund(&desk, "20000 USD").await;
-        desk.until_state("A", "settled").await;
+        fund_alice(&desk, "20000 USD").await;
+        desk.wait_for_state("A", "settled").await;
         assert_eq!(desk.free_balances("alice").await, ["18000.00 USD"]);
         // A cancellation in an immediately executed file also stops a queued instruction.
         assert_eq!(line_results(&desk, "", &payments_csv(&[("C", "7000.00", "cancelled")])).await, ["cancelled"]);
@@ -268,7 +270,7 @@ fn resubmitting_a_file_does_not_undo_amendments_or_cancellations() {
 }
 
 #[test]
-fn a_line_stopped_or_amended_later_in_the_file_never_settles_on_its_original_terms() {
+fn a_line_held_cancelled_or_amended_later_in_the_file_never_settles_on_its_original_terms() {
     with_desk(async |desk, _, _| {
         let mut rows = vec![("A", "1.00", ""), ("B", "2.00", ""), ("C", "4.00", ""), ("D", "8.00", "")];
         let others: Vec<String> = (0..1_100).map(|number| format!("H-{number}")).collect();
@@ -305,7 +307,7 @@ fn queueing_an_executed_file_clears_its_failures_and_settles_nothing_twice() {
 fn a_token_changes_and_sees_only_the_instructions_of_its_parties() {
     with_desk(async |desk, _, _| {
         line_results(&desk, QUEUE_QUERY, &payments_csv(&[("Kept", "5000.00", "")])).await;
-        let bob = token(&desk, json!({ "name": "bob", "parties": ["bob"], "confined": true })).await;
+        let bob = with_trader_token(&desk, json!({ "name": "bob", "parties": ["bob"], "confined": true })).await;
         for (amount, status) in
             [("5000.00", "cancelled"), ("unreadable", "cancelled"), ("1.00", "amended"), ("5000.00", "")]
         {
@@ -331,14 +333,14 @@ fn a_file_with_large_totals_needs_approval_from_another_token() {
         assert_eq!(desk.get("instructions").await["instructions"], json!([]));
         let split = payments_csv(&[("L-1", "60.00", ""), ("L-2", "60.00", ""), ("S-1", "50.00", "")]);
         assert_eq!(line_results(&desk, "", &split).await, ["awaiting approval", "awaiting approval", "settled"]);
-        let id = newest_file(&desk).await;
+        let id = newest_file_id(&desk).await;
         assert_eq!(line_results(&desk, "", &payments_csv(&[("L-1", "60.00", "")])).await, ["awaiting approval"]);
         let waiting = desk.get(&format!("files/{id}")).await["instructions"]["approval"].clone();
         assert_eq!(waiting["delivers"], json!([{ "party": "alice", "amount": "120.00 USD" }]));
 
-        let limited = token(&desk, json!({ "name": "limited", "limits": ["59.00 USD"] })).await;
-        let outsider = token(&desk, json!({ "name": "bob", "parties": ["bob"], "confined": true })).await;
-        let second = token(&desk, json!({ "name": "second" })).await;
+        let limited = with_trader_token(&desk, json!({ "name": "limited", "limits": ["59.00 USD"] })).await;
+        let outsider = with_trader_token(&desk, json!({ "name": "bob", "parties": ["bob"], "confined": true })).await;
+        let second = with_trader_token(&desk, json!({ "name": "second" })).await;
         for (caller, status) in [(&desk, 403), (&limited, 403), (&outsider, 404)] {
             assert_eq!(approve(caller, &id, "").await["status"], status);
         }
@@ -380,8 +382,8 @@ fn proposals_and_amendments_cannot_bypass_file_approval() {
         let raised = payments_csv(&[("A", "60.00", "amended"), ("B", "60.00", "amended")]);
         assert_eq!(line_results(&desk, QUEUE_QUERY, &raised).await, ["awaiting approval"; 2]);
         assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);
-        let second = token(&desk, json!({ "name": "second" })).await;
-        assert_eq!(approve(&second, &newest_file(&desk).await, "").await["approved"], 2);
+        let second = with_trader_token(&desk, json!({ "name": "second" })).await;
+        assert_eq!(approve(&second, &newest_file_id(&desk).await, "").await["approved"], 2);
         assert_eq!(
             line_results(&desk, QUEUE_QUERY, &payments_csv(&[("A", "60.00", ""), ("B", "60.00", "")])).await,
             ["settled"; 2]
@@ -398,7 +400,7 @@ fn a_file_queued_in_the_web_ui_is_approved_by_another_user() {
             web_ui::request_ui(desk, path, &[("cookie", &cookie)], Some(form)).await
         };
         let until = async |path: &str, expected: &str| loop {
-            let shown = screen(&desk, path).await;
+            let shown = fetch_ui_body(&desk, path).await;
             if shown.contains(expected) {
                 return shown;
             }
@@ -415,15 +417,16 @@ fn a_file_queued_in_the_web_ui_is_approved_by_another_user() {
         );
         post(&desk, &path, "action=settle").await;
         until(&path, "Review for approval").await;
-        let (approval, second) = (format!("{path}/approve"), token(&desk, json!({ "name": "second" })).await);
-        assert!(!screen(&desk, &approval).await.contains("Approve the whole file"));
-        assert!(screen(&second, "/files").await.contains(&approval));
-        let shown = screen(&second, &approval).await;
+        let (approval, second) =
+            (format!("{path}/approve"), with_trader_token(&desk, json!({ "name": "second" })).await);
+        assert!(!fetch_ui_body(&desk, &approval).await.contains("Approve the whole file"));
+        assert!(fetch_ui_body(&second, "/files").await.contains(&approval));
+        let shown = fetch_ui_body(&second, &approval).await;
         let digest = &shown.split_once("name=\"digest\" value=\"").unwrap().1[..64];
         assert_eq!(post(&desk, &approval, &format!("digest={digest}")).await.status(), 403);
         assert_eq!(post(&second, &approval, &format!("digest={digest}")).await.status(), 303);
-        desk.until_state("A", "settled").await;
-        desk.until_state("B", "lacking_funds").await;
+        desk.wait_for_state("A", "settled").await;
+        desk.wait_for_state("B", "lacking_funds").await;
     });
 }
 
@@ -489,7 +492,7 @@ fn a_hold_or_cancellation_withdraws_another_desks_proposal_with_the_same_referen
                 assert_ne!(line_results(&counterparty, "", &backdate(other)).await, ["settled"]);
                 if change == "hold" {
                     desk.change_instruction(&format!("{reference}/release")).await;
-                    let ended = desk.until_state(reference, "on_hold").await;
+                    let ended = desk.wait_for_state(reference, "on_hold").await;
                     assert!(ended["reason"].as_str().unwrap().contains("a proposal that has ended"), "{ended}");
                 }
                 assert_eq!(desk.free_balances(party).await, before);

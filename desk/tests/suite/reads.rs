@@ -81,7 +81,7 @@ fn events_resume_on_another_desk_and_after_a_node_was_down() {
 }
 
 #[test]
-fn the_journal_gets_the_earlier_settlements_of_an_added_key() {
+fn adding_a_key_imports_its_earlier_settlements_into_the_journal() {
     let (ledger, theirs, ours) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let add_key_and_list = |name: &str| {
         std::fs::create_dir_all(ours.path().join("keys")).unwrap();
@@ -89,7 +89,7 @@ fn the_journal_gets_the_earlier_settlements_of_an_added_key() {
         run_process(async { list_references(&TestDesk::open(&ledger, ours.path(), "first").await, "").await })
     };
     run_process(async {
-        let desk = TestDesk::funded(&ledger, theirs.path()).await;
+        let desk = TestDesk::open_funded(&ledger, theirs.path()).await;
         desk.settle(propose("T")).await;
         desk.settle(accept("T")).await;
     });

@@ -11,7 +11,7 @@ fn verify_receipt(ledger: &LocalLedger, receipt: &Value, book: &AddressBook) -> 
     ReceiptFile::read(receipt.to_string().as_bytes())?.verify(&mut FixedKeys::new(ledger.trusted()), book)
 }
 
-async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 7] {
+async fn create_settlements_of_every_kind(desk: &TestDesk) -> [(&'static str, ProofVerdict); 7] {
     desk.settle(pay("P", "7.25 USD")).await;
     desk.settle(with_fields(&swap("S"), json!({ "counterparty_reference": "Z" }))).await;
     for reference in ["T", "O", "W", "R"] {
@@ -32,22 +32,22 @@ async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 
 }
 
 /// Returns the JSON pointers of all scalar values in `value`.
-fn leaf_pointers(value: &Value, at: &str) -> Vec<String> {
+fn leaf_pointers(value: &Value, parent_pointer: &str) -> Vec<String> {
     match value {
         Value::Object(members) => {
-            members.iter().flat_map(|(name, it)| leaf_pointers(it, &format!("{at}/{name}"))).collect()
+            members.iter().flat_map(|(name, it)| leaf_pointers(it, &format!("{parent_pointer}/{name}"))).collect()
         }
         Value::Array(items) => {
-            (0..).zip(items).flat_map(|(index, it)| leaf_pointers(it, &format!("{at}/{index}"))).collect()
+            (0..).zip(items).flat_map(|(index, it)| leaf_pointers(it, &format!("{parent_pointer}/{index}"))).collect()
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => vec![at.to_owned()],
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => vec![parent_pointer.to_owned()],
     }
 }
 
 #[test]
 fn proofs_and_receipts_give_the_state_the_reference_and_the_decimals() {
     with_desk(async |desk, ledger, _| {
-        for (reference, state) in settle_in_every_way(&desk).await {
+        for (reference, state) in create_settlements_of_every_kind(&desk).await {
             let proof = desk.get(&format!("settlements/{reference}/proof")).await.to_string();
             let proof = verify_proof(proof.as_bytes(), &mut FixedKeys::new(ledger.trusted())).unwrap();
             let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
@@ -64,7 +64,7 @@ fn proofs_and_receipts_give_the_state_the_reference_and_the_decimals() {
 fn a_tampered_receipt_field_is_refused_or_reported_as_unchecked() {
     with_desk(async |desk, ledger, _| {
         let book = AddressBook::default();
-        for (reference, _) in settle_in_every_way(&desk).await {
+        for (reference, _) in create_settlements_of_every_kind(&desk).await {
             let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
             for pointer in leaf_pointers(&receipt, "") {
                 let mut forged = receipt.clone();
@@ -109,7 +109,7 @@ fn a_receipt_has_no_unproved_claim_unless_it_is_edited() {
         let is_strict = |receipt: &Value, book: &AddressBook| {
             verify_receipt(ledger, receipt, book).is_ok_and(|file| file.unproved_claims().is_empty())
         };
-        for (reference, _) in settle_in_every_way(&desk).await {
+        for (reference, _) in create_settlements_of_every_kind(&desk).await {
             let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
             assert!(is_strict(&receipt, &book) && !is_strict(&receipt, &AddressBook::default()), "{reference}");
             assert!(!is_strict(&with_fields(&receipt, json!({ "descriptions": null })), &book));
@@ -130,14 +130,14 @@ fn a_receipt_has_no_unproved_claim_unless_it_is_edited() {
 
 #[test]
 fn the_receipt_of_a_trade_across_desks_proves_the_sellers_own_reference() {
-    use crate::matching::{buy, sell, two_desks};
+    use crate::matching::{buy, open_two_desks, sell};
 
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     crate::fixture::run_process(async {
-        let [buyer, seller] = two_desks(&ledger, directory.path()).await;
+        let [buyer, seller] = open_two_desks(&ledger, directory.path()).await;
         buyer.queue(buy("B", json!({}))).await;
         seller.queue(sell("S", json!({}))).await;
-        seller.until_state("S", "settled").await;
+        seller.wait_for_state("S", "settled").await;
         let file =
             verify_receipt(&ledger, &seller.get("settlements/S/receipt").await, &AddressBook::default()).unwrap();
         assert!(file.unproved_claims().iter().all(|claim| claim.contains(" is party1")), "{:?}", file.unchecked);

@@ -52,7 +52,7 @@ fn every_openapi_operation_refuses_undeclared_input() {
 }
 
 #[test]
-fn no_part_of_a_body_or_a_filter_is_skipped() {
+fn invalid_body_fields_and_empty_filters_are_refused_instead_of_ignored() {
     with_desk(async |desk, _, _| {
         let (payment, terms) = (pay("P", "1 USD").to_string(), desk.settle(propose("T")).await["terms"].clone());
         let accept = json!({ "action": "accept", "party": "bob", "reference": "T", "terms": terms });
@@ -116,7 +116,7 @@ fn errors_shorten_oversized_input() {
 }
 
 #[test]
-fn the_longest_party_names_get_keys_that_another_desk_loads() {
+fn key_files_for_the_longest_party_names_can_be_loaded_by_another_desk() {
     with_desk(async |desk, ledger, directory| {
         for name in ["n/".repeat(70), "n/:*\"".repeat(28), "é".repeat(70), "n/".repeat(63), "n/".repeat(62) + "nnn"] {
             desk.post_ok("parties", json!({ "name": name })).await;

@@ -17,11 +17,11 @@ async fn failed_references(desk: &TestDesk, query: &str) -> Vec<String> {
     strings_at(&desk.get(&format!("failures?{query}")).await["failures"], "/reference")
 }
 
-async fn fund(desk: &TestDesk, amount: &str) {
+async fn fund_alice(desk: &TestDesk, amount: &str) {
     desk.settle(json!({ "action": "issue", "reference": amount, "party": "alice", "deliver": amount })).await;
 }
 
-pub(crate) async fn screen(desk: &TestDesk, path: &str) -> String {
+pub(crate) async fn fetch_ui_body(desk: &TestDesk, path: &str) -> String {
     let cookie = web_ui::session_cookie(desk, &desk.token).await;
     web_ui::body_text(web_ui::request_ui(desk, path, &[("cookie", &cookie)], None).await).await
 }
@@ -54,13 +54,13 @@ fn failures_are_found_by_reference_party_amount_asset_and_time() {
         let next = desk.get("failures?limit=2").await["next"].clone();
         assert_eq!(failed_references(&desk, &format!("after={}", next.as_str().unwrap())).await, ["Invoice-77"]);
         assert_eq!(desk.get("failures?state=opne").await["status"], 400);
-        let shown = screen(&desk, "/failures?reference=deal").await;
+        let shown = fetch_ui_body(&desk, "/failures?reference=deal").await;
         assert!(shown.contains("Deal-1") && shown.contains("400 Insufficient") && !shown.contains("Typo"), "{shown}");
     });
 }
 
 #[test]
-fn a_failure_ends_when_its_reference_settles_or_a_person_dismisses_it() {
+fn a_failure_is_closed_when_its_reference_settles_or_a_user_dismisses_it() {
     with_desk(async |desk, _, _| {
         desk.settle(pay("Used", "1 USD")).await;
         for instruction in [pay("Late", "2000 USD"), pay("Late", "2000 USD"), pay("Used", "2 USD")] {
@@ -68,7 +68,7 @@ fn a_failure_ends_when_its_reference_settles_or_a_person_dismisses_it() {
         }
         assert_eq!(desk.get("failures?reference=late").await["failures"][0]["attempts"], 2);
         assert_eq!(failed_references(&desk, "").await, ["Used", "Late"]);
-        fund(&desk, "2000 USD").await;
+        fund_alice(&desk, "2000 USD").await;
         desk.settle(pay("Late", "2000 USD")).await;
         assert_eq!(failed_references(&desk, "").await, ["Used"]);
         assert_eq!(failed_references(&desk, "state=resolved").await, ["Late"]);
@@ -79,7 +79,7 @@ fn a_failure_ends_when_its_reference_settles_or_a_person_dismisses_it() {
         };
         let bob =
             desk.post_ok("tokens", json!({ "name": "bob", "rights": ["see", "settle"], "parties": ["bob"] })).await;
-        assert_eq!(dismiss(&desk.as_token(&bob["secret"])).await["status"], 403);
+        assert_eq!(dismiss(&desk.with_token(&bob["secret"])).await["status"], 403);
         assert_eq!(dismiss(&desk).await["dismissed_by"], "admin");
         assert!(failed_references(&desk, "").await.is_empty());
         assert_eq!(strings_at(&desk.get("failures?state=any").await["failures"], "/state"), ["dismissed", "resolved"]);
@@ -90,19 +90,19 @@ fn a_failure_ends_when_its_reference_settles_or_a_person_dismisses_it() {
 fn a_refused_instruction_is_an_open_failure_until_it_is_queued() {
     with_desk(async |desk, _, _| {
         assert_eq!(desk.post("instructions", pay("K-1", "5000.001 USD")).await["code"], 307);
-        assert!(screen(&desk, "/").await.contains("K-1"));
+        assert!(fetch_ui_body(&desk, "/").await.contains("K-1"));
         assert_eq!(desk.queue(pay("K-1", "5000.00 USD")).await["state"], "lacking_funds");
         assert_eq!(failed_references(&desk, "state=resolved").await, ["K-1"]);
     });
 }
 
 #[test]
-fn results_outlive_a_restart_and_a_backup_for_thirty_days() {
+fn file_results_survive_a_restart_and_a_restore_and_expire_after_thirty_days() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let rows: String = (0..300).map(|number| format!("P-{number},alice,bob,0.01,USD\n")).collect();
     let file = format!("reference,payer,payee,amount,currency\n{rows}Big,alice,bob,5000.00,USD\n");
     let response = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         submit_file(&desk, "dry_run=true", &[], &file).await;
         let response = submit_file(&desk, "name=Monday.csv", &[], &file).await;
         let (data, copy) = (directory.path().join("first"), directory.path().join("restored"));
@@ -126,9 +126,9 @@ fn results_outlive_a_restart_and_a_backup_for_thirty_days() {
             assert_eq!(lines["next"], "259");
             assert_eq!(desk.get(&format!("files/{id}?status=failed")).await["lines"][0]["problem"]["code"], 400);
             assert_eq!(desk.get(&format!("failures?file={id}&amount=5000")).await["failures"][0]["line"], 302);
-            assert!(screen(&desk, "/files").await.contains("done, with failures"));
-            assert!(screen(&desk, &format!("/files/{id}")).await.contains("P-99"));
-            assert_eq!(screen(&desk, &format!("/files/{id}/answer")).await, response);
+            assert!(fetch_ui_body(&desk, "/files").await.contains("done, with failures"));
+            assert!(fetch_ui_body(&desk, &format!("/files/{id}")).await.contains("P-99"));
+            assert_eq!(fetch_ui_body(&desk, &format!("/files/{id}/answer")).await, response);
             if name == "restored" {
                 ledger.clock().advance(Duration::from_secs(31 * 24 * 3_600));
                 assert_eq!(desk.get("files").await["files"], json!([]));
@@ -139,7 +139,7 @@ fn results_outlive_a_restart_and_a_backup_for_thirty_days() {
 }
 
 #[test]
-fn a_file_needs_attention_until_it_is_put_right() {
+fn a_failed_file_needs_attention_until_it_is_resubmitted_successfully() {
     with_desk(async |desk, _, _| {
         let needing_attention = async || strings_at(&desk.get("files?needs_attention=true").await["files"], "/state");
         let ambiguous = format!("{HEADER}T-1,alice,bob,1,BOND,\"1,500\",USD\n");
@@ -148,7 +148,7 @@ fn a_file_needs_attention_until_it_is_put_right() {
         assert_eq!(line_results(&desk, "name=a&decimal_mark=point", &ambiguous).await, ["400"]);
         assert_eq!(needing_attention().await, ["done"]);
         assert_eq!(failed_references(&desk, "").await, ["T-1"]);
-        fund(&desk, "500 USD").await;
+        fund_alice(&desk, "500 USD").await;
         assert_eq!(line_results(&desk, "name=a&decimal_mark=point", &ambiguous).await, ["settled"]);
         assert!(needing_attention().await.is_empty());
         drop(desk.send("POST", "files?name=b", &[], format!("{HEADER}T-2,alice,bob,1,BOND,1.00,USD\n")).await);
@@ -161,7 +161,7 @@ fn a_scoped_token_sees_only_failures_and_files_from_its_own_scope() {
     with_desk(async |desk, _, _| {
         let scoped = async |party: &str| {
             let token = json!({ "name": party, "rights": ["see", "settle"], "parties": [party], "confined": true });
-            desk.as_token(&desk.post_ok("tokens", token).await["secret"])
+            desk.with_token(&desk.post_ok("tokens", token).await["secret"])
         };
         let (alice, bob) = (scoped("alice").await, scoped("bob").await);
         assert_eq!(
@@ -182,14 +182,14 @@ fn a_scoped_token_sees_only_failures_and_files_from_its_own_scope() {
             assert_eq!(bob.get(&path).await["status"], 404);
         }
         assert_eq!(bob.send("POST", &format!("failures/{id}/dismiss"), &[], ()).await.status(), 404);
-        assert!(!screen(&bob, &format!("/files/{file}")).await.contains("5000"));
+        assert!(!fetch_ui_body(&bob, &format!("/files/{file}")).await.contains("5000"));
     });
 }
 
 #[test]
 fn a_results_database_from_a_later_release_is_refused() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    run_process(async { drop(TestDesk::funded(&ledger, directory.path()).await) });
+    run_process(async { drop(TestDesk::open_funded(&ledger, directory.path()).await) });
     // Raise the format version, which SQLite stores as `user_version` in bytes 60 to 63 of the file header.
     let path = directory.path().join("first/results.sqlite");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -227,7 +227,7 @@ fn a_dry_run_reports_totals_and_shortfalls() {
         );
         assert_eq!([0, 1, 2, 3].map(|it| all[it]["depends_on_receipts"] == true), [true, false, false, true]);
         let token = json!({ "name": "bob", "rights": ["settle"], "parties": ["bob"], "confined": true });
-        let bob = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let bob = desk.with_token(&desk.post_ok("tokens", token).await["secret"]);
         assert_eq!(strings_at(&sums(&bob).await, "/party"), ["bob", "bob"]);
     });
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, accept, pay, propose, response_json, run_process, strings_at, with_desk, with_fields};
 
 #[test]
-fn every_route_needs_its_right() {
+fn every_route_refuses_a_token_without_the_required_right() {
     with_desk(async |desk, _, _| {
         let routes = [
             (
@@ -21,8 +21,8 @@ fn every_route_needs_its_right() {
         ];
         for right in ["see", "settle", "administer"] {
             let holder =
-                desk.as_token(&desk.post_ok("tokens", json!({ "name": right, "rights": [right] })).await["secret"]);
-            let unauthenticated = desk.as_token(&json!("x".repeat(73)));
+                desk.with_token(&desk.post_ok("tokens", json!({ "name": right, "rights": [right] })).await["secret"]);
+            let unauthenticated = desk.with_token(&json!("x".repeat(73)));
             for (needed, method, paths) in routes {
                 for path in paths.split(' ') {
                     assert_eq!(
@@ -44,7 +44,7 @@ fn a_token_settles_only_for_its_parties_and_up_to_its_limits() {
     let token =
         |name, party, limit| json!({ "name": name, "rights": ["settle"], "parties": [party], "limits": [limit] });
     let (alices, bobs) = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         (
             desk.post_ok("tokens", token("a", "alice", "100.50 USD")).await,
             desk.post_ok("tokens", token("b", "bob", "4 BOND")).await,
@@ -52,7 +52,7 @@ fn a_token_settles_only_for_its_parties_and_up_to_its_limits() {
     });
     run_process(async {
         let desk = TestDesk::open(&ledger, directory.path(), "first").await;
-        let (alice, bob) = (desk.as_token(&alices["secret"]), desk.as_token(&bobs["secret"]));
+        let (alice, bob) = (desk.with_token(&alices["secret"]), desk.with_token(&bobs["secret"]));
         let terms = alice.settle(propose("T")).await["terms"].clone();
         for (caller, instruction) in [
             (&alice, pay("P", "100.51 USD")),
@@ -75,8 +75,8 @@ fn a_token_settles_only_for_its_parties_and_up_to_its_limits() {
 fn the_access_log_records_callers_and_no_file_contains_a_secret() {
     with_desk(async |desk, _, directory| {
         let secret = desk.post_ok("tokens", json!({ "name": "trading", "rights": ["settle"] })).await["secret"].clone();
-        let paid = desk.as_token(&secret).settle(pay("P", "1 USD")).await;
-        desk.as_token(&json!("wrong")).get(&format!("tokens?access_token={}", secret.as_str().unwrap())).await;
+        let paid = desk.with_token(&secret).settle(pay("P", "1 USD")).await;
+        desk.with_token(&json!("wrong")).get(&format!("tokens?access_token={}", secret.as_str().unwrap())).await;
         let mut days: Vec<_> =
             std::fs::read_dir(directory.join("first/access")).unwrap().map(|day| day.unwrap().path()).collect();
         days.sort();
@@ -123,7 +123,7 @@ fn requests_without_a_token_are_counted_and_do_not_fill_the_access_log() {
 #[test]
 fn an_instruction_is_refused_if_it_cannot_be_logged() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    run_process(TestDesk::funded(&ledger, directory.path()));
+    run_process(TestDesk::open_funded(&ledger, directory.path()));
     run_process(async {
         let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         std::fs::remove_dir_all(directory.path().join("first/access")).unwrap();

@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, accept, options, pay, propose, run_process, strings_at, swap, with_desk, with_fields};
 use crate::web_ui_review::fetch_screen;
 
-pub(crate) async fn status(ledger: &LocalLedger, party: Party) -> PolicyStatus {
+pub(crate) async fn policy_status(ledger: &LocalLedger, party: Party) -> PolicyStatus {
     ledger.client().policy(&party, Consistency::Linearizable).await.unwrap()
 }
 
-pub(crate) async fn apply(
+pub(crate) async fn sign_and_apply_policy_change(
     ledger: &LocalLedger,
     mut change: SignedPolicyChange,
     keys: &[&dyn KeySigner],
@@ -37,15 +37,15 @@ pub(crate) async fn apply(
 }
 
 /// Rotates Alice's key to a new key in `key_file`. Returns her updated party file, which the desk does not have yet.
-async fn rotate_elsewhere(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
+async fn rotate_key_on_ledger_only(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
     let (founding, new) =
         (directory.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
     let mut file = PartyFile::open(&founding).unwrap();
     file.marker_secret = Some(ledger.client().marker_secret(&Key::load(&founding).unwrap()).await.unwrap());
     write_policy_key(&directory.join(key_file), &new).unwrap();
-    let change = status(ledger, file.party).await.set(Policy::single(new.public_key())).unwrap();
+    let change = policy_status(ledger, file.party).await.set(Policy::single(new.public_key())).unwrap();
     let old = file.keys[0].open().unwrap();
-    file.changes.push(apply(ledger, change, &[&*old, &new]).await);
+    file.changes.push(sign_and_apply_policy_change(ledger, change, &[&*old, &new]).await);
     file.keys = vec![KeySource::File(directory.join(key_file))];
     file
 }
@@ -56,8 +56,8 @@ fn install_party_file(directory: &Path, file: &PartyFile) {
 
 /// Rotates Alice's key and installs her new party file. The rotation runs on another thread while the desk's thread is
 /// blocked, so the desk sees both changes together.
-fn rotate(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
-    let rotation = || run_process(rotate_elsewhere(ledger, directory, key_file));
+fn rotate_key(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
+    let rotation = || run_process(rotate_key_on_ledger_only(ledger, directory, key_file));
     let file = std::thread::scope(|scope| scope.spawn(rotation).join().unwrap());
     install_party_file(directory, &file);
     file
@@ -69,7 +69,7 @@ async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
     }
 }
 
-async fn warning(desk: &TestDesk) -> String {
+async fn party_warnings(desk: &TestDesk) -> String {
     strings_at(&desk.get("parties").await, "/warning").concat()
 }
 
@@ -85,13 +85,13 @@ fn every_kind_of_settlement_works_right_after_a_rotation() {
         let all =
             [swap("S"), pay("P", "1 USD"), issue, swap("S2"), propose("W"), withdrawal, propose("T"), accept("T")];
         for (number, instruction) in all.into_iter().enumerate() {
-            rotate(ledger, directory, &format!("keys/alice-{number}.key"));
+            rotate_key(ledger, directory, &format!("keys/alice-{number}.key"));
             desk.settle(instruction).await;
         }
-        rotate(ledger, directory, "keys/netting.key");
+        rotate_key(ledger, directory, "keys/netting.key");
         desk.queue(json!([pay("there", "9999 USD"), payment_from_bob("back", "9999 USD")])).await;
-        assert_eq!(desk.until_state("there", "settled").await["settlement"]["netted"], true);
-        rotate(ledger, directory, "keys/file.key");
+        assert_eq!(desk.wait_for_state("there", "settled").await["settlement"]["netted"], true);
+        rotate_key(ledger, directory, "keys/file.key");
         crate::files::line_reports(&desk, "", "action,reference,party,counterparty,deliver\npay,F,alice,bob,10 USD\n")
             .await;
         assert_eq!(desk.free_balances("alice").await, ["15 BOND", "688.50 USD"]);
@@ -103,18 +103,18 @@ fn every_kind_of_settlement_works_right_after_a_rotation() {
 }
 
 #[test]
-fn queued_instructions_wait_for_late_keys_while_other_parties_settle() {
+fn queued_instructions_wait_for_a_rotated_key_to_be_installed_while_other_parties_settle() {
     with_desk(async |desk, ledger, directory| {
         desk.queue(pay("Q", "1 BOND")).await;
-        let file = rotate_elsewhere(ledger, directory, "keys/new.key").await;
+        let file = rotate_key_on_ledger_only(ledger, directory, "keys/new.key").await;
         desk.settle(payment_from_bob("funds", "1 BOND")).await;
-        let waiting = desk.until_state("Q", "on_hold").await;
+        let waiting = desk.wait_for_state("Q", "on_hold").await;
         assert!(waiting["reason"].as_str().unwrap().contains("Copy its current party file"), "{waiting}");
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         wait_until(async || fetch_screen(&desk, "/metrics", None).await.1.contains("seriatim_desk_blocked_parties 1"))
             .await;
         install_party_file(directory, &file);
-        desk.until_state("Q", "settled").await;
+        desk.wait_for_state("Q", "settled").await;
     });
 }
 
@@ -123,7 +123,7 @@ fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations
     with_desk(async |desk, ledger, directory| {
         desk.queue(["H", "C"].map(|it| with_fields(&pay(it, "1 USD"), json!({ "hold": true }))).into()).await;
         desk.change_instruction("C/cancel").await;
-        let mut file = rotate(ledger, directory, "keys/new.key");
+        let mut file = rotate_key(ledger, directory, "keys/new.key");
         let secret = file.marker_secret.take();
         install_party_file(directory, &file);
         fs::remove_file(directory.join("keys/alice.key")).unwrap();
@@ -143,7 +143,7 @@ fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations
         }
         file.marker_secret = Some([7; 32]);
         install_party_file(directory, &file);
-        wait_until(async || warning(&desk).await.contains("a different marker secret")).await;
+        wait_until(async || party_warnings(&desk).await.contains("a different marker secret")).await;
         assert_eq!(desk.error_code(pay("R", "1 USD")).await, 418);
     });
 }
@@ -157,7 +157,7 @@ fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
             options.strategies.default_strategy = "serial".parse().unwrap();
             options
         };
-        drop(run_process(TestDesk::funded(&ledger, directory.path())));
+        drop(run_process(TestDesk::open_funded(&ledger, directory.path())));
         run_process(async {
             let desk = TestDesk::open_with_options(&ledger, options()).await.unwrap();
             let outbox = directory.path().join("serial/outbox");
@@ -169,7 +169,7 @@ fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
                 () = wait_until(async || fs::read_dir(&outbox).unwrap().any(|file| has_transaction(&file.unwrap().path()))) => {}
             }
         });
-        rotate(&ledger, directory.path(), "keys/new.key");
+        rotate_key(&ledger, directory.path(), "keys/new.key");
         run_process(async {
             let desk = TestDesk::open_with_options(&ledger, options()).await.unwrap();
             assert_eq!(desk.free_balances("alice").await.last().unwrap(), expected_balance);
@@ -182,10 +182,10 @@ fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
 #[test]
 fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
     with_desk(async |desk, ledger, directory| {
-        rotate(ledger, directory, "keys/first.key");
+        rotate_key(ledger, directory, "keys/first.key");
         desk.settle(pay("P", "1 USD")).await;
         desk.settle(propose("T")).await;
-        rotate(ledger, directory, "keys/second.key");
+        rotate_key(ledger, directory, "keys/second.key");
         desk.settle(accept("T")).await;
         desk.desk.store_final_proofs().await;
         ledger.prune_history();
@@ -203,18 +203,23 @@ fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
 }
 
 #[test]
-fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
+fn a_pending_key_recovery_is_reported_until_vetoed_and_every_policy_change_is_saved() {
     with_desk(async |desk, ledger, directory| {
         let (alice, rescuer) = (Key::load(&directory.join("keys/alice.key")).unwrap(), Key::from_seed([8; 32]));
         let party = alice.party();
         let policy = Policy::single(party.into())
             .with_recovery(Quorum::new(1, [rescuer.public_key()]), Duration::from_secs(3_600));
-        apply(ledger, status(ledger, party).await.set(policy).unwrap(), &[&alice, &rescuer]).await;
-        let start = status(ledger, party).await.start_recovery(Policy::single(rescuer.public_key())).unwrap();
-        apply(ledger, start, &[&rescuer]).await;
+        sign_and_apply_policy_change(
+            ledger,
+            policy_status(ledger, party).await.set(policy).unwrap(),
+            &[&alice, &rescuer],
+        )
+        .await;
+        let start = policy_status(ledger, party).await.start_recovery(Policy::single(rescuer.public_key())).unwrap();
+        sign_and_apply_policy_change(ledger, start, &[&rescuer]).await;
         // The desk can still pay while the recovery is pending, because the signing policy lets the founding key spend.
         desk.settle(pay("P", "1 USD")).await;
-        wait_until(async || warning(&desk).await.contains("policy veto")).await;
+        wait_until(async || party_warnings(&desk).await.contains("policy veto")).await;
         for (path, text) in [
             ("/", "recovery of alice"),
             ("/metrics", "desk_pending_recoveries 1"),
@@ -226,8 +231,8 @@ fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
         let bob =
             desk.with_new_token(json!({ "name": "b", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
         assert!(!fetch_screen(&bob, "/", None).await.1.contains("recovery of"));
-        apply(ledger, status(ledger, party).await.veto().unwrap(), &[&alice]).await;
-        wait_until(async || warning(&desk).await.is_empty()).await;
+        sign_and_apply_policy_change(ledger, policy_status(ledger, party).await.veto().unwrap(), &[&alice]).await;
+        wait_until(async || party_warnings(&desk).await.is_empty()).await;
         let copy = directory.join(format!("first/policies/{}.party", party.address()));
         wait_until(async || {
             PartyFile::load(&copy).is_ok_and(|copy| copy.changes.len() == 3 && copy.marker_secret.is_none())
@@ -241,8 +246,8 @@ fn a_stored_policy_change_can_be_reapplied_after_a_ledger_restore() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let root = directory.path();
     let (backup, copy) = run_process(async {
-        TestDesk::funded(&ledger, root).await;
-        let (backup, file) = (ledger.backup(), rotate(&ledger, root, "keys/new.key"));
+        TestDesk::open_funded(&ledger, root).await;
+        let (backup, file) = (ledger.backup(), rotate_key(&ledger, root, "keys/new.key"));
         let copy = root.join(format!("first/policies/{}.party", file.party.address()));
         wait_until(async || copy.exists()).await;
         (backup, copy)
@@ -252,24 +257,24 @@ fn a_stored_policy_change_can_be_reapplied_after_a_ledger_restore() {
         let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
             .await
             .unwrap();
-        wait_until(async || warning(&desk).await.contains("directory `policies`")).await;
+        wait_until(async || party_warnings(&desk).await.contains("directory `policies`")).await;
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
-        apply(&ledger, PartyFile::load(&copy).unwrap().changes.remove(0), &[]).await;
-        wait_until(async || warning(&desk).await.is_empty()).await;
+        sign_and_apply_policy_change(&ledger, PartyFile::load(&copy).unwrap().changes.remove(0), &[]).await;
+        wait_until(async || party_warnings(&desk).await.is_empty()).await;
         desk.settle(pay("P", "1 USD")).await;
     });
 }
 
 #[test]
-fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
+fn party_files_and_their_keys_are_checked_at_startup_and_included_in_backups() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let root = directory.path();
     let open = |lost| {
         run_process(async { Desk::open_unless_state_is_lost(ledger.client(), options(root, "first"), lost).map(drop) })
     };
-    drop(run_process(TestDesk::funded(&ledger, root)));
+    drop(run_process(TestDesk::open_funded(&ledger, root)));
     open(None).unwrap();
-    rotate(&ledger, root, "outside.key");
+    rotate_key(&ledger, root, "outside.key");
     open(None).unwrap();
     for (file, is_needed) in [("keys/alice.party", true), ("outside.key", true), ("keys/alice.key", false)] {
         fs::rename(root.join(file), root.join("away")).unwrap();
@@ -280,7 +285,7 @@ fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
         );
         fs::rename(root.join("away"), root.join(file)).unwrap();
     }
-    let locations = DeskLocations { keys: Some(root.join("keys")), ..DeskLocations::default() };
+    let locations = DeskLocations { key_directory: Some(root.join("keys")), ..DeskLocations::default() };
     assert_eq!(back_up(&root.join("first"), locations, &root.join("backup"), &|_, _| {}).unwrap().keys, 3);
     fs::remove_file(root.join("outside.key")).unwrap();
     open(Some("keys")).unwrap();
@@ -293,19 +298,19 @@ fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
 }
 
 #[test]
-fn a_blocked_party_stalls_nobody_and_its_events_arrive_later() {
+fn a_party_without_read_access_does_not_stall_others_and_catches_up_later() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let root = directory.path();
     let issue = |reference, party, amount| json!({ "action": "issue", "reference": reference, "party": party, "deliver": amount });
     ledger.set_incarnation([1; 16]);
-    drop(run_process(TestDesk::funded(&ledger, root)));
+    drop(run_process(TestDesk::open_funded(&ledger, root)));
     run_process(async { TestDesk::open(&ledger, root, "other").await.settle(issue("MISSED", "alice", "1 USD")).await });
     let alice = Key::load(&root.join("keys/alice.key")).unwrap().party();
     ledger.require_credentials(&[alice]);
     run_process(async {
         let desk = TestDesk::open(&ledger, root, "first").await;
         let settled = desk.settle(issue("B", "bob", "1 BOND")).await;
-        wait_until(async || warning(&desk).await.contains("is blocked")).await;
+        wait_until(async || party_warnings(&desk).await.contains("is blocked")).await;
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         assert!(!desk.get("settlements").await.to_string().contains("MISSED"));
 
@@ -317,7 +322,7 @@ fn a_blocked_party_stalls_nobody_and_its_events_arrive_later() {
         assert!(client.all_holdings(&alice).await.unwrap_err().message.contains("is blocked"));
 
         ledger.require_credentials(&[]);
-        wait_until(async || warning(&desk).await.is_empty()).await;
+        wait_until(async || party_warnings(&desk).await.is_empty()).await;
         assert!(desk.get("settlements").await.to_string().contains("MISSED"));
         desk.settle(pay("P", "1 USD")).await;
     });
@@ -330,7 +335,7 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
         let root = directory.path();
         ledger.set_incarnation([1; 16]);
         let node = run_process(async {
-            TestDesk::funded(&ledger, root).await;
+            TestDesk::open_funded(&ledger, root).await;
             let mut options = options(root, "serial");
             options.strategies.default_strategy = "serial".parse().unwrap();
             let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
@@ -345,7 +350,7 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
             if has_settled {
                 node.release_submissions();
             }
-            let file = rotate_elsewhere(&ledger, root, "keys/new.key").await;
+            let file = rotate_key_on_ledger_only(&ledger, root, "keys/new.key").await;
             ledger.require_credentials(&[]);
             ledger.clock().advance(Duration::from_secs(600));
             // Refuse all submissions, so that the desk cannot learn the outcome by resubmitting the transaction.
@@ -370,7 +375,7 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let root = directory.path();
     ledger.set_incarnation([1; 16]);
-    drop(run_process(TestDesk::funded(&ledger, root)));
+    drop(run_process(TestDesk::open_funded(&ledger, root)));
     run_process(async {
         let mut options = options(root, "serial");
         options.strategies.default_strategy = "serial".parse().unwrap();
@@ -384,8 +389,8 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
     run_process(async {
         for file in ["keys/alice.key", "keys/bob.key"] {
             let (old, new) = (Key::load(&root.join(file)).unwrap(), Key::from_seed([9; 32]));
-            let change = status(&ledger, old.party()).await.set(Policy::single(new.public_key())).unwrap();
-            apply(&ledger, change, &[&old, &new]).await;
+            let change = policy_status(&ledger, old.party()).await.set(Policy::single(new.public_key())).unwrap();
+            sign_and_apply_policy_change(&ledger, change, &[&old, &new]).await;
         }
         ledger.require_credentials(&[]);
         ledger.clock().advance(Duration::from_secs(600));
@@ -401,8 +406,8 @@ fn an_unrelated_party_file_is_ignored_but_a_corrupt_one_is_reported() {
     let open = || {
         run_process(async { Desk::open_unless_state_is_lost(ledger.client(), options(root, "first"), None).map(drop) })
     };
-    drop(run_process(TestDesk::funded(&ledger, root)));
-    let party = rotate(&ledger, root, "keys/new.key").party.to_string();
+    drop(run_process(TestDesk::open_funded(&ledger, root)));
+    let party = rotate_key(&ledger, root, "keys/new.key").party.to_string();
     let unrelated = [json!({ "party": party }).to_string(), party, String::new()];
     for text in &unrelated {
         fs::write(root.join("keys/bob.party"), text).unwrap();
@@ -415,12 +420,12 @@ fn an_unrelated_party_file_is_ignored_but_a_corrupt_one_is_reported() {
 }
 
 #[test]
-fn a_rollback_is_reported_until_the_replaced_change_is_discarded() {
+fn a_policy_rollback_is_reported_until_the_lost_change_is_discarded() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let root = directory.path();
     let (backup, mut file) = run_process(async {
-        TestDesk::funded(&ledger, root).await;
-        let (backup, file) = (ledger.backup(), rotate(&ledger, root, "keys/new.key"));
+        TestDesk::open_funded(&ledger, root).await;
+        let (backup, file) = (ledger.backup(), rotate_key(&ledger, root, "keys/new.key"));
         wait_until(async || root.join(format!("first/policies/{}.party", file.party.address())).exists()).await;
         (backup, file)
     });
@@ -431,17 +436,22 @@ fn a_rollback_is_reported_until_the_replaced_change_is_discarded() {
         let (old, new) = (Key::load(&root.join("keys/alice.key")).unwrap(), file.keys[0].open().unwrap());
         let mut policy = Policy::single(old.public_key());
         policy.spend = Quorum::new(1, [old.public_key(), new.public_key()]);
-        apply(&ledger, status(&ledger, file.party).await.set(policy).unwrap(), &[&old, &*new]).await;
+        sign_and_apply_policy_change(
+            &ledger,
+            policy_status(&ledger, file.party).await.set(policy).unwrap(),
+            &[&old, &*new],
+        )
+        .await;
         let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
             .await
             .unwrap();
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
-        wait_until(async || warning(&desk).await.contains("discard-lost-changes")).await;
+        wait_until(async || party_warnings(&desk).await.contains("discard-lost-changes")).await;
         file.changes.clear();
         install_party_file(root, &file);
         wait_until(async || desk.error_code(pay("P", "1 USD")).await.is_null()).await;
-        assert!(warning(&desk).await.contains("discard-lost-changes"));
+        assert!(party_warnings(&desk).await.contains("discard-lost-changes"));
         fs::rename(root.join("first/policies"), root.join("reviewed")).unwrap();
-        wait_until(async || warning(&desk).await.is_empty()).await;
+        wait_until(async || party_warnings(&desk).await.is_empty()).await;
     });
 }

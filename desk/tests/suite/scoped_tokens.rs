@@ -26,7 +26,7 @@ async fn payees_share_a_transaction(desk: &TestDesk, prefix: &str) -> bool {
 fn a_scoped_token_survives_a_restart_and_its_proofs_exclude_other_participants() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let token = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         desk.post_ok("parties", json!({ "name": "carol" })).await;
         assert!(payees_share_a_transaction(&desk, "before").await);
         for refused in [json!({ "rights": ["see"] }), json!({ "rights": ["administer"], "parties": ["carol"] })] {
@@ -40,7 +40,7 @@ fn a_scoped_token_survives_a_restart_and_its_proofs_exclude_other_participants()
     run_process(async {
         let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         assert!(!payees_share_a_transaction(&desk, "after").await);
-        let carol = desk.as_token(&token["secret"]);
+        let carol = desk.with_token(&token["secret"]);
         assert_eq!(carol.get("settlements").await["settlements"].as_array().unwrap().len(), 40);
         assert_eq!(carol.get("settlements/after-1?party=alice").await["status"], "settled");
         let [hidden, absent] =
@@ -50,14 +50,14 @@ fn a_scoped_token_survives_a_restart_and_its_proofs_exclude_other_participants()
 }
 
 #[test]
-fn a_counterparty_sees_no_position_beyond_what_is_paid() {
+fn a_receipt_reveals_no_holdings_beyond_the_amount_paid() {
     with_desk(async |desk, _, _| {
         desk.post_ok("tokens", json!({ "name": "bob", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
         for instruction in [pay("PAID", "0.01 USD"), propose("OPEN"), propose("TAKEN"), accept("TAKEN"), swap("SWAP")] {
             desk.settle(instruction).await;
         }
         desk.queue(json!([pay("NET", "5000 USD"), crate::queued::payment_from_bob("BACK", "4990 USD")])).await;
-        desk.until_state("NET", "settled").await;
+        desk.wait_for_state("NET", "settled").await;
         for (reference, expected) in [
             ("PAID", &[1][..]),
             ("OPEN", &[10_050]),

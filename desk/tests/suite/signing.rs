@@ -21,7 +21,7 @@ async fn prepare_sign_and_submit(desk: &TestDesk, key: &Key, path: &str, instruc
 }
 
 #[test]
-fn every_action_is_prepared_signed_elsewhere_and_submitted() {
+fn every_action_can_be_prepared_signed_externally_and_submitted() {
     with_desk(async |desk, _, _| {
         let key = Key::from_seed([3; 32]);
         desk.post_ok("parties", json!({ "name": "carol", "address": key.party().address() })).await;

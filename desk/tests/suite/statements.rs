@@ -13,7 +13,7 @@ use ledger::{AssetType, Quantity};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, options, pay, propose, run_process, strings_at, swap, with_desk, with_fields};
-use crate::history::{ledger, new_journal, prune, restore_ledger};
+use crate::history::{ledger_with_incarnation, options_with_new_journal, prune, restore_ledger};
 use crate::matching::{buy, sell, with_two_desks};
 use crate::web_ui::{body_text, request_ui, session_cookie};
 
@@ -54,13 +54,13 @@ fn summarise_movements(statement: &Value) -> Vec<String> {
     statement["movements"].as_array().unwrap().iter().map(words).collect()
 }
 
-fn key(directory: &Path, name: &str) -> Key {
+fn load_key(directory: &Path, name: &str) -> Key {
     Key::load(&directory.join(format!("keys/{name}.key"))).unwrap()
 }
 
 /// Pays an unrelated party from Alice's wallet, without the desk or a reference. Returns the batch number.
 async fn pay_by_wallet(ledger: &LocalLedger, directory: &Path, minor_units: i128) -> u64 {
-    let (client, alice) = (ledger.client(), key(directory, "alice"));
+    let (client, alice) = (ledger.client(), load_key(directory, "alice"));
     let dollars = AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
     let account = Account::open(&client, alice).await.unwrap();
     let outcome = account.transfer(Key::from_seed([7; 32]).party(), dollars, Quantity::new(minor_units)).await;
@@ -82,7 +82,7 @@ fn every_movement_is_listed_with_its_kind_even_without_a_reference() {
         let outsider = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         assert!(
             outsider
-                .issue("X".parse().unwrap(), key(directory, "bob").party(), Quantity::new(9))
+                .issue("X".parse().unwrap(), load_key(directory, "bob").party(), Quantity::new(9))
                 .await
                 .unwrap()
                 .is_committed()
@@ -119,7 +119,7 @@ fn every_movement_is_listed_with_its_kind_even_without_a_reference() {
 }
 
 #[test]
-fn a_transfer_that_leaves_no_change_still_names_its_transaction() {
+fn a_transfer_without_a_change_output_is_listed_with_its_transaction_id() {
     with_desk(async |desk, ledger, directory| {
         pay_by_wallet(ledger, directory, 100_000).await;
         assert_eq!(movements(&desk, "alice").await, ["issue 1000.00 USD USD", "transfer -1000.00 USD"]);
@@ -215,7 +215,7 @@ fn a_trade_between_two_desks_has_the_firms_own_references() {
     with_two_desks(async |buyer, seller| {
         seller.queue(sell("S-1", json!({}))).await;
         buyer.queue(buy("B-1", json!({}))).await;
-        seller.until_state("S-1", "settled").await;
+        seller.wait_for_state("S-1", "settled").await;
         for (desk, party, own, other) in [(seller, "bob", "S-1", "B-1"), (buyer, "alice", "B-1", "S-1")] {
             let moved = statement(desk, party, "").await["movements"].clone();
             assert!(strings_at(&moved, "/reference")[1..].iter().all(|reference| reference == own), "{moved}");
@@ -232,7 +232,7 @@ fn netted_payments_are_listed_even_if_they_offset_exactly() {
     with_desk(async |desk, _, _| {
         let back = with_fields(&pay("back", "5000 USD"), json!({ "party": "bob", "counterparty": "alice" }));
         desk.queue(json!([pay("there", "5000 USD"), back])).await;
-        desk.until_state("back", "settled").await;
+        desk.wait_for_state("back", "settled").await;
         let mut moved = movements(&desk, "alice").await.split_off(1);
         moved.sort();
         assert_eq!(moved, ["payment -5000.00 USD there bob", "payment 5000.00 USD bob"]);
@@ -245,7 +245,7 @@ fn a_balance_beyond_128_bits_is_exact_and_iso_20022_refuses_it() {
         let issuer = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         for _ in 0..3 {
             let issued =
-                issuer.issue("X".parse().unwrap(), key(directory, "bob").party(), Quantity::new(i128::MAX)).await;
+                issuer.issue("X".parse().unwrap(), load_key(directory, "bob").party(), Quantity::new(i128::MAX)).await;
             assert!(issued.unwrap().is_committed());
         }
         let balances = desk.get("parties/bob/statement").await["balances"].clone();
@@ -257,9 +257,9 @@ fn a_balance_beyond_128_bits_is_exact_and_iso_20022_refuses_it() {
 
 #[test]
 fn movements_made_while_the_desk_was_down_are_recorded_once() {
-    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    let (ledger, directory) = (ledger_with_incarnation(Some(1)), tempfile::tempdir().unwrap());
     run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         movements(&desk, "alice").await;
         desk.settle(pay("unrecorded", "1 USD")).await;
     });
@@ -274,8 +274,8 @@ fn movements_made_while_the_desk_was_down_are_recorded_once() {
 
 #[test]
 fn unread_pruned_batches_form_a_gap_in_which_no_statement_can_end() {
-    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
-    run_process(async { movements(&TestDesk::funded(&ledger, directory.path()).await, "alice").await });
+    let (ledger, directory) = (ledger_with_incarnation(Some(1)), tempfile::tempdir().unwrap());
+    run_process(async { movements(&TestDesk::open_funded(&ledger, directory.path()).await, "alice").await });
     run_process(async {
         for minor_units in [100, 200] {
             ledger.clock().advance(DAY);
@@ -315,9 +315,9 @@ fn unread_pruned_batches_form_a_gap_in_which_no_statement_can_end() {
 
 #[test]
 fn recorded_movements_survive_pruning_and_are_backed_up() {
-    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    let (ledger, directory) = (ledger_with_incarnation(Some(1)), tempfile::tempdir().unwrap());
     let recorded = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         pay_by_wallet(&ledger, directory.path(), 100).await;
         let recorded = movements(&desk, "alice").await;
         back_up(
@@ -339,15 +339,15 @@ fn recorded_movements_survive_pruning_and_are_backed_up() {
 #[test]
 fn a_ledger_restore_rolls_back_movements_even_if_no_event_was_lost() {
     for has_undone_event in [false, true] {
-        let (old, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+        let (old, directory) = (ledger_with_incarnation(Some(1)), tempfile::tempdir().unwrap());
         let new = run_process(async {
-            let desk = TestDesk::funded(&old, directory.path()).await;
+            let desk = TestDesk::open_funded(&old, directory.path()).await;
             let surviving_batch = pay_by_wallet(&old, directory.path(), 100).await;
             movements(&desk, "alice").await;
             if has_undone_event {
                 desk.settle(pay("undone", "2 USD")).await;
             } else {
-                let issuer = Account::open(&old.client(), key(directory.path(), "alice")).await.unwrap();
+                let issuer = Account::open(&old.client(), load_key(directory.path(), "alice")).await.unwrap();
                 assert!(issuer.redeem("USD".parse().unwrap(), Quantity::new(200)).await.unwrap().is_committed());
             }
             assert_eq!(movements(&desk, "alice").await.len(), 3);
@@ -357,8 +357,11 @@ fn a_ledger_restore_rolls_back_movements_even_if_no_event_was_lost() {
             for minor_units in [300, 400] {
                 pay_by_wallet(&new, directory.path(), minor_units).await;
             }
-            let options =
-                if has_undone_event { new_journal(directory.path()) } else { options(directory.path(), "first") };
+            let options = if has_undone_event {
+                options_with_new_journal(directory.path())
+            } else {
+                options(directory.path(), "first")
+            };
             let moved = movements(&TestDesk::open_with_options(&new, options).await.unwrap(), "alice").await;
             assert_eq!(moved[1..], ["transfer -1.00 USD", "transfer -3.00 USD", "transfer -4.00 USD"]);
         });
@@ -371,9 +374,9 @@ fn a_ledger_restore_rolls_back_movements_even_if_no_event_was_lost() {
 }
 
 #[test]
-fn a_file_of_a_later_format_is_refused() {
-    let (ledger, directory) = (ledger(None), tempfile::tempdir().unwrap());
-    run_process(async { drop(TestDesk::funded(&ledger, directory.path()).await) });
+fn a_movements_database_with_a_newer_format_is_refused() {
+    let (ledger, directory) = (ledger_with_incarnation(None), tempfile::tempdir().unwrap());
+    run_process(async { drop(TestDesk::open_funded(&ledger, directory.path()).await) });
     let file = directory.path().join("first/movements.sqlite");
     let mut bytes = std::fs::read(&file).unwrap();
     // Raise the format version from 1 to 2 by changing the last byte of `user_version` in the SQLite header.
@@ -406,7 +409,7 @@ fn the_web_ui_shows_a_statement_only_to_tokens_that_may_see_the_party() {
     with_desk(async |desk, _, _| {
         desk.settle(swap("=SUM(A1)")).await;
         let token = json!({ "name": "bobs", "rights": ["see"], "parties": ["bob"], "confined": true });
-        let bobs = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
+        let bobs = desk.with_token(&desk.post_ok("tokens", token).await["secret"]);
         let cookie = session_cookie(&desk, &bobs.token).await;
         let open = async |path: &str| request_ui(&desk, path, &[("cookie", &cookie)], None).await;
         let screen = body_text(open("/statements").await).await;
@@ -482,7 +485,7 @@ fn the_pages_of_a_statement_are_numbered_and_share_an_id_and_a_local_period() {
 fn netted_movements_are_marked() {
     with_desk(async |desk, _, _| {
         desk.queue(json!([pay("P-1", "5000 USD"), crate::queued::payment_from_bob("P-2", "4500 USD")])).await;
-        desk.until_state("P-1", "settled").await;
+        desk.wait_for_state("P-1", "settled").await;
         let found = statement(&desk, "alice", "").await;
         assert_eq!([0, 1, 2].map(|row| found["movements"][row]["netted"] == true), [false, true, true]);
         let file = body_text(desk.send("GET", "parties/alice/statement?format=csv", &[], ()).await).await;

@@ -11,7 +11,7 @@ fn held_payment(reference: &str) -> Value {
     with_fields(&pay(reference, "10 USD"), json!({ "hold": true }))
 }
 
-async fn alice_token(desk: &TestDesk, name: &str) -> TestDesk {
+async fn with_token_for_alice(desk: &TestDesk, name: &str) -> TestDesk {
     desk.with_new_token(json!({ "name": name, "rights": ["see", "settle"], "parties": ["alice"] })).await
 }
 
@@ -54,12 +54,12 @@ fn holds_and_cancellations_bind_a_second_desk_and_do_not_appear_as_settlements()
         assert_eq!(other.free_balances("alice").await, before.2);
 
         other.change_instruction("HELD/release").await;
-        assert_eq!(desk.until_state("HELD", "settled").await["exception"], Value::Null);
+        assert_eq!(desk.wait_for_state("HELD", "settled").await["exception"], Value::Null);
     });
 }
 
 #[test]
-fn an_offline_hold_or_cancellation_is_local_and_a_later_settlement_is_an_exception() {
+fn a_hold_or_cancellation_made_offline_is_local_and_settlement_by_another_desk_is_flagged() {
     with_desk(async |desk, ledger, directory| {
         desk.queue(json!([pay("P-1", "2000 USD"), pay("P-2", "2000 USD"), pay("P-3", "2000 USD")])).await;
         let other = TestDesk::open(ledger, directory, "second").await;
@@ -74,7 +74,7 @@ fn an_offline_hold_or_cancellation_is_local_and_a_later_settlement_is_an_excepti
         other.fund("MORE", "6000 USD").await;
         other.settle(json!([pay("P-1", "2000 USD"), pay("P-2", "2000 USD")])).await;
         desk.node.start();
-        desk.until_state("P-2", "settled").await;
+        desk.wait_for_state("P-2", "settled").await;
         while desk.change_instruction("P-3/cancel").await["local_only"] == true {}
         assert_eq!(other.error_code(pay("P-3", "2000 USD")).await, 419);
 
@@ -103,7 +103,7 @@ fn a_release_covers_only_the_terms_that_were_released() {
 }
 
 #[test]
-fn a_hold_in_a_file_is_shared_or_says_that_it_is_local() {
+fn a_hold_from_a_file_applies_to_other_desks_or_is_reported_as_local_only() {
     with_desk(async |desk, ledger, directory| {
         let other = TestDesk::open(ledger, directory, "second").await;
         let file = |status| format!("reference,payer,payee,amount,currency,status\nP-1,alice,bob,10,USD,{status}\n");
@@ -126,7 +126,7 @@ fn a_hold_in_a_file_is_shared_or_says_that_it_is_local() {
 fn a_resubmission_on_hold_adds_its_own_hold_unless_the_instruction_is_released() {
     with_desk(async |desk, _, _| {
         let (firm, payment) = (
-            alice_token(&desk, "firm").await,
+            with_token_for_alice(&desk, "firm").await,
             with_fields(&held_payment("P-1"), json!({ "deliver": "2000 USD" })),
         );
         firm.queue(payment.clone()).await;
@@ -138,9 +138,9 @@ fn a_resubmission_on_hold_adds_its_own_hold_unless_the_instruction_is_released()
 }
 
 #[test]
-fn each_hold_has_an_owner() {
+fn holds_by_different_owners_are_released_separately() {
     with_desk(async |desk, ledger, directory| {
-        let (first, second) = (alice_token(&desk, "first").await, alice_token(&desk, "second").await);
+        let (first, second) = (with_token_for_alice(&desk, "first").await, with_token_for_alice(&desk, "second").await);
         first.queue(held_payment("P-1")).await;
         desk.change_instruction("P-1/hold").await;
         assert_eq!(second.change_instruction("P-1/release").await["reason"], "admin has put it on hold");
@@ -165,7 +165,7 @@ fn each_hold_has_an_owner() {
 fn an_approval_without_a_version_covers_only_what_the_approver_has_read() {
     with_desk(async |desk, _, _| {
         desk.post_ok("settings", json!({ "approval_above": ["5.00 USD"] })).await;
-        let approver = alice_token(&desk, "approver").await;
+        let approver = with_token_for_alice(&desk, "approver").await;
         submit_file(
             &desk,
             "keep=true",

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, pay, run_process, strings_at, with_fields};
 
-const DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
-const RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
+const FORMAT_1_DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
+const EXPECTED_RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
 /// Pairs of old and new wording in an instruction's `reason` field. The desk renders this field on each read, whereas
 /// stored history entries retain their old wording.
 const REWORDED_REASONS: [(&str, &str); 5] = [
@@ -30,11 +30,11 @@ fn instructions_of_format_1_open_with_their_holds_and_settings() {
         fs::write(directory.join(file), byte.repeat(32)).unwrap();
         fs::set_permissions(directory.join(file), fs::Permissions::from_mode(0o600)).unwrap();
     }
-    run_process(async { drop(TestDesk::funded(&ledger, directory).await) });
-    fs::write(directory.join("first/instructions.sqlite"), DATABASE).unwrap();
+    run_process(async { drop(TestDesk::open_funded(&ledger, directory).await) });
+    fs::write(directory.join("first/instructions.sqlite"), FORMAT_1_DATABASE).unwrap();
     run_process(async {
         let desk = TestDesk::open(&ledger, directory, "first").await;
-        let expected: Value = serde_json::from_str(RESPONSES).unwrap();
+        let expected: Value = serde_json::from_str(EXPECTED_RESPONSES).unwrap();
         let assert_same = |now: Value, before: &Value| {
             before.as_object().unwrap().iter().for_each(|(field, value)| assert_eq!(&now[field], value, "{now}"));
         };

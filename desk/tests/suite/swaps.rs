@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::files::{blotter_csv, line_reports, line_results, single_party_desk};
 use crate::fixture::{TestDesk, accept, options, pay, propose, run_process, strings_at, swap, with_desk, with_fields};
-use crate::idempotency::crash_during;
+use crate::idempotency::crash_during_instruction;
 use crate::web_ui::{body_text, request_ui, session_cookie};
 
 /// Builds the standard test swap as submitted from Bob's side.
@@ -22,7 +22,7 @@ async fn transaction_count(desk: &TestDesk, reference: &str) -> usize {
 }
 
 #[test]
-fn a_swap_settles_in_one_transaction_under_the_references_of_both() {
+fn a_swap_settles_in_one_transaction_under_both_parties_references() {
     with_desk(async |desk, ledger, directory| {
         let size = ledger.size();
         desk.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest]);
@@ -43,7 +43,7 @@ fn a_swap_settles_in_one_transaction_under_the_references_of_both() {
 }
 
 #[test]
-fn a_trade_settles_once_whichever_way_and_side_it_comes_from() {
+fn a_trade_resubmitted_by_either_party_as_a_swap_or_a_proposal_settles_once() {
     with_desk(async |desk, _, _| {
         let swapped = desk.settle(swap("S")).await["transaction"].clone();
         for again in [swap_from_bob("S"), propose("S"), accept("S")] {
@@ -75,7 +75,7 @@ fn a_trade_settles_once_whichever_way_and_side_it_comes_from() {
 }
 
 #[test]
-fn two_desks_that_get_the_two_sides_at_once_settle_each_trade_once() {
+fn opposite_sides_of_a_swap_sent_to_two_desks_concurrently_settle_once() {
     with_desk(async |one, ledger, directory| {
         let other = TestDesk::open(ledger, directory, "second").await;
         // The swaps take all of Bob's bonds, so the slower desk also sees insufficient funds.
@@ -100,7 +100,7 @@ fn two_desks_that_get_the_two_sides_at_once_settle_each_trade_once() {
 #[test]
 fn a_restarted_desk_finishes_the_swap_in_its_outbox() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let sent = crash_during(&ledger, directory.path(), swap("crash"));
+    let sent = crash_during_instruction(&ledger, directory.path(), swap("crash"));
     for name in ["first", "without a journal"] {
         run_process(async {
             let desk = TestDesk::open(&ledger, directory.path(), name).await;
@@ -111,11 +111,11 @@ fn a_restarted_desk_finishes_the_swap_in_its_outbox() {
 }
 
 #[test]
-fn a_swap_needs_the_keys_rights_limits_and_funds_of_both() {
+fn a_swap_checks_the_keys_rights_limits_and_funds_of_both_parties() {
     with_desk(async |desk, ledger, directory| {
         let with_token = async |name: &str, parties: &[&str], limits: &[&str]| {
             let token = json!({ "name": name, "rights": ["settle"], "parties": parties, "limits": limits });
-            desk.as_token(&desk.post_ok("tokens", token).await["secret"])
+            desk.with_token(&desk.post_ok("tokens", token).await["secret"])
         };
         let alice_token = with_token("a", &["alice"], &["500.00 USD", "9 BOND"]).await;
         let limited = with_token("l", &["alice", "bob"], &["500.00 USD", "4 BOND"]).await;
@@ -225,7 +225,7 @@ fn a_row_that_cannot_swap_locks_nothing() {
 }
 
 #[test]
-fn every_strategy_swaps_or_says_that_it_cannot() {
+fn every_strategy_settles_a_swap_or_reports_that_swaps_are_unsupported() {
     for strategy in ["serial", "batching:8", "per-position:8", "p99:4:8", "split"] {
         with_desk(async |_, ledger, directory| {
             let by_asset = vec![("BOND".to_owned(), strategy.parse().unwrap())];

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use crate::fixture::{TestDesk, options, pay, run_process};
 use crate::web_ui::{request_ui, session_cookie};
 
-fn start(ledger: &LocalLedger, directory: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
+fn start_desk(ledger: &LocalLedger, directory: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
     let desk = Desk::open(ledger.client(), options(directory, name)).unwrap();
     desk.set_trust_file(TrustFile::open(trust).unwrap());
     (Arc::clone(&desk), tokio::spawn(desk.run()))
@@ -25,9 +25,9 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let (directory, path) = (directory.path(), directory.path().join("our trust.toml"));
     run_process(async {
-        let mut plain = TestDesk::funded(&ledger, directory).await;
+        let mut plain = TestDesk::open_funded(&ledger, directory).await;
         let mut file = TrustFile::create(&path, Trust::fetch(&ledger.client(), None).await.unwrap()).unwrap();
-        let (desk, running) = start(&ledger, directory, "second", &path);
+        let (desk, running) = start_desk(&ledger, directory, "second", &path);
         desk.until_started().await;
         plain.switch_to(&desk);
         let paid = plain.settle(pay("P-1", "1 USD")).await;
@@ -48,9 +48,9 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
         for _ in 0..12 {
             assert!(bank.issue("EUR".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
         }
-        let elsewhere = start(&LocalLedger::new("other"), directory, "third", &path).1.await.unwrap().to_string();
+        let elsewhere = start_desk(&LocalLedger::new("other"), directory, "third", &path).1.await.unwrap().to_string();
         assert!(elsewhere.contains("not from the ledger \"desk\""), "{elsewhere}");
-        let (at_fork, refusing) = start(&fork, directory, "fourth", &path);
+        let (at_fork, refusing) = start_desk(&fork, directory, "fourth", &path);
         for fault in [refusing.await.unwrap(), running.await.unwrap()] {
             assert!(fault.to_string().contains("does not trust its ledger: THE LEDGER HAS FORKED"), "{fault}");
         }

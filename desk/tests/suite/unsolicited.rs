@@ -25,7 +25,7 @@ async fn issue_positions(ledger: &LocalLedger, to: Party, lists: &[Vec<i128>]) -
 }
 
 #[test]
-fn an_external_signer_gets_the_merges_that_its_instruction_needs() {
+fn an_external_signer_with_fragmented_funds_gets_merge_transactions_to_sign() {
     let tenth = i128::MAX / 10;
     let cases = [
         (pay("P", ""), vec![vec![1; 300]], 300, 0),

@@ -61,7 +61,7 @@ fn an_ended_session_stays_invalid_after_a_restart() {
     let status =
         async |desk: &TestDesk, cookie: &str| request_ui(desk, "/", &[("cookie", cookie)], None).await.status();
     let (active, signed_out, revoked) = run_process(async {
-        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         let (active, signed_out) = (session_cookie(&desk, &desk.token).await, session_cookie(&desk, &desk.token).await);
         let updates = request_ui(&desk, "/", &[("cookie", &signed_out), ("accept", "text/event-stream")], None).await;
         assert_eq!(request_ui(&desk, "/sign-out", &[("cookie", &signed_out)], Some("")).await.status(), 303);
@@ -193,7 +193,7 @@ fn the_web_ui_warns_if_pruned_references_are_not_in_the_journal() {
 }
 
 #[test]
-fn the_blotter_shows_one_page_however_many_have_settled() {
+fn the_blotter_splits_settlements_into_pages() {
     with_desk(async |desk, _, _| {
         desk.post_ok("settlements", (0..100).map(|number| pay(&format!("P-{number}"), "1 USD")).collect()).await;
         let cookie = session_cookie(&desk, &desk.token).await;

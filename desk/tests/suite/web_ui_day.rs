@@ -20,10 +20,10 @@ async fn screen_text(desk: &TestDesk, path: &str) -> String {
 }
 
 async fn sign_in(desk: &TestDesk, token: Value) -> TestDesk {
-    desk.as_token(&desk.post_ok("tokens", token).await["secret"])
+    desk.with_token(&desk.post_ok("tokens", token).await["secret"])
 }
 
-async fn state(desk: &TestDesk, reference: &str) -> Value {
+async fn instruction_state(desk: &TestDesk, reference: &str) -> Value {
     desk.get(&format!("instructions/{reference}")).await["state"].clone()
 }
 
@@ -32,7 +32,7 @@ fn assert_in_order(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn today_lists_items_needing_attention_with_reasons_and_actions_before_the_totals() {
+fn the_today_screen_lists_exceptions_with_reasons_and_actions_before_the_totals() {
     with_desk(async |desk, _, _| {
         assert!(screen_text(&desk, "/").await.contains("Nothing needs attention"));
         submit_and_confirm(&desk, "/settings", "approval_above=40+BOND", "Approval thresholdsnone40 BOND").await;
@@ -89,7 +89,7 @@ fn an_instruction_is_queued_and_changed_through_review_screens() {
         assert_eq!(fetch_screen(&desk, "/instructions/review", Some(form)).await.0, 200);
         assert_eq!(desk.get("instructions/K").await["status"], 404);
         submit_and_confirm(&desk, "/instructions", form, "as soon as it is released").await;
-        assert_eq!(state(&desk, "K").await, "on_hold");
+        assert_eq!(instruction_state(&desk, "K").await, "on_hold");
         for (change, expected_text, after) in [
             ("change=release", "You are about to release alice’s instruction K", "lacking_funds"),
             ("change=hold", "will not settle until it is released", "on_hold"),
@@ -102,7 +102,7 @@ fn an_instruction_is_queued_and_changed_through_review_screens() {
         ] {
             submit_and_confirm(&desk, "/instruction", &format!("party=alice&reference=K&{change}"), expected_text)
                 .await;
-            assert_eq!(state(&desk, "K").await, after);
+            assert_eq!(instruction_state(&desk, "K").await, after);
         }
         let (_, shown) = fetch_screen(&desk, "/instruction?party=alice&reference=K", None).await;
         assert_in_order(
@@ -144,14 +144,14 @@ fn an_approval_applies_only_to_the_reviewed_version() {
         let (_, review) = fetch_screen(&second, "/instruction/review", Some("reference=A&change=approve")).await;
         submit_and_confirm(&desk, "/instruction", "reference=A&change=amend&deliver=900.00+USD", "900.00 USD").await;
         assert!(strip_tags(&confirm(&second, &review).await.1).contains("is outdated"));
-        assert_eq!(state(&desk, "A").await, "awaiting_approval");
+        assert_eq!(instruction_state(&desk, "A").await, "awaiting_approval");
         submit_and_confirm(&second, "/instruction", "reference=A&change=approve", "alice pays 900.00 USD").await;
         assert_eq!(desk.free_balances("alice").await, ["100.00 USD"]);
     });
 }
 
 #[test]
-fn settings_change_only_as_their_review_says() {
+fn settings_change_only_as_shown_on_the_confirmed_review_screen() {
     with_desk(async |desk, _, _| {
         let form = "time_zone=Europe/Zurich&approval_above=10.00+USD%0D%0A3+BOND&tolerances=alice+%3D+1.00+USD&netting_groups=alice;bob";
         let before = desk.get("settings").await;

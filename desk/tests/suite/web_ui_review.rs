@@ -99,7 +99,7 @@ fn settlements_that_share_a_transaction_are_counted_one_by_one() {
         desk.settle(propose("Open")).await;
         assert!(strip_tags(&fetch_screen(&desk, "/ledger", None).await.1).contains(" 42 since the desk started"));
         let member = json!({ "name": "member", "rights": ["see"], "parties": ["bob"], "confined": true });
-        let member = desk.as_token(&desk.post_ok("tokens", member).await["secret"]);
+        let member = desk.with_token(&desk.post_ok("tokens", member).await["secret"]);
         assert!(!fetch_screen(&member, "/ledger", None).await.1.contains("since the desk"));
     });
 }

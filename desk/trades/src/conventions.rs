@@ -14,7 +14,7 @@ use crate::mapping::{FileMapping, NameResolver, NamedMapping};
 use crate::number;
 
 /// The maximum number of parties offered when asking which party a file is for.
-const OWNERS_OFFERED_MAX: usize = 20;
+const PARTY_CHOICES_MAX: usize = 20;
 
 /// A time zone that converts timestamps to business dates.
 pub trait BusinessZone: std::fmt::Debug + Send + Sync {
@@ -35,7 +35,7 @@ pub struct ReadingOptions {
     pub date_order: Option<DateOrder>,
     /// The candidates for the party on whose behalf the file is submitted. Exactly one candidate is required if any
     /// line does not specify its party.
-    pub owners: Vec<String>,
+    pub candidate_parties: Vec<String>,
     /// The options for reading this particular file, such as its column meanings. They take precedence over a saved
     /// mapping.
     pub overrides: FileMapping,
@@ -45,7 +45,7 @@ pub struct ReadingOptions {
     /// file's header is used.
     pub saved_mappings: Vec<NamedMapping>,
     /// Recognises party and asset names in columns that have no assigned meaning.
-    pub names: Option<Arc<dyn NameResolver>>,
+    pub name_resolver: Option<Arc<dyn NameResolver>>,
     /// Whether the lines will be queued instead of settled immediately. A queued row may be an amendment, and may have
     /// a priority and a last settlement day. A queued row instructs only its own party's side of a trade, unless it
     /// specifies both buyer and seller or is a swap.
@@ -55,18 +55,18 @@ pub struct ReadingOptions {
 impl ReadingOptions {
     /// Creates options that infer every convention from the file.
     #[must_use]
-    pub fn new(today: CalendarDay, owners: Vec<String>) -> Self {
+    pub fn new(today: CalendarDay, candidate_parties: Vec<String>) -> Self {
         let (overrides, saved) = (FileMapping::default(), Vec::new());
         Self {
             today,
             zone: None,
             decimal_mark: None,
             date_order: None,
-            owners,
+            candidate_parties,
             overrides,
             mapping: None,
             saved_mappings: saved,
-            names: None,
+            name_resolver: None,
             is_queued: false,
         }
     }
@@ -179,12 +179,13 @@ impl FileQuestion {
 
 impl fmt::Display for FileQuestion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reading = |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.option_value);
+        let format_interpretation =
+            |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.option_value);
         write!(
             formatter,
             "{}: {}",
             self.summary(),
-            self.interpretations.iter().map(reading).collect::<Vec<_>>().join(" or ")
+            self.interpretations.iter().map(format_interpretation).collect::<Vec<_>>().join(" or ")
         )
     }
 }
@@ -203,7 +204,7 @@ impl LocatedValue<'_> {
     }
 
     /// Parses a positive number from a numeric spreadsheet cell.
-    pub(crate) fn exact_number(&self) -> Result<String, LineFault> {
+    pub(crate) fn parse_exact_number(&self) -> Result<String, LineFault> {
         self.check_sign()?;
         self.require_positive(number::normalise(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
     }
@@ -222,25 +223,32 @@ impl LocatedValue<'_> {
 
 /// The evidence for a choice between two conventions, such as decimal point and decimal comma.
 #[derive(Debug, Clone)]
-struct Convention {
-    option: &'static str,
+struct ConventionEvidence {
+    option_name: &'static str,
     option_values: [&'static str; 2],
-    stated_choice: Option<usize>,
-    /// Whether `stated_choice` comes from a saved mapping instead of the options supplied with this file.
-    is_saved: bool,
+    configured_choice: Option<usize>,
+    /// Whether `configured_choice` comes from a saved mapping instead of the options supplied with this file.
+    is_from_saved_mapping: bool,
     /// For each of the two conventions (such as decimal point and decimal comma), whether the file contains a value
     /// that is valid only under that convention.
-    evidence: [bool; 2],
-    first_ambiguous: Option<FileQuestion>,
+    has_supporting_value: [bool; 2],
+    first_ambiguity: Option<FileQuestion>,
 }
 
-impl Convention {
-    const fn new(option: &'static str, option_values: [&'static str; 2], stated_choice: Option<usize>) -> Self {
-        Self { option, option_values, stated_choice, is_saved: false, evidence: [false; 2], first_ambiguous: None }
+impl ConventionEvidence {
+    const fn new(option: &'static str, option_values: [&'static str; 2], configured_choice: Option<usize>) -> Self {
+        Self {
+            option_name: option,
+            option_values,
+            configured_choice,
+            is_from_saved_mapping: false,
+            has_supporting_value: [false; 2],
+            first_ambiguity: None,
+        }
     }
 
-    fn decision(&self) -> Option<usize> {
-        self.stated_choice.or(match self.evidence {
+    fn effective_choice(&self) -> Option<usize> {
+        self.configured_choice.or(match self.has_supporting_value {
             [true, false] => Some(0),
             [false, true] => Some(1),
             [true, true] | [false, false] => None,
@@ -249,15 +257,15 @@ impl Convention {
 
     fn record_evidence<T>(&mut self, interpretations: &[Option<T>; 2]) {
         match interpretations {
-            [Some(_), None] => self.evidence[0] = true,
-            [None, Some(_)] => self.evidence[1] = true,
+            [Some(_), None] => self.has_supporting_value[0] = true,
+            [None, Some(_)] => self.has_supporting_value[1] = true,
             [Some(_), Some(_)] | [None, None] => {}
         }
     }
 
     /// Selects one of a value's two interpretations according to the file's convention. If the convention is still
     /// unknown, the result is provisional, and an ambiguous value is recorded as a question for the user.
-    fn choose<T: PartialEq + Clone>(
+    fn choose_interpretation<T: PartialEq + Clone>(
         &mut self,
         value: LocatedValue<'_>,
         interpretations: &[Option<T>; 2],
@@ -266,38 +274,39 @@ impl Convention {
         self.record_evidence(interpretations);
         if let [Some(one), Some(other)] = interpretations
             && one != other
-            && self.first_ambiguous.is_none()
+            && self.first_ambiguity.is_none()
         {
-            let reading = |(option_value, it): (&str, &T)| Interpretation {
+            let to_interpretation = |(option_value, it): (&str, &T)| Interpretation {
                 option_value: option_value.to_owned(),
                 meaning: meaning(it),
             };
-            self.first_ambiguous = Some(FileQuestion {
+            self.first_ambiguity = Some(FileQuestion {
                 line: value.line,
                 column: value.column.to_owned(),
                 value: value.text.to_owned(),
                 description: None,
-                option: self.option,
-                interpretations: self.option_values.into_iter().zip([one, other]).map(reading).collect(),
+                option: self.option_name,
+                interpretations: self.option_values.into_iter().zip([one, other]).map(to_interpretation).collect(),
             });
         }
-        let chosen = self.decision().unwrap_or(usize::from(interpretations[0].is_none()));
-        let contradiction = || value.fault(&format!("does not match {}={}", self.option, self.option_values[chosen]));
-        interpretations[chosen].clone().ok_or_else(contradiction)
+        let choice_index = self.effective_choice().unwrap_or(usize::from(interpretations[0].is_none()));
+        let contradiction =
+            || value.fault(&format!("does not match {}={}", self.option_name, self.option_values[choice_index]));
+        interpretations[choice_index].clone().ok_or_else(contradiction)
     }
 
     /// Returns the interpretation that follows the file's convention. Returns all valid interpretations if the
     /// convention is unknown or the value does not follow it.
     fn possible_values<T: Clone>(&self, interpretations: &[Option<T>; 2]) -> Vec<T> {
-        let decided = self.decision().and_then(|decided| interpretations[decided].clone());
+        let decided = self.effective_choice().and_then(|decided| interpretations[decided].clone());
         decided.map_or_else(|| interpretations.iter().flatten().cloned().collect(), |only| vec![only])
     }
 
-    fn question(&self) -> Option<FileQuestion> {
-        let question = self.first_ambiguous.clone()?;
-        match self.decision() {
+    fn unresolved_question(&self) -> Option<FileQuestion> {
+        let question = self.first_ambiguity.clone()?;
+        match self.effective_choice() {
             None => Some(question),
-            Some(saved) if self.is_saved && self.evidence[1 - saved] => {
+            Some(saved) if self.is_from_saved_mapping && self.has_supporting_value[1 - saved] => {
                 let description = format!("{}, and other values contradict the saved mapping", question.summary());
                 let mut interpretations = question.interpretations;
                 interpretations.rotate_left(1 - saved);
@@ -314,10 +323,10 @@ pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
     zone: Option<Arc<dyn BusinessZone>>,
     pub(crate) is_queued: bool,
-    decimal_mark: Convention,
-    date_order: Convention,
-    owners: Vec<String>,
-    first_without_party: Option<u64>,
+    decimal_mark: ConventionEvidence,
+    date_order: ConventionEvidence,
+    candidate_parties: Vec<String>,
+    first_line_without_party: Option<u64>,
 }
 
 impl Conventions {
@@ -328,10 +337,10 @@ impl Conventions {
             today: options.today,
             zone: options.zone,
             is_queued: options.is_queued,
-            decimal_mark: Convention::new("decimal_mark", ["point", "comma"], mark),
-            date_order: Convention::new("date_order", ["dmy", "mdy"], order),
-            owners: options.owners,
-            first_without_party: None,
+            decimal_mark: ConventionEvidence::new("decimal_mark", ["point", "comma"], mark),
+            date_order: ConventionEvidence::new("date_order", ["dmy", "mdy"], order),
+            candidate_parties: options.candidate_parties,
+            first_line_without_party: None,
         }
     }
 
@@ -343,8 +352,8 @@ impl Conventions {
     /// Marks the decimal mark and date order as coming from a saved mapping, unless `overrides` sets them. A saved
     /// setting applies only if the file does not contradict it.
     pub(crate) const fn mark_saved_conventions(&mut self, overrides: &FileMapping) {
-        self.decimal_mark.is_saved = overrides.decimal_mark.is_none();
-        self.date_order.is_saved = overrides.date_order.is_none();
+        self.decimal_mark.is_from_saved_mapping = overrides.decimal_mark.is_none();
+        self.date_order.is_from_saved_mapping = overrides.date_order.is_none();
     }
 
     /// Records a number as evidence of the decimal mark, even if its value is not needed.
@@ -354,11 +363,11 @@ impl Conventions {
 
     /// Records a date as evidence of the date order, even if its value is not needed.
     pub(crate) fn observe_date(&mut self, text: &str) {
-        self.date_order.record_evidence(&date::interpretations(text, self.today).unwrap_or_default());
+        self.date_order.record_evidence(&date::parse_in_both_date_orders(text, self.today).unwrap_or_default());
     }
 
     /// Parses a positive number and normalises it to use a decimal point.
-    pub(crate) fn number(&mut self, value: LocatedValue<'_>) -> Result<String, LineFault> {
+    pub(crate) fn parse_number(&mut self, value: LocatedValue<'_>) -> Result<String, LineFault> {
         if let Some(corruption) = number::describe_corruption(value.text) {
             return Err(value.fault(corruption));
         }
@@ -369,7 +378,7 @@ impl Conventions {
         }
         // Drop trailing zeros from the choices shown to the user, because `1.500` would itself be ambiguous.
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
-        value.require_positive(self.decimal_mark.choose(value, &interpretations, meaning)?)
+        value.require_positive(self.decimal_mark.choose_interpretation(value, &interpretations, meaning)?)
     }
 
     /// Returns the numbers that `text` could mean, without affecting the inference of the decimal mark.
@@ -380,40 +389,48 @@ impl Conventions {
     /// Returns the dates that `text` could mean, without affecting the inference of the date order.
     pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
         let has_digit = text.contains(|character: char| character.is_ascii_digit());
-        let interpretations =
-            if has_digit && !date::is_time(text) { date::interpretations(text, self.today).ok() } else { None };
+        let interpretations = if has_digit && !date::is_time(text) {
+            date::parse_in_both_date_orders(text, self.today).ok()
+        } else {
+            None
+        };
         self.date_order.possible_values(&interpretations.unwrap_or_default())
     }
 
     pub(crate) fn decimal_mark(&self) -> char {
-        if self.decimal_mark.decision() == Some(1) { ',' } else { '.' }
+        if self.decimal_mark.effective_choice() == Some(1) { ',' } else { '.' }
     }
 
-    pub(crate) fn only_owner(&self) -> Option<&str> {
-        self.owners.first().filter(|_| self.owners.len() == 1).map(String::as_str)
+    pub(crate) fn sole_candidate_party(&self) -> Option<&str> {
+        self.candidate_parties.first().filter(|_| self.candidate_parties.len() == 1).map(String::as_str)
     }
 
-    pub(crate) fn date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
-        let interpretations = date::interpretations(value.text, self.today).map_err(|reason| value.fault(reason))?;
-        self.date_order.choose(value, &interpretations, |day| day.long_format())
+    pub(crate) fn parse_date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
+        let interpretations =
+            date::parse_in_both_date_orders(value.text, self.today).map_err(|reason| value.fault(reason))?;
+        self.date_order.choose_interpretation(value, &interpretations, |day| day.long_format())
     }
 
     /// Returns the acting party for a line that does not name one.
-    pub(crate) fn owner(&mut self, line: u64) -> Result<String, LineFault> {
-        self.first_without_party.get_or_insert(line);
-        self.owners.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
+    pub(crate) fn default_party(&mut self, line: u64) -> Result<String, LineFault> {
+        self.first_line_without_party.get_or_insert(line);
+        self.candidate_parties.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
     }
 
-    pub(crate) fn questions(&self) -> Vec<FileQuestion> {
-        let reading = |name: &String| Interpretation { option_value: name.clone(), meaning: name.clone() };
-        let party = self.first_without_party.filter(|_| self.owners.len() > 1).map(|line| FileQuestion {
-            line,
-            column: "party".to_owned(),
-            value: String::new(),
-            description: None,
-            option: "party",
-            interpretations: self.owners.iter().take(OWNERS_OFFERED_MAX).map(reading).collect(),
-        });
-        [self.decimal_mark.question(), self.date_order.question(), party].into_iter().flatten().collect()
+    pub(crate) fn unresolved_questions(&self) -> Vec<FileQuestion> {
+        let to_interpretation = |name: &String| Interpretation { option_value: name.clone(), meaning: name.clone() };
+        let party =
+            self.first_line_without_party.filter(|_| self.candidate_parties.len() > 1).map(|line| FileQuestion {
+                line,
+                column: "party".to_owned(),
+                value: String::new(),
+                description: None,
+                option: "party",
+                interpretations: self.candidate_parties.iter().take(PARTY_CHOICES_MAX).map(to_interpretation).collect(),
+            });
+        [self.decimal_mark.unresolved_question(), self.date_order.unresolved_question(), party]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 /// Currency signs that are unique to one currency, with its ISO code.
-const SIGNS: [(&str, &str); 26] = [
+const UNIQUE_SIGNS: [(&str, &str); 26] = [
     ("￡", "GBP"),
     ("￦", "KRW"),
     ("€", "EUR"),
@@ -68,7 +68,7 @@ const LOCAL_NAMES: &str = "\
     PKR rs ₨; PLN zł zl; PYG ₲ gs; QAR رق qr; RON lei; RSD рсд дин din; RUB руб р; SAR رس ﷼ sr; SEK kr skr; THB บาท; TND دت; TRY tl; TTD tt$; \
     TWD nt$ 元; TZS tsh; UAH грн; UGX ush; USD $us u$s dollars; UYU $u; VES bs; VND đ; XAF fcfa; XOF cfa; ZAR r";
 /// Currencies with a shared sign, each with the locale ids that identify it in spreadsheet format codes.
-const LOCALES: &str = "\
+const LOCALES_BY_CURRENCY: &str = "\
     USD 409 en-US 540A; CAD 1009 en-CA C0C fr-CA; AUD C09 en-AU; NZD 1409 en-NZ; SGD 1004 4809 en-SG; MXN 80A es-MX; ARS 2C0A; CLP 340A; COP 240A; \
     UYU 380A; JPY 411 ja-JP; CNY 804 zh-CN; DKK 406 da-DK; NOK 414 814 nb-NO; SEK 41D sv-SE; ISK 40F; CHF 807 100C 810; INR 439 4009; PKR 420; ZAR 1C09 436";
 const WELL_KNOWN_CODES: &str =
@@ -83,7 +83,7 @@ pub(crate) const fn is_sign(character: char) -> bool {
 
 /// Returns the ISO code for an unambiguous currency sign, or `name` unchanged otherwise.
 pub(crate) fn code_for_sign(name: &str) -> &str {
-    SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
+    UNIQUE_SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
 }
 
 pub(crate) fn is_shared_sign(name: &str) -> bool {
@@ -116,16 +116,18 @@ pub(crate) fn can_denote(name: &str, asset: &str) -> bool {
 
 /// Returns the codes of the currencies that have this local name.
 pub(crate) fn codes_for_local_name(name: &str) -> Vec<&'static str> {
-    static CURRENCIES: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
-        let mut all = BTreeMap::<_, Vec<_>>::new();
-        entries(LOCAL_NAMES).for_each(|(code, name)| all.entry(name).or_default().push(code));
-        all
+    static CODES_BY_LOCAL_NAME: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
+        let mut codes_by_name = BTreeMap::<_, Vec<_>>::new();
+        code_name_pairs(LOCAL_NAMES).for_each(|(code, name)| codes_by_name.entry(name).or_default().push(code));
+        codes_by_name
     });
-    CURRENCIES.get(name.replace('.', "").to_lowercase().as_str()).cloned().unwrap_or_default()
+    CODES_BY_LOCAL_NAME.get(name.replace('.', "").to_lowercase().as_str()).cloned().unwrap_or_default()
 }
 
 pub(crate) fn code_for_locale(locale: &str) -> Option<&'static str> {
-    entries(LOCALES).find(|(_, name)| name.eq_ignore_ascii_case(locale.trim_start_matches('0'))).map(|(code, _)| code)
+    code_name_pairs(LOCALES_BY_CURRENCY)
+        .find(|(_, name)| name.eq_ignore_ascii_case(locale.trim_start_matches('0')))
+        .map(|(code, _)| code)
 }
 
 /// Returns whether `name` is a known currency code, currency sign or local currency name.
@@ -134,10 +136,10 @@ pub(crate) fn is_currency(name: &str) -> bool {
         || code_for_sign(name) != name
         || is_shared_sign(name)
         || !codes_for_local_name(name).is_empty()
-        || entries(LOCAL_NAMES).any(|(code, _)| code == name)
+        || code_name_pairs(LOCAL_NAMES).any(|(code, _)| code == name)
 }
 
-fn entries(table: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+fn code_name_pairs(table: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let rows = table.split("; ").filter_map(|row| row.split_once(' '));
     rows.flat_map(|(code, names)| names.split(' ').map(move |name| (code, name)))
 }

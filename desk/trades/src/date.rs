@@ -61,7 +61,7 @@ impl CalendarDay {
         self.0.year()
     }
 
-    pub(crate) fn days_from(self, other: Self) -> i64 {
+    pub(crate) fn days_between(self, other: Self) -> i64 {
         (self.0 - other.0).num_days().abs()
     }
 }
@@ -73,7 +73,10 @@ impl fmt::Display for CalendarDay {
 }
 
 /// Parses a date as day-first and as month-first. The two results are equal if the format is unambiguous.
-pub(crate) fn interpretations(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
+pub(crate) fn parse_in_both_date_orders(
+    text: &str,
+    today: CalendarDay,
+) -> Result<[Option<CalendarDay>; 2], &'static str> {
     let text = without_time(text).to_lowercase();
     let is_filler = |word: &&str| FILLER_WORDS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
     let numbers: Vec<&str> =
@@ -90,15 +93,15 @@ pub(crate) fn interpretations(text: &str, today: CalendarDay) -> Result<[Option<
         ([first, second, year], []) => {
             let found = [CalendarDay::from_parts(year, second, first), CalendarDay::from_parts(year, first, second)];
             let is_likelier = |year_first: CalendarDay| {
-                found.iter().flatten().all(|other| year_first.days_from(today) < other.days_from(today))
+                found.iter().flatten().all(|other| year_first.days_between(today) < other.days_between(today))
             };
             if CalendarDay::from_parts(first, second, year).is_some_and(is_likelier) {
                 return Err("may begin with the year: write the year with four digits");
             }
             found
         }
-        ([year, day], [month]) if year.len() == 4 => [with_month_name(year, month, day); 2],
-        ([day, year], [month]) => [with_month_name(year, month, day); 2],
+        ([year, day], [month]) if year.len() == 4 => [parse_with_month_name(year, month, day); 2],
+        ([day, year], [month]) => [parse_with_month_name(year, month, day); 2],
         _ => [None; 2],
     };
     if found == [None; 2] { Err("is not a date: write it as 2027-04-03") } else { Ok(found) }
@@ -127,7 +130,7 @@ pub(crate) fn from_serial(days: u64) -> Option<CalendarDay> {
     NaiveDate::from_ymd_opt(1899, 12, 30)?.checked_add_days(chrono::Days::new(days)).map(CalendarDay)
 }
 
-fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
+fn parse_with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
     let month = MONTHS.iter().position(|(_, starts)| starts.iter().any(|start| name.starts_with(start)))?;
     CalendarDay::from_parts(year, &(month + 1).to_string(), day)
 }

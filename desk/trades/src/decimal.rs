@@ -69,7 +69,7 @@ impl Decimal {
     }
 
     /// Formats the number, padded with zeros to at least `decimals` decimal places.
-    pub(crate) fn with_decimals(self, decimals: u32) -> String {
+    pub(crate) fn format_with_decimals(self, decimals: u32) -> String {
         let zeros: String = (self.decimals..decimals).map(|_| '0').collect();
         format!("{self}{}{zeros}", if self.decimals == 0 && decimals > 0 { "." } else { "" })
     }

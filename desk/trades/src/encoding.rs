@@ -9,17 +9,20 @@ use crate::fault::UnreadableFile;
 const CHUNK_BYTES: usize = 32 * 1024;
 /// The number of consecutive UTF-16 code units made only of ASCII bytes that indicates ASCII text embedded in a UTF-16
 /// file. The run must also contain two delimiters, because it could otherwise be Chinese text.
-const ASCII_UNITS_MAX: usize = 8;
+const ASCII_RUN_LENGTH_THRESHOLD: usize = 8;
 
 /// Fails if the file's bytes show that it mixes encodings. `stated` is the encoding that the start of the file
 /// indicates, if any. Returns `true` for Unicode and `false` for a legacy code page.
-pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Result<bool, UnreadableFile> {
+pub(crate) fn check_single_encoding(
+    source: impl Read,
+    stated: Option<&'static Encoding>,
+) -> Result<bool, UnreadableFile> {
     if let Some(encoding) = stated.filter(|stated| [UTF_16LE, UTF_16BE].contains(stated)) {
         return check_utf16(source, encoding).map(|()| true);
     }
     let (mut lines, mut unicode, mut legacy) = (LineCounter::default(), None, None);
     let rest = for_each_chunk(source, |bytes| {
-        let mut used = 0;
+        let mut consumed_bytes = 0;
         for chunk in bytes.utf8_chunks() {
             for character in chunk.valid().chars() {
                 let line = lines.advance(u32::from(character));
@@ -30,14 +33,14 @@ pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Res
                     unicode = Some(line);
                 }
             }
-            used += chunk.valid().len();
+            consumed_bytes += chunk.valid().len();
             // Leave an invalid sequence at the end of the buffer unconsumed, because the next read may complete it.
-            if used + chunk.invalid().len() < bytes.len() {
-                used += chunk.invalid().len();
+            if consumed_bytes + chunk.invalid().len() < bytes.len() {
+                consumed_bytes += chunk.invalid().len();
                 legacy.get_or_insert(lines.advance(u32::MAX));
             }
         }
-        Ok(used)
+        Ok(consumed_bytes)
     })?;
     match (legacy.or((rest > 0).then(|| lines.advance(u32::MAX))), unicode) {
         (None, _) => Ok(true),
@@ -71,7 +74,7 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
             // swapped byte order mark or line feed.
             if was_in_pair != (0xDC00..0xE000).contains(&unit)
                 || matches!(unit, 0 | 0xFFFE | 0x0A00)
-                || (ascii_units >= ASCII_UNITS_MAX && delimiters >= 2)
+                || (ascii_units >= ASCII_RUN_LENGTH_THRESHOLD && delimiters >= 2)
             {
                 return Err(fault(line));
             }
@@ -94,29 +97,29 @@ fn for_each_chunk(
             Err(fault) if fault.kind() == io::ErrorKind::Interrupted => continue,
             read => pending + read?,
         };
-        let used = consume(&bytes[..length])?;
-        bytes.copy_within(used..length, 0);
-        pending = length - used;
+        let consumed_bytes = consume(&bytes[..length])?;
+        bytes.copy_within(consumed_bytes..length, 0);
+        pending = length - consumed_bytes;
     }
 }
 
 #[derive(Default)]
 struct LineCounter {
     completed_lines: u64,
-    previous: u32,
+    previous_character: u32,
 }
 
 impl LineCounter {
     /// Advances past a character and returns its one-based line number.
     fn advance(&mut self, character: u32) -> u64 {
-        let previous = std::mem::replace(&mut self.previous, character);
+        let previous = std::mem::replace(&mut self.previous_character, character);
         self.completed_lines += u64::from(previous == 0x0A || (previous == 0x0D && character != 0x0A));
         self.completed_lines + 1
     }
 }
 
 fn mixed_encoding_error(line: u64, reason: &str) -> UnreadableFile {
-    UnreadableFile::Content(format!(
+    UnreadableFile::InvalidContent(format!(
         "line {line} {reason}: the file is truncated, or has mixed encodings. Save all its parts as UTF-8"
     ))
 }

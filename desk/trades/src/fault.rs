@@ -10,7 +10,7 @@ const QUOTED_CHARACTERS_MAX: usize = 60;
 pub enum UnreadableFile {
     /// The file's content is invalid. The message gives the cause and the remedy.
     #[error("{0}")]
-    Content(String),
+    InvalidContent(String),
     /// Reading or writing failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -18,7 +18,7 @@ pub enum UnreadableFile {
 
 impl UnreadableFile {
     pub(crate) fn at_line(line: u64, reason: impl std::fmt::Display) -> Self {
-        Self::Content(format!("line {line}: {reason}"))
+        Self::InvalidContent(format!("line {line}: {reason}"))
     }
 }
 
@@ -40,9 +40,9 @@ impl LineFault {
 
 /// Quotes a value for an error message, truncated and with control characters replaced by spaces.
 pub(crate) fn quoted(value: &str) -> String {
-    let shown =
+    let sanitised =
         value.chars().take(QUOTED_CHARACTERS_MAX).map(|character| if character.is_control() { ' ' } else { character });
-    format!("\"{}\"", shown.collect::<String>())
+    format!("\"{}\"", sanitised.collect::<String>())
 }
 
 /// Returns a spreadsheet cell name such as `AB12`, for a zero-based column and a one-based row.

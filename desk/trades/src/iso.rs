@@ -19,5 +19,5 @@ mod advice;
 mod statement;
 
 pub(crate) use advice::{response_epilogue, response_prologue};
-pub(crate) use messages::IsoMessages;
+pub(crate) use messages::IsoMessageReader;
 pub use statement::TooManyDigits;

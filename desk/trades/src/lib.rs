@@ -40,14 +40,18 @@ pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use iso::TooManyDigits;
 pub use line::{
-    AdditionalName, CancelledInstruction, FileLine, LineDue, LineOrder, MessageKeys, NameRole, QueuedTerms, TradeScope,
-    WrittenAmount, WrittenInstruction, WrittenTrade,
+    AdditionalName, CancellationTarget, DueStatus, FileLine, IsoMessageDetails, LineOperation, NameRole,
+    ParsedInstruction, ParsedTrade, QueuedTerms, TextAmount, TradeScope,
 };
-pub use mapping::{FileMapping, HiddenRows, NameResolver, NamedMapping, NumberCells, ReadingReport};
-pub use outcome::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, SettledAmounts, TradeDifference};
+pub use mapping::{FileMapping, HiddenRows, InterpretationReport, NameResolver, NamedMapping, NumericValueSource};
+pub use outcome::{
+    LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, SettledAmounts, TradeDifference, UnsettledReason,
+};
 pub use response::ResponseWriter;
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
-pub use statement::{StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+pub use statement::{
+    FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedMovement, FormattedStatement, StatementPage,
+};
 pub use table::ColumnMeaning;
 pub use workbook::{Workbook, WorkbookLimit, is_workbook, unpack, workbook_limits};
 pub use xlsx_writer::XLSX_MEDIA_TYPE;

@@ -14,13 +14,13 @@ pub struct FileLine {
     pub reference: Option<String>,
     /// Other references that earlier Seriatim releases would have parsed from this line. The line may already have
     /// settled under one of them.
-    pub earlier_references: Vec<String>,
+    pub legacy_references: Vec<String>,
     /// Whether the line is due for settlement.
-    pub due: LineDue,
+    pub due_status: DueStatus,
     /// The operation that the line requests, or the reason why the line is invalid.
-    pub order: Result<LineOrder, LineFault>,
+    pub operation: Result<LineOperation, LineFault>,
     /// The additional identifiers of an ISO 20022 message. `None` for a table row.
-    pub message: Option<MessageKeys>,
+    pub iso_details: Option<IsoMessageDetails>,
     /// The dates, priority and amendment flag, which apply only if the line is queued instead of settled immediately.
     pub queued_terms: QueuedTerms,
 }
@@ -29,7 +29,7 @@ pub struct FileLine {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueuedTerms {
     /// The settlement date, even if it is today or in the past.
-    pub date: Option<CalendarDay>,
+    pub settlement_date: Option<CalendarDay>,
     /// The settlement time in milliseconds since the Unix epoch, if the settlement date has a time and a time zone.
     pub due_at_ms: Option<u64>,
     /// The last day on which the line may settle.
@@ -42,14 +42,14 @@ pub struct QueuedTerms {
 
 /// The fields that distinguish an ISO 20022 message from other messages about the same trade.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MessageKeys {
+pub struct IsoMessageDetails {
     /// The sender's id for the instruction that the message contains or refers to. The line's reference identifies the
     /// trade instead.
-    pub instruction: String,
+    pub instruction_id: String,
     /// Whether the message has a common id for the trade. If not, the line's reference is the instruction's id.
     pub has_common_id: bool,
     /// The settlement date, on which both sides have to agree.
-    pub date: Option<CalendarDay>,
+    pub settlement_date: Option<CalendarDay>,
     /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
     /// Further identifiers in the message, such as account ids. They must refer to the same parties and security as the
@@ -58,20 +58,20 @@ pub struct MessageKeys {
     /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
     /// The instruction to cancel. Present for every cancellation message, even an invalid one.
-    pub cancelled: Option<Box<CancelledInstruction>>,
+    pub cancellation_target: Option<Box<CancellationTarget>>,
 }
 
 /// The details that a cancellation request gives about the instruction to cancel, apart from its reference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CancelledInstruction {
+pub struct CancellationTarget {
     /// The account owner.
     pub party: Option<String>,
     /// Whether the account owner delivers the securities.
-    pub delivers: Option<bool>,
+    pub is_delivery: Option<bool>,
     /// The security and its quantity.
-    pub securities: Option<WrittenAmount>,
+    pub securities: Option<TextAmount>,
     /// The settlement amount.
-    pub cash: Option<WrittenAmount>,
+    pub cash: Option<TextAmount>,
 }
 
 /// A further identifier for a party or security in an ISO 20022 message, such as an account id. The caller uses the
@@ -103,13 +103,13 @@ pub enum NameRole {
 /// Whether a line is due for settlement. A line that is not due also blocks other lines with the same reference, and
 /// withdraws any open proposal for that reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LineDue {
+pub enum DueStatus {
     /// The line has no settlement date, or the date has been reached.
     Now,
     /// The line is due on this future date.
-    On(CalendarDay),
+    OnDate(CalendarDay),
     /// The line is due from this time, in milliseconds since the Unix epoch. The time may be in the past.
-    At(u64),
+    AtTime(u64),
     /// The sender has put the line on hold. An open proposal for the line is withdrawn only if the line is valid.
     Held,
     /// The sender has permanently cancelled the line. The cancellation applies even if the rest of the line is invalid.
@@ -118,19 +118,19 @@ pub enum LineDue {
 
 /// The operation that a line of a trade file requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LineOrder {
+pub enum LineOperation {
     /// One action of one party, such as a payment.
-    Instruction(WrittenInstruction),
+    Instruction(ParsedInstruction),
     /// An exchange of two assets between two parties. Either party may propose it.
-    Trade(WrittenTrade),
+    Trade(ParsedTrade),
     /// A party expects to receive a delivery free of payment.
-    Receipt {
+    ReceiveFreeOfPayment {
         /// The party that receives.
         party: String,
         /// The party that delivers.
         counterparty: String,
         /// The asset and quantity to be received.
-        receive: WrittenAmount,
+        receive: TextAmount,
     },
     /// The line only identifies an instruction to cancel.
     Cancellation {
@@ -141,7 +141,7 @@ pub enum LineOrder {
 
 /// A desk instruction parsed from a trade file, without its reference. Parties and assets are unresolved names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WrittenInstruction {
+pub struct ParsedInstruction {
     /// The action to perform: `pay`, `issue`, `propose`, `accept`, `reject` or `withdraw`.
     pub action: &'static str,
     /// The party that acts.
@@ -149,9 +149,9 @@ pub struct WrittenInstruction {
     /// The other party.
     pub counterparty: Option<String>,
     /// The amount that the party delivers.
-    pub deliver: Option<WrittenAmount>,
+    pub deliver: Option<TextAmount>,
     /// The amount that the party receives.
-    pub receive: Option<WrittenAmount>,
+    pub receive: Option<TextAmount>,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
     /// The counterparty's reference, if it differs from the party's.
@@ -162,15 +162,15 @@ pub struct WrittenInstruction {
 
 /// A swap from the perspective of one party. If the file names a buyer and a seller, `party` is the seller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WrittenTrade {
+pub struct ParsedTrade {
     /// The party from whose perspective the trade is described.
     pub party: String,
     /// The other party to the trade.
     pub counterparty: String,
     /// The amount that the party delivers.
-    pub deliver: WrittenAmount,
+    pub deliver: TextAmount,
     /// The amount that the party receives.
-    pub receive: WrittenAmount,
+    pub receive: TextAmount,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
     /// The counterparty's reference, if it differs from the party's.
@@ -193,14 +193,14 @@ pub enum TradeScope {
 
 /// A positive quantity of an asset, as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WrittenAmount {
+pub struct TextAmount {
     /// The quantity as decimal digits, with an optional decimal point.
     pub number: String,
     /// The asset's name as written in the file.
     pub asset: String,
 }
 
-impl fmt::Display for WrittenAmount {
+impl fmt::Display for TextAmount {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {}", self.number, self.asset)
     }

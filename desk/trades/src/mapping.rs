@@ -11,10 +11,10 @@ use crate::table::{ColumnMeaning, header_keys, normalised_key};
 /// Resolves the party and asset names in a file. The caller provides the implementation.
 pub trait NameResolver: Debug + Send + Sync {
     /// Resolves a name to the party's canonical identifier, or returns `None` if the name is unknown.
-    fn party(&self, name: &str) -> Option<String>;
+    fn resolve_party(&self, name: &str) -> Option<String>;
 
     /// Resolves a name to the asset's canonical identifier, or returns `None` if the name is unknown.
-    fn asset(&self, name: &str) -> Option<String>;
+    fn resolve_asset(&self, name: &str) -> Option<String>;
 }
 
 /// Settings that resolve the ambiguities in a file. A setting that is `None` or absent is inferred from the file.
@@ -32,7 +32,7 @@ pub struct FileMapping {
     /// Whether a sheet's hidden rows are read or skipped.
     pub hidden_rows: Option<HiddenRows>,
     /// Which value to use if a cell's displayed number differs from its stored number.
-    pub number_cells: Option<NumberCells>,
+    pub number_cells: Option<NumericValueSource>,
     /// Whether titles and remarks between the rows are ignored regardless of their content.
     pub ignores_titles: bool,
 }
@@ -48,7 +48,7 @@ pub enum HiddenRows {
 
 /// Whether to use the stored or the displayed value of a numeric cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NumberCells {
+pub enum NumericValueSource {
     /// The stored value, at full precision.
     Stored,
     /// The displayed value, rounded by the cell's format as in a CSV export of the sheet.
@@ -103,8 +103,8 @@ impl FileMapping {
             ("hidden_rows", "read") => self.hidden_rows = Some(HiddenRows::Read),
             ("hidden_rows", "skip") => self.hidden_rows = Some(HiddenRows::Skip),
             ("hidden_rows", _) => return Err("must be `read` or `skip`".to_owned()),
-            ("number_cells", "stored") => self.number_cells = Some(NumberCells::Stored),
-            ("number_cells", "shown") => self.number_cells = Some(NumberCells::Shown),
+            ("number_cells", "stored") => self.number_cells = Some(NumericValueSource::Stored),
+            ("number_cells", "shown") => self.number_cells = Some(NumericValueSource::Shown),
             ("number_cells", _) => return Err("must be `stored` or `shown`".to_owned()),
             ("titles", "ignore") => self.ignores_titles = true,
             ("titles", _) => return Err("must be `ignore`".to_owned()),
@@ -163,7 +163,9 @@ impl FileMapping {
             "date_order" => self.date_order.map(|it| if it == DateOrder::DayFirst { "dmy" } else { "mdy" }),
             "sheet" => self.sheet.as_deref(),
             "hidden_rows" => self.hidden_rows.map(|it| if it == HiddenRows::Read { "read" } else { "skip" }),
-            "number_cells" => self.number_cells.map(|it| if it == NumberCells::Stored { "stored" } else { "shown" }),
+            "number_cells" => {
+                self.number_cells.map(|it| if it == NumericValueSource::Stored { "stored" } else { "shown" })
+            }
             "titles" => self.ignores_titles.then_some("ignore"),
             _ => None,
         }
@@ -172,16 +174,16 @@ impl FileMapping {
 
 /// A report of which table columns or message elements of a file were read, and with what meaning.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ReadingReport {
+pub struct InterpretationReport {
     /// The headings that were read, each with its meaning.
-    pub read: Vec<(String, &'static str)>,
+    pub used_fields: Vec<(String, &'static str)>,
     /// The headings that were not read.
-    pub not_read: Vec<String>,
+    pub ignored_fields: Vec<String>,
     /// Whether the report lists ISO 20022 XML elements instead of table columns. Each ignored element is listed with
     /// the reason for ignoring it.
-    pub lists_elements: bool,
+    pub lists_xml_elements: bool,
     /// The name of the saved mapping that was used.
-    pub mapping: Option<String>,
+    pub mapping_name: Option<String>,
     /// The sheet of a workbook that was read.
     pub sheet: Option<String>,
     /// The names of the workbook's sheets that were not read.
@@ -192,14 +194,17 @@ pub struct ReadingReport {
 }
 
 /// Formats the report as one line without adding commas or semicolons, so that it needs no quoting in CSV.
-impl fmt::Display for ReadingReport {
+impl fmt::Display for InterpretationReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let read: Vec<String> = self.read.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
-        let not_read = if self.not_read.is_empty() { "none".to_owned() } else { self.not_read.join(" | ") };
-        let parts = if self.lists_elements { "Elements" } else { "Columns" };
+        let read: Vec<String> =
+            self.used_fields.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
+        let not_read = if self.ignored_fields.is_empty() { "none".to_owned() } else { self.ignored_fields.join(" | ") };
+        let parts = if self.lists_xml_elements { "Elements" } else { "Columns" };
         write!(formatter, "{parts} read: {}. Not read: {not_read}.", read.join(" | "))?;
-        let others = Some(self.sheets_not_read.join(" | ")).filter(|names| !names.is_empty());
-        for (label, name) in [("Sheet", &self.sheet), ("Sheets not read", &others), ("Mapping", &self.mapping)] {
+        let unread_sheets = Some(self.sheets_not_read.join(" | ")).filter(|names| !names.is_empty());
+        for (label, name) in
+            [("Sheet", &self.sheet), ("Sheets not read", &unread_sheets), ("Mapping", &self.mapping_name)]
+        {
             name.iter().try_for_each(|name| write!(formatter, " {label}: {name}."))?;
         }
         Ok(())

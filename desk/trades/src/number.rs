@@ -67,7 +67,7 @@ pub(crate) fn describe_corruption(text: &str) -> Option<&'static str> {
 
 /// Splits text such as `5 USD@Bank 24` or `USD@Société Générale 5` into the number and the asset. The issuer's name may
 /// contain spaces.
-fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
+fn split_amount_with_issuer(text: &str) -> Option<(&str, &str)> {
     let (head, _) = text.split_once('@')?;
     if let Some((number, _)) = head.trim_end().rsplit_once(char::is_whitespace) {
         return Some(text.split_at(number.len()));
@@ -80,7 +80,7 @@ fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
 /// Separates a number from the asset, currency sign or percent sign before or after it.
 pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
     let split_at_bracket = || text.find(" [").filter(|_| text.ends_with(']')).map(|at| text.split_at(at));
-    if let Some((number, asset)) = split_at_issuer(text).or_else(split_at_bracket) {
+    if let Some((number, asset)) = split_amount_with_issuer(text).or_else(split_at_bracket) {
         return (number.trim(), Some(asset.trim()));
     }
     let is_sign = |sign: char| currency::is_sign(sign) || sign == '%';
@@ -114,13 +114,14 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
 
 /// The exact product of two numbers, divided by ten to the power of `shift`. `None` if it exceeds 38 digits.
 pub(crate) fn product(left: &str, right: &str, shift: usize) -> Option<String> {
-    let scaled = |number: &str| {
+    let parse_digits_and_decimals = |number: &str| {
         let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
         let fraction = fraction.trim_end_matches('0');
         Some((format!("{integer_part}{fraction}").parse::<u128>().ok()?, fraction.len()))
     };
     let has_point = left.contains('.') || right.contains('.');
-    let ((left, left_decimals), (right, right_decimals)) = (scaled(left)?, scaled(right)?);
+    let ((left, left_decimals), (right, right_decimals)) =
+        (parse_digits_and_decimals(left)?, parse_digits_and_decimals(right)?);
     let decimals = left_decimals + right_decimals + shift;
     let digits = left.checked_mul(right)?.to_string();
     let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;

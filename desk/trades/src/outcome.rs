@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LineStatus {
     /// A dry run found that the line would be executed.
-    Understood,
+    DryRunPassed,
     /// The line has settled.
     Settled,
     /// The line is waiting for the counterparty.
@@ -20,7 +20,7 @@ impl LineStatus {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Understood => "understood",
+            Self::DryRunPassed => "understood",
             Self::Settled => "settled",
             Self::Open => "open",
             Self::NotDue => "not due",
@@ -31,7 +31,7 @@ impl LineStatus {
 
 /// The reason why a line has not settled. Covers only reasons that have an ISO 20022 code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LineReason {
+pub enum UnsettledReason {
     /// The settlement date is in the future.
     FutureDate,
     /// The line is on hold.
@@ -39,13 +39,13 @@ pub enum LineReason {
     /// The line is cancelled.
     Cancelled,
     /// The line's reference is already used for something else, or is unknown.
-    Reference,
+    InvalidReference,
     /// The line's party has insufficient funds.
     PartyInsufficientFunds,
     /// The counterparty has insufficient funds.
     CounterpartyInsufficientFunds,
     /// The counterparty instructed the same trade under a different reference.
-    OtherReference,
+    ReferenceMismatch,
     /// The counterparty instructed different terms.
     Mismatch(TradeDifference),
 }
@@ -56,17 +56,17 @@ pub enum TradeDifference {
     /// The two sides name different parties.
     Counterparty,
     /// One side is against payment and the other is free of payment.
-    Payment,
+    PaymentType,
     /// The sides disagree on which party delivers and which receives.
     Direction,
     /// The sides disagree on the asset that the party delivers.
-    GivenAsset,
+    DeliveredAsset,
     /// The sides disagree on the asset that the party receives.
     ReceivedAsset,
     /// The sides disagree on both the delivered and the received quantity.
     BothQuantities,
     /// The sides disagree on the quantity that the party delivers.
-    GivenQuantity,
+    DeliveredQuantity,
     /// The sides disagree on the quantity that the party receives.
     ReceivedQuantity,
     /// The sides disagree on whether the quantity is a face amount.
@@ -142,13 +142,13 @@ pub struct LineOutcome {
     /// The status of the line.
     pub status: LineStatus,
     /// The queue status, if the line was queued. Takes precedence over `status`.
-    pub queued: Option<QueuedOutcome>,
+    pub queued_outcome: Option<QueuedOutcome>,
     /// A description of how the line was interpreted, or the error message.
     pub detail: String,
     /// The error code.
     pub code: Option<u16>,
     /// The reason why the line has not settled.
-    pub reason: Option<LineReason>,
+    pub reason: Option<UnsettledReason>,
     /// Whether the line may have taken effect even though it is reported as failed.
     pub is_outcome_unknown: bool,
     /// Whether the line may duplicate an earlier settlement whose reference the ledger has pruned. If so, `detail` ends
@@ -158,14 +158,14 @@ pub struct LineOutcome {
     pub transaction: Option<(String, String)>,
     /// The amounts that the ledger recorded, if the line's reference has settled. The line itself may still have
     /// failed.
-    pub settled: Option<SettledAmounts>,
+    pub settled_amounts: Option<SettledAmounts>,
 }
 
 /// The legs of a settlement as the line's party sees them. Assets are named by their symbols.
 #[derive(Debug, Clone, Default)]
 pub struct SettledAmounts {
     /// The amount that the party delivered.
-    pub delivered: Option<crate::WrittenAmount>,
+    pub delivered: Option<crate::TextAmount>,
     /// The amount that the party received.
-    pub received: Option<crate::WrittenAmount>,
+    pub received: Option<crate::TextAmount>,
 }

@@ -6,13 +6,13 @@ use crate::date::CalendarDay;
 use crate::fault::UnreadableFile;
 use crate::iso;
 use crate::outcome::LineOutcome;
-use crate::review::{FileItems, FileReview};
+use crate::review::{FileItemReader, FileReview};
 
 impl FileReview {
     /// Returns the response file's media type, including the charset for CSV.
     pub fn media_type(&self) -> String {
         match self.layout {
-            Some(_) => format!("text/csv; charset={}", self.form.charset()),
+            Some(_) => format!("text/csv; charset={}", self.text_format.charset()),
             None => "application/xml".to_owned(),
         }
     }
@@ -26,28 +26,28 @@ impl FileReview {
     /// memory.
     pub fn response_writer<R: Read + Seek>(&self, source: R) -> Result<ResponseWriter<R>, UnreadableFile> {
         let start = match self.layout {
-            Some(_) if self.form.has_byte_order_mark => "\u{feff}",
+            Some(_) if self.text_format.has_byte_order_mark => "\u{feff}",
             Some(_) => "",
-            None => &iso::response_prologue(self.lines(), self.reading()),
+            None => &iso::response_prologue(self.line_count(), self.interpretation_report()),
         };
-        Ok(ResponseWriter { items: self.items(source)?, review: self.clone(), pending: start.to_owned() })
+        Ok(ResponseWriter { items: self.item_reader(source)?, review: self.clone(), buffer: start.to_owned() })
     }
 }
 
 /// Writes a response file, given one outcome per line in file order.
 #[derive(Debug)]
 pub struct ResponseWriter<R> {
-    items: FileItems<R>,
+    items: FileItemReader<R>,
     review: FileReview,
     /// Buffered text that has not been written yet.
-    pending: String,
+    buffer: String,
 }
 
 impl<R: Read> ResponseWriter<R> {
     /// Writes the next line of the trade file with its outcome. Any title rows and empty rows before the line are
     /// copied first.
     pub fn write_line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
-        while self.copy_next(Some(outcome))? == Some(CopiedItem::Other) {
+        while self.buffer_next_item(Some(outcome))? == Some(FileItemKind::Other) {
             self.flush(output)?;
         }
         self.flush(output)
@@ -56,40 +56,40 @@ impl<R: Read> ResponseWriter<R> {
     /// Writes the rest of the response. Rows without an outcome have empty result cells, and messages without an
     /// outcome are omitted.
     pub fn finish(mut self, output: &mut impl Write) -> Result<(), UnreadableFile> {
-        while self.copy_next(None)?.is_some() {
+        while self.buffer_next_item(None)?.is_some() {
             self.flush(output)?;
         }
         if self.review.layout.is_none() {
-            self.pending.push_str(iso::response_epilogue(self.review.lines()));
+            self.buffer.push_str(iso::response_epilogue(self.review.line_count()));
         }
         self.flush(output)
     }
 
-    fn copy_next(&mut self, outcome: Option<&LineOutcome>) -> Result<Option<CopiedItem>, UnreadableFile> {
+    fn buffer_next_item(&mut self, outcome: Option<&LineOutcome>) -> Result<Option<FileItemKind>, UnreadableFile> {
         let today: CalendarDay = self.review.conventions.today;
         match &mut self.items {
-            FileItems::Iso(messages) => Ok(messages.next_message()?.map(|message| {
-                self.pending.extend(outcome.map(|outcome| message.response(outcome, today)));
-                CopiedItem::Line
+            FileItemReader::Iso(messages) => Ok(messages.next_message()?.map(|message| {
+                self.buffer.extend(outcome.map(|outcome| message.response_xml(outcome, today)));
+                FileItemKind::Line
             })),
-            FileItems::Table(rows, layout) => Ok(layout.next_row(rows)?.map(|row| {
+            FileItemReader::Table(rows, layout) => Ok(layout.next_row(rows)?.map(|row| {
                 let is_line = layout.is_data_row(&row);
-                self.pending.push_str(&layout.response_row(
+                self.buffer.push_str(&layout.response_row(
                     row,
                     outcome.filter(|_| is_line),
                     self.review.conventions.decimal_mark(),
                 ));
-                self.pending.push_str(self.review.form.line_end);
-                if is_line { CopiedItem::Line } else { CopiedItem::Other }
+                self.buffer.push_str(self.review.text_format.line_end);
+                if is_line { FileItemKind::Line } else { FileItemKind::Other }
             })),
         }
     }
 
     fn flush(&mut self, output: &mut impl Write) -> Result<(), UnreadableFile> {
-        let text = std::mem::take(&mut self.pending);
+        let text = std::mem::take(&mut self.buffer);
         let mut bytes = Vec::new();
         match self.review.layout {
-            Some(_) => self.review.form.encode(&text, &mut bytes),
+            Some(_) => self.review.text_format.encode(&text, &mut bytes),
             None => bytes = text.into_bytes(),
         }
         Ok(output.write_all(&bytes)?)
@@ -97,7 +97,7 @@ impl<R: Read> ResponseWriter<R> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum CopiedItem {
+enum FileItemKind {
     Line,
     Other,
 }

@@ -5,22 +5,22 @@ use std::io::{Read, Seek};
 
 use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::UnreadableFile;
-use crate::iso::IsoMessages;
+use crate::iso::IsoMessageReader;
 use crate::line::FileLine;
-use crate::mapping::ReadingReport;
-use crate::table::{self, TableLayout, TableRows};
+use crate::mapping::InterpretationReport;
+use crate::table::{self, TableLayout, TableReader};
 use crate::text::{TextFormat, TextReader};
 use crate::workbook::Workbook;
 
 /// The result of scanning a whole file without finding an ambiguity. Valid only for the bytes that were scanned.
 #[derive(Debug, Clone)]
 pub struct FileReview {
-    pub(crate) form: TextFormat,
+    pub(crate) text_format: TextFormat,
     /// The layout of the table, or `None` for an ISO 20022 file.
     pub(crate) layout: Option<TableLayout>,
     pub(crate) conventions: Conventions,
-    pub(crate) lines: u64,
-    pub(crate) reading: Option<ReadingReport>,
+    pub(crate) line_count: u64,
+    pub(crate) interpretation_report: Option<InterpretationReport>,
 }
 
 /// The reason why the initial scan of a trade file failed.
@@ -31,7 +31,7 @@ pub enum ReviewFault {
     Unreadable(#[from] UnreadableFile),
     /// The file is ambiguous.
     #[error("{0}")]
-    Questions(Box<FileQuestions>),
+    Ambiguous(Box<FileQuestions>),
 }
 
 /// The ambiguities that the user must resolve before a file's lines can be read.
@@ -41,7 +41,7 @@ pub struct FileQuestions {
     /// order. Resolving a question may reveal further ambiguities.
     pub questions: Vec<FileQuestion>,
     /// The provisional interpretation of the columns, if the file has a header.
-    pub reading: Option<ReadingReport>,
+    pub interpretation_report: Option<InterpretationReport>,
 }
 
 impl fmt::Display for FileQuestions {
@@ -57,27 +57,32 @@ impl fmt::Display for FileQuestions {
 /// an option resolves.
 pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
     let form = TextFormat::detect(&mut source)?;
-    if !form.is_markup {
+    if !form.is_xml_or_html {
         return table::review_csv(source, form, options);
     }
-    let provisional =
-        FileReview { form, layout: None, conventions: Conventions::new(options), lines: 0, reading: None };
+    let provisional = FileReview {
+        text_format: form,
+        layout: None,
+        conventions: Conventions::new(options),
+        line_count: 0,
+        interpretation_report: None,
+    };
     let mut scan = provisional.read(source)?;
     let lines = scan.by_ref().try_fold(0, |lines, line| line.map(|_| lines + 1))?;
     if lines == 0 {
         let cause = "the file is XML or HTML without a settlement instruction (sese.023): if it is a spreadsheet, save \
              it as CSV";
-        return Err(UnreadableFile::Content(cause.to_owned()).into());
+        return Err(UnreadableFile::InvalidContent(cause.to_owned()).into());
     }
-    let questions = scan.conventions.questions();
+    let questions = scan.conventions.unresolved_questions();
     if !questions.is_empty() {
-        return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: None })));
+        return Err(ReviewFault::Ambiguous(Box::new(FileQuestions { questions, interpretation_report: None })));
     }
-    let reading = match &scan.items {
-        FileItems::Iso(messages) => Some(messages.reading()),
-        FileItems::Table(..) => None,
+    let report = match &scan.items {
+        FileItemReader::Iso(messages) => Some(messages.interpretation_report()),
+        FileItemReader::Table(..) => None,
     };
-    Ok(FileReview { conventions: scan.conventions, lines, reading, ..provisional })
+    Ok(FileReview { conventions: scan.conventions, line_count: lines, interpretation_report: report, ..provisional })
 }
 
 impl Workbook {
@@ -93,49 +98,52 @@ impl Workbook {
 
 impl FileReview {
     /// Returns the report of how the file's columns or elements are interpreted.
-    pub const fn reading(&self) -> Option<&ReadingReport> {
-        self.reading.as_ref()
+    pub const fn interpretation_report(&self) -> Option<&InterpretationReport> {
+        self.interpretation_report.as_ref()
     }
 
     /// Returns the number of lines that [`Self::read`] yields, which excludes titles, empty rows and totals.
-    pub const fn lines(&self) -> u64 {
-        self.lines
+    pub const fn line_count(&self) -> u64 {
+        self.line_count
     }
 
     /// Returns an iterator over the file's lines, which reads `source` again from the start.
     pub fn read<R: Read + Seek>(&self, source: R) -> Result<FileLines<R>, UnreadableFile> {
-        Ok(FileLines { items: self.items(source)?, conventions: self.conventions.clone() })
+        Ok(FileLines { items: self.item_reader(source)?, conventions: self.conventions.clone() })
     }
 
-    pub(crate) fn items<R: Read + Seek>(&self, source: R) -> Result<FileItems<R>, UnreadableFile> {
-        let text = TextReader::new(source, &self.form)?;
+    pub(crate) fn item_reader<R: Read + Seek>(&self, source: R) -> Result<FileItemReader<R>, UnreadableFile> {
+        let text = TextReader::new(source, &self.text_format)?;
         Ok(match &self.layout {
-            Some(layout) => {
-                FileItems::Table(Box::new(TableRows::new(text, layout.delimiter, &self.form)), Box::new(layout.clone()))
-            }
-            None => FileItems::Iso(Box::new(IsoMessages::new(text))),
+            Some(layout) => FileItemReader::Table(
+                Box::new(TableReader::new(text, layout.delimiter, &self.text_format)),
+                Box::new(layout.clone()),
+            ),
+            None => FileItemReader::Iso(Box::new(IsoMessageReader::new(text))),
         })
     }
 }
 
 #[derive(Debug)]
-pub(crate) enum FileItems<R> {
-    Table(Box<TableRows<R>>, Box<TableLayout>),
-    Iso(Box<IsoMessages<R>>),
+pub(crate) enum FileItemReader<R> {
+    Table(Box<TableReader<R>>, Box<TableLayout>),
+    Iso(Box<IsoMessageReader<R>>),
 }
 
 /// An iterator over the lines of a file. Do not continue iterating after an error.
 #[derive(Debug)]
 pub struct FileLines<R> {
-    items: FileItems<R>,
+    items: FileItemReader<R>,
     conventions: Conventions,
 }
 
 impl<R: Read> FileLines<R> {
     fn next_line(&mut self) -> Result<Option<FileLine>, UnreadableFile> {
         match &mut self.items {
-            FileItems::Iso(messages) => Ok(messages.next_message()?.map(|it| it.line(&mut self.conventions))),
-            FileItems::Table(rows, layout) => {
+            FileItemReader::Iso(messages) => {
+                Ok(messages.next_message()?.map(|it| it.to_file_line(&mut self.conventions)))
+            }
+            FileItemReader::Table(rows, layout) => {
                 while let Some(row) = layout.next_row(rows)? {
                     if layout.is_data_row(&row) {
                         return Ok(Some(layout.parse_line(&row, &mut self.conventions)));

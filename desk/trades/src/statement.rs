@@ -25,23 +25,23 @@ const HEADINGS: [&str; 15] = [
 
 /// A party's opening and closing balances for a period, and the movements between them.
 #[derive(Debug, Clone, Default)]
-pub struct WrittenStatement {
+pub struct FormattedStatement {
     /// The party's name.
     pub party: String,
     /// The party's address.
     pub address: String,
     /// The time of the opening balances.
-    pub from: String,
+    pub opening_time: String,
     /// The time of the closing balances.
-    pub to: String,
+    pub closing_time: String,
     /// The business dates of the opening and the closing balances.
     pub dates: [String; 2],
     /// Identifies this page within the whole statement.
     pub page: StatementPage,
     /// The signed head that the statement is based on.
-    pub head: WrittenHead,
+    pub head: FormattedLedgerHead,
     /// One account for each asset that had a balance or a movement.
-    pub accounts: Vec<WrittenAccount>,
+    pub accounts: Vec<FormattedAccount>,
     /// Notices that the desk adds to the statement, for example that part of the history is missing.
     pub remarks: Vec<String>,
     /// Whether the period was truncated and continues on another page.
@@ -61,7 +61,7 @@ pub struct StatementPage {
 
 /// A signed head of the ledger.
 #[derive(Debug, Clone, Default)]
-pub struct WrittenHead {
+pub struct FormattedLedgerHead {
     /// The number of the head's batch.
     pub batch: u64,
     /// The time of the head's batch.
@@ -69,12 +69,12 @@ pub struct WrittenHead {
     /// The head's hash, in hexadecimal.
     pub hash: String,
     /// The head with its signatures, in hexadecimal.
-    pub canonical: String,
+    pub signed_head_hex: String,
 }
 
 /// The part of a statement about one asset.
 #[derive(Debug, Clone, Default)]
-pub struct WrittenAccount {
+pub struct FormattedAccount {
     /// The asset's display name at this desk.
     pub asset: String,
     /// The asset's symbol without the issuer. May be an ISIN.
@@ -82,16 +82,16 @@ pub struct WrittenAccount {
     /// The asset's symbol together with the issuer's key.
     pub identifier: String,
     /// The balance at the start of the period.
-    pub opening: WrittenBalance,
+    pub opening: FormattedBalance,
     /// The movements, in log order.
-    pub movements: Vec<WrittenMovement>,
+    pub movements: Vec<FormattedMovement>,
     /// The balance at the end of the period.
-    pub closing: WrittenBalance,
+    pub closing: FormattedBalance,
 }
 
 /// A balance or a balance change, formatted as text.
 #[derive(Debug, Clone, Default)]
-pub struct WrittenBalance {
+pub struct FormattedBalance {
     /// The sum of the free and locked amounts.
     pub total: String,
     /// The amount available for payments.
@@ -102,7 +102,7 @@ pub struct WrittenBalance {
 
 /// One change to a balance. Fields whose value is unknown are empty.
 #[derive(Debug, Clone, Default)]
-pub struct WrittenMovement {
+pub struct FormattedMovement {
     /// The type of movement, as one word. The types `swap` and `issue` map to ISO 20022 transaction codes.
     pub kind: &'static str,
     /// The time of the batch that contains the movement.
@@ -113,7 +113,7 @@ pub struct WrittenMovement {
     /// negative.
     pub is_netted: bool,
     /// The amount that the movement adds to the balance.
-    pub change: WrittenBalance,
+    pub change: FormattedBalance,
     /// The total balance after the movement.
     pub balance: String,
     /// The party's own reference.
@@ -127,15 +127,15 @@ pub struct WrittenMovement {
     /// The id of the transaction that caused the movement.
     pub transaction: String,
     /// The transaction's log position.
-    pub sequence: u64,
+    pub log_position: u64,
     /// The number of the batch that contains the transaction.
     pub batch: u64,
 }
 
-impl WrittenStatement {
+impl FormattedStatement {
     /// Writes the statement as one CSV table. Each asset has an `opening` row, its movements and a `closing` row. The
     /// `remark` and `head` rows come last.
-    pub fn csv(&self) -> String {
+    pub fn to_csv(&self) -> String {
         let mut table = CsvWriter::new(&HEADINGS);
         let Ok(()) = self.for_each_row(|row| {
             table.write_row(row.iter().copied());
@@ -144,28 +144,28 @@ impl WrittenStatement {
         table.finish()
     }
 
-    /// Writes the table of [`Self::csv`] as a workbook.
+    /// Writes the table of [`Self::to_csv`] as a workbook.
     ///
     /// # Errors
     /// Fails if the table exceeds the size limits of a sheet.
-    pub fn xlsx(&self) -> Result<Vec<u8>, impl std::error::Error + use<>> {
+    pub fn to_xlsx(&self) -> Result<Vec<u8>, impl std::error::Error + use<>> {
         let mut table = XlsxWriter::new("Statement", &HEADINGS)?;
-        self.for_each_row(|row| table.row(row))?;
+        self.for_each_row(|row| table.write_row(row))?;
         table.finish(4..=7)
     }
 
     fn for_each_row<E>(&self, mut write: impl FnMut(&[CsvCell<'_>]) -> Result<(), E>) -> Result<(), E> {
         for account in &self.accounts {
-            let mut add = |kind, time: &str, change: &WrittenBalance, balance: &str, rest: [&str; 7]| {
+            let mut add = |kind, time: &str, change: &FormattedBalance, balance: &str, rest: [&str; 7]| {
                 let names = [kind, time, &self.party, &account.asset].map(Text);
                 let numbers = [&change.total, &change.free, &change.locked, balance].map(Number);
                 write(&[&names[..], &numbers, &rest.map(Text)].concat())
             };
             let [opening_cells, closing_cells] =
                 self.dates.each_ref().map(|date| ["", "", "", "", "", &account.identifier, date]);
-            add("opening", &self.from, &account.opening, &account.opening.total, opening_cells)?;
+            add("opening", &self.opening_time, &account.opening, &account.opening.total, opening_cells)?;
             for movement in &account.movements {
-                let WrittenMovement { reference, counterparty, counterparty_reference, transaction, .. } = movement;
+                let FormattedMovement { reference, counterparty, counterparty_reference, transaction, .. } = movement;
                 let (detail, date) = (
                     if movement.is_netted { "netted" } else { "" },
                     movement.local_time.split('T').next().unwrap_or_default(),
@@ -181,13 +181,13 @@ impl WrittenStatement {
                 ];
                 add(movement.kind, &movement.time, &movement.change, &movement.balance, rest)?;
             }
-            add("closing", &self.to, &account.closing, &account.closing.total, closing_cells)?;
+            add("closing", &self.closing_time, &account.closing, &account.closing.total, closing_cells)?;
         }
         let mut add = |kind, time: &str, batch: &str, detail: &str| {
             write(&[&[kind, time, &self.party].map(Text)[..], &[Text(""); 9], &[batch, detail, ""].map(Text)].concat())
         };
         self.remarks.iter().try_for_each(|remark| add("remark", "", "", remark))?;
-        let WrittenHead { batch, time, hash, canonical } = &self.head;
+        let FormattedLedgerHead { batch, time, hash, signed_head_hex: canonical } = &self.head;
         add("head", time, &batch.to_string(), &format!("hash {hash} signed {canonical}"))
     }
 }

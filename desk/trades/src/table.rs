@@ -29,6 +29,6 @@ pub use columns::ColumnMeaning;
 pub(crate) use examine::{header_keys, review_csv, review_workbook};
 pub(crate) use layout::TableLayout;
 pub(crate) use results::escape_formulas;
-pub(crate) use rows::TableRows;
+pub(crate) use rows::TableReader;
 pub(crate) use status::is_blocking_remark;
 pub(crate) use words::normalised_key;

@@ -18,9 +18,9 @@ pub(crate) struct TextFormat {
     encoding: &'static Encoding,
     pub(crate) has_byte_order_mark: bool,
     pub(crate) line_end: &'static str,
-    pub(crate) is_markup: bool,
+    pub(crate) is_xml_or_html: bool,
     /// The start and end byte offsets of the sheet in an unpacked workbook, or `None` for a text file.
-    sheet: Option<(u64, u64)>,
+    sheet_byte_range: Option<(u64, u64)>,
 }
 
 impl TextFormat {
@@ -30,16 +30,18 @@ impl TextFormat {
         source.rewind()?;
         source.by_ref().take(u64::try_from(CHUNK_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
         if let Some(cause) = describe_unsupported_format(&start) {
-            return Err(UnreadableFile::Content(cause.to_owned()));
+            return Err(UnreadableFile::InvalidContent(cause.to_owned()));
         }
         let bom_encoding = Encoding::for_bom(&start).map(|(encoding, _)| encoding);
-        let stated = bom_encoding.or_else(|| detect_utf16_without_bom(&start));
-        if stated.is_none() && start.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == 0) {
-            return Err(UnreadableFile::Content("the file is not text: save it as CSV".to_owned()));
+        let indicated_encoding = bom_encoding.or_else(|| detect_utf16_without_bom(&start));
+        if indicated_encoding.is_none()
+            && start.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == 0)
+        {
+            return Err(UnreadableFile::InvalidContent("the file is not text: save it as CSV".to_owned()));
         }
         source.rewind()?;
-        let encoding = match encoding::check(source, stated)? {
-            true => stated.unwrap_or(UTF_8),
+        let encoding = match encoding::check_single_encoding(source, indicated_encoding)? {
+            true => indicated_encoding.unwrap_or(UTF_8),
             false => declared_encoding(&start).unwrap_or(WINDOWS_1252),
         };
         let (text, _) = encoding.decode_with_bom_removal(&start);
@@ -49,18 +51,30 @@ impl TextFormat {
             Some(_) | None => "\n",
         };
         let is_markup = text.trim_start().starts_with('<');
-        Ok(Self { encoding, has_byte_order_mark: bom_encoding.is_some(), line_end, is_markup, sheet: None })
+        Ok(Self {
+            encoding,
+            has_byte_order_mark: bom_encoding.is_some(),
+            line_end,
+            is_xml_or_html: is_markup,
+            sheet_byte_range: None,
+        })
     }
 
     /// Returns the text format of an unpacked sheet. The format has a byte order mark and CRLF line endings, so that
     /// spreadsheets open the CSV response correctly.
     pub(crate) fn for_sheet(bytes: &Range<u64>) -> Self {
         let sheet = Some((bytes.start, bytes.end));
-        Self { encoding: UTF_8, has_byte_order_mark: true, line_end: "\r\n", is_markup: false, sheet }
+        Self {
+            encoding: UTF_8,
+            has_byte_order_mark: true,
+            line_end: "\r\n",
+            is_xml_or_html: false,
+            sheet_byte_range: sheet,
+        }
     }
 
     pub(crate) const fn is_sheet(&self) -> bool {
-        self.sheet.is_some()
+        self.sheet_byte_range.is_some()
     }
 
     /// Whether the file uses a single-byte code page, which cannot be identified from its bytes.
@@ -117,9 +131,9 @@ fn declared_encoding(start: &[u8]) -> Option<&'static Encoding> {
 /// A reader that converts a file to UTF-8 and ends every line, including the last, with a line feed.
 #[derive(Debug)]
 pub(crate) struct TextReader<R> {
-    decoded: DecodeReaderBytes<Take<R>, Vec<u8>>,
+    decoder: DecodeReaderBytes<Take<R>, Vec<u8>>,
     buffer: Vec<u8>,
-    consumed: usize,
+    consumed_bytes: usize,
     /// The last byte that was decoded.
     previous_byte: u8,
     line: u64,
@@ -128,12 +142,20 @@ pub(crate) struct TextReader<R> {
 }
 
 impl<R: Read + Seek> TextReader<R> {
-    pub(crate) fn new(mut source: R, form: &TextFormat) -> io::Result<Self> {
-        let (start, end) = form.sheet.unwrap_or((0, u64::MAX));
+    pub(crate) fn new(mut source: R, text_format: &TextFormat) -> io::Result<Self> {
+        let (start, end) = text_format.sheet_byte_range.unwrap_or((0, u64::MAX));
         source.seek(SeekFrom::Start(start))?;
         let source = source.take(end - start);
-        let decoded = DecodeReaderBytesBuilder::new().encoding(Some(form.encoding)).strip_bom(true).build(source);
-        Ok(Self { decoded, buffer: Vec::new(), consumed: 0, previous_byte: b'\n', line: 1, budget_bytes: usize::MAX })
+        let decoded =
+            DecodeReaderBytesBuilder::new().encoding(Some(text_format.encoding)).strip_bom(true).build(source);
+        Ok(Self {
+            decoder: decoded,
+            buffer: Vec::new(),
+            consumed_bytes: 0,
+            previous_byte: b'\n',
+            line: 1,
+            budget_bytes: usize::MAX,
+        })
     }
 }
 
@@ -149,11 +171,11 @@ impl<R: Read> BufRead for TextReader<R> {
         if self.budget_bytes == 0 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        while self.consumed == self.buffer.len() {
+        while self.consumed_bytes == self.buffer.len() {
             self.buffer.resize(CHUNK_BYTES, 0);
-            let length = self.decoded.read(&mut self.buffer)?;
+            let length = self.decoder.read(&mut self.buffer)?;
             self.buffer.truncate(length);
-            self.consumed = 0;
+            self.consumed_bytes = 0;
             if length == 0 && matches!(self.previous_byte, b'\n' | b'\r') {
                 break;
             }
@@ -169,13 +191,13 @@ impl<R: Read> BufRead for TextReader<R> {
                 !ends_crlf
             });
         }
-        Ok(&self.buffer[self.consumed..])
+        Ok(&self.buffer[self.consumed_bytes..])
     }
 
     fn consume(&mut self, length: usize) {
-        let bytes = &self.buffer[self.consumed..self.consumed + length];
+        let bytes = &self.buffer[self.consumed_bytes..self.consumed_bytes + length];
         self.line += bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
-        self.consumed += length;
+        self.consumed_bytes += length;
         self.budget_bytes = self.budget_bytes.saturating_sub(length);
     }
 }

@@ -23,7 +23,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use archive::WorkbookArchive;
 use sheets::SheetWriter;
 
-pub(crate) use sheets::{CellKind, HIDDEN_ROW_MARKER, MergedCells, UnpackedSheet, take_kind};
+pub(crate) use sheets::{CellKind, HIDDEN_ROW_MARKER, MergedCells, UnpackedSheet, strip_cell_type_markers};
 
 use crate::fault::UnreadableFile;
 
@@ -83,7 +83,7 @@ pub struct Workbook {
 
 /// Whether a file starts with the signature of a workbook format.
 pub fn is_workbook(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
-    Ok(matches!(signature(source)?.as_slice(), [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0]))
+    Ok(matches!(read_magic_bytes(source)?.as_slice(), [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0]))
 }
 
 /// Writes the cells of all sheets as text, which [`Workbook::review`] reads.
@@ -91,7 +91,7 @@ pub fn is_workbook(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFi
 /// # Errors
 /// Fails if the file is not a workbook, is corrupt or encrypted, or exceeds a limit.
 pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Workbook, UnreadableFile> {
-    let is_zip = signature(&mut source)?.starts_with(b"PK");
+    let is_zip = read_magic_bytes(&mut source)?.starts_with(b"PK");
     let bytes = source.seek(SeekFrom::End(0))?;
     if bytes > PACKED_BYTES_MAX {
         return Err(too_large_error("it is larger than 256 MiB"));
@@ -119,7 +119,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
     writer.finish().map(|sheets| Workbook { sheets })
 }
 
-fn signature(source: &mut (impl Read + Seek)) -> Result<Vec<u8>, UnreadableFile> {
+fn read_magic_bytes(source: &mut (impl Read + Seek)) -> Result<Vec<u8>, UnreadableFile> {
     let mut start = Vec::new();
     source.rewind()?;
     source.by_ref().take(4).read_to_end(&mut start)?;
@@ -127,16 +127,18 @@ fn signature(source: &mut (impl Read + Seek)) -> Result<Vec<u8>, UnreadableFile>
 }
 
 fn content_error(reason: &str) -> UnreadableFile {
-    UnreadableFile::Content(reason.to_owned())
+    UnreadableFile::InvalidContent(reason.to_owned())
 }
 
 fn corruption_error(reason: impl Display) -> UnreadableFile {
     let reason: String = reason.to_string().chars().filter(|character| !character.is_control()).take(200).collect();
-    UnreadableFile::Content(format!("the workbook or zip archive is corrupt ({reason}): save it again, or as CSV"))
+    UnreadableFile::InvalidContent(format!(
+        "the workbook or zip archive is corrupt ({reason}): save it again, or as CSV"
+    ))
 }
 
 fn too_large_error(reason: impl Display) -> UnreadableFile {
-    UnreadableFile::Content(format!("the workbook is too large: {reason}. Save the sheet as CSV"))
+    UnreadableFile::InvalidContent(format!("the workbook is too large: {reason}. Save the sheet as CSV"))
 }
 
 fn encrypted_error() -> UnreadableFile {

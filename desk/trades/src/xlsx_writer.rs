@@ -13,7 +13,7 @@ const COLUMN_PIXELS_MAX: u32 = 300;
 
 pub(crate) struct XlsxWriter {
     sheet: Worksheet,
-    rows: u32,
+    row_count: u32,
     text_format: Format,
 }
 
@@ -26,10 +26,10 @@ impl XlsxWriter {
             headings.iter().copied(),
             &Format::new().set_bold(),
         )?;
-        Ok(Self { sheet, rows: 1, text_format: Format::new().set_num_format("@") })
+        Ok(Self { sheet, row_count: 1, text_format: Format::new().set_num_format("@") })
     }
 
-    pub(crate) fn row(&mut self, cells: &[CsvCell<'_>]) -> Result<(), XlsxError> {
+    pub(crate) fn write_row(&mut self, cells: &[CsvCell<'_>]) -> Result<(), XlsxError> {
         for (column, cell) in (0..).zip(cells) {
             let (CsvCell::Text(text) | CsvCell::Number(text)) = *cell;
             let is_exact = matches!(cell, CsvCell::Number(_))
@@ -37,12 +37,12 @@ impl XlsxWriter {
             if let Some(number) = text.parse::<f64>().ok().filter(|_| is_exact) {
                 let decimals = text.split_once('.').map(|(_, fraction)| format!(".{}", "0".repeat(fraction.len())));
                 let format = Format::new().set_num_format(format!("0{}", decimals.unwrap_or_default()));
-                self.sheet.write_number_with_format(self.rows, column, number, &format)?;
+                self.sheet.write_number_with_format(self.row_count, column, number, &format)?;
             } else if !text.is_empty() {
-                self.sheet.write_string_with_format(self.rows, column, text, &self.text_format)?;
+                self.sheet.write_string_with_format(self.row_count, column, text, &self.text_format)?;
             }
         }
-        self.rows += 1;
+        self.row_count += 1;
         Ok(())
     }
 

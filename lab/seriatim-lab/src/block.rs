@@ -54,7 +54,7 @@ pub struct PlannedTransaction {
 #[derive(Debug, Clone)]
 pub struct BlockPlan {
     /// The transactions that issue the outputs of earlier blocks. They must all commit first, in any order.
-    pub funding: Vec<SignedTransaction>,
+    pub funding_transactions: Vec<SignedTransaction>,
     /// The converted transactions, in the order of the Bitcoin block.
     pub transactions: Vec<PlannedTransaction>,
     /// The ledger asset that represents bitcoin.
@@ -75,20 +75,20 @@ pub fn parse(bytes: &[u8]) -> Result<Block, BlockFault> {
 ///
 /// # Errors
 /// If the block's output values overflow.
-pub fn plan(block: &Block, run: u64, context: impl FnMut() -> Context) -> Result<BlockPlan, BlockFault> {
-    let values = external_values(block)?;
-    let mut planner = BlockPlanner::new(run, context);
-    planner.fund(&values)?;
+pub fn plan(block: &Block, run_id: u64, context: impl FnMut() -> Context) -> Result<BlockPlan, BlockFault> {
+    let values = derive_external_output_values(block)?;
+    let mut planner = BlockPlanner::new(run_id, context);
+    planner.add_funding_transactions(&values)?;
     for transaction in &block.txdata {
-        planner.add(transaction)?;
+        planner.convert_transaction(transaction)?;
     }
     let shape = GraphShape {
         ledger_transactions: planner.transactions.len(),
-        funding_transactions: planner.funding.len(),
-        ..shape(block)
+        funding_transactions: planner.funding_transactions.len(),
+        ..graph_shape(block)
     };
     Ok(BlockPlan {
-        funding: planner.funding,
+        funding_transactions: planner.funding_transactions,
         transactions: planner.transactions,
         asset: planner.asset,
         supply: planner.supply,
@@ -97,7 +97,7 @@ pub fn plan(block: &Block, run: u64, context: impl FnMut() -> Context) -> Result
 }
 
 /// Computes statistics of the original Bitcoin transaction graph, such as its depth and width.
-fn shape(block: &Block) -> GraphShape {
+fn graph_shape(block: &Block) -> GraphShape {
     let mut shape = GraphShape { transactions: block.txdata.len(), ..GraphShape::default() };
     let mut level_of: BTreeMap<Txid, usize> = BTreeMap::new();
     let mut on_level: BTreeMap<usize, usize> = BTreeMap::new();
@@ -124,7 +124,7 @@ fn shape(block: &Block) -> GraphShape {
 
 /// Derives values for the outputs of earlier blocks. The amount that each spending transaction needs is divided evenly,
 /// with at least one unit per output.
-fn external_values(block: &Block) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
+fn derive_external_output_values(block: &Block) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
     let mut in_block: BTreeMap<OutPoint, i128> = BTreeMap::new();
     let mut external = Vec::new();
     for transaction in &block.txdata {
@@ -166,56 +166,56 @@ fn divide_evenly(total: i128, outpoints: Vec<OutPoint>) -> Result<Vec<(OutPoint,
 struct PlannedOutput {
     output: LiveOutput,
     owner: Key,
-    creator: Option<usize>,
+    creator_index: Option<usize>,
 }
 
 struct BlockPlanner<C> {
-    run: u64,
-    context: C,
+    run_id: u64,
+    next_context: C,
     issuer: Key,
     asset: AssetType,
-    unspent: BTreeMap<OutPoint, PlannedOutput>,
-    funding: Vec<SignedTransaction>,
+    unspent_outputs: BTreeMap<OutPoint, PlannedOutput>,
+    funding_transactions: Vec<SignedTransaction>,
     transactions: Vec<PlannedTransaction>,
     supply: Quantity,
 }
 
 impl<C: FnMut() -> Context> BlockPlanner<C> {
-    fn new(run: u64, context: C) -> Self {
-        let issuer = derive_key(run, b"issuer", &[]);
+    fn new(run_id: u64, next_context: C) -> Self {
+        let issuer = derive_key(run_id, b"issuer", &[]);
         let asset = AssetType { issuer: issuer.party(), symbol: "BTC".parse().expect("letters") };
         Self {
-            run,
-            context,
+            run_id,
+            next_context,
             issuer,
             asset,
-            unspent: BTreeMap::new(),
-            funding: Vec::new(),
+            unspent_outputs: BTreeMap::new(),
+            funding_transactions: Vec::new(),
             transactions: Vec::new(),
             supply: Quantity::ZERO,
         }
     }
 
-    fn fund(&mut self, values: &[(OutPoint, i128)]) -> Result<(), BlockFault> {
+    fn add_funding_transactions(&mut self, values: &[(OutPoint, i128)]) -> Result<(), BlockFault> {
         for chunk in values.chunks(OUTPUTS_MAX) {
             let owners: Vec<Key> = chunk.iter().map(|(outpoint, _)| self.owner_of_outpoint(outpoint)).collect();
             let payments = owners.iter().zip(chunk).map(|(owner, (_, value))| (owner.party(), *value)).collect();
             let (transaction, outputs) = self.issue(payments)?;
             for (((outpoint, _), owner), output) in chunk.iter().zip(owners).zip(outputs) {
-                self.unspent.insert(*outpoint, PlannedOutput { output, owner, creator: None });
+                self.unspent_outputs.insert(*outpoint, PlannedOutput { output, owner, creator_index: None });
             }
-            self.funding.push(transaction);
+            self.funding_transactions.push(transaction);
         }
         Ok(())
     }
 
     fn owner_of_outpoint(&self, outpoint: &OutPoint) -> Key {
-        derive_key(self.run, b"outpoint", outpoint.to_string().as_bytes())
+        derive_key(self.run_id, b"outpoint", outpoint.to_string().as_bytes())
     }
 
-    fn add(&mut self, transaction: &Transaction) -> Result<(), BlockFault> {
+    fn convert_transaction(&mut self, transaction: &Transaction) -> Result<(), BlockFault> {
         let id = transaction.compute_txid();
-        let run = self.run;
+        let run = self.run_id;
         let targets: Vec<(OutPoint, Key, i128)> = (0_u32..)
             .zip(&transaction.output)
             .filter(|(_, output)| output.value.to_sat() > 0)
@@ -228,7 +228,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             return self.add_coinbase(&targets);
         }
         let sources: Vec<PlannedOutput> =
-            transaction.input.iter().filter_map(|input| self.unspent.remove(&input.previous_output)).collect();
+            transaction.input.iter().filter_map(|input| self.unspent_outputs.remove(&input.previous_output)).collect();
         if sources.is_empty() && targets.is_empty() {
             // Skip this transaction, because all its inputs and outputs have zero value.
             return Ok(());
@@ -241,9 +241,10 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         for chunk in targets.chunks(OUTPUTS_MAX) {
             let payments = chunk.iter().map(|(_, owner, value)| (owner.party(), *value)).collect();
             let (transaction, outputs) = self.issue(payments)?;
-            let creator = Some(self.push(transaction, Vec::new()));
+            let creator = Some(self.push_transaction(transaction, Vec::new()));
             for ((outpoint, owner, _), output) in chunk.iter().zip(outputs) {
-                self.unspent.insert(*outpoint, PlannedOutput { output, owner: owner.clone(), creator });
+                self.unspent_outputs
+                    .insert(*outpoint, PlannedOutput { output, owner: owner.clone(), creator_index: creator });
             }
         }
         Ok(())
@@ -251,15 +252,15 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
 
     /// Adds transactions that merge `sources` until at most `INPUTS_MAX` outputs remain, and returns those outputs.
     fn merge_inputs(&mut self, id: Txid, mut sources: Vec<PlannedOutput>) -> Result<Vec<PlannedOutput>, BlockFault> {
-        let gatherer = derive_key(self.run, b"gather", id.to_string().as_bytes());
+        let gatherer = derive_key(self.run_id, b"gather", id.to_string().as_bytes());
         while sources.len() > INPUTS_MAX {
             let rest = sources.split_off(INPUTS_MAX);
             let sum = total_value(&sources)?;
-            let (creator, outputs) = self.move_value(&sources, vec![(gatherer.party(), sum)])?;
+            let (creator, outputs) = self.add_transfer(&sources, vec![(gatherer.party(), sum)])?;
             let gathered = outputs.into_iter().map(|output| PlannedOutput {
                 output,
                 owner: gatherer.clone(),
-                creator: Some(creator),
+                creator_index: Some(creator),
             });
             sources = rest.into_iter().chain(gathered).collect();
         }
@@ -274,8 +275,8 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         mut sources: Vec<PlannedOutput>,
         mut targets: Vec<(OutPoint, Key, i128)>,
     ) -> Result<(), BlockFault> {
-        let carrier = derive_key(self.run, b"carry", id.to_string().as_bytes());
-        let collector = derive_key(self.run, b"fees", &[]);
+        let carrier = derive_key(self.run_id, b"carry", id.to_string().as_bytes());
+        let collector = derive_key(self.run_id, b"fees", &[]);
         loop {
             let rest = targets.split_off(targets.len().min(OUTPUTS_MAX));
             let mut payments: Vec<(Party, i128)> =
@@ -286,23 +287,25 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             if remainder > 0 {
                 payments.push((receiver, remainder));
             }
-            let (creator, outputs) = self.move_value(&sources, payments)?;
+            let (creator, outputs) = self.add_transfer(&sources, payments)?;
             for ((outpoint, owner, _), output) in targets.iter().zip(&outputs) {
-                self.unspent
-                    .insert(*outpoint, PlannedOutput { output: *output, owner: owner.clone(), creator: Some(creator) });
+                self.unspent_outputs.insert(
+                    *outpoint,
+                    PlannedOutput { output: *output, owner: owner.clone(), creator_index: Some(creator) },
+                );
             }
             if rest.is_empty() {
                 return Ok(());
             }
             let carried = outputs.last().copied().into_iter();
             sources = carried
-                .map(|output| PlannedOutput { output, owner: carrier.clone(), creator: Some(creator) })
+                .map(|output| PlannedOutput { output, owner: carrier.clone(), creator_index: Some(creator) })
                 .collect();
             targets = rest;
         }
     }
 
-    fn move_value(
+    fn add_transfer(
         &mut self,
         sources: &[PlannedOutput],
         payments: Vec<(Party, i128)>,
@@ -311,32 +314,32 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             .iter()
             .map(|held| Input { origin: held.output.origin, contract: held.output.contract, unlock: Unlock::Owner })
             .collect();
-        let outputs = self.positions(payments);
+        let outputs = self.position_contracts(payments);
         let keys: BTreeMap<Party, Key> = sources.iter().map(|held| (held.owner.party(), held.owner.clone())).collect();
         let (transaction, created) = self.sign(Movements { inputs, outputs, ..Movements::default() }, &keys);
-        let mut parents: Vec<usize> = sources.iter().filter_map(|held| held.creator).collect();
+        let mut parents: Vec<usize> = sources.iter().filter_map(|held| held.creator_index).collect();
         parents.sort_unstable();
         parents.dedup();
-        Ok((self.push(transaction, parents), created))
+        Ok((self.push_transaction(transaction, parents), created))
     }
 
     fn issue(&mut self, payments: Vec<(Party, i128)>) -> Result<(SignedTransaction, Vec<LiveOutput>), BlockFault> {
         let sum = Quantity::new(payments.iter().map(|(_, value)| value).sum());
         self.supply = self.supply.checked_add(sum).ok_or(BlockFault::Overflow)?;
-        let outputs = self.positions(payments);
+        let outputs = self.position_contracts(payments);
         let supply = vec![SupplyChange { asset: self.asset, quantity: sum }];
         let keys = BTreeMap::from([(self.issuer.party(), self.issuer.clone())]);
         Ok(self.sign(Movements { outputs, supply, ..Movements::default() }, &keys))
     }
 
-    fn positions(&self, payments: Vec<(Party, i128)>) -> Vec<Contract> {
+    fn position_contracts(&self, payments: Vec<(Party, i128)>) -> Vec<Contract> {
         let position =
             |(owner, value)| Contract::Position(Position { asset: self.asset, owner, quantity: Quantity::new(value) });
         payments.into_iter().map(position).collect()
     }
 
     fn sign(&mut self, movements: Movements, keys: &BTreeMap<Party, Key>) -> (SignedTransaction, Vec<LiveOutput>) {
-        let context = (self.context)();
+        let context = (self.next_context)();
         let body = Body {
             cluster: context.identity.cluster,
             group: context.identity.group,
@@ -355,21 +358,21 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         (SignedTransaction::decode(bytes.into()).expect("just encoded"), outputs)
     }
 
-    fn push(&mut self, transaction: SignedTransaction, parents: Vec<usize>) -> usize {
+    fn push_transaction(&mut self, transaction: SignedTransaction, parents: Vec<usize>) -> usize {
         self.transactions.push(PlannedTransaction { transaction, parents });
         self.transactions.len() - 1
     }
 }
 
-fn total_value(held: &[PlannedOutput]) -> Result<i128, BlockFault> {
-    let values = held.iter().filter_map(|held| held.output.contract.value());
+fn total_value(outputs: &[PlannedOutput]) -> Result<i128, BlockFault> {
+    let values = outputs.iter().filter_map(|outputs| outputs.output.contract.value());
     let sum = values.map(|(_, quantity)| quantity.minor_units()).try_fold(0_i128, i128::checked_add);
     sum.ok_or(BlockFault::Overflow)
 }
 
-fn derive_key(run: u64, kind: &[u8], name: &[u8]) -> Key {
+fn derive_key(run_id: u64, kind: &[u8], name: &[u8]) -> Key {
     let mut hasher = blake3::Hasher::new_derive_key("seriatim block replay");
-    hasher.update(&run.to_le_bytes());
+    hasher.update(&run_id.to_le_bytes());
     hasher.update(kind);
     hasher.update(&[0]);
     hasher.update(name);

@@ -37,7 +37,7 @@ pub fn compare(before: &[Vec<FigureRow>], after: &[Vec<FigureRow>]) -> Vec<Compa
             let key = (strategy.clone(), figure.clone());
             let values_in = |side: &BTreeMap<FigureKey, FigureValues>| side.get(&key).cloned().unwrap_or_default();
             let (old, new) = (values_in(&earlier), values_in(&later));
-            let (before, after) = (median(&old.measured), median(&new.measured));
+            let (before, after) = (median(&old.report_values), median(&new.report_values));
             let ratio = before.zip(after).filter(|(before, _)| *before != 0.0).map(|(before, after)| after / before);
             let (old, new) = (old.values_for_spread(), new.values_for_spread());
             let spread = ratio_range(old, new).filter(|_| old.len() + new.len() > 2);
@@ -52,7 +52,7 @@ type FigureKey = (String, String);
 #[derive(Debug, Clone, Default)]
 struct FigureValues {
     /// The figure's measured value in each report.
-    measured: Vec<f64>,
+    report_values: Vec<f64>,
     /// The samples of all reports.
     samples: Vec<f64>,
 }
@@ -61,7 +61,7 @@ impl FigureValues {
     /// Returns the values from which the spread is computed. Separate runs vary more than the samples within a run, so
     /// samples are used only if there is a single report.
     fn values_for_spread(&self) -> &[f64] {
-        if self.measured.len() > 1 || self.samples.is_empty() { &self.measured } else { &self.samples }
+        if self.report_values.len() > 1 || self.samples.is_empty() { &self.report_values } else { &self.samples }
     }
 }
 
@@ -75,7 +75,7 @@ fn values_by_figure(
             order.push((row.strategy.clone(), row.figure.clone(), row.unit.clone()));
         }
         let figure_values = values.entry((row.strategy.clone(), row.figure.clone())).or_default();
-        figure_values.measured.push(row.measured);
+        figure_values.report_values.push(row.measured);
         figure_values.samples.extend(&row.samples);
     }
     values
@@ -106,14 +106,18 @@ fn ratio_range(before: &[f64], after: &[f64]) -> Option<(f64, f64)> {
 mod tests {
     use super::*;
 
-    fn report(values: &[(&str, f64)]) -> Vec<FigureRow> {
+    fn report_rows(values: &[(&str, f64)]) -> Vec<FigureRow> {
         values.iter().map(|(figure, value)| FigureRow::without_prediction("serial", *figure, "1/s", *value)).collect()
     }
 
     #[test]
-    fn medians_are_compared_and_the_spread_is_that_of_all_pairs() {
-        let before = [report(&[("rate", 10.0)]), report(&[("rate", 20.0)]), report(&[("rate", 12.0), ("gone", 1.0)])];
-        let after = [report(&[("rate", 30.0), ("new", 2.0)]), report(&[("rate", 24.0)])];
+    fn a_comparison_gives_the_ratio_of_medians_and_the_range_of_pairwise_ratios() {
+        let before = [
+            report_rows(&[("rate", 10.0)]),
+            report_rows(&[("rate", 20.0)]),
+            report_rows(&[("rate", 12.0), ("gone", 1.0)]),
+        ];
+        let after = [report_rows(&[("rate", 30.0), ("new", 2.0)]), report_rows(&[("rate", 24.0)])];
         let comparisons = compare(&before, &after);
         let names: Vec<&str> = comparisons.iter().map(|comparison| comparison.figure.as_str()).collect();
         assert_eq!(names, ["rate", "gone", "new"]);
@@ -127,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spread_of_single_reports_is_that_of_their_samples() {
+    fn comparing_single_reports_computes_the_spread_from_their_samples() {
         let sampled = |samples: &[f64]| {
             vec![FigureRow::without_prediction("serial", "rate", "1/s", 10.0).with_samples(samples.to_vec())]
         };

@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 /// Computes how long a gateway delays each submission under a cost model.
 #[derive(Debug)]
-pub(crate) struct ModelledCosts {
+pub(crate) struct CostModelDelays {
     clock: Mutex<WorkClock>,
     started_at: Instant,
 }
 
-impl ModelledCosts {
+impl CostModelDelays {
     pub(crate) fn new(model: CostModel) -> Self {
         tracing::warn!(?model, "this node delays submissions by a cost model: for benchmarks only");
         Self { clock: Mutex::new(WorkClock::new(model)), started_at: Instant::now() }
     }
 }
 
-impl SubmissionDelays for ModelledCosts {
+impl SubmissionDelays for CostModelDelays {
     fn admission_time(&self, members: &[Bytes]) -> Instant {
         let now = self.started_at.elapsed();
         let mut clock = self.clock.lock();

@@ -12,14 +12,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use bench::load::{Arrivals, run_trading};
+use bench::load::{ArrivalModel, run_trading};
 use bench::meter::Meter;
-use bench::processes::{MonitoredProcess, disk_bytes, usage};
+use bench::processes::{MonitoredProcess, cpu_and_memory_usage, disk_bytes};
 use bench::report::{Latency, Report, truncate_to_u64, u64_to_f64};
-use bench::schedule::Schedule;
-use bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
+use bench::schedule::ArrivalSchedule;
+use bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
 use client::Client;
-use launcher::{LocalCluster, LocalOptions};
+use launcher::{LocalCluster, LocalClusterOptions};
 use ledger::TransactionId;
 use seriatim::cli::bench::load::pairs_for_rate;
 use seriatim::cli::{progress, random_run_id};
@@ -27,10 +27,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use operations::Maintenance;
+pub(crate) use operations::MaintenanceOperation;
 use operations::{await_proofs, ledger_bytes};
-pub(crate) use readers::ReaderPlan;
-use readers::{ReaderReport, Readers};
+pub(crate) use readers::ReadLoadOptions;
+use readers::{ReaderReport, ReaderTasks};
 use report::{EnduranceReport, ResourceSample};
 
 /// The default offered load, as a fraction of the measured peak throughput.
@@ -39,21 +39,21 @@ const PEAK_LOAD_FRACTION: f64 = 0.5;
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the ledger is filled between two checks of its size.
 const FILL_STEP_DURATION: Duration = Duration::from_secs(3);
-const WARM_UP: Duration = Duration::from_secs(3);
+const WARM_UP_DURATION: Duration = Duration::from_secs(3);
 
 /// The settings of an endurance run, such as the ledger size and the duration.
 #[derive(Debug, Clone)]
 pub(crate) struct EndurancePlan {
-    pub(crate) fill_bytes: u64,
+    pub(crate) initial_ledger_bytes: u64,
     pub(crate) duration: Duration,
     /// The offered load in settlements per second; `None` uses `PEAK_LOAD_FRACTION` of the peak throughput.
     pub(crate) rate: Option<u32>,
     /// The maintenance operations to skip.
-    pub(crate) skipped_operations: Vec<Maintenance>,
+    pub(crate) skipped_operations: Vec<MaintenanceOperation>,
     /// The duration of the control run on an empty ledger. `None` means a fifth of the main run, at most two minutes.
     /// Zero skips the control run.
     pub(crate) control_duration: Option<Duration>,
-    pub(crate) readers: ReaderPlan,
+    pub(crate) readers: ReadLoadOptions,
 }
 
 impl EndurancePlan {
@@ -73,10 +73,10 @@ async fn start_cluster(
     plan: &EndurancePlan,
     directory: Option<PathBuf>,
 ) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
-    let options = LocalOptions {
-        nodes: 3,
-        validators: 1,
-        provers: 1,
+    let options = LocalClusterOptions {
+        node_count: 3,
+        validator_count: 1,
+        prover_count: 1,
         name: "endurance".to_owned(),
         tls: false,
         prefers_default_ports: false,
@@ -97,13 +97,13 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         ..Default::default()
     };
 
-    let bar = progress::bar("Filling the ledger", "bytes");
-    bar.set_length(plan.fill_bytes);
+    let bar = progress::new_bar("Filling the ledger", "bytes");
+    bar.set_length(plan.initial_ledger_bytes);
     let mut history = Vec::new();
-    while report.filled_bytes < plan.fill_bytes {
+    while report.filled_bytes < plan.initial_ledger_bytes {
         let (meter, transactions) = run_closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
         history.extend(transactions);
-        report.filled_settlements += meter.settlements.load(Ordering::Relaxed);
+        report.filled_settlements += meter.settlement_count.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
         bar.set_position(report.filled_bytes);
     }
@@ -126,7 +126,7 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         let with_readers = run_with_readers(&cluster, &clients, plan, report.rate, history).await;
         report.readers = Some(with_readers.context("the load with readers")?);
     }
-    run_under_load(&mut cluster, &clients, plan, &mut report).await?;
+    run_maintenance_under_load(&mut cluster, &clients, plan, &mut report).await?;
     match operations::check_final_state(&cluster).await {
         Ok(proved) => report.proved_transactions = proved,
         Err(fault) => report.problems.push(format!("at the end: {fault:#}")),
@@ -172,7 +172,7 @@ async fn run_with_readers(
     eprintln!("Settling with subscribers and reads of old history, for {} s", plan.readers.duration.as_secs());
     let market = open_market_for_rate(&clients[0], rate).await?;
     let connections = cluster.access().each().map(|node| node.client().connect()).collect::<Result<_, _>>()?;
-    let readers = Readers::start(plan.readers, connections, &market.parties(), history).await?;
+    let readers = ReaderTasks::start(plan.readers, connections, &market.parties(), history).await?;
     let (meter, _, trading) = start_open_loop(market, clients, rate, plan.readers.duration)?;
     ensure_no_problems(trading.await?)?;
     readers.stop(meter.settlement_latencies(usize::try_from(plan.latency_period().as_secs())?))
@@ -188,34 +188,45 @@ fn ensure_no_problems(trade_result: TradingSummary) -> anyhow::Result<TradingSum
 /// Starts a load of `rate` settlements per second. Returns the [`Meter`] that records it, the time at which the warm-up
 /// ends, and the load generator's task.
 fn start_open_loop(
-    market: Market,
+    market: TradingWorkload,
     clients: &[Client],
     rate: u32,
     duration: Duration,
 ) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<TradingSummary>)> {
-    let arrivals =
-        Arrivals::OpenLoop(Schedule::new(rate, 1).context("nothing settled while measuring peak throughput")?);
-    let (meter, started_at) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
+    let arrivals = ArrivalModel::OpenLoop(
+        ArrivalSchedule::new(rate, 1).context("nothing settled while measuring peak throughput")?,
+    );
+    let (meter, started_at) = (Arc::new(Meter::default()), Instant::now() + WARM_UP_DURATION);
     meter.set_window(started_at, duration);
-    let trading =
-        run_trading(market, clients.to_vec(), Arc::clone(&meter), arrivals, Instant::now(), WARM_UP + duration);
+    let trading = run_trading(
+        market,
+        clients.to_vec(),
+        Arc::clone(&meter),
+        arrivals,
+        Instant::now(),
+        WARM_UP_DURATION + duration,
+    );
     Ok((meter, started_at, tokio::spawn(trading)))
 }
 
-async fn open_market_for_rate(client: &Client, rate: u32) -> anyhow::Result<Market> {
+async fn open_market_for_rate(client: &Client, rate: u32) -> anyhow::Result<TradingWorkload> {
     open_market(client, usize::try_from(pairs_for_rate(rate, 1))?, 1).await
 }
 
-async fn open_market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
+async fn open_market(
+    client: &Client,
+    pairs: usize,
+    settlements_per_transaction: usize,
+) -> anyhow::Result<TradingWorkload> {
     let options = TradeOptions {
-        pairs,
-        steps: SettlementSteps::Two,
+        pair_count: pairs,
+        steps: SettlementSteps::TwoTransactions,
         settlements_per_transaction,
         has_hot_party: false,
         policy_algorithm: None,
         run_id: random_run_id(),
     };
-    Ok(Market::open(client, options).await?)
+    Ok(TradingWorkload::set_up(client, options).await?)
 }
 
 /// Runs a closed-loop load at the cluster's maximum rate. Returns the measurements and the ids of the committed
@@ -229,12 +240,13 @@ async fn run_closed_loop(
     let (market, meter) = (open_market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
     meter.set_window(Instant::now(), duration);
     let trade_result =
-        run_trading(market, clients.to_vec(), Arc::clone(&meter), Arrivals::ClosedLoop, Instant::now(), duration).await;
-    Ok((meter, ensure_no_problems(trade_result).context("before the load")?.acknowledged))
+        run_trading(market, clients.to_vec(), Arc::clone(&meter), ArrivalModel::ClosedLoop, Instant::now(), duration)
+            .await;
+    Ok((meter, ensure_no_problems(trade_result).context("before the load")?.acknowledged_transactions))
 }
 
 /// Runs the fixed-rate load while performing the scheduled maintenance operations.
-async fn run_under_load(
+async fn run_maintenance_under_load(
     cluster: &mut LocalCluster,
     clients: &[Client],
     plan: &EndurancePlan,
@@ -249,12 +261,15 @@ async fn run_under_load(
     // as a pause in settlement.
     let (observer_meter, mut observer_report) = (Arc::clone(&meter), std::mem::take(report));
     let observer = tokio::spawn(async move {
-        let _until_the_end =
-            tokio::time::timeout_at(end, observe(&observer_meter, &watched, started_at, &mut observer_report)).await;
+        let _until_the_end = tokio::time::timeout_at(
+            end,
+            monitor_pauses_and_resources(&observer_meter, &watched, started_at, &mut observer_report),
+        )
+        .await;
         observer_report
     });
     let maintenance_result =
-        operations::perform(cluster, plan, started_at, &processes, &mut completed_operations).await;
+        operations::run_scheduled_maintenance(cluster, plan, started_at, &processes, &mut completed_operations).await;
     *report = observer.await?;
     let (trade_result, mut totals) = (trading.await?, Report::default());
     meter.fill_report(&mut totals, plan.duration.as_secs_f64());
@@ -266,21 +281,21 @@ async fn run_under_load(
     report.latency_ms = meter.settlement_latencies(usize::try_from(report.period_seconds)?);
     report.problems.extend(maintenance_result.err().map(|fault| format!("{fault:#}")));
     report.problems.extend(
-        (trade_result.unknown_outcomes > 0)
-            .then(|| format!("{} outcomes stayed unknown", trade_result.unknown_outcomes)),
+        (trade_result.unknown_outcome_count > 0)
+            .then(|| format!("{} outcomes stayed unknown", trade_result.unknown_outcome_count)),
     );
     report.problems.extend(trade_result.problems.into_iter().take(10));
     Ok(())
 }
 
 /// Records the longest time without a settlement, and samples the memory and disk usage of every process.
-async fn observe(
+async fn monitor_pauses_and_resources(
     meter: &Meter,
     watched: &watch::Receiver<Vec<MonitoredProcess>>,
     started_at: Instant,
     report: &mut EnduranceReport,
 ) -> Infallible {
-    let bar = progress::bar("Settling at a fixed rate", "seconds");
+    let bar = progress::new_bar("Settling at a fixed rate", "seconds");
     bar.set_length(report.seconds);
     let (mut settled, mut last_settlement, mut sample_due) = (0, started_at, started_at);
     loop {
@@ -289,7 +304,7 @@ async fn observe(
         if pause > report.longest_pause_seconds {
             (report.longest_pause_seconds, report.longest_pause_at) = (pause, seconds);
         }
-        let count = meter.settlements.load(Ordering::Relaxed);
+        let count = meter.settlement_count.load(Ordering::Relaxed);
         if std::mem::replace(&mut settled, count) < count {
             last_settlement = Instant::now().max(started_at);
         }
@@ -297,7 +312,7 @@ async fn observe(
             sample_due += Duration::from_secs(report.period_seconds.div_ceil(20));
             bar.set_position(truncate_to_u64(seconds));
             for process in watched.borrow().iter() {
-                let Some((_, memory_bytes)) = usage(process.pid) else { continue };
+                let Some((_, memory_bytes)) = cpu_and_memory_usage(process.pid) else { continue };
                 let sample = ResourceSample {
                     seconds,
                     memory_bytes,

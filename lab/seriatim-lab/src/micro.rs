@@ -18,7 +18,7 @@ use criterion::Criterion;
 pub use prove::{ProveCase, ProveOptions, block_graph, prove};
 
 /// Number of samples per measurement.
-const SAMPLES: usize = 30;
+const SAMPLES_PER_MEASUREMENT: usize = 30;
 
 /// Runs the microbenchmarks whose names match the regular expression `filter`, or all of them if it is `None`. Each
 /// takes about `duration`. The results are saved in `directory`.
@@ -29,7 +29,7 @@ pub fn run(filter: Option<&str>, duration: Duration, directory: &Path) {
     let mut criterion = Criterion::default()
         .output_directory(directory)
         .without_plots()
-        .sample_size(SAMPLES)
+        .sample_size(SAMPLES_PER_MEASUREMENT)
         .warm_up_time(duration / 4)
         .measurement_time(duration);
     if let Some(filter) = filter {

@@ -26,7 +26,8 @@ pub enum ProveWorkload {
 
 impl ProveWorkload {
     /// All workloads except [`Self::Mixed`].
-    pub const ALL: [Self; 6] = [Self::Swaps, Self::Payments, Self::Splits, Self::Merges, Self::Nets, Self::Batches];
+    pub const ALL_EXCEPT_MIXED: [Self; 6] =
+        [Self::Swaps, Self::Payments, Self::Splits, Self::Merges, Self::Nets, Self::Batches];
 
     /// Returns the workload's name as shown in reports.
     #[must_use]
@@ -75,7 +76,7 @@ impl ProvingMode {
 
 /// The measurement of one workload in one proving mode. Times are the CPU time of the single worker thread.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct ProveRow {
+pub struct ProvingMeasurement {
     /// The workload's name, or `block` for a Bitcoin block.
     pub workload: String,
     /// The percentage of transactions that are rejected because their input is already spent.
@@ -110,7 +111,7 @@ pub struct ProveRow {
 /// A linear fit of proving time to the number of transactions (seconds = constant + slope · transactions) that
 /// minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct TimeFit {
+pub struct ProvingTimeFit {
     /// The proving mode that was measured.
     pub proving_mode: ProvingMode,
     /// The slope of the fitted line: the proving time per additional transaction, in microseconds.
@@ -136,7 +137,7 @@ pub struct BlockResults {
 
 /// The cost of proving a ledger's recorded evidence, in single-thread CPU time, excluding networking.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct RecordedCosts {
+pub struct RecordedEvidenceCosts {
     /// The number of batches in the evidence file.
     pub batches: usize,
     /// The number of transactions in the recorded batches.
@@ -168,17 +169,17 @@ pub struct ProveReport {
     /// The solver's name and version.
     pub solver: String,
     /// One row for each measurement.
-    pub rows: Vec<ProveRow>,
+    pub rows: Vec<ProvingMeasurement>,
     /// Linear fits of proving time against the number of transactions, at most one per proving mode.
-    pub fits: Vec<TimeFit>,
+    pub fits: Vec<ProvingTimeFit>,
     /// How memory use grows with the number of transactions.
-    pub memory_fit: Option<MemoryFit>,
+    pub memory_fit: Option<MemoryUseFit>,
     /// An obsolete list that is always empty. It remains in the JSON report for backward compatibility.
     pub older: [(); 0],
     /// The results of proving the Bitcoin block given with `--block`, if any.
     pub block: Option<BlockResults>,
     /// The cost of proving the recorded evidence given with `--evidence`, if any.
-    pub recorded: Option<RecordedCosts>,
+    pub recorded: Option<RecordedEvidenceCosts>,
     /// Number of transactions proved in all rows.
     pub transactions: u64,
     /// The number of valid batches that were refuted. Each is a false positive.
@@ -189,7 +190,7 @@ pub struct ProveReport {
 
 impl ProveReport {
     /// Returns whether every valid batch was proved and the injected double spend was refuted.
-    pub fn passed(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         let block =
             self.block.as_ref().is_none_or(|block| block.proved && block.planted_refuted && block.planted_named);
         self.refuted == 0 && self.inconclusive == 0 && block
@@ -206,7 +207,7 @@ impl ProveReport {
 
 /// A linear fit of memory use against the number of transactions that minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct MemoryFit {
+pub struct MemoryUseFit {
     /// The memory needed for each additional transaction, in bytes. Includes the transaction's evidence, its share of
     /// the replay state, and the outputs that it may spend.
     pub bytes_per_transaction: f64,
@@ -218,8 +219,8 @@ pub struct MemoryFit {
 
 /// Fits a line to points of (transactions, seconds); `None` if there are too few.
 #[must_use]
-pub fn time_fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<TimeFit> {
-    fit_line(points).map(|(line, largest_deviation_percent)| TimeFit {
+pub fn fit_proving_time(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<ProvingTimeFit> {
+    fit_line(points).map(|(line, largest_deviation_percent)| ProvingTimeFit {
         proving_mode,
         micros_per_transaction: line.slope * 1e6,
         constant_micros: line.intercept * 1e6,
@@ -229,8 +230,8 @@ pub fn time_fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<Time
 
 /// Fits a line to points of (transactions, MiB); `None` if there are too few.
 #[must_use]
-pub fn memory_fit(points: &[(f64, f64)]) -> Option<MemoryFit> {
-    fit_line(points).map(|(line, largest_deviation_percent)| MemoryFit {
+pub fn fit_memory_use(points: &[(f64, f64)]) -> Option<MemoryUseFit> {
+    fit_line(points).map(|(line, largest_deviation_percent)| MemoryUseFit {
         bytes_per_transaction: line.slope * 1_048_576.0,
         constant_mib: line.intercept,
         largest_deviation_percent,
@@ -253,11 +254,11 @@ mod tests {
     #[test]
     fn a_fit_recovers_the_line_through_its_points() {
         let points = [10.0, 100.0, 1_000.0, 100_000.0].map(|x| (x, 0.001 + x * 2e-6));
-        let fitted = time_fit(ProvingMode::WarmCache, &points).unwrap();
+        let fitted = fit_proving_time(ProvingMode::WarmCache, &points).unwrap();
         assert!((fitted.micros_per_transaction - 2.0).abs() < 1e-6 && (fitted.constant_micros - 1_000.0).abs() < 1e-3);
         assert!(fitted.largest_deviation_percent < 1e-6);
-        assert_eq!(time_fit(ProvingMode::WarmCache, &points[..2]), None);
-        let fitted = memory_fit(&points.map(|(x, _)| (x, 3.0 + x / 1_048.576))).unwrap();
+        assert_eq!(fit_proving_time(ProvingMode::WarmCache, &points[..2]), None);
+        let fitted = fit_memory_use(&points.map(|(x, _)| (x, 3.0 + x / 1_048.576))).unwrap();
         assert!((fitted.bytes_per_transaction - 1_000.0).abs() < 1e-6 && (fitted.constant_mib - 3.0).abs() < 1e-6);
     }
 }

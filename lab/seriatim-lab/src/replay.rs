@@ -22,7 +22,7 @@ pub enum ReplayOrder {
     /// The transactions are shuffled and divided among several concurrent clients.
     Shuffled {
         /// Number of clients.
-        clients: usize,
+        client_count: usize,
         /// Seed of the shuffle.
         seed: u64,
     },
@@ -30,9 +30,9 @@ pub enum ReplayOrder {
 
 /// The result of submitting a converted Bitcoin block to the ledger.
 #[derive(Debug)]
-pub struct BlockReplay {
+pub struct BlockReplayResult {
     /// The ids of all committed transactions, including the funding transactions that issue the block's inputs.
-    pub acknowledged: Vec<TransactionId>,
+    pub committed_ids: Vec<TransactionId>,
     /// Descriptions of the transactions that did not commit.
     pub problems: Vec<String>,
     /// The time taken to replay the block's transactions, excluding funding.
@@ -40,14 +40,19 @@ pub struct BlockReplay {
 }
 
 /// Submits the converted Bitcoin block in `plan` through `connections`, starting with its funding transactions.
-pub async fn replay(connections: &[Client], plan: &BlockPlan, order: ReplayOrder, meter: &Arc<Meter>) -> BlockReplay {
+pub async fn replay(
+    connections: &[Client],
+    plan: &BlockPlan,
+    order: ReplayOrder,
+    meter: &Arc<Meter>,
+) -> BlockReplayResult {
     let submitters: Vec<(Client, Submitter)> = connections
         .iter()
         .map(|client| (client.clone(), Submitter::start(client, SubmitterOptions::default())))
         .collect();
-    let mut replayed = BlockReplay { acknowledged: Vec::new(), problems: Vec::new(), elapsed: Duration::ZERO };
+    let mut replayed = BlockReplayResult { committed_ids: Vec::new(), problems: Vec::new(), elapsed: Duration::ZERO };
     let unmeasured = Arc::new(Meter::default());
-    let funded = plan.funding.iter().enumerate().map(|(number, transaction)| {
+    let funded = plan.funding_transactions.iter().enumerate().map(|(number, transaction)| {
         let (client, submitter) = &submitters[number % submitters.len()];
         commit(client, submitter, transaction.clone(), &unmeasured)
     });
@@ -67,10 +72,10 @@ pub async fn replay(connections: &[Client], plan: &BlockPlan, order: ReplayOrder
 
 type CommitResult = Result<TransactionId, String>;
 
-impl BlockReplay {
+impl BlockReplayResult {
     fn record_result(&mut self, outcome: CommitResult) {
         match outcome {
-            Ok(id) => self.acknowledged.push(id),
+            Ok(id) => self.committed_ids.push(id),
             Err(problem) => self.problems.push(problem),
         }
     }
@@ -88,7 +93,9 @@ fn spawn_workers(
         Arc::new(plan.transactions.iter().map(|_| watch::Sender::new(false)).collect());
     let shares = match order {
         ReplayOrder::Block => vec![(0..plan.transactions.len()).collect()],
-        ReplayOrder::Shuffled { clients, seed } => shuffle_among_clients(plan.transactions.len(), clients, seed),
+        ReplayOrder::Shuffled { client_count: clients, seed } => {
+            shuffle_among_clients(plan.transactions.len(), clients, seed)
+        }
     };
     let start = |(number, share): (usize, Vec<usize>)| {
         let (client, submitter) = submitters[number % submitters.len()].clone();

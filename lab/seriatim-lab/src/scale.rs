@@ -20,7 +20,7 @@ const VALIDATOR_COUNTS: [u8; 5] = [0, 1, 2, 3, 4];
 /// The parameter that a run of the scaling benchmark varies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Sweep {
+pub enum SweptParameter {
     /// The baseline run, which measures the cluster's capacity in a closed loop.
     Capacity,
     /// Varies the offered load of an open loop, as a percentage of the cluster's capacity.
@@ -41,20 +41,20 @@ pub enum Sweep {
 
 /// The parameters of one run of the scaling benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ScaleStep {
+pub struct ScaleRunParameters {
     /// The parameter that this run varies.
-    pub sweep: Sweep,
+    pub swept_parameter: SweptParameter,
     /// Number of voting nodes.
-    pub nodes: u8,
+    pub node_count: u8,
     /// Number of validator processes.
-    pub validators: u8,
+    pub validator_count: u8,
 }
 
 /// The results of one run of the scaling benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct SweepPoint {
+pub struct ScaleRunResult {
     /// The parameter that this run varied.
-    pub sweep: Sweep,
+    pub sweep: SweptParameter,
     /// The report of the run.
     #[serde(flatten)]
     pub report: Report,
@@ -68,22 +68,35 @@ pub struct ScaleReport {
     /// The cluster's peak throughput in settlements per second, measured by the first, closed-loop run.
     pub capacity_settlements_per_second: f64,
     /// The results of each run, in execution order.
-    pub points: Vec<SweepPoint>,
+    pub points: Vec<ScaleRunResult>,
 }
 
 /// Returns the parameters of every run of the scaling benchmark, with the given cluster size as the baseline. The first
 /// run measures the capacity, from which the offered loads are derived.
 #[must_use]
-pub fn sweep_steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
-    let capacity = ScaleStep { sweep: Sweep::Capacity, nodes, validators };
+pub fn plan_runs(nodes: u8, validators: u8) -> Vec<ScaleRunParameters> {
+    let capacity = ScaleRunParameters {
+        swept_parameter: SweptParameter::Capacity,
+        node_count: nodes,
+        validator_count: validators,
+    };
     let offered = OFFERED_LOADS_PERCENT
         .into_iter()
-        .map(|percent| ScaleStep { sweep: Sweep::OfferedLoad { percent }, ..capacity });
-    let by_nodes = NODE_COUNTS.into_iter().map(|nodes| ScaleStep { sweep: Sweep::Nodes, nodes, validators });
-    let by_validators =
-        VALIDATOR_COUNTS.into_iter().map(|validators| ScaleStep { sweep: Sweep::Validators, nodes, validators });
-    let in_flight =
-        (0..=IN_FLIGHT_MAX.ilog2()).map(|power| ScaleStep { sweep: Sweep::InFlight { pairs: 1 << power }, ..capacity });
+        .map(|percent| ScaleRunParameters { swept_parameter: SweptParameter::OfferedLoad { percent }, ..capacity });
+    let by_nodes = NODE_COUNTS.into_iter().map(|nodes| ScaleRunParameters {
+        swept_parameter: SweptParameter::Nodes,
+        node_count: nodes,
+        validator_count: validators,
+    });
+    let by_validators = VALIDATOR_COUNTS.into_iter().map(|validators| ScaleRunParameters {
+        swept_parameter: SweptParameter::Validators,
+        node_count: nodes,
+        validator_count: validators,
+    });
+    let in_flight = (0..=IN_FLIGHT_MAX.ilog2()).map(|power| ScaleRunParameters {
+        swept_parameter: SweptParameter::InFlight { pairs: 1 << power },
+        ..capacity
+    });
     std::iter::once(capacity).chain(offered).chain(by_nodes).chain(by_validators).chain(in_flight).collect()
 }
 
@@ -103,20 +116,20 @@ impl ScaleReport {
     }
 
     /// Adds the results of a run.
-    pub fn push(&mut self, step: ScaleStep, report: Report) {
-        if step.sweep == Sweep::Capacity {
+    pub fn push(&mut self, step: ScaleRunParameters, report: Report) {
+        if step.swept_parameter == SweptParameter::Capacity {
             self.capacity_settlements_per_second = report.settlements_per_second;
         }
-        self.points.push(SweepPoint { sweep: step.sweep, report });
+        self.points.push(ScaleRunResult { sweep: step.swept_parameter, report });
     }
 
     /// Returns the report of the capacity run, or `None` if that run has not finished.
     pub fn capacity_report(&self) -> Option<&Report> {
-        self.points.iter().find(|point| point.sweep == Sweep::Capacity).map(|point| &point.report)
+        self.points.iter().find(|point| point.sweep == SweptParameter::Capacity).map(|point| &point.report)
     }
 
     /// Returns whether every run passed.
-    pub fn passed(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.points.iter().all(|point| point.report.has_passed())
     }
 }
@@ -132,22 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_covers_twice_the_capacity_and_every_size() {
-        let steps = sweep_steps(3, 1);
-        assert_eq!(steps[0].sweep, Sweep::Capacity, "the rates depend on it");
-        assert!(steps.iter().any(|step| step.sweep == Sweep::OfferedLoad { percent: 200 }));
+    fn the_planned_runs_include_200_percent_load_and_every_cluster_size() {
+        let steps = plan_runs(3, 1);
+        assert_eq!(steps[0].swept_parameter, SweptParameter::Capacity, "the rates depend on it");
+        assert!(steps.iter().any(|step| step.swept_parameter == SweptParameter::OfferedLoad { percent: 200 }));
         for pairs in [1, 2, 16, 4_096] {
-            assert!(steps.iter().any(|step| step.sweep == Sweep::InFlight { pairs }));
+            assert!(steps.iter().any(|step| step.swept_parameter == SweptParameter::InFlight { pairs }));
         }
-        let sizes = |sweep, size: &dyn Fn(&ScaleStep) -> u8| -> Vec<u8> {
-            steps.iter().filter(|step| step.sweep == sweep).map(size).collect()
+        let sizes = |sweep, size: &dyn Fn(&ScaleRunParameters) -> u8| -> Vec<u8> {
+            steps.iter().filter(|step| step.swept_parameter == sweep).map(size).collect()
         };
-        assert_eq!(sizes(Sweep::Nodes, &|step| step.nodes), [1, 2, 3, 4, 5]);
-        assert_eq!(sizes(Sweep::Validators, &|step| step.validators), [0, 1, 2, 3, 4]);
+        assert_eq!(sizes(SweptParameter::Nodes, &|step| step.node_count), [1, 2, 3, 4, 5]);
+        assert_eq!(sizes(SweptParameter::Validators, &|step| step.validator_count), [0, 1, 2, 3, 4]);
     }
 
     #[test]
-    fn an_offered_rate_is_a_share_of_the_capacity() {
+    fn the_offered_rate_is_a_percentage_of_the_measured_capacity() {
         let seconds = Duration::from_secs(5);
         assert_eq!((offered_rate(100, 10_000, seconds), offered_rate(150, 10_000, seconds)), (2_000, 3_000));
         assert_eq!((offered_rate(25, 0, seconds), offered_rate(25, 1, seconds)), (1, 1), "the rate is at least 1");

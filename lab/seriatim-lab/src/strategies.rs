@@ -33,13 +33,13 @@ pub struct Scenario {
     /// The strategy under test.
     pub strategy: StrategyConfig,
     /// The number of sellers that share the load, each with one contended position and its own strategy instance.
-    pub parties: usize,
+    pub seller_count: usize,
     /// Number of proposals per transaction.
     pub proposals_per_transaction: usize,
     /// How settlement requests arrive over time.
-    pub load: ArrivalPattern,
+    pub arrival_pattern: ArrivalPattern,
     /// The quantity of stock that each settlement sells.
-    pub sizes: SizeDistribution,
+    pub size_distribution: SizeDistribution,
 }
 
 /// How settlement requests arrive over time.
@@ -54,7 +54,7 @@ pub enum ArrivalPattern {
     /// proposed and settled.
     ClosedLoop {
         /// Number of requests in flight.
-        in_flight: usize,
+        in_flight_count: usize,
         /// How long the load runs before the measurement starts.
         warm_up: Duration,
         /// Duration of the measurement.
@@ -77,19 +77,26 @@ impl Scenario {
     #[must_use]
     pub fn new(name: impl Into<String>, strategy: StrategyConfig, load: ArrivalPattern) -> Self {
         let proposals_per_transaction = batch_size(&strategy);
-        Self { name: name.into(), strategy, parties: 1, proposals_per_transaction, load, sizes: SizeDistribution::One }
+        Self {
+            name: name.into(),
+            strategy,
+            seller_count: 1,
+            proposals_per_transaction,
+            arrival_pattern: load,
+            size_distribution: SizeDistribution::One,
+        }
     }
 
     /// Sets the number of sellers that share the load.
     #[must_use]
-    pub fn with_parties(self, parties: usize) -> Self {
-        Self { parties, ..self }
+    pub fn with_seller_count(self, seller_count: usize) -> Self {
+        Self { seller_count, ..self }
     }
 
     /// Sets the distribution of the quantities sold.
     #[must_use]
-    pub fn with_sizes(self, sizes: SizeDistribution) -> Self {
-        Self { sizes, ..self }
+    pub fn with_size_distribution(self, sizes: SizeDistribution) -> Self {
+        Self { size_distribution: sizes, ..self }
     }
 
     /// Sets the number of proposals per transaction.

@@ -32,7 +32,7 @@ use bench::trade::TradeFault;
 const ANALYSIS_BATCH_SIZES: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
 /// The conflict rates to measure: the percentage of transactions that spend an output created by another transaction in
 /// the batch.
-const CONFLICT_PERCENT: [usize; 3] = [0, 5, 50];
+const CONFLICT_PERCENTAGES: [usize; 3] = [0, 5, 50];
 /// The target number of transactions to analyse per measurement, which determines how often a batch's dependency
 /// analysis is repeated. The fastest repetition is reported.
 const ANALYSED_TRANSACTIONS_TOTAL: usize = 400_000;
@@ -49,7 +49,7 @@ const LATENCY_SAMPLE_COUNT: usize = 300;
 
 /// Measures the dependency analysis alone, by number of transactions and percentage of conflicts.
 pub fn measure_dependency_analysis(report: &mut StrategiesReport) {
-    for percent in CONFLICT_PERCENT {
+    for percent in CONFLICT_PERCENTAGES {
         let mut points = Vec::new();
         for transactions in ANALYSIS_BATCH_SIZES {
             let batch = generate_effects(transactions, percent);
@@ -125,8 +125,8 @@ async fn run_burst(
     let scenario =
         Scenario::new(name, strategy, ArrivalPattern::Burst { count: size }).with_proposals_per_transaction(50);
     let measured = run(testbed, &scenario).await?;
-    let burst = BurstTiming { seconds: measured.burst_seconds, ended_at: measured.burst_ended };
-    report.add(measured);
+    let burst = BurstTiming { duration_seconds: measured.burst_seconds, ended_at: measured.burst_ended };
+    report.add_run(measured);
     Ok(burst)
 }
 
@@ -134,7 +134,7 @@ async fn run_burst(
 #[derive(Debug, Clone, Copy)]
 struct BurstTiming {
     /// Time from the first request to the last outcome.
-    seconds: f64,
+    duration_seconds: f64,
     ended_at: Option<tokio::time::Instant>,
 }
 
@@ -151,7 +151,7 @@ impl BurstTiming {
             }
             sleep(PROOF_POLL_INTERVAL).await;
         }
-        Ok(self.seconds + self.ended_at.map_or(0.0, |ended_at| ended_at.elapsed().as_secs_f64()))
+        Ok(self.duration_seconds + self.ended_at.map_or(0.0, |ended_at| ended_at.elapsed().as_secs_f64()))
     }
 }
 
@@ -168,7 +168,7 @@ pub async fn measure_throughput_by_batch_size(
     for size in THROUGHPUT_BATCH_SIZES {
         let burst = run_burst(testbed, format!("batch of {size}"), parallel_strategy(), size, report).await?;
         let (rate, proved) = (
-            usize_to_f64(size) / burst.seconds,
+            usize_to_f64(size) / burst.duration_seconds,
             usize_to_f64(size) / burst.seconds_until_proved(&testbed.buyer_client).await?,
         );
         let label = "throughput";
@@ -208,10 +208,12 @@ pub async fn compare_parallel_with_serial(
     report: &mut StrategiesReport,
 ) -> Result<(), ScenarioFault> {
     for size in SERIAL_COMPARISON_BATCH_SIZES {
-        let parallel_seconds =
-            run_burst(testbed, format!("{size} in parallel"), parallel_strategy(), size, report).await?.seconds;
-        let serial_seconds =
-            run_burst(testbed, format!("{size} one by one"), StrategyConfig::Serial, size, report).await?.seconds;
+        let parallel_seconds = run_burst(testbed, format!("{size} in parallel"), parallel_strategy(), size, report)
+            .await?
+            .duration_seconds;
+        let serial_seconds = run_burst(testbed, format!("{size} one by one"), StrategyConfig::Serial, size, report)
+            .await?
+            .duration_seconds;
         let label = "parallel against serial";
         report.rows.push(FigureRow::without_prediction(
             label,
@@ -299,7 +301,7 @@ pub async fn measure_transaction_latency(
             batched / unbatched,
         ));
     }
-    report.add(ScenarioResult {
+    report.add_run(ScenarioResult {
         scenario: "one transaction after another".to_owned(),
         strategy: StrategyConfig::Serial.name().to_owned(),
         acknowledged,
@@ -316,13 +318,16 @@ pub async fn measure_transaction_latency(
 /// Never: the strategies' names are valid.
 pub async fn measure_settlement_latency(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let label = "latency of one settlement";
-    let load =
-        ArrivalPattern::ClosedLoop { in_flight: 1, warm_up: Duration::from_secs(1), duration: Duration::from_secs(3) };
+    let load = ArrivalPattern::ClosedLoop {
+        in_flight_count: 1,
+        warm_up: Duration::from_secs(1),
+        duration: Duration::from_secs(3),
+    };
     let mut latencies = Vec::new();
     for name in ["serial", "batching:50"] {
         let measured = run(testbed, &Scenario::new(name, name.parse().expect("a strategy"), load)).await?;
         let latency = measured.settle_latency_ms;
-        report.add(measured);
+        report.add_run(measured);
         for (figure, value) in [("median", latency.p50), ("p99", latency.p99)] {
             report.rows.push(FigureRow::without_prediction(label, format!("{name}, {figure}"), "ms", value));
         }
@@ -361,10 +366,10 @@ pub async fn measure_saturated_throughput(
     duration: Duration,
     report: &mut StrategiesReport,
 ) -> Result<f64, ScenarioFault> {
-    let load = ArrivalPattern::ClosedLoop { in_flight: 512, warm_up: Duration::from_secs(1), duration };
+    let load = ArrivalPattern::ClosedLoop { in_flight_count: 512, warm_up: Duration::from_secs(1), duration };
     let measured = run(testbed, &Scenario::new(name, parallel_strategy(), load)).await?;
     let rate = measured.settlements_per_second;
-    report.add(measured);
+    report.add_run(measured);
     Ok(rate)
 }
 
@@ -418,7 +423,7 @@ mod tests {
 
     #[test]
     fn generated_batches_have_the_requested_conflict_rate() {
-        for percent in CONFLICT_PERCENT {
+        for percent in CONFLICT_PERCENTAGES {
             let batch = generate_effects(1_000, percent);
             let effects_by_id: Vec<(TransactionId, &Effects)> =
                 batch.iter().map(|(id, effects)| (*id, effects)).collect();
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn efficiency_is_the_speed_up_divided_by_the_count() {
+    fn scaling_efficiency_is_the_speed_up_divided_by_the_resource_count() {
         let mut report = StrategiesReport::new("synchrony");
         report_scaling("threads", &[(1, 100.0), (2, 150.0)], None, &mut report);
         let measured: Vec<f64> = report.rows.iter().map(|row| row.measured).collect();

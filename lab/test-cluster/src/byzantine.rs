@@ -64,9 +64,9 @@ async fn serve(routes: Routes) -> String {
     address
 }
 
-struct ApprovingValidator(SigningKey);
+struct AlwaysApprovingValidator(SigningKey);
 
-impl Service for ApprovingValidator {
+impl Service for AlwaysApprovingValidator {
     fn handle(&self, _: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let ValidateRequest { epoch, bundle, .. } = ValidateRequest::decode(&body).unwrap();
         let layout = BundleLayout::read(&unpack(&bundle, &Limits::V1).unwrap(), &Limits::V1).unwrap();
@@ -80,7 +80,7 @@ impl Service for ApprovingValidator {
 
 /// Starts a validator for these nodes that certifies every transaction. It runs until the test ends.
 pub async fn start_approving_validator(ledger: &str, key: &Key, nodes: &[String]) {
-    start_validator(Arc::new(ApprovingValidator(key.signing_key().clone())), ledger, key, nodes).await;
+    start_validator(Arc::new(AlwaysApprovingValidator(key.signing_key().clone())), ledger, key, nodes).await;
 }
 
 struct OutdatedValidator(ValidatorService);

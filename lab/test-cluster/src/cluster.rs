@@ -18,12 +18,13 @@ use tempfile::TempDir;
 use tls::{Authority, IssuedCertificate, Role};
 use tonic::transport::Channel;
 
-use crate::addresses::free_addresses;
+use crate::addresses::reserve_free_addresses;
 pub use crate::clients::{
-    asset, commit, commit_sample_transaction, connect, eventually, issue, key, long_deadline_client, with_timeout,
+    asset, build_signed_issuance, commit, commit_sample_transaction, connect, eventually, key, long_deadline_client,
+    with_timeout,
 };
 
-pub const CLUSTER: &str = "test";
+pub const TEST_CLUSTER_NAME: &str = "test";
 /// The environment variable and value for a long election timeout. It avoids spurious elections when a busy machine
 /// stalls a node for longer than the default timeout.
 pub const LONG_ELECTION_TIMEOUT: (&str, &str) = ("SERIATIM_ELECTION_TIMEOUT_MS", "3000");
@@ -32,11 +33,11 @@ pub struct TestCluster {
     directory: TempDir,
     nodes: BTreeMap<NodeId, RunningNode>,
     /// The gRPC and HTTP addresses of each node, which stay reserved while the node is stopped.
-    sockets: BTreeMap<NodeId, (SocketAddr, SocketAddr)>,
+    addresses_by_node: BTreeMap<NodeId, (SocketAddr, SocketAddr)>,
     /// Whether nodes are started with every member's address in the `--members` setting.
     lists_members: bool,
     /// The CA that secures every connection, if there is one.
-    authority: Option<Authority>,
+    certificate_authority: Option<Authority>,
     /// Per-node overrides of the newest supported protocol version, which simulate other releases of the binary.
     newest_protocols: BTreeMap<NodeId, Protocol>,
 }
@@ -56,7 +57,7 @@ impl TestCluster {
     }
 
     /// Starts a cluster whose connections use TLS.
-    pub async fn start_secured(count: u64) -> Self {
+    pub async fn start_with_tls(count: u64) -> Self {
         Self::start_with(count, |directory| Some(Authority::create(directory).unwrap()), BTreeMap::new()).await
     }
 
@@ -70,9 +71,9 @@ impl TestCluster {
         let mut cluster = Self {
             directory,
             nodes: BTreeMap::new(),
-            sockets: BTreeMap::new(),
+            addresses_by_node: BTreeMap::new(),
             lists_members: false,
-            authority,
+            certificate_authority: authority,
             newest_protocols: newest,
         };
         for node in 1..=count {
@@ -80,7 +81,7 @@ impl TestCluster {
         }
         let members = (1..=count).map(|node| (node, cluster.address(node))).collect();
         cluster.node(1).api().initialize(members).await.unwrap();
-        cluster.wait_for_keys(usize::try_from(count).unwrap()).await;
+        cluster.wait_for_node_keys(usize::try_from(count).unwrap()).await;
         for node in cluster.nodes.values() {
             wait_until_ready(node).await;
         }
@@ -88,11 +89,11 @@ impl TestCluster {
     }
 
     /// Waits until every running node knows a leader and has at least `key_count` node keys in its configuration.
-    pub async fn wait_for_keys(&self, keys: usize) {
+    pub async fn wait_for_node_keys(&self, key_count: usize) {
         for node in self.nodes.values() {
             wait_for_leader(node).await;
             let mut heads = node.replica().watch_heads();
-            while node.replica().state().configuration().nodes.len() < keys {
+            while node.replica().state().configuration().nodes.len() < key_count {
                 with_timeout(heads.changed()).await.unwrap();
             }
         }
@@ -112,7 +113,7 @@ impl TestCluster {
 
     /// Starts a node without waiting for readiness, applying `edit` to its configuration for this start only.
     pub async fn spawn_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
-        self.sockets.entry(node).or_insert_with(reserve_sockets);
+        self.addresses_by_node.entry(node).or_insert_with(reserve_sockets);
         // Retry if the port or data directory is in use, because another thread may still be shutting down the node's
         // previous instance.
         let is_closing = |fault: &str| ["cannot listen on", "is in use by process"].iter().any(|it| fault.contains(it));
@@ -130,21 +131,26 @@ impl TestCluster {
 
     pub fn config(&self, node: NodeId) -> NodeConfig {
         let any_port = (SocketAddr::from(([127, 0, 0, 1], 0)), SocketAddr::from(([127, 0, 0, 1], 0)));
-        let (listen, http_listen) = self.sockets.get(&node).copied().unwrap_or(any_port);
-        let issued = self.authority.as_ref().map(|_| self.issue_certificate(Role::Node(node), &format!("node-{node}")));
+        let (listen, http_listen) = self.addresses_by_node.get(&node).copied().unwrap_or(any_port);
+        let issued = self
+            .certificate_authority
+            .as_ref()
+            .map(|_| self.issue_certificate(Role::Node(node), &format!("node-{node}")));
         let key_pair = issued.as_ref().and_then(|issued| issued.files.own.clone());
         let settings = NodeSettings {
             tls_ca: issued.map(|issued| issued.files.authority),
             tls_certificate: key_pair.as_ref().map(|key_pair| key_pair.certificate.clone()),
             tls_key: key_pair.map(|key_pair| key_pair.key),
             id: Some(node),
-            cluster: Some(CLUSTER.to_owned()),
+            cluster: Some(TEST_CLUSTER_NAME.to_owned()),
             data_dir: Some(self.directory.path().join(node.to_string())),
             listen: Some(listen),
             http_listen: Some(http_listen),
             compute_threads: Some(2),
             election_timeout_ms: Some(LONG_ELECTION_TIMEOUT.1.parse().unwrap()),
-            members: self.lists_members.then(|| self.sockets.keys().map(|node| (*node, self.address(*node))).collect()),
+            members: self
+                .lists_members
+                .then(|| self.addresses_by_node.keys().map(|node| (*node, self.address(*node))).collect()),
             protocol_newest: self.newest_protocols.get(&node).map(|newest| newest.number()),
             ..NodeSettings::default()
         };
@@ -153,7 +159,7 @@ impl TestCluster {
 
     /// Issues a TLS certificate for `role`, signed by the cluster's CA.
     pub fn issue_certificate(&self, role: Role, file_name: &str) -> IssuedCertificate {
-        let authority = self.authority.as_ref().unwrap();
+        let authority = self.certificate_authority.as_ref().unwrap();
         authority
             .issue(role, &[], CERTIFICATE_VALIDITY, &self.directory.path().join("certificates"), file_name)
             .unwrap()
@@ -161,31 +167,31 @@ impl TestCluster {
 
     /// Returns the TLS identity of a client with a certificate for `role`. With `None`, the client trusts the CA but
     /// has no certificate.
-    pub fn identity(&self, role: Option<Role>) -> TlsIdentity {
+    pub fn tls_identity(&self, role: Option<Role>) -> TlsIdentity {
         let files = match role {
             Some(role) => self.issue_certificate(role, &role.uri().replace(['/', ':'], "-")).files,
-            None => TlsFiles { authority: self.authority.as_ref().unwrap().certificate_path(), own: None },
+            None => TlsFiles { authority: self.certificate_authority.as_ref().unwrap().certificate_path(), own: None },
         };
         TlsIdentity::calling(files).unwrap()
     }
 
     /// Returns the nodes' addresses and the TLS identity for a client with the given role.
     pub fn access(&self, role: Option<Role>) -> Access {
-        let addresses = self.sockets.values().map(|(grpc, _)| grpc.to_string()).collect();
-        Access { addresses, tls: self.authority.as_ref().map(|_| self.identity(role)) }
+        let addresses = self.addresses_by_node.values().map(|(grpc, _)| grpc.to_string()).collect();
+        Access { addresses, tls: self.certificate_authority.as_ref().map(|_| self.tls_identity(role)) }
     }
 
     /// Assigns new addresses to stopped nodes. If `lists_members` is set, nodes are started with the new addresses in
     /// `--members`.
-    pub fn relocate(&mut self, nodes: &[NodeId], lists_members: bool) {
+    pub fn assign_new_addresses(&mut self, nodes: &[NodeId], lists_members: bool) {
         self.lists_members = lists_members;
-        self.sockets.extend(nodes.iter().map(|node| (*node, reserve_sockets())));
+        self.addresses_by_node.extend(nodes.iter().map(|node| (*node, reserve_sockets())));
     }
 
     /// Gives each of two stopped nodes the other's addresses.
     pub fn swap_addresses(&mut self, [one, other]: [NodeId; 2]) {
-        let (first, second) = (self.sockets[&one], self.sockets[&other]);
-        self.sockets.extend([(one, second), (other, first)]);
+        let (first, second) = (self.addresses_by_node[&one], self.addresses_by_node[&other]);
+        self.addresses_by_node.extend([(one, second), (other, first)]);
     }
 
     /// Simulates replacing a stopped node's binary with one that supports protocol versions up to `newest`.
@@ -207,11 +213,11 @@ impl TestCluster {
     }
 
     pub fn address(&self, node: NodeId) -> Address {
-        Address::new(self.sockets[&node].0.to_string())
+        Address::new(self.addresses_by_node[&node].0.to_string())
     }
 
     pub fn http_url(&self, node: NodeId) -> String {
-        format!("http://{}", self.sockets[&node].1)
+        format!("http://{}", self.addresses_by_node[&node].1)
     }
 
     /// Waits for a leader, and returns it.
@@ -232,7 +238,7 @@ impl TestCluster {
     }
 
     /// Returns a client that connects only to `node`.
-    pub fn client_of(&self, node: NodeId) -> Client {
+    pub fn client_for_node(&self, node: NodeId) -> Client {
         long_deadline_client(&self.access(None).only(self.address(node).as_str())).connect().unwrap()
     }
 
@@ -253,7 +259,7 @@ impl TestCluster {
 
 /// Reserves a node's gRPC and HTTP addresses, which stay reserved while the node is stopped.
 fn reserve_sockets() -> (SocketAddr, SocketAddr) {
-    let addresses = free_addresses(2);
+    let addresses = reserve_free_addresses(2);
     (addresses[0], addresses[1])
 }
 
@@ -264,7 +270,7 @@ pub async fn wait_until_ready(node: &RunningNode) {
 
 /// Waits until the node knows a leader, and returns it.
 pub async fn wait_for_leader(node: &RunningNode) -> NodeId {
-    let mut status = node.replica().sequencer().watch();
+    let mut status = node.replica().sequencer().watch_status();
     let known = with_timeout(status.wait_for(|status| status.leader.is_some())).await.unwrap();
     known.leader.as_ref().unwrap().id
 }

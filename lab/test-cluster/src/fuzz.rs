@@ -58,7 +58,7 @@ pub fn between_nodes(bytes: &[u8]) {
     if let Ok(request) = ValidateRequest::decode(&Bytes::copy_from_slice(bytes)) {
         // Compare the encodings without the optional ledger identity prefix, which decoding discards.
         let plain = request.encode();
-        let lengths = [plain.len(), ValidateRequest::for_ledger(&identity, &plain).len()];
+        let lengths = [plain.len(), ValidateRequest::with_ledger_prefix(&identity, &plain).len()];
         assert!(bytes.ends_with(&plain) && lengths.contains(&bytes.len()), "{request:?}");
     }
     if let Ok(reply) = ValidateReply::decode(bytes) {
@@ -80,7 +80,7 @@ pub fn messages(bytes: &[u8]) {
         }
     }
     decode_and_convert(bytes, |submission: &wire::Submission| {
-        if let Ok(members) = convert::submission_members(submission, Limits::V1.group_members_max) {
+        if let Ok(members) = convert::submission_transactions(submission, Limits::V1.group_members_max) {
             assert!(!members.is_empty() && members.len() <= Limits::V1.group_members_max);
         }
     });
@@ -112,7 +112,7 @@ pub fn messages(bytes: &[u8]) {
 
 /// Posts the bytes to `/v1/submissions`, and asserts that the response contains either an error or definite outcomes.
 pub fn http_submission(bytes: &[u8]) {
-    let fixture = FuzzNode::get();
+    let fixture = FuzzNode::get_or_start();
     let request = Request::post("/v1/submissions").body(Body::from(bytes.to_vec())).expect("a request");
     let response = fixture.runtime.block_on(fixture.router().oneshot(request)).expect("the router responds");
     let status = response.status().as_u16();
@@ -129,7 +129,7 @@ pub fn submission(bytes: &[u8]) {
     request.timeout_ms = 0;
     let sent: Vec<(u64, usize)> =
         request.submissions.iter().map(|submission| (submission.tag, submission.transactions.len())).collect();
-    let fixture = FuzzNode::get();
+    let fixture = FuzzNode::get_or_start();
     let results = match fixture.runtime.block_on(fixture.node.api().submit(None, request, &Default::default())) {
         Ok(results) => results,
         Err(problem) => return assert!(problem.kind == ProblemKind::BadRequest && sent.is_empty(), "{problem}"),
@@ -157,7 +157,7 @@ struct FuzzNode {
 }
 
 impl FuzzNode {
-    fn get() -> &'static Self {
+    fn get_or_start() -> &'static Self {
         static NODE: OnceLock<FuzzNode> = OnceLock::new();
         NODE.get_or_init(Self::start)
     }
@@ -178,7 +178,7 @@ impl FuzzNode {
         let config = NodeConfig::try_from(settings).expect("a configuration");
         let node = runtime.block_on(async {
             let node = RunningNode::start(config).await.expect("a node");
-            let mut status = node.replica().sequencer().watch();
+            let mut status = node.replica().sequencer().watch_status();
             status.wait_for(|status| status.leader.is_some()).await.expect("a leader");
             node
         });

@@ -23,7 +23,7 @@ struct ProxyState {
 impl TcpProxy {
     /// Starts a proxy to `target` on a reserved port.
     pub async fn start(target: SocketAddr) -> Self {
-        Self::listen(crate::addresses::free_addresses(1)[0], target).await
+        Self::listen(crate::addresses::reserve_free_addresses(1)[0], target).await
     }
 
     pub async fn listen(address: SocketAddr, target: SocketAddr) -> Self {

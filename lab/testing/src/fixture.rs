@@ -44,16 +44,16 @@ pub fn claims_from_effects(head: Head, effects: &BatchEffects, submissions: &[Te
     let (record, _) = BatchRecord::of_bundle(head, bundle.finish(), effects.clone());
     let mut claims = BatchClaims::from_record(&record).unwrap();
     let positions = effects.consumed.iter().map(|consumed| consumed.output.place.sequence);
-    assert!(claims.transactions.iter().flat_map(|line| &line.created_at).copied().eq(positions));
+    assert!(claims.transactions.iter().flat_map(|line| &line.inputs_created_at).copied().eq(positions));
     for line in &mut claims.transactions {
         let sequence = line.record.sequence.get();
-        line.responded = Some(Sequence::new(sequence + 1 + sequence % 3));
+        line.response_stamp = Some(Sequence::new(sequence + 1 + sequence % 3));
     }
     claims
 }
 
 /// Returns the checker's replay state for an empty test ledger that uses the newest protocol version.
-pub fn genesis() -> Replay {
+pub fn genesis_replay() -> Replay {
     let (cluster, group, seed) = (identity().cluster, identity().group, 1);
     let empty = Replay::genesis(cluster, group, seed).snapshot().unwrap();
     let newest = Snapshot { protocol: Protocol::NEWEST, ..empty };
@@ -61,8 +61,8 @@ pub fn genesis() -> Replay {
 }
 
 /// Splits `batches` into evidence chunks and replays them. Returns the chunks and the final replay state.
-pub fn chunks(batches: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
-    let mut replay = genesis();
+pub fn build_and_replay_chunks(batches: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
+    let mut replay = genesis_replay();
     let mut all = Vec::new();
     for batch_claims in batches {
         for chunk in collect::chunks_with_limit(batch_claims, &replay.clone(), transactions_max) {

@@ -24,32 +24,32 @@ pub struct FalsifiedHistory {
     pub model: Model,
     /// The transactions of all batches before the falsified batch.
     pub earlier_transactions: Vec<Transaction>,
-    pub claims: BatchClaims,
+    pub last_batch_claims: BatchClaims,
 }
 
 impl FalsifiedHistory {
-    pub fn new(history: &[Batch], changes: &[Falsification], victim: usize) -> Self {
-        Self::honest(history, victim).with_changes(changes)
+    pub fn new(history: &[Batch], changes: &[Falsification], batch_index: usize) -> Self {
+        Self::without_falsifications(history, batch_index).with_falsifications(changes)
     }
 
     /// Returns a copy of this history with the falsifications in `changes` applied to its last batch.
-    pub fn with_changes(&self, changes: &[Falsification]) -> Self {
+    pub fn with_falsifications(&self, changes: &[Falsification]) -> Self {
         let mut falsified = self.clone();
-        falsify(&mut falsified.claims, changes);
+        falsify(&mut falsified.last_batch_claims, changes);
         falsified
     }
 
     /// Creates a history that is not yet falsified. It ends with the batch at `batch_index`, modulo the number of
     /// batches.
-    pub fn honest(history: &[Batch], victim: usize) -> Self {
+    pub fn without_falsifications(history: &[Batch], batch_index: usize) -> Self {
         let mut batches = fixture::claims_of_history(history);
-        batches.truncate(victim % batches.len() + 1);
+        batches.truncate(batch_index % batches.len() + 1);
         let claims = batches.pop().unwrap();
         let mut falsified = Self {
-            replay: fixture::genesis(),
+            replay: fixture::genesis_replay(),
             model: Model::new(Protocol::NEWEST),
             earlier_transactions: Vec::new(),
-            claims,
+            last_batch_claims: claims,
         };
         batches.iter().for_each(|honest| falsified.apply_honest_batch(honest));
         falsified
@@ -61,11 +61,11 @@ impl FalsifiedHistory {
                 panic!("honest evidence is refuted: {finding}");
             }
         }
-        let submissions = submissions(honest, &self.earlier_transactions).unwrap();
+        let submissions = reconstruct_submissions(honest, &self.earlier_transactions).unwrap();
         let log_time = honest.transactions.first().map_or(honest.head.log_time, |line| line.record.log_time);
         self.model.apply_batch(log_time, &submissions);
         self.model.end_batch(&honest.head, None);
-        self.earlier_transactions.extend(honest.transactions.iter().map(|line| line.received.transaction().clone()));
+        self.earlier_transactions.extend(honest.transactions.iter().map(|line| line.transaction.transaction().clone()));
     }
 }
 
@@ -93,12 +93,12 @@ pub fn falsify(batch_claims: &mut BatchClaims, changes: &[Falsification]) {
             1 => batch_claims.transactions[a].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() },
             2 | 3 => {
                 let other = batch_claims.transactions[b].record.transaction;
-                if let Some(reason) = rejection(batch_claims, a, *c, other) {
+                if let Some(reason) = forge_rejection(batch_claims, a, *c, other) {
                     batch_claims.transactions[a].record.outcome = RecordedOutcome::Rejected(reason);
                 }
             }
             4 => {
-                let adjusted = alter_details(
+                let adjusted = alter_rejection_details(
                     &batch_claims.transactions[a].record.outcome,
                     *c,
                     batch_claims.transactions[b].record.transaction,
@@ -122,34 +122,34 @@ pub fn falsify(batch_claims: &mut BatchClaims, changes: &[Falsification]) {
 
 /// Builds a plausible forged rejection for the batch's transaction at index `line`. `selector` determines the kind of
 /// rejection.
-fn rejection(batch_claims: &BatchClaims, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
+fn forge_rejection(batch_claims: &BatchClaims, line: usize, selector: u16, other: TransactionId) -> Option<Rejection> {
     let line = &batch_claims.transactions[line];
-    let effects = ledger::effects::Effects::of(&line.record.transaction, &line.received.transaction().body);
-    let input = pick / 8 % u16::try_from(effects.consumed.len().max(1)).unwrap();
+    let effects = ledger::effects::Effects::of(&line.record.transaction, &line.transaction.transaction().body);
+    let input = selector / 8 % u16::try_from(effects.consumed.len().max(1)).unwrap();
     let consumed = effects.consumed.get(usize::from(input)).map(|(output, _)| *output);
     let referenced = effects.referenced.first().map(|(output, _)| *output);
-    match pick % 8 {
+    match selector % 8 {
         0 | 1 => consumed.map(|output| Rejection::InputSpent { input, output, winner: other }),
         2 => consumed.map(|output| Rejection::InputUnknown { input, output }),
         3 => referenced.map(|output| Rejection::ReferenceSpent { reference: 0, output, winner: other }),
         4 => referenced.map(|output| Rejection::ReferenceUnknown { reference: 0, output }),
         5 => Some(Rejection::Expired { log_time: line.record.log_time }),
-        6 => Some(Rejection::GroupMemberRejected { member: pick / 8 % 3, code: 205 + pick / 24 % 2 }),
-        _ => Some(Rejection::GroupMemberSequenced { member: pick / 8 % 3 }),
+        6 => Some(Rejection::GroupMemberRejected { member: selector / 8 % 3, code: 205 + selector / 24 % 2 }),
+        _ => Some(Rejection::GroupMemberSequenced { member: selector / 8 % 3 }),
     }
 }
 
 /// Returns the outcome with altered rejection details, such as a different conflicting transaction or input index.
-fn alter_details(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> RecordedOutcome {
+fn alter_rejection_details(outcome: &RecordedOutcome, selector: u16, other: TransactionId) -> RecordedOutcome {
     let RecordedOutcome::Rejected(reason) = outcome else { return outcome.clone() };
     RecordedOutcome::Rejected(match reason.clone() {
-        Rejection::InputSpent { input, output, .. } if pick.is_multiple_of(3) => {
+        Rejection::InputSpent { input, output, .. } if selector.is_multiple_of(3) => {
             Rejection::InputSpent { input, output, winner: other }
         }
-        Rejection::InputSpent { input, output, .. } if pick % 3 == 1 => Rejection::InputUnknown { input, output },
+        Rejection::InputSpent { input, output, .. } if selector % 3 == 1 => Rejection::InputUnknown { input, output },
         Rejection::InputSpent { input, output, winner } => Rejection::InputSpent { input: input ^ 1, output, winner },
         Rejection::InputUnknown { input, output } => Rejection::InputSpent { input, output, winner: other },
-        Rejection::GroupMemberRejected { member, code } if pick.is_multiple_of(2) => {
+        Rejection::GroupMemberRejected { member, code } if selector.is_multiple_of(2) => {
             Rejection::GroupMemberRejected { member: member ^ 1, code }
         }
         Rejection::GroupMemberRejected { member, code } => Rejection::GroupMemberRejected { member, code: code ^ 1 },
@@ -164,22 +164,22 @@ fn alter_details(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> 
 
 /// Builds the chunks of a falsified batch. Log positions, Merkle root, digest and head are recomputed to match the
 /// claims.
-pub fn chunks(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+pub fn build_forged_chunks(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let mut batch_claims = batch_claims.clone();
     let first = replay.frontier().next;
     for (position, line) in (0_u64..).zip(&mut batch_claims.transactions) {
         line.record.sequence = first.plus(position);
         line.record.stamp = first;
-        line.responded = Some(line.record.sequence.plus(1));
+        line.response_stamp = Some(line.record.sequence.plus(1));
     }
     let positions: Vec<(TransactionId, Sequence)> =
         batch_claims.transactions.iter().map(|line| (line.record.transaction, line.record.sequence)).collect();
     for line in &mut batch_claims.transactions {
-        let named: Vec<Origin> = match &line.received.transaction().body.intent {
+        let named: Vec<Origin> = match &line.transaction.transaction().body.intent {
             Intent::Movements(movements) => movements.inputs.iter().map(|input| input.origin).collect(),
             Intent::Command(_) => line.selected_inputs.iter().map(|(origin, _)| *origin).collect(),
         };
-        for (created_at, origin) in line.created_at.iter_mut().zip(named) {
+        for (created_at, origin) in line.inputs_created_at.iter_mut().zip(named) {
             if let Some((_, log_position)) = positions.iter().find(|(id, _)| *id == origin.transaction) {
                 *created_at = *log_position;
             }
@@ -216,7 +216,7 @@ pub fn recompute_commitments(chunk: &mut Chunk) {
 /// Returns whether the reference model produces the outcomes in `batch_claims` when it applies the same transactions in
 /// the same order.
 pub fn matches_model(model: &Model, batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
-    let Some(submissions) = submissions(batch_claims, earlier_transactions) else { return false };
+    let Some(submissions) = reconstruct_submissions(batch_claims, earlier_transactions) else { return false };
     let first = model.records.len();
     let log_time = batch_claims.transactions.first().map_or(batch_claims.head.log_time, |line| line.record.log_time);
     let mut model = model.clone();
@@ -228,14 +228,14 @@ pub fn matches_model(model: &Model, batch_claims: &BatchClaims, earlier_transact
 
 /// Reconstructs the submissions that would produce exactly the claimed transactions, or returns `None` if no
 /// submissions could.
-pub fn submissions(
+pub fn reconstruct_submissions(
     batch_claims: &BatchClaims,
     earlier_transactions: &[Transaction],
 ) -> Option<Vec<(TestSubmission, bool)>> {
     let mut submissions: Vec<(TestSubmission, bool)> = Vec::new();
     let mut current_group: Option<AtomicGroupId> = None;
     for line in &batch_claims.transactions {
-        let transaction = line.received.transaction().clone();
+        let transaction = line.transaction.transaction().clone();
         let group = transaction.body.atomic;
         match submissions.last_mut() {
             Some((submission, _)) if group.is_some() && group == current_group => submission.members.push(transaction),
@@ -250,13 +250,13 @@ pub fn submissions(
         };
         // Rebuild the full atomic group. Only some of its members appear here, because the others were sequenced
         // earlier.
-        let all = batch_claims.groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
+        let all = batch_claims.atomic_groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
         if !all.iter().filter(|member| ids.contains(member)).eq(&ids) {
             return None;
         }
         let find = |id: &TransactionId| {
             let present = submission.members.iter().find(|member| member.id() == *id);
-            let claims = batch_claims.transactions.iter().map(|line| line.received.transaction());
+            let claims = batch_claims.transactions.iter().map(|line| line.transaction.transaction());
             present.or_else(|| earlier_transactions.iter().chain(claims).find(|member| member.id() == *id)).cloned()
         };
         submission.members = all.iter().map(find).collect::<Option<_>>()?;

@@ -31,55 +31,55 @@ pub struct ModelOutput {
 /// The effects of an applied transaction.
 #[derive(Debug, Default)]
 pub struct StateChange {
-    pub consumed: Vec<(OutputId, ModelOutput)>,
-    pub created: Vec<(OutputId, Contract)>,
-    settled: Vec<TermsId>,
+    pub consumed_outputs: Vec<(OutputId, ModelOutput)>,
+    pub created_outputs: Vec<(OutputId, Contract)>,
+    settled_terms: Vec<TermsId>,
 }
 
 /// The effects that a transaction has if it commits.
 #[derive(Debug, Default)]
 struct PlannedChange {
-    chosen: Vec<OutputId>,
-    consumed: Vec<OutputId>,
-    created: Vec<Contract>,
-    settled: Vec<TermsId>,
+    selected_inputs: Vec<OutputId>,
+    consumed_outputs: Vec<OutputId>,
+    created_outputs: Vec<Contract>,
+    settled_terms: Vec<TermsId>,
 }
 
 /// The pruning boundaries: the points in the log from which heads, spent outputs and references are still retained.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RetentionBounds {
     /// The oldest batch whose head is retained, and is therefore accepted as a transaction's `seen_head`.
-    pub heads_from: u64,
+    pub first_retained_batch: u64,
     /// The log position from which outputs are retained after they are spent. A spent output created before this
     /// position is reported as unknown.
-    pub outputs_from: Sequence,
+    pub outputs_retained_from: Sequence,
     /// The log position from which references and settled terms are retained, so that reusing them is rejected.
-    pub references_from: Sequence,
+    pub references_retained_from: Sequence,
 }
 
 /// A naive, serial reference implementation of the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
-    pub unspent: BTreeMap<OutputId, ModelOutput>,
-    pub spent: BTreeMap<OutputId, TransactionId>,
+    pub unspent_outputs: BTreeMap<OutputId, ModelOutput>,
+    pub spender_by_output: BTreeMap<OutputId, TransactionId>,
     pub records: BTreeMap<TransactionId, OutcomeRecord>,
-    settled: BTreeMap<TermsId, TransactionId>,
+    transaction_by_settled_terms: BTreeMap<TermsId, TransactionId>,
     /// The quantities of all positive positions, by owner and asset. Commands select their inputs from these positions.
     spendable_positions: BTreeMap<(Party, AssetType), BTreeMap<OutputId, i128>>,
     /// Maps the log size at the end of each batch to the Merkle root and the number of the latest batch with that log
     /// size.
-    roots: BTreeMap<Sequence, (Hash, u64)>,
+    roots_by_log_size: BTreeMap<Sequence, (Hash, u64)>,
     /// The history retention period in milliseconds. `None` retains all history.
-    keep_history_ms: Option<u64>,
-    history: KeptHistory,
+    history_retention_ms: Option<u64>,
+    retained_history: KeptHistory,
     /// The retention state of references. `None` before the first batch of protocol 7.
-    references: Option<ReferenceMemory>,
+    reference_retention: Option<ReferenceMemory>,
     protocol: Protocol,
     /// The first log position of the current batch.
     batch_start: Sequence,
-    batch_expiry: LogTime,
+    latest_expiry_in_batch: LogTime,
     /// The number of transactions in the log that the model has not seen.
-    skipped_transactions: u64,
+    skipped_transaction_count: u64,
     /// Pruning boundaries that override the model's own. Set this when the model sees only part of the log, and so
     /// cannot compute them.
     pub assumed_retention: Option<RetentionBounds>,
@@ -87,14 +87,18 @@ pub struct Model {
 
 impl Model {
     pub fn new(protocol: Protocol) -> Self {
-        Self { roots: BTreeMap::from([(Sequence::default(), (empty_root(), u64::MAX))]), protocol, ..Self::default() }
+        Self {
+            roots_by_log_size: BTreeMap::from([(Sequence::default(), (empty_root(), u64::MAX))]),
+            protocol,
+            ..Self::default()
+        }
     }
 
     /// Creates a model that continues the log after `head`, with an empty UTXO set. It can apply only transactions that
     /// do not depend on the log before `head`.
     pub fn starting_after(head: &Head, protocol: Protocol, keep_history_ms: Option<u64>) -> Self {
-        let mut model = Self { keep_history_ms, batch_start: head.size, ..Self::new(protocol) };
-        model.roots.entry(head.size).or_insert((head.log_root, head.batch));
+        let mut model = Self { history_retention_ms: keep_history_ms, batch_start: head.size, ..Self::new(protocol) };
+        model.roots_by_log_size.entry(head.size).or_insert((head.log_root, head.batch));
         model.skip_to(head.size);
         model
     }
@@ -102,7 +106,7 @@ impl Model {
     /// Advances the next log position to `next`, to skip transactions that the model does not apply. The position never
     /// decreases.
     pub fn skip_to(&mut self, next: Sequence) {
-        self.skipped_transactions += next.get().saturating_sub(self.next_position().get());
+        self.skipped_transaction_count += next.get().saturating_sub(self.next_position().get());
     }
 
     /// Sequences and applies submissions, each paired with whether it passed validation. Returns every member's log
@@ -129,21 +133,21 @@ impl Model {
     /// member is rejected, the changes of the preceding members are rolled back, but still returned.
     pub fn execute(
         &mut self,
-        unit: &[&Transaction],
+        members: &[&Transaction],
         time: LogTime,
         limits: &Limits,
     ) -> (Vec<RecordedOutcome>, Vec<StateChange>) {
         let (mut outcomes, mut applied) = (Vec::new(), Vec::new());
-        for (member, transaction) in (0_u16..).zip(unit) {
+        for (member, transaction) in (0_u16..).zip(members) {
             match self.plan_change(&transaction.body, time, limits) {
                 Ok(change) => {
-                    outcomes.push(RecordedOutcome::Committed { chosen: change.chosen.clone() });
+                    outcomes.push(RecordedOutcome::Committed { chosen: change.selected_inputs.clone() });
                     applied.push(self.apply(transaction.id(), self.next_position().plus(member.into()), change));
                 }
                 Err(reason) => {
                     applied.iter().rev().for_each(|change| self.undo(change));
                     let others = Rejection::GroupMemberRejected { member, code: reason.code() };
-                    outcomes = vec![RecordedOutcome::Rejected(others); unit.len()];
+                    outcomes = vec![RecordedOutcome::Rejected(others); members.len()];
                     outcomes[usize::from(member)] = RecordedOutcome::Rejected(reason);
                     break;
                 }
@@ -153,7 +157,7 @@ impl Model {
     }
 
     /// Records a transaction's outcome at the next log position, and returns the record.
-    pub fn record(
+    pub fn record_outcome(
         &mut self,
         transaction: TransactionId,
         valid_until: LogTime,
@@ -162,7 +166,7 @@ impl Model {
         outcome: RecordedOutcome,
     ) -> OutcomeRecord {
         let record = OutcomeRecord { sequence: self.next_position(), transaction, stamp, log_time, outcome };
-        self.batch_expiry = self.batch_expiry.max(valid_until);
+        self.latest_expiry_in_batch = self.latest_expiry_in_batch.max(valid_until);
         self.records.insert(record.transaction, record.clone());
         record
     }
@@ -171,27 +175,32 @@ impl Model {
     /// provides the head, because the model has no Merkle tree.
     pub fn end_batch(&mut self, head: &Head, change: Option<&ConfigurationChange>) {
         if self.protocol >= Protocol::REFERENCES {
-            self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, head.batch - 1));
+            self.reference_retention.get_or_insert_with(|| ReferenceMemory::of(&self.retained_history, head.batch - 1));
         }
         let signed = change.and_then(SignedChange::of).map(|signed| signed.change.after);
         let batch = (head.batch, self.batch_start, head.log_time);
-        self.history.advance_under(self.protocol, batch, self.batch_expiry, self.keep_history_ms);
-        if let Some(references) = &mut self.references {
-            references.advance(batch, &self.history);
+        self.retained_history.advance_under(
+            self.protocol,
+            batch,
+            self.latest_expiry_in_batch,
+            self.history_retention_ms,
+        );
+        if let Some(references) = &mut self.reference_retention {
+            references.advance(batch, &self.retained_history);
             let setting = signed.as_ref().map(|after| Setting::KeepReferences(after.keep_references_ms));
             if let Some(Setting::KeepReferences(keep_ms)) = setting.or_else(|| change.and_then(Setting::of)) {
                 *references = references.keeping(keep_ms).unwrap_or_else(|| references.clone());
             }
         }
-        (self.batch_start, self.batch_expiry) = (head.size, LogTime::ZERO);
+        (self.batch_start, self.latest_expiry_in_batch) = (head.size, LogTime::ZERO);
         if head.size > Sequence::default() {
-            self.roots.insert(head.size, (head.log_root, head.batch));
+            self.roots_by_log_size.insert(head.size, (head.log_root, head.batch));
         }
         if let Some(after) = signed {
-            (self.keep_history_ms, self.protocol) = (after.keep_history_ms, after.protocol);
+            (self.history_retention_ms, self.protocol) = (after.keep_history_ms, after.protocol);
         }
         match change {
-            Some(ConfigurationChange::KeepHistory(keep_ms)) => self.keep_history_ms = *keep_ms,
+            Some(ConfigurationChange::KeepHistory(keep_ms)) => self.history_retention_ms = *keep_ms,
             Some(ConfigurationChange::RaiseProtocol(raised)) => self.protocol = *raised,
             _ => {}
         }
@@ -199,7 +208,7 @@ impl Model {
 
     /// Returns the latest `valid_until` that the ledger accepts for a transaction sequenced at log time `time`.
     pub fn valid_until_max(&self, time: LogTime, limits: &Limits) -> LogTime {
-        time.plus_millis(limits.validity_ms_max.min(self.keep_history_ms.unwrap_or(u64::MAX)))
+        time.plus_millis(limits.validity_ms_max.min(self.history_retention_ms.unwrap_or(u64::MAX)))
     }
 
     /// Returns all outcome records, sorted by log position.
@@ -211,15 +220,19 @@ impl Model {
 
     /// The log position of the next transaction.
     pub fn next_position(&self) -> Sequence {
-        Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped_transactions)
+        Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped_transaction_count)
     }
 
-    fn retained(&self) -> RetentionBounds {
-        let history = self.history.beginning();
+    fn retention_bounds(&self) -> RetentionBounds {
+        let history = self.retained_history.beginning();
         self.assumed_retention.unwrap_or(RetentionBounds {
-            heads_from: history.batch,
-            outputs_from: history.sequence,
-            references_from: self.references.as_ref().map_or(history, ReferenceMemory::beginning).sequence,
+            first_retained_batch: history.batch,
+            outputs_retained_from: history.sequence,
+            references_retained_from: self
+                .reference_retention
+                .as_ref()
+                .map_or(history, ReferenceMemory::beginning)
+                .sequence,
         })
     }
 
@@ -238,14 +251,14 @@ impl Model {
                 let (outcomes, changes) = self.execute(&fresh, time, &Limits::V1);
                 for (member, change) in fresh.iter().zip(changes) {
                     if let Intent::Movements(movements) = &member.body.intent {
-                        assert_eq!(change.consumed.len(), movements.inputs.len(), "every input was unspent");
+                        assert_eq!(change.consumed_outputs.len(), movements.inputs.len(), "every input was unspent");
                     }
                 }
                 outcomes
             }
         };
         for (member, outcome) in fresh.into_iter().zip(outcomes) {
-            self.record(member.id(), member.body.valid_until, submission.stamp, time, outcome);
+            self.record_outcome(member.id(), member.body.valid_until, submission.stamp, time, outcome);
         }
     }
 
@@ -254,8 +267,8 @@ impl Model {
             return Err(Rejection::Expired { log_time: time });
         }
         let retained_root = |seen: &SeenHead| {
-            let (root, batch) = self.roots.get(&seen.size)?;
-            (*batch >= self.retained().heads_from).then_some(*root)
+            let (root, batch) = self.roots_by_log_size.get(&seen.size)?;
+            (*batch >= self.retention_bounds().first_retained_batch).then_some(*root)
         };
         if let Some(seen) = body.seen_head.filter(|seen| retained_root(seen) != Some(seen.log_root)) {
             return Err(Rejection::HeadUnknown { size: seen.size });
@@ -264,14 +277,14 @@ impl Model {
             Intent::Movements(movements) => self.plan_movements(movements, time),
             Intent::Command(command) => self.plan_command(command, limits),
         }?;
-        change.settled = self.terms_to_settle(&body.intent)?;
+        change.settled_terms = self.terms_to_settle(&body.intent)?;
         let notes = (0_u16..).zip(&body.notes).map(|(index, note)| (note.id().index_key(), index));
         if let Some((_, note, winner)) =
-            notes.clone().filter_map(|(key, index)| Some((key, index, self.settled_by(&key)?))).min()
+            notes.clone().filter_map(|(key, index)| Some((key, index, self.find_settling_transaction(&key)?))).min()
         {
             return Err(Rejection::NoteRepeated { note, winner });
         }
-        change.settled.extend(notes.map(|(key, _)| key));
+        change.settled_terms.extend(notes.map(|(key, _)| key));
         Ok(change)
     }
 
@@ -290,7 +303,12 @@ impl Model {
         if self.protocol < Protocol::TERMS_SETTLE_ONCE {
             return Ok(Vec::new());
         }
-        match settled.iter().chain(&proposed).filter_map(|terms| Some((*terms, self.settled_by(terms)?))).min() {
+        match settled
+            .iter()
+            .chain(&proposed)
+            .filter_map(|terms| Some((*terms, self.find_settling_transaction(terms)?)))
+            .min()
+        {
             Some((terms, winner)) => Err(Rejection::TermsSettled { terms, winner }),
             None => Ok(settled),
         }
@@ -298,12 +316,12 @@ impl Model {
 
     /// Returns the transaction that settled the terms or committed the note identified by `key`, unless that record has
     /// been pruned.
-    fn settled_by(&self, key: &TermsId) -> Option<TransactionId> {
-        let winner = self.settled.get(key)?;
+    fn find_settling_transaction(&self, key: &TermsId) -> Option<TransactionId> {
+        let winner = self.transaction_by_settled_terms.get(key)?;
         // Fall back to the next log position, because an earlier member of the current atomic group has no outcome
         // record yet.
         let sequence = self.records.get(winner).map_or(self.next_position(), |record| record.sequence);
-        (sequence >= self.retained().references_from).then_some(*winner)
+        (sequence >= self.retention_bounds().references_retained_from).then_some(*winner)
     }
 
     fn plan_movements(&self, movements: &Movements, time: LogTime) -> Result<PlannedChange, Rejection> {
@@ -319,7 +337,7 @@ impl Model {
         }
         for (input, named) in (0_u16..).zip(&movements.inputs) {
             let output = named.output_id();
-            match (self.unspent.contains_key(&output), self.consumer(&output, &named.origin)) {
+            match (self.unspent_outputs.contains_key(&output), self.find_spender(&output, &named.origin)) {
                 (true, _) => {}
                 (false, Some(winner)) => return Err(Rejection::InputSpent { input, output, winner }),
                 (false, None) => return Err(Rejection::InputUnknown { input, output }),
@@ -327,17 +345,17 @@ impl Model {
         }
         for (reference, named) in (0_u16..).zip(&movements.references) {
             let output = named.output_id();
-            match (self.unspent.contains_key(&output), self.consumer(&output, &named.origin)) {
+            match (self.unspent_outputs.contains_key(&output), self.find_spender(&output, &named.origin)) {
                 (true, _) => {}
                 (false, Some(winner)) => return Err(Rejection::ReferenceSpent { reference, output, winner }),
                 (false, None) => return Err(Rejection::ReferenceUnknown { reference, output }),
             }
         }
         Ok(PlannedChange {
-            chosen: Vec::new(),
-            consumed: movements.inputs.iter().map(Input::output_id).collect(),
-            created: movements.outputs.clone(),
-            settled: Vec::new(),
+            selected_inputs: Vec::new(),
+            consumed_outputs: movements.inputs.iter().map(Input::output_id).collect(),
+            created_outputs: movements.outputs.clone(),
+            settled_terms: Vec::new(),
         })
     }
 
@@ -356,7 +374,7 @@ impl Model {
         }
         let mut change = PlannedChange::default();
         let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
-        change.created.extend(legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)));
+        change.created_outputs.extend(legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)));
         for ((party, asset), owed) in owed {
             // Subtract each selected position from the amount owed, because summing the positions could overflow an
             // `i128`.
@@ -365,71 +383,71 @@ impl Model {
                 if missing <= 0 {
                     break;
                 }
-                if change.chosen.len() >= limits.command_inputs_max {
+                if change.selected_inputs.len() >= limits.command_inputs_max {
                     return Err(Rejection::TooFragmented { party, asset });
                 }
                 missing -= quantity;
-                change.chosen.push(*id);
+                change.selected_inputs.push(*id);
             }
             if missing > 0 {
                 return Err(Rejection::InsufficientFunds { party, asset, available: Quantity::new(owed - missing) });
             }
             if missing < 0 {
-                change.created.push(position(party, asset, Quantity::new(-missing)));
+                change.created_outputs.push(position(party, asset, Quantity::new(-missing)));
             }
         }
-        change.consumed.clone_from(&change.chosen);
+        change.consumed_outputs.clone_from(&change.selected_inputs);
         Ok(change)
     }
 
     /// Returns the transaction that consumed an output. It is known only if the output was created within the retained
     /// history or consumed in the current batch. Any other spent output counts as unknown.
-    fn consumer(&self, output: &OutputId, origin: &Origin) -> Option<TransactionId> {
-        let winner = *self.spent.get(output)?;
+    fn find_spender(&self, output: &OutputId, origin: &Origin) -> Option<TransactionId> {
+        let winner = *self.spender_by_output.get(output)?;
         let position = |id: &TransactionId| self.records.get(id).map(|record| record.sequence);
         let in_this_batch = position(&winner).is_none_or(|position| position >= self.batch_start);
-        let is_retained = position(&origin.transaction) >= Some(self.retained().outputs_from);
+        let is_retained = position(&origin.transaction) >= Some(self.retention_bounds().outputs_retained_from);
         (in_this_batch || is_retained).then_some(winner)
     }
 
     fn apply(&mut self, id: TransactionId, created_at: Sequence, change: PlannedChange) -> StateChange {
-        let mut applied = StateChange { settled: change.settled, ..StateChange::default() };
-        self.settled.extend(applied.settled.iter().map(|terms| (*terms, id)));
-        for output in change.consumed {
-            self.spent.insert(output, id);
-            applied.consumed.extend(self.take(&output).map(|taken| (output, taken)));
+        let mut applied = StateChange { settled_terms: change.settled_terms, ..StateChange::default() };
+        self.transaction_by_settled_terms.extend(applied.settled_terms.iter().map(|terms| (*terms, id)));
+        for output in change.consumed_outputs {
+            self.spender_by_output.insert(output, id);
+            applied.consumed_outputs.extend(self.remove_unspent(&output).map(|taken| (output, taken)));
         }
-        for (index, contract) in (0_u16..).zip(change.created) {
+        for (index, contract) in (0_u16..).zip(change.created_outputs) {
             let origin = Origin { transaction: id, index };
             let output = origin.output_id(&contract);
-            self.put(output, ModelOutput { origin, contract, created_at });
-            applied.created.push((output, contract));
+            self.insert_unspent(output, ModelOutput { origin, contract, created_at });
+            applied.created_outputs.push((output, contract));
         }
         applied
     }
 
     fn undo(&mut self, change: &StateChange) {
-        for (output, _) in &change.created {
-            self.take(output);
+        for (output, _) in &change.created_outputs {
+            self.remove_unspent(output);
         }
-        for (id, output) in &change.consumed {
-            self.spent.remove(id);
-            self.put(*id, output.clone());
+        for (id, output) in &change.consumed_outputs {
+            self.spender_by_output.remove(id);
+            self.insert_unspent(*id, output.clone());
         }
-        for terms in &change.settled {
-            self.settled.remove(terms);
+        for terms in &change.settled_terms {
+            self.transaction_by_settled_terms.remove(terms);
         }
     }
 
-    fn put(&mut self, id: OutputId, output: ModelOutput) {
+    fn insert_unspent(&mut self, id: OutputId, output: ModelOutput) {
         if let Some((holding, quantity)) = as_spendable(&output.contract) {
             self.spendable_positions.entry(holding).or_default().insert(id, quantity);
         }
-        self.unspent.insert(id, output);
+        self.unspent_outputs.insert(id, output);
     }
 
-    fn take(&mut self, id: &OutputId) -> Option<ModelOutput> {
-        let output = self.unspent.remove(id)?;
+    fn remove_unspent(&mut self, id: &OutputId) -> Option<ModelOutput> {
+        let output = self.unspent_outputs.remove(id)?;
         if let Some((holding, _)) = as_spendable(&output.contract) {
             self.spendable_positions.entry(holding).or_default().remove(id);
         }

@@ -40,26 +40,26 @@ impl TransactionDraft {
     }
 
     fn spend(self, creator: &Transaction, index: u16) -> Self {
-        self.unlock(creator, index, Unlock::Owner)
+        self.spend_with_unlock(creator, index, Unlock::Owner)
     }
 
-    fn unlock(mut self, creator: &Transaction, index: u16, unlock: Unlock) -> Self {
+    fn spend_with_unlock(mut self, creator: &Transaction, index: u16, unlock: Unlock) -> Self {
         let (origin, contract) = output(creator, index);
         self.movements.inputs.push(Input { origin, contract, unlock });
         self
     }
 
-    fn refer(mut self, creator: &Transaction, index: u16) -> Self {
+    fn add_reference_input(mut self, creator: &Transaction, index: u16) -> Self {
         let (origin, contract) = output(creator, index);
         self.movements.references.push(Reference { origin, contract });
         self
     }
 
     fn pay(self, owner: &str, quantity: i128, symbol: &str) -> Self {
-        self.create(position(owner, quantity, symbol))
+        self.add_output(position(owner, quantity, symbol))
     }
 
-    fn create(mut self, contract: Contract) -> Self {
+    fn add_output(mut self, contract: Contract) -> Self {
         self.movements.outputs.push(contract);
         self
     }
@@ -69,7 +69,7 @@ impl TransactionDraft {
         self
     }
 
-    fn reveal(mut self, action: TermsAction, terms: &Terms) -> Self {
+    fn add_terms(mut self, action: TermsAction, terms: &Terms) -> Self {
         self.movements.terms.push(TermsEntry { action, terms: terms.clone() });
         self
     }
@@ -102,7 +102,7 @@ fn sign(body: Body, signers: &[&'static str]) -> Transaction {
 }
 
 /// Signs the (draft, nonce) pairs as the members of one atomic group.
-fn group(drafts: &[(TransactionDraft, u64)]) -> Vec<Transaction> {
+fn sign_atomic_group(drafts: &[(TransactionDraft, u64)]) -> Vec<Transaction> {
     let bodies: Vec<Body> = drafts.iter().map(|(draft, nonce)| draft.body(*nonce)).collect();
     let id = AtomicGroupId::of(&bodies.iter().map(Body::id).collect::<Vec<_>>());
     let member =
@@ -159,7 +159,7 @@ impl SampleHistory {
         let euros = issue(5, "EUR", "bob", 50);
         let gold = issue(6, "GOLD", "bob", 10);
         let grant = Contract::Grant(Grant { asset: asset("USD"), owner: party("carol") });
-        let grant = TransactionDraft::signed_by(&["bank"]).create(grant).sign(7);
+        let grant = TransactionDraft::signed_by(&["bank"]).add_output(grant).sign(7);
 
         let winner = TransactionDraft::signed_by(&["alice"])
             .spend(&usd, 0)
@@ -171,35 +171,36 @@ impl SampleHistory {
         let orphan = TransactionDraft::signed_by(&["carol"]).spend(&loser, 0).pay("bob", 100, "USD").sign(14);
         let (settled, expiring) = (terms(1), terms(2));
         let propose = |from: &Transaction, terms: &Terms, nonce| {
-            let draft = TransactionDraft::signed_by(&["alice"]).spend(from, 0).create(allocation_for(terms));
-            draft.reveal(TermsAction::Propose, terms).sign(nonce)
+            let draft = TransactionDraft::signed_by(&["alice"]).spend(from, 0).add_output(allocation_for(terms));
+            draft.add_terms(TermsAction::Propose, terms).sign(nonce)
         };
         let proposal = propose(&more, &settled, 15);
         let stale = propose(&most, &expiring, 16);
         let settle = |locked: &Transaction, funds: &Transaction, terms: &Terms, nonce| {
-            let draft = TransactionDraft::signed_by(&["bob"]).unlock(locked, 0, Unlock::Settle).spend(funds, 0);
+            let draft =
+                TransactionDraft::signed_by(&["bob"]).spend_with_unlock(locked, 0, Unlock::Settle).spend(funds, 0);
             let draft = draft.pay("bob", 40, "USD").pay("alice", 50, "EUR");
-            draft.reveal(TermsAction::Settle, terms).sign(nonce)
+            draft.add_terms(TermsAction::Settle, terms).sign(nonce)
         };
         let settlement = settle(&proposal, &eur, &settled, 17);
         let book = |nonce| {
-            let draft = TransactionDraft::signed_by(&["carol"]).refer(&grant, 0);
+            let draft = TransactionDraft::signed_by(&["carol"]).add_reference_input(&grant, 0);
             draft.pay("carol", 5, "USD").pay("carol", -5, "USD").sign(nonce)
         };
         let (booked, late_booking) = (book(18), book(20));
         let revocation = TransactionDraft::signed_by(&["bank"]).spend(&grant, 0).sign(19);
-        let committed_group = group(&[
+        let committed_group = sign_atomic_group(&[
             (TransactionDraft::signed_by(&["alice"]).spend(&winner, 1).pay("carol", 40, "USD"), 21),
             (TransactionDraft::signed_by(&["bob"]).spend(&gold, 0).pay("alice", 10, "GOLD"), 22),
         ]);
-        let failed = group(&[
+        let failed = sign_atomic_group(&[
             (TransactionDraft::signed_by(&["carol"]).spend(&chained, 0).pay("bob", 60, "USD"), 23),
             (TransactionDraft::signed_by(&["bob"]).spend(&gold, 0).pay("carol", 10, "GOLD"), 24),
         ]);
         let late_settlement = settle(&stale, &euros, &expiring, 31);
         let give_back = |nonce| {
             TransactionDraft::signed_by(&["alice"])
-                .unlock(&stale, 0, Unlock::Expire)
+                .spend_with_unlock(&stale, 0, Unlock::Expire)
                 .pay("alice", 40, "USD")
                 .sign(nonce)
         };
@@ -262,10 +263,10 @@ impl SampleHistory {
 
     /// Returns the unmodified history as evidence chunks of up to six transactions.
     pub fn honest_chunks(&self) -> Vec<Chunk> {
-        fixture::chunks(&self.batches, 6).0
+        fixture::build_and_replay_chunks(&self.batches, 6).0
     }
 
-    fn locate(&self, name: &str) -> (usize, usize) {
+    fn locate_transaction(&self, name: &str) -> (usize, usize) {
         let id = self.id(name);
         let found = self.batches.iter().enumerate().find_map(|(batch, batch_claims)| {
             Some((batch, batch_claims.transactions.iter().position(|line| line.record.transaction == id)?))
@@ -275,20 +276,20 @@ impl SampleHistory {
 
     /// Returns the history up to the batch that contains the transaction `name`, with that batch's claims altered by
     /// `change`. The rest of the evidence is recomputed to match.
-    fn forge(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
-        let (batch, line) = self.locate(name);
-        let (mut chunks, replay) = fixture::chunks(&self.batches[..batch], 6);
+    fn forge_batch(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
+        let (batch, line) = self.locate_transaction(name);
+        let (mut chunks, replay) = fixture::build_and_replay_chunks(&self.batches[..batch], 6);
         let mut claims = self.batches[batch].clone();
         change(&mut claims, line);
-        chunks.extend(forger::chunks(&claims, &replay, 6));
+        chunks.extend(forger::build_forged_chunks(&claims, &replay, 6));
         chunks
     }
 
-    /// Forges a batch like [`Self::forge`], but leaves the head and frontier as the nodes signed them.
-    fn forge_under_real_head(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
-        let (batch, _) = self.locate(name);
+    /// Forges a batch like [`Self::forge_batch`], but leaves the head and frontier as the nodes signed them.
+    fn forge_batch_with_original_head(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
+        let (batch, _) = self.locate_transaction(name);
         let head = self.batches[batch].head;
-        let mut chunks = self.forge(name, change);
+        let mut chunks = self.forge_batch(name, change);
         let last = chunks.last_mut().unwrap();
         last.head = Some(head);
         (last.after.next, last.after.log_root, last.after.unspent) = (head.size, head.log_root, head.unspent);
@@ -296,7 +297,7 @@ impl SampleHistory {
     }
 
     fn forge_outcome(&self, name: &str, outcome: RecordedOutcome) -> Vec<Chunk> {
-        self.forge(name, |claims, line| claims.transactions[line].record.outcome = outcome)
+        self.forge_batch(name, |claims, line| claims.transactions[line].record.outcome = outcome)
     }
 
     fn forge_commit(&self, name: &str) -> Vec<Chunk> {
@@ -307,33 +308,33 @@ impl SampleHistory {
         self.forge_outcome(name, RecordedOutcome::Rejected(reason))
     }
 
-    fn output(&self, name: &str, index: u16) -> ledger::OutputId {
+    fn output_id(&self, name: &str, index: u16) -> ledger::OutputId {
         let (origin, contract) = output(&self.transactions_by_name[name], index);
         origin.output_id(&contract)
     }
 
     /// Returns forged evidence in which `transaction` replaces the transaction called `name` and is reported as
     /// committed.
-    fn replaced_by(&self, name: &str, transaction: Transaction) -> Vec<Chunk> {
-        self.forge(name, |claims, line| {
+    fn forge_replacement(&self, name: &str, transaction: Transaction) -> Vec<Chunk> {
+        self.forge_batch(name, |claims, line| {
             let received = ReceivedTransaction::from(transaction);
             let line = &mut claims.transactions[line];
             line.record.transaction = received.id();
             line.record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
-            line.received = received;
+            line.transaction = received;
         })
     }
 
     /// Returns forged evidence in which the history's last transaction is replaced. The replacement spends bob's 50
     /// EUR, and `change` adds its outputs.
-    fn replace_last(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
+    fn forge_last_transaction(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
         let draft = change(TransactionDraft::signed_by(&["bob"]).spend(&self.transactions_by_name["euros"], 0));
-        self.replaced_by("last", draft.sign(34))
+        self.forge_replacement("last", draft.sign(34))
     }
 
     /// Returns the output that two transactions tried to spend, and the transaction that succeeded.
-    pub fn spent_by_winner(&self) -> (ledger::OutputId, TransactionId) {
-        (self.output("usd", 0), self.id("winner"))
+    pub fn contested_output_and_spender(&self) -> (ledger::OutputId, TransactionId) {
+        (self.output_id("usd", 0), self.id("winner"))
     }
 
     /// Returns a new transaction that tries to spend the output that the transaction `winner` has already spent.
@@ -358,6 +359,6 @@ impl SampleHistory {
 
 /// Returns the unmodified evidence chunks of the batch at index `batch`, using the default chunk size.
 pub fn batch_chunks(history: &SampleHistory, batch: usize) -> Vec<Chunk> {
-    let (_, replay) = fixture::chunks(&history.batches[..batch], 6);
+    let (_, replay) = fixture::build_and_replay_chunks(&history.batches[..batch], 6);
     collect::chunks(&history.batches[batch], &replay)
 }

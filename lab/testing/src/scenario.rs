@@ -45,7 +45,7 @@ use crate::support::{TestLedger, TestSubmission, asset, identity, key, party, st
 
 /// The log time of a scenario's first bundle, in milliseconds.
 const START_TIME_MS: u64 = 1_000;
-const VALID_UNTIL_MS: u64 = 100_000;
+const DEFAULT_VALID_UNTIL_MS: u64 = 100_000;
 
 /// One test case of a rule table: the heading of the ledger rule under test, a description, and the transactions to
 /// run.
@@ -59,17 +59,17 @@ pub struct RuleRow {
 /// A parsed table of test cases for ledger rules, with the named settlement terms that the cases share.
 pub struct RuleTable {
     pub rows: Vec<RuleRow>,
-    terms: BTreeMap<String, Terms>,
+    terms_by_name: BTreeMap<String, Terms>,
 }
 
 impl RuleTable {
     pub fn parse(text: &str) -> Self {
-        let mut table = Self { rows: Vec::new(), terms: BTreeMap::new() };
+        let mut table = Self { rows: Vec::new(), terms_by_name: BTreeMap::new() };
         let mut heading = String::new();
         for line in text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#')) {
             if let Some(definition) = line.strip_prefix("terms ") {
                 let (name, legs) = definition.split_once(" = ").unwrap();
-                table.terms.insert(name.trim().to_owned(), parse_terms(legs));
+                table.terms_by_name.insert(name.trim().to_owned(), parse_terms(legs));
             } else if let Some(title) = line.strip_prefix("= ") {
                 title.clone_into(&mut heading);
             } else if let Some(row) = line.strip_prefix("- ") {
@@ -86,23 +86,23 @@ impl RuleTable {
     /// Runs one test case on a new ledger. Returns a message for each unexpected outcome, and every rejection that
     /// occurred.
     pub fn run(&self, row: &RuleRow) -> (Vec<String>, Vec<Rejection>) {
-        self.run_observed(row, &mut |_, _| {})
+        self.run_with_observer(row, &mut |_, _| {})
     }
 
     /// Runs one test case like [`Self::run`], and calls `observer` with each batch before applying it.
-    pub fn run_observed(
+    pub fn run_with_observer(
         &self,
         row: &RuleRow,
         observer: &mut dyn FnMut(LogTime, &[TestSubmission]),
     ) -> (Vec<String>, Vec<Rejection>) {
-        let mut run = RowRun {
+        let mut run = RuleRowRunner {
             observer,
             table: self,
             ledger: TestLedger::new(),
             transactions_by_name: BTreeMap::new(),
             log_time: START_TIME_MS,
-            pending: Vec::new(),
-            differences: Vec::new(),
+            pending_transactions: Vec::new(),
+            outcome_mismatches: Vec::new(),
             rejections: Vec::new(),
         };
         for line in &row.lines {
@@ -115,7 +115,7 @@ impl RuleTable {
             }
         }
         run.flush();
-        (run.differences, run.rejections)
+        (run.outcome_mismatches, run.rejections)
     }
 }
 
@@ -123,7 +123,12 @@ fn parse_terms(text: &str) -> Terms {
     let leg = |word: &str| {
         let (payer, rest) = word.split_once('>').unwrap();
         let parts: Vec<&str> = rest.split(':').collect();
-        Leg { payer: party(payer), receiver: party(parts[0]), quantity: quantity(parts[1]), asset: asset(parts[2]) }
+        Leg {
+            payer: party(payer),
+            receiver: party(parts[0]),
+            quantity: parse_quantity(parts[1]),
+            asset: asset(parts[2]),
+        }
     };
     let legs = text.split_whitespace().flat_map(|word| match word.split_once('*') {
         Some((word, copies)) => vec![leg(word); copies.parse().unwrap()],
@@ -132,7 +137,7 @@ fn parse_terms(text: &str) -> Terms {
     Terms { legs: legs.collect(), nonce: 0 }
 }
 
-fn quantity(word: &str) -> Quantity {
+fn parse_quantity(word: &str) -> Quantity {
     Quantity::new(match word {
         "MAX" => i128::MAX,
         "MIN" => i128::MIN,
@@ -143,23 +148,23 @@ fn quantity(word: &str) -> Quantity {
 /// A parsed transaction that is waiting to be submitted, with its expected outcome.
 struct PendingTransaction {
     name: String,
-    group: Option<String>,
-    expected: String,
-    draft: ScenarioDraft,
+    group_label: Option<String>,
+    expected_outcome: String,
+    draft: TransactionDraft,
 }
 
-struct RowRun<'a> {
+struct RuleRowRunner<'a> {
     table: &'a RuleTable,
     observer: &'a mut dyn FnMut(LogTime, &[TestSubmission]),
     ledger: TestLedger,
     transactions_by_name: BTreeMap<String, Transaction>,
     log_time: u64,
-    pending: Vec<PendingTransaction>,
-    differences: Vec<String>,
+    pending_transactions: Vec<PendingTransaction>,
+    outcome_mismatches: Vec<String>,
     rejections: Vec<Rejection>,
 }
 
-impl RowRun<'_> {
+impl RuleRowRunner<'_> {
     fn parse_line(&mut self, line: &str) {
         let (head, rest) = line.split_once(": ").unwrap_or_else(|| panic!("a name and statements: {line:?}"));
         let (statements, expected) = rest.split_once(" | ").unwrap_or((rest, "commits"));
@@ -170,16 +175,17 @@ impl RowRun<'_> {
         };
         let group = head.next().map(|label| label.strip_prefix('&').unwrap().to_owned());
         for _ in 0..copies {
-            let mut draft =
-                ScenarioDraft::new(u64::try_from(self.transactions_by_name.len() + self.pending.len()).unwrap());
+            let mut draft = TransactionDraft::new(
+                u64::try_from(self.transactions_by_name.len() + self.pending_transactions.len()).unwrap(),
+            );
             for statement in statements.split(';') {
                 draft.apply_statement(statement.trim(), self);
             }
-            self.transactions_by_name.insert(name.to_owned(), draft.transaction());
-            self.pending.push(PendingTransaction {
+            self.transactions_by_name.insert(name.to_owned(), draft.build_transaction());
+            self.pending_transactions.push(PendingTransaction {
                 name: name.to_owned(),
-                group: group.clone(),
-                expected: expected.trim().to_owned(),
+                group_label: group.clone(),
+                expected_outcome: expected.trim().to_owned(),
                 draft,
             });
         }
@@ -187,17 +193,19 @@ impl RowRun<'_> {
 
     /// Submits the pending transactions as one bundle, and compares their outcomes with the expectations.
     fn flush(&mut self) {
-        if self.pending.is_empty() {
+        if self.pending_transactions.is_empty() {
             return;
         }
-        let mut rest = std::mem::take(&mut self.pending).into_iter().peekable();
+        let mut rest = std::mem::take(&mut self.pending_transactions).into_iter().peekable();
         let mut submissions: Vec<(Vec<PendingTransaction>, TestSubmission)> = Vec::new();
         while let Some(first) = rest.next() {
             let mut members = vec![first];
-            while let Some(next) = rest.next_if(|next| next.group.is_some() && next.group == members[0].group) {
+            while let Some(next) =
+                rest.next_if(|next| next.group_label.is_some() && next.group_label == members[0].group_label)
+            {
                 members.push(next);
             }
-            submissions.push(submission(members));
+            submissions.push(build_submission(members));
         }
         let verdicts =
             stateless_verdicts(&submissions.iter().map(|(_, submitted)| submitted.clone()).collect::<Vec<_>>());
@@ -216,12 +224,12 @@ impl RowRun<'_> {
         for ((pending, verdict), outcome) in
             submissions.iter().flat_map(|(members, _)| members).zip(verdicts).zip(outcomes)
         {
-            self.compare(pending, verdict, outcome);
-            self.transactions_by_name.insert(pending.name.clone(), pending.draft.transaction());
+            self.check_outcome(pending, verdict, outcome);
+            self.transactions_by_name.insert(pending.name.clone(), pending.draft.build_transaction());
         }
     }
 
-    fn compare(
+    fn check_outcome(
         &mut self,
         pending: &PendingTransaction,
         verdict: Result<(), Rejection>,
@@ -235,14 +243,14 @@ impl RowRun<'_> {
             (Ok(()), verdict, outcome) => panic!("verdict {verdict:?} and outcome {outcome:?} contradict each other"),
         };
         let found = reason.as_ref().map_or("commits".to_owned(), |it| format!("{} {}", it.code(), it.name()));
-        if found != pending.expected {
-            self.differences
-                .push(format!("{}: expected {}, found {found}: {reason:?}", pending.name, pending.expected));
+        if found != pending.expected_outcome {
+            self.outcome_mismatches
+                .push(format!("{}: expected {}, found {found}: {reason:?}", pending.name, pending.expected_outcome));
         }
         self.rejections.extend(reason);
     }
 
-    fn output_of(&self, reference: &str) -> Option<(Contract, Origin)> {
+    fn find_named_output(&self, reference: &str) -> Option<(Contract, Origin)> {
         let (name, index) = reference.split_once('.')?;
         let transaction =
             self.transactions_by_name.get(name).unwrap_or_else(|| panic!("no transaction {name:?} before"));
@@ -259,21 +267,21 @@ impl RowRun<'_> {
         Some((contract, Origin { transaction: transaction.id(), index }))
     }
 
-    fn contract(&self, words: &str) -> Contract {
+    fn parse_contract(&self, words: &str) -> Contract {
         let parts: Vec<&str> = words.split(':').collect();
         match parts[0] {
             "grant" => Contract::Grant(Grant { owner: party(parts[1]), asset: asset(parts[2]) }),
-            "lock" => Contract::Allocation(self.allocation(parts[1], parts[2])),
+            "lock" => Contract::Allocation(self.parse_allocation(parts[1], parts[2])),
             owner => Contract::Position(Position {
                 owner: party(owner),
-                quantity: quantity(parts[1]),
+                quantity: parse_quantity(parts[1]),
                 asset: asset(parts[2]),
             }),
         }
     }
 
-    fn allocation(&self, terms: &str, rest: &str) -> Allocation {
-        let terms = &self.table.terms[terms];
+    fn parse_allocation(&self, terms: &str, rest: &str) -> Allocation {
+        let terms = &self.table.terms_by_name[terms];
         let mut words = rest.split(',');
         let index: u16 = words.next().unwrap().parse().unwrap();
         let leg = terms.legs.get(usize::from(index)).unwrap_or(&terms.legs[0]);
@@ -284,11 +292,11 @@ impl RowRun<'_> {
             quantity: leg.quantity,
             payer: leg.payer,
             return_to: leg.payer,
-            expires_at: LogTime::from_unix_millis(VALID_UNTIL_MS),
+            expires_at: LogTime::from_unix_millis(DEFAULT_VALID_UNTIL_MS),
         };
         for word in words {
             match word.split_once('=').unwrap() {
-                ("qty", value) => allocation.quantity = quantity(value),
+                ("qty", value) => allocation.quantity = parse_quantity(value),
                 ("payer", value) => allocation.payer = party(value),
                 ("asset", value) => allocation.asset = asset(value),
                 ("return", value) => allocation.return_to = party(value),
@@ -302,43 +310,43 @@ impl RowRun<'_> {
 
 /// Signs `members` as one submission. If they form an atomic group, first sets the group id and applies any deliberate
 /// group defects.
-fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, TestSubmission) {
+fn build_submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, TestSubmission) {
     let mut members = members;
-    if members[0].group.is_some() {
-        let ids: Vec<TransactionId> = members.iter().map(|member| member.draft.transaction().id()).collect();
+    if members[0].group_label.is_some() {
+        let ids: Vec<TransactionId> = members.iter().map(|member| member.draft.build_transaction().id()).collect();
         let group = AtomicGroupId::of(&ids);
         for member in &mut members {
             member.draft.body.atomic = (!member.draft.omits_group_id).then_some(group);
         }
         members.retain(|member| !member.draft.is_omitted_from_group);
-        members.sort_by_key(|member| !member.draft.moves_to_front);
+        members.sort_by_key(|member| !member.draft.moves_to_front_of_group);
     }
-    let transactions = members.iter().map(|member| member.draft.transaction()).collect();
+    let transactions = members.iter().map(|member| member.draft.build_transaction()).collect();
     (members, TestSubmission::new(transactions))
 }
 
 /// A transaction under construction, with the deliberate defects that its scenario specifies.
-struct ScenarioDraft {
+struct TransactionDraft {
     body: Body,
     movements: Movements,
     command: Option<Command>,
     keys: Vec<SigningKey>,
     forged_signers: Vec<String>,
-    unsigned: bool,
+    is_unsigned: bool,
     has_trailing_byte: bool,
     is_truncated: bool,
     is_omitted_from_group: bool,
     omits_group_id: bool,
-    moves_to_front: bool,
-    invented_origins: u8,
+    moves_to_front_of_group: bool,
+    fake_origin_count: u8,
 }
 
-impl ScenarioDraft {
+impl TransactionDraft {
     fn new(nonce: u64) -> Self {
         let body = Body {
             cluster: identity().cluster,
             group: 0,
-            valid_until: LogTime::from_unix_millis(VALID_UNTIL_MS),
+            valid_until: LogTime::from_unix_millis(DEFAULT_VALID_UNTIL_MS),
             nonce,
             notes: Vec::new(),
             atomic: None,
@@ -352,17 +360,17 @@ impl ScenarioDraft {
             command: None,
             keys: Vec::new(),
             forged_signers: Vec::new(),
-            unsigned: false,
+            is_unsigned: false,
             has_trailing_byte: false,
             is_truncated: false,
             is_omitted_from_group: false,
             omits_group_id: false,
-            moves_to_front: false,
-            invented_origins: 0,
+            moves_to_front_of_group: false,
+            fake_origin_count: 0,
         }
     }
 
-    fn apply_statement(&mut self, statement: &str, run: &RowRun<'_>) {
+    fn apply_statement(&mut self, statement: &str, run: &RuleRowRunner<'_>) {
         let words: Vec<&str> = statement.split_whitespace().collect();
         match words.as_slice() {
             ["times", count, rest @ ..] => {
@@ -380,22 +388,23 @@ impl ScenarioDraft {
                 self.keys.sort_by_key(SigningKey::party);
             }
             ["forge", name] => self.forged_signers.push((*name).to_owned()),
-            ["unsigned"] => self.unsigned = true,
+            ["unsigned"] => self.is_unsigned = true,
             ["trailing"] => self.has_trailing_byte = true,
             ["cut"] => self.is_truncated = true,
             ["absent"] => self.is_omitted_from_group = true,
             ["loose"] => self.omits_group_id = true,
-            ["first"] => self.moves_to_front = true,
+            ["first"] => self.moves_to_front_of_group = true,
             ["nonce", number] => self.body.nonce = number.parse().unwrap(),
             ["until", time] => self.body.valid_until = LogTime::from_unix_millis(time.parse().unwrap()),
             ["cluster", name] => self.body.cluster = ClusterId::of_name(name),
             ["group", number] => self.body.group = number.parse().unwrap(),
-            ["head", which] => self.body.seen_head = Some(seen_head(which, run)),
+            ["head", which] => self.body.seen_head = Some(parse_seen_head(which, run)),
             ["transfer", from, to, amount, symbol] => {
                 let (from, to) = (party(from), party(to));
-                self.command = Some(Command::Transfer { asset: asset(symbol), from, to, quantity: quantity(amount) });
+                self.command =
+                    Some(Command::Transfer { asset: asset(symbol), from, to, quantity: parse_quantity(amount) });
             }
-            ["swap", terms] => self.command = Some(Command::Settle { terms: run.table.terms[*terms].clone() }),
+            ["swap", terms] => self.command = Some(Command::Settle { terms: run.table.terms_by_name[*terms].clone() }),
             ["note", author, reference, kind, index] => {
                 let index = index.parse().unwrap();
                 let target =
@@ -411,7 +420,7 @@ impl ScenarioDraft {
         }
     }
 
-    fn apply_movement(&mut self, words: &[&str], run: &RowRun<'_>) {
+    fn apply_movement(&mut self, words: &[&str], run: &RuleRowRunner<'_>) {
         match words {
             ["spend", output] => self.spend(output, None, run),
             ["spend", output, "by", right] => self.spend(output, Some(right), run),
@@ -419,12 +428,12 @@ impl ScenarioDraft {
                 let (contract, origin) = self.resolve_output(output, run);
                 self.movements.references.push(Reference { origin, contract });
             }
-            ["out", contract] => self.movements.outputs.push(run.contract(contract)),
+            ["out", contract] => self.movements.outputs.push(run.parse_contract(contract)),
             ["issue", amount, symbol] => {
-                self.movements.supply.push(SupplyChange { asset: asset(symbol), quantity: quantity(amount) });
+                self.movements.supply.push(SupplyChange { asset: asset(symbol), quantity: parse_quantity(amount) });
             }
             ["redeem", amount, symbol] => {
-                let quantity = Quantity::ZERO.checked_sub(quantity(amount)).unwrap();
+                let quantity = Quantity::ZERO.checked_sub(parse_quantity(amount)).unwrap();
                 self.movements.supply.push(SupplyChange { asset: asset(symbol), quantity });
             }
             [action @ ("propose" | "settle" | "reject"), terms] => {
@@ -433,13 +442,13 @@ impl ScenarioDraft {
                     "settle" => TermsAction::Settle,
                     _ => TermsAction::Reject,
                 };
-                self.movements.terms.push(TermsEntry { action, terms: run.table.terms[*terms].clone() });
+                self.movements.terms.push(TermsEntry { action, terms: run.table.terms_by_name[*terms].clone() });
             }
             unknown => panic!("unknown statement {unknown:?}"),
         }
     }
 
-    fn spend(&mut self, output: &str, right: Option<&str>, run: &RowRun<'_>) {
+    fn spend(&mut self, output: &str, right: Option<&str>, run: &RuleRowRunner<'_>) {
         let (contract, origin) = self.resolve_output(output, run);
         let unlock = match right {
             None | Some("owner") => Unlock::Owner,
@@ -454,19 +463,19 @@ impl ScenarioDraft {
 
     /// Resolves `words` to an output of an earlier transaction, such as `one.0`. Otherwise, parses `words` as a
     /// contract and gives it a fake origin.
-    fn resolve_output(&mut self, words: &str, run: &RowRun<'_>) -> (Contract, Origin) {
-        if let Some(output) = run.output_of(words) {
+    fn resolve_output(&mut self, words: &str, run: &RuleRowRunner<'_>) -> (Contract, Origin) {
+        if let Some(output) = run.find_named_output(words) {
             return output;
         }
         let (contract, origin) = words.split_once('#').unwrap_or((words, ""));
-        self.invented_origins = self.invented_origins.wrapping_add(1);
-        let number = origin.parse().unwrap_or(self.invented_origins);
+        self.fake_origin_count = self.fake_origin_count.wrapping_add(1);
+        let number = origin.parse().unwrap_or(self.fake_origin_count);
         let count = self.movements.inputs.len() + self.movements.references.len();
         let index = if origin.is_empty() { u16::try_from(count).unwrap() } else { 0 };
-        (run.contract(contract), Origin { transaction: TransactionId::from_bytes([number; 32]), index })
+        (run.parse_contract(contract), Origin { transaction: TransactionId::from_bytes([number; 32]), index })
     }
 
-    fn transaction(&self) -> Transaction {
+    fn build_transaction(&self) -> Transaction {
         let mut body = self.body.clone();
         body.signers = self.keys.iter().map(SigningKey::party).collect();
         body.intent = match &self.command {
@@ -477,13 +486,13 @@ impl ScenarioDraft {
         let sign = |signer: &SigningKey| {
             if forged(signer) { Signature::from_bytes([7; 64]) } else { signer.sign_transaction(&body) }
         };
-        let signatures = if self.unsigned { Vec::new() } else { self.keys.iter().map(sign).collect() };
+        let signatures = if self.is_unsigned { Vec::new() } else { self.keys.iter().map(sign).collect() };
         Transaction { body, signatures }
     }
 
     /// Returns the result of decoding the transaction's bytes, which is the gateway's first check.
     fn check_decoding(&self) -> Result<(), Rejection> {
-        let mut bytes = self.transaction().encode();
+        let mut bytes = self.build_transaction().encode();
         if self.has_trailing_byte {
             bytes.push(0);
         }
@@ -494,7 +503,7 @@ impl ScenarioDraft {
     }
 }
 
-fn seen_head(which: &str, run: &RowRun<'_>) -> SeenHead {
+fn parse_seen_head(which: &str, run: &RuleRowRunner<'_>) -> SeenHead {
     let head = run.ledger.commitments.head();
     let log_root = if which == "bogus" { Hash::from_bytes([9; 32]) } else { head.log_root };
     let size = if which == "future" { head.size.plus(1) } else { head.size };

@@ -77,21 +77,21 @@ impl TestSubmission {
 
 /// The ledger state, stored in plain maps. It changes only when the effects of a batch are applied.
 #[derive(Debug, Clone, Default)]
-pub struct MapState {
-    pub unspent: BTreeMap<OutputId, LiveOutput>,
-    pub spent: BTreeMap<OutputId, TransactionId>,
+pub struct InMemoryLedgerState {
+    pub unspent_outputs: BTreeMap<OutputId, LiveOutput>,
+    pub spender_by_output: BTreeMap<OutputId, TransactionId>,
     pub outcomes: BTreeMap<TransactionId, (Sequence, RecordedOutcome)>,
     pub settled_terms: BTreeMap<TermsId, TransactionId>,
     pub log_roots: BTreeMap<Sequence, Hash>,
 }
 
-impl LedgerView for MapState {
+impl LedgerView for InMemoryLedgerState {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.unspent.get(id).map(|output| output.place))
+        Ok(self.unspent_outputs.get(id).map(|output| output.place))
     }
 
     fn spender(&self, id: &OutputId, _: &Origin) -> Result<Option<TransactionId>, ViewFault> {
-        Ok(self.spent.get(id).copied())
+        Ok(self.spender_by_output.get(id).copied())
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
@@ -113,13 +113,13 @@ impl LedgerView for MapState {
             }
             Contract::Grant(_) | Contract::Allocation(_) => false,
         };
-        Ok(self.unspent.values().filter(is_match).take(limit).copied().collect())
+        Ok(self.unspent_outputs.values().filter(is_match).take(limit).copied().collect())
     }
 }
 
 /// An in-memory test ledger with one validator.
 pub struct TestLedger {
-    pub state: MapState,
+    pub state: InMemoryLedgerState,
     pub commitments: Commitments,
     validators: ValidatorSet,
     pub history: KeptHistory,
@@ -129,7 +129,7 @@ pub struct TestLedger {
 impl TestLedger {
     pub fn new() -> Self {
         let commitments = Commitments::genesis(identity().cluster, identity().group);
-        let mut state = MapState::default();
+        let mut state = InMemoryLedgerState::default();
         state.log_roots.insert(Sequence::default(), commitments.head().log_root);
         let keys = [party("validator")].into();
         let validators = ValidatorSet { epoch: 7, required: 1, keys };
@@ -217,18 +217,18 @@ impl TestLedger {
         };
         for consumed in &effects.consumed {
             let id = consumed.output.id;
-            let was_unspent = self.state.unspent.remove(&id).is_some();
+            let was_unspent = self.state.unspent_outputs.remove(&id).is_some();
             assert_ne!(
                 was_unspent, consumed.born_in_batch,
                 "the state holds exactly the inputs that earlier batches created"
             );
-            let before = self.state.spent.insert(id, spender(consumed.spender));
+            let before = self.state.spender_by_output.insert(id, spender(consumed.spender));
             assert_eq!(before, None, "no output is consumed twice");
         }
         for created in &effects.created {
-            let before = self.state.unspent.insert(created.id, *created);
+            let before = self.state.unspent_outputs.insert(created.id, *created);
             assert_eq!(before, None, "no output is created twice");
-            assert!(!self.state.spent.contains_key(&created.id), "a new output is not already spent");
+            assert!(!self.state.spender_by_output.contains_key(&created.id), "a new output is not already spent");
         }
         for record in &effects.records {
             let before = self.state.outcomes.insert(record.transaction, (record.sequence, record.outcome.clone()));

@@ -38,7 +38,8 @@ impl PolicyTable {
     /// Advances the recovery clock to a batch's log time and applies the batch's policy changes.
     pub fn advance(&mut self, log_time: LogTime, records: &[PolicyRecord]) {
         self.clock = self.clock.advanced_to(log_time);
-        self.states.extend(records.iter().map(|record| (record.signed.change.party, Arc::new(record.state.clone()))));
+        self.states
+            .extend(records.iter().map(|record| (record.signed_change.change.party, Arc::new(record.state.clone()))));
     }
 }
 
@@ -98,7 +99,7 @@ pub(super) fn check_signers(
             (Some(authorization), state) => authorization.check(state.as_ref().map(|state| (&state.id, &state.policy))),
             // Refuse a signer that has a policy but no signature. This happens only if a faulty validator certified the
             // transaction.
-            (None, Some(_)) => Err(AuthorizationFault::Retired),
+            (None, Some(_)) => Err(AuthorizationFault::RetiredKeys),
             (None, None) => Ok(()),
         };
         if let Err(fault) = verdict {
@@ -122,7 +123,7 @@ impl<'a> BatchPolicies<'a> {
     }
 
     /// Repeats [`check_signers`] if this batch has changed a signer's policy, and otherwise returns `earlier_refusal`.
-    pub(super) fn recheck(
+    pub(super) fn recheck_signers(
         &self,
         received: &ReceivedTransaction,
         earlier_refusal: Option<&PolicyRefusal>,
@@ -150,7 +151,7 @@ impl<'a> BatchPolicies<'a> {
         match PolicyState::after(self.policy(&party)?.as_deref(), signed, sequence, self.recovery_clock()) {
             Ok(state) => {
                 self.changed_states.insert(party, Arc::new(state.clone()));
-                self.effects.records.push(PolicyRecord { sequence, log_time, signed: signed.clone(), state });
+                self.effects.records.push(PolicyRecord { sequence, log_time, signed_change: signed.clone(), state });
                 Ok(None)
             }
             Err(refusal) => Ok(Some(PolicyRefusal::Change(refusal))),

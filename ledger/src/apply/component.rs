@@ -3,7 +3,7 @@
 
 use injected_bugs::{InjectedBug, is_injected};
 
-use super::decode::DecodedMember;
+use super::decode::DecodedTransaction;
 use crate::bundle::BundleLayout;
 use crate::id_map::IdHasherBuilder;
 use crate::transaction::Intent;
@@ -16,12 +16,16 @@ use crate::transaction::Intent;
 ///
 /// A batch with a command is a single component, because a command's inputs are not known in advance. A duplicate
 /// transaction may merge components unnecessarily, which changes no outcome.
-pub(super) fn conflict_components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
+pub(super) fn conflict_components(
+    members: &[Option<Box<DecodedTransaction>>],
+    layout: &BundleLayout,
+) -> Vec<Vec<usize>> {
     let submissions = layout.submissions();
-    if is_injected(InjectedBug::ConflictsUnlinked) {
+    if is_injected(InjectedBug::OutputConflictsIgnored) {
         return (0..submissions.len()).map(|index| vec![index]).collect();
     }
-    if members.iter().flatten().any(|member| matches!(member.received.transaction().body.intent, Intent::Command(_))) {
+    if members.iter().flatten().any(|member| matches!(member.transaction.transaction().body.intent, Intent::Command(_)))
+    {
         return vec![(0..submissions.len()).collect()];
     }
     let effects_of = |index: usize| {

@@ -17,14 +17,14 @@ pub struct DecodedBundle {
     pub(super) layout: BundleLayout,
     pub(super) protocol: Protocol,
     /// The decoded transactions. An entry is `None` if the transaction or its atomic group failed validation.
-    pub(super) members: Vec<Option<Box<DecodedMember>>>,
+    pub(super) transactions: Vec<Option<Box<DecodedTransaction>>>,
     /// The submission indices, grouped so that no two groups conflict and the groups can be executed in parallel.
-    pub(super) components: Vec<Vec<usize>>,
+    pub(super) conflict_components: Vec<Vec<usize>>,
 }
 
 #[derive(Debug)]
-pub(super) struct DecodedMember {
-    pub(super) received: ReceivedTransaction,
+pub(super) struct DecodedTransaction {
+    pub(super) transaction: ReceivedTransaction,
     pub(super) effects: Effects,
 }
 
@@ -33,9 +33,9 @@ impl DecodedBundle {
     #[must_use]
     pub fn decode(bundle: &AdmittedBundle<'_>, threads: &dyn Parallel, protocol: Protocol) -> Self {
         let with_effects = |received: ReceivedTransaction| {
-            Some(Box::new(DecodedMember {
+            Some(Box::new(DecodedTransaction {
                 effects: Effects::of(&received.id(), &received.transaction().body),
-                received,
+                transaction: received,
             }))
         };
         let submissions =
@@ -47,10 +47,10 @@ impl DecodedBundle {
             });
         let members: Vec<_> = submissions.into_iter().flatten().collect();
         Self {
-            components: component::conflict_components(&members, &bundle.layout),
+            conflict_components: component::conflict_components(&members, &bundle.layout),
             layout: bundle.layout.clone(),
             protocol,
-            members,
+            transactions: members,
         }
     }
 
@@ -62,7 +62,7 @@ impl DecodedBundle {
 
     /// Returns the ids of the outputs that the bundle's transactions consume or reference.
     pub fn inputs(&self) -> impl Iterator<Item = &OutputId> {
-        let effects = self.members.iter().flatten().map(|member| &member.effects);
+        let effects = self.transactions.iter().flatten().map(|member| &member.effects);
         effects.flat_map(|effects| effects.consumed.iter().chain(&effects.referenced)).map(|(id, _)| id)
     }
 
@@ -70,7 +70,7 @@ impl DecodedBundle {
     /// once.
     #[doc(hidden)]
     pub fn parties(&self) -> impl Iterator<Item = &Party> {
-        self.members.iter().flatten().map(|member| &member.received).flat_map(|received| {
+        self.transactions.iter().flatten().map(|member| &member.transaction).flat_map(|received| {
             received
                 .transaction()
                 .body
@@ -84,7 +84,7 @@ impl DecodedBundle {
     /// history. Terms that settle from existing allocations are omitted, because their check covers only the history
     /// since the allocations were created.
     pub fn new_claims(&self) -> impl Iterator<Item = TermsId> {
-        self.members.iter().flatten().map(|member| &member.effects).flat_map(|effects| {
+        self.transactions.iter().flatten().map(|member| &member.effects).flat_map(|effects| {
             let direct = effects.settled.iter().filter(|_| effects.settlements.is_empty());
             effects.proposed.iter().chain(direct).copied().chain(effects.noted.iter().map(NoteId::index_key))
         })

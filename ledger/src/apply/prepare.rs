@@ -16,17 +16,17 @@ use crate::transaction::{Body, Intent, ReceivedTransaction};
 use crate::view::{LedgerView, Place, ViewFault};
 
 use super::authority::{BatchPolicies, PolicyRefusal, PolicyView, check_signers};
-use super::decode::{DecodedBundle, DecodedMember};
-use super::{BatchContext, MemberResult, SequencedBundle, SequencedMember, SequencedSubmission};
+use super::decode::{DecodedBundle, DecodedTransaction};
+use super::{BatchContext, MemberResult, SequencedBundle, SequencedSubmission, SequencedTransaction};
 
 /// A validated transaction, with the ledger state that it depends on as of the start of the batch. For a duplicate of
-/// an earlier transaction, only `prior_outcome` and `refusal` are looked up.
-pub(super) struct PreparedMember<'a> {
-    received: &'a ReceivedTransaction,
+/// an earlier transaction, only `prior_outcome` and `policy_refusal` are looked up.
+pub(super) struct PreparedTransaction<'a> {
+    transaction: &'a ReceivedTransaction,
     prior_outcome: Option<(Sequence, RecordedOutcome)>,
     /// The result of checking the signers against their pre-batch signing policies, or `None` if all signers are
     /// authorised.
-    refusal: Option<Box<PolicyRefusal>>,
+    policy_refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
     /// The log position and output index at which each input was created. An entry is `None` unless the input was
     /// unspent before the batch.
@@ -36,7 +36,7 @@ pub(super) struct PreparedMember<'a> {
     pub(super) reference_locations: Vec<Option<Place>>,
     /// Whether the transaction's `seen_head` is in this ledger's history. Also `true` if the transaction specifies no
     /// head.
-    pub(super) head_is_known: bool,
+    pub(super) is_seen_head_in_history: bool,
     /// The terms id and settling transaction, if an earlier batch already settled terms that this transaction proposes
     /// or settles. If there are several such terms, the lowest id is used.
     pub(super) earlier_settlement: Option<(TermsId, TransactionId)>,
@@ -45,13 +45,13 @@ pub(super) struct PreparedMember<'a> {
     pub(super) repeated_note: Option<(TermsId, TransactionId)>,
 }
 
-impl PreparedMember<'_> {
+impl PreparedTransaction<'_> {
     pub(super) const fn id(&self) -> TransactionId {
-        self.received.id()
+        self.transaction.id()
     }
 
     pub(super) const fn body(&self) -> &Body {
-        &self.received.transaction().body
+        &self.transaction.transaction().body
     }
 
     fn is_duplicate(&self, sequenced_in_batch: &IdMap<TransactionId, usize>) -> bool {
@@ -65,40 +65,40 @@ impl PreparedMember<'_> {
 
 /// Reads the state that each transaction needs, in parallel. The result is `None` for a transaction that failed
 /// validation.
-pub(super) fn prepare_members<'a>(
+pub(super) fn prepare_transactions<'a>(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     bundle: &'a DecodedBundle,
-) -> Result<Vec<Option<PreparedMember<'a>>>, ViewFault> {
-    let members: Vec<_> = bundle.members.iter().map(Option::as_deref).collect();
+) -> Result<Vec<Option<PreparedTransaction<'a>>>, ViewFault> {
+    let members: Vec<_> = bundle.transactions.iter().map(Option::as_deref).collect();
     parallel::map(threads, &members, |member| {
-        member.map(|member| prepare_member(view, policies, context, member)).transpose()
+        member.map(|member| prepare_transaction(view, policies, context, member)).transpose()
     })
     .into_iter()
     .collect()
 }
 
-fn prepare_member<'a>(
+fn prepare_transaction<'a>(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
     context: &BatchContext<'_>,
-    DecodedMember { received, effects }: &'a DecodedMember,
-) -> Result<PreparedMember<'a>, ViewFault> {
+    DecodedTransaction { transaction: received, effects }: &'a DecodedTransaction,
+) -> Result<PreparedTransaction<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
     let prior_outcome = if may_have_outcome { view.outcome(&received.id())? } else { None };
     let prior_outcome = prior_outcome.filter(|_| !is_injected(InjectedBug::NoDeduplication));
     let refusal = check_signers(policies, received)?.map(Box::new);
     if prior_outcome.is_some() {
-        return Ok(PreparedMember {
-            received,
+        return Ok(PreparedTransaction {
+            transaction: received,
             prior_outcome,
-            refusal,
+            policy_refusal: refusal,
             effects,
             input_locations: Vec::new(),
             reference_locations: Vec::new(),
-            head_is_known: true,
+            is_seen_head_in_history: true,
             earlier_settlement: None,
             repeated_note: None,
         });
@@ -115,15 +115,15 @@ fn prepare_member<'a>(
         false => None,
     };
     let note_keys: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
-    Ok(PreparedMember {
+    Ok(PreparedTransaction {
         prior_outcome: None,
-        refusal,
+        policy_refusal: refusal,
         repeated_note: if note_keys.is_empty() { None } else { view.first_settled(&note_keys)? },
         input_locations,
         reference_locations: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
-        head_is_known,
+        is_seen_head_in_history: head_is_known,
         earlier_settlement,
-        received,
+        transaction: received,
         effects,
     })
 }
@@ -145,11 +145,11 @@ fn find_earlier_settlement(
     if let Intent::Movements(movements) = &body.intent {
         // Search for an earlier settlement only from the log position at which the allocation was created. The terms
         // cannot have settled before then, or the allocation would have been rejected.
-        let settled = searches.get_mut(effects.proposed.len()..).unwrap_or_default();
+        let settlement_searches = searches.get_mut(effects.proposed.len()..).unwrap_or_default();
         for (input, location) in movements.inputs.iter().zip(input_locations) {
             if let Contract::Allocation(locked) = &input.contract
-                && let Ok(position) = settled.binary_search_by_key(&locked.terms, |(terms, _)| *terms)
-                && let Some((_, since)) = settled.get_mut(position)
+                && let Ok(position) = settlement_searches.binary_search_by_key(&locked.terms, |(terms, _)| *terms)
+                && let Some((_, since)) = settlement_searches.get_mut(position)
             {
                 *since = (*since).max(location.map_or(next, |created_at| created_at.sequence));
             }
@@ -160,7 +160,7 @@ fn find_earlier_settlement(
 
 /// Returns a refusal if a new transaction expires too far in the future, or expired so long ago that it may have been
 /// pruned. Otherwise duplicate detection could miss the transaction, and it could be sequenced twice.
-fn check_validity_period(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
+fn check_validity_period(prepared: &PreparedTransaction<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
     let BatchContext { log_time, validity_ms_max, history, .. } = context;
     let valid_until = prepared.body().valid_until;
     let latest = log_time.plus_millis(*validity_ms_max);
@@ -179,20 +179,20 @@ fn check_validity_period(prepared: &PreparedMember<'_>, context: &BatchContext<'
 ///
 /// If the submission is a valid policy change, also applies it at log position `next`. Pass `None` for `next` if the
 /// submission is already refused.
-fn authorize<'a>(
-    members: impl Iterator<Item = (usize, &'a PreparedMember<'a>)> + Clone,
+fn authorize_submission<'a>(
+    members: impl Iterator<Item = (usize, &'a PreparedTransaction<'a>)> + Clone,
     sequenced_in_batch: &IdMap<TransactionId, usize>,
     next: Option<Sequence>,
     policies: &mut BatchPolicies<'_>,
 ) -> Result<bool, ViewFault> {
     let mut first_refused = None;
     for (index, (member, prepared)) in members.clone().enumerate() {
-        let refusal = match (prepared.received.policy_change(), next) {
+        let refusal = match (prepared.transaction.policy_change(), next) {
             // The policy change can be applied immediately, because it is never part of an atomic group.
             (Some(signed), Some(next)) if !prepared.is_duplicate(sequenced_in_batch) => {
                 policies.apply_change(signed, prepared.body().valid_until, next)?
             }
-            _ => policies.recheck(prepared.received, prepared.refusal.as_deref())?,
+            _ => policies.recheck_signers(prepared.transaction, prepared.policy_refusal.as_deref())?,
         };
         if let Some(refusal) = refusal {
             first_refused.get_or_insert(index);
@@ -212,13 +212,13 @@ fn authorize<'a>(
 /// If some members of a group were already sequenced, alone or in another group, the remaining members are assigned log
 /// positions and then rejected.
 pub(super) fn assign_log_positions(
-    members: &[Option<PreparedMember<'_>>],
+    members: &[Option<PreparedTransaction<'_>>],
     submissions: &[Submission],
     context: &BatchContext<'_>,
     policies: &mut BatchPolicies<'_>,
     id_hasher: IdHasherBuilder,
 ) -> Result<SequencedBundle, ViewFault> {
-    let mut sequenced = SequencedBundle {
+    let mut sequenced_bundle = SequencedBundle {
         transactions: Vec::new(),
         submissions: Vec::new(),
         results: vec![MemberResult::Rejected; members.len()],
@@ -228,15 +228,15 @@ pub(super) fn assign_log_positions(
     let mut sequenced_in_batch = id_hasher.new_map::<TransactionId, usize>(members.len());
     let position = |record: usize| context.next.plus(u64::try_from(record).expect("bundles are small"));
     for submission in submissions {
-        let first = sequenced.transactions.len();
+        let first_index = sequenced_bundle.transactions.len();
         // This yields either all of the submission's transactions or none, because they are validated as a unit.
         let valid_members =
             submission.members.clone().filter_map(|member| Some((member, members.get(member)?.as_ref()?)));
         let first_duplicate =
             valid_members.clone().position(|(_, prepared)| prepared.is_duplicate(&sequenced_in_batch));
         let mut refusal = valid_members.clone().find_map(|(_, prepared)| check_validity_period(prepared, context));
-        let next = refusal.is_none().then(|| position(first));
-        if !authorize(valid_members.clone(), &sequenced_in_batch, next, policies)? {
+        let next = refusal.is_none().then(|| position(first_index));
+        if !authorize_submission(valid_members.clone(), &sequenced_in_batch, next, policies)? {
             refusal.get_or_insert(MemberResult::Rejected);
         }
         for (member, prepared) in valid_members {
@@ -246,21 +246,26 @@ pub(super) fn assign_log_positions(
                 }
                 (None, Some(record)) => MemberResult::Sequenced(*record),
                 (None, None) => refusal.clone().unwrap_or_else(|| {
-                    let record = sequenced.transactions.len();
+                    let record = sequenced_bundle.transactions.len();
                     let sequence = position(record);
                     sequenced_in_batch.insert(prepared.id(), record);
-                    sequenced.transactions.push(SequencedMember { member, sequence, stamp: submission.stamp });
-                    sequenced.has_commands |= prepared.is_command();
+                    sequenced_bundle.transactions.push(SequencedTransaction {
+                        index_in_bundle: member,
+                        sequence,
+                        stamp: submission.stamp,
+                    });
+                    sequenced_bundle.has_commands |= prepared.is_command();
                     MemberResult::Sequenced(record)
                 }),
             };
-            if let Some(slot) = sequenced.results.get_mut(member) {
+            if let Some(slot) = sequenced_bundle.results.get_mut(member) {
                 *slot = result;
             }
         }
-        sequenced
-            .submissions
-            .push(SequencedSubmission { transaction_range: first..sequenced.transactions.len(), first_duplicate });
+        sequenced_bundle.submissions.push(SequencedSubmission {
+            transaction_range: first_index..sequenced_bundle.transactions.len(),
+            first_duplicate_index: first_duplicate,
+        });
     }
-    Ok(sequenced)
+    Ok(sequenced_bundle)
 }

@@ -4,7 +4,7 @@
 mod command;
 mod holdings;
 
-pub(super) use command::outputs as command_outputs;
+pub(super) use command::compute_outputs as command_outputs;
 
 use injected_bugs::{InjectedBug, is_injected};
 
@@ -19,40 +19,40 @@ use crate::rejection::Rejection;
 use crate::transaction::{Intent, Movements, Origin};
 use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 
-use super::prepare::PreparedMember;
-use super::{BatchContext, SequencedBundle, SequencedMember, SequencedSubmission, unspent_output};
+use super::prepare::PreparedTransaction;
+use super::{BatchContext, SequencedBundle, SequencedSubmission, SequencedTransaction, new_unspent_output};
 
 use holdings::SpendablePositions;
 
 /// A terms id or note id ([`NoteId::index_key`]), which at most one transaction can commit. Both kinds of id are stored
 /// in one index that is keyed by [`TermsId`].
-type UniqueKey = TermsId;
+type TermsOrNoteId = TermsId;
 
 /// The outcome and the effects of one transaction.
 pub(super) struct ResolvedTransaction {
     pub(super) outcome: RecordedOutcome,
-    pub(super) consumed: Vec<LiveOutput>,
-    pub(super) created: Vec<LiveOutput>,
-    pub(super) claimed_keys: Vec<UniqueKey>,
+    pub(super) consumed_outputs: Vec<LiveOutput>,
+    pub(super) created_outputs: Vec<LiveOutput>,
+    pub(super) committed_terms_and_notes: Vec<TermsOrNoteId>,
 }
 
 impl ResolvedTransaction {
     fn rejected(reason: Rejection) -> Self {
         Self {
             outcome: RecordedOutcome::Rejected(reason),
-            consumed: Vec::new(),
-            created: Vec::new(),
-            claimed_keys: Vec::new(),
+            consumed_outputs: Vec::new(),
+            created_outputs: Vec::new(),
+            committed_terms_and_notes: Vec::new(),
         }
     }
 }
 
 /// Executes one set of conflicting submissions in log order. Each transaction's result is paired with its index among
 /// the bundle's sequenced transactions.
-pub(super) fn resolve_component(
+pub(super) fn resolve_conflict_component(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
-    members: &[Option<PreparedMember<'_>>],
+    members: &[Option<PreparedTransaction<'_>>],
     sequenced: &SequencedBundle,
     submissions: &[usize],
 ) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
@@ -64,32 +64,43 @@ pub(super) fn resolve_component(
             .map(|submission| submission.transaction_range.clone())
             .unwrap_or_default();
         let transactions = sequenced.transactions.get(transaction_range).unwrap_or_default();
-        transactions.iter().filter_map(|sequenced| members.get(sequenced.member)?.as_ref())
+        transactions.iter().filter_map(|sequenced| members.get(sequenced.index_in_bundle)?.as_ref())
     };
-    let changed = submissions.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
-    let (changes, claimed_keys) = (sequenced.id_hasher.new_map(changed), sequenced.id_hasher.new_map(0));
+    let changed_output_count =
+        submissions.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
+    let (changes, claimed_keys) = (sequenced.id_hasher.new_map(changed_output_count), sequenced.id_hasher.new_map(0));
     let remaining_transactions = submissions.iter().flat_map(prepared).count();
-    let mut resolver = Resolver { view, context, changes, claimed_keys, holdings, remaining_transactions };
+    let mut resolver = OutcomeResolver {
+        view,
+        context,
+        output_changes: changes,
+        committed_terms_and_notes: claimed_keys,
+        spendable_positions: holdings,
+        remaining_transaction_count: remaining_transactions,
+    };
     let mut resolved = Vec::with_capacity(submissions.len());
     for submission in submissions {
-        let Some(SequencedSubmission { transaction_range, first_duplicate }) = sequenced.submissions.get(*submission)
+        let Some(SequencedSubmission { transaction_range, first_duplicate_index: first_duplicate }) =
+            sequenced.submissions.get(*submission)
         else {
             continue;
         };
-        let submission: Vec<(usize, &SequencedMember, &PreparedMember<'_>)> = transaction_range
+        let submission: Vec<(usize, &SequencedTransaction, &PreparedTransaction<'_>)> = transaction_range
             .clone()
             .filter_map(|index| {
                 let sequenced = sequenced.transactions.get(index)?;
-                Some((index, sequenced, members.get(sequenced.member)?.as_ref()?))
+                Some((index, sequenced, members.get(sequenced.index_in_bundle)?.as_ref()?))
             })
             .collect();
         match first_duplicate {
             Some(member) => resolved.extend(reject_group_with_duplicate(&submission, *member)),
             None => {
                 let outcomes = resolver.resolve_submission(&submission)?;
-                let committed = outcomes.iter().filter(|(_, resolved)| resolved.outcome.is_committed()).count();
+                let committed_count = outcomes.iter().filter(|(_, resolved)| resolved.outcome.is_committed()).count();
                 assert!(
-                    committed == 0 || committed == submission.len() || is_injected(InjectedBug::GroupPartlyApplied),
+                    committed_count == 0
+                        || committed_count == submission.len()
+                        || is_injected(InjectedBug::GroupPartlyApplied),
                     "a group commits as a whole or not at all"
                 );
                 resolved.extend(outcomes);
@@ -106,17 +117,17 @@ enum OutputChange {
     SpentBy(TransactionId),
 }
 
-struct Resolver<'a> {
+struct OutcomeResolver<'a> {
     view: &'a dyn LedgerView,
     context: &'a BatchContext<'a>,
-    changes: IdMap<OutputId, OutputChange>,
+    output_changes: IdMap<OutputId, OutputChange>,
     /// Maps the id of each set of terms that has settled so far, and of each committed note, to its transaction.
-    claimed_keys: IdMap<UniqueKey, TransactionId>,
+    committed_terms_and_notes: IdMap<TermsOrNoteId, TransactionId>,
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
-    holdings: Option<SpendablePositions>,
+    spendable_positions: Option<SpendablePositions>,
     /// An upper bound on the number of transactions that remain to be executed.
-    remaining_transactions: usize,
+    remaining_transaction_count: usize,
 }
 
 /// The reason why a transaction did not commit: it was rejected, or the state could not be read.
@@ -137,12 +148,12 @@ impl From<ViewFault> for ResolveError {
     }
 }
 
-impl Resolver<'_> {
+impl OutcomeResolver<'_> {
     /// Executes a submission atomically. If one of its transactions is rejected, the effects of the earlier
     /// transactions are undone.
     fn resolve_submission(
         &mut self,
-        submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+        submission: &[(usize, &SequencedTransaction, &PreparedTransaction<'_>)],
     ) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
         let mut resolved = Vec::with_capacity(submission.len());
         for (member, (index, sequenced, prepared)) in submission.iter().enumerate() {
@@ -155,10 +166,10 @@ impl Resolver<'_> {
                 }
                 Err(ResolveError::Rejected(reason)) => {
                     for (_, committed) in resolved.iter().rev() {
-                        self.discard(&committed.created);
-                        self.restore(&committed.consumed);
-                        for key in &committed.claimed_keys {
-                            self.claimed_keys.remove(key);
+                        self.discard_created_outputs(&committed.created_outputs);
+                        self.restore_consumed_outputs(&committed.consumed_outputs);
+                        for key in &committed.committed_terms_and_notes {
+                            self.committed_terms_and_notes.remove(key);
                         }
                     }
                     return Ok(reject_submission(submission, member, reason));
@@ -170,49 +181,58 @@ impl Resolver<'_> {
 
     fn resolve_transaction(
         &mut self,
-        sequenced: &SequencedMember,
-        prepared: &PreparedMember<'_>,
+        sequenced: &SequencedTransaction,
+        prepared: &PreparedTransaction<'_>,
     ) -> Result<ResolvedTransaction, ResolveError> {
-        self.check_times(prepared)?;
+        self.check_expiry_and_seen_head(prepared)?;
         let transaction = prepared.id();
-        let to_unspent = |created: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
-            let indexed = created.iter().enumerate();
-            indexed
-                .map(|(position, (id, contract))| unspent_output(sequenced, &transaction, position, *id, *contract))
+        let to_unspent = |created_outputs: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
+            let indexed_outputs = created_outputs.iter().enumerate();
+            indexed_outputs
+                .map(|(position, (id, contract))| new_unspent_output(sequenced, &transaction, position, *id, *contract))
                 .collect()
         };
-        let (chosen, consumed, created) = match &prepared.body().intent {
+        let (chosen, consumed_outputs, created_outputs) = match &prepared.body().intent {
             Intent::Movements(movements) => {
-                let consumed = self.consume_inputs(movements, prepared)?;
-                (Vec::new(), consumed, to_unspent(&prepared.effects.created))
+                let consumed_outputs = self.consume_inputs(movements, prepared)?;
+                (Vec::new(), consumed_outputs, to_unspent(&prepared.effects.created))
             }
             Intent::Command(command) => {
                 let inputs_max = self.context.limits.command_inputs_max;
-                let holdings = self.holdings.get_or_insert_default();
-                let consumed = command::select_inputs(self.view, holdings, command, inputs_max)?;
-                check_terms(&self.claimed_keys, prepared)?;
-                check_notes(&self.claimed_keys, prepared)?;
-                let created = command::outputs(&transaction, command, &consumed)?;
-                for output in &consumed {
+                let holdings = self.spendable_positions.get_or_insert_default();
+                let consumed_outputs = command::select_inputs(self.view, holdings, command, inputs_max)?;
+                check_terms_are_unsettled(&self.committed_terms_and_notes, prepared)?;
+                check_notes_are_new(&self.committed_terms_and_notes, prepared)?;
+                let created_outputs = command::compute_outputs(&transaction, command, &consumed_outputs)?;
+                for output in &consumed_outputs {
                     self.consume(output, transaction);
                 }
-                (consumed.iter().map(|output| output.id).collect(), consumed, to_unspent(&created))
+                (
+                    consumed_outputs.iter().map(|output| output.id).collect(),
+                    consumed_outputs,
+                    to_unspent(&created_outputs),
+                )
             }
         };
         let settle_once = self.context.protocol >= Protocol::TERMS_SETTLE_ONCE;
         let mut claimed_keys = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
         claimed_keys.extend(prepared.effects.noted.iter().map(NoteId::index_key));
-        self.remaining_transactions = self.remaining_transactions.saturating_sub(1);
+        self.remaining_transaction_count = self.remaining_transaction_count.saturating_sub(1);
         // Record the new outputs, settled terms and notes only if a later transaction could read or undo them. This
         // saves work in the common case of a transaction without conflicts.
-        if self.remaining_transactions > 0 {
-            created.iter().for_each(|output| self.mark_unspent(output));
-            self.claimed_keys.extend(claimed_keys.iter().map(|key| (*key, transaction)));
+        if self.remaining_transaction_count > 0 {
+            created_outputs.iter().for_each(|output| self.mark_unspent(output));
+            self.committed_terms_and_notes.extend(claimed_keys.iter().map(|key| (*key, transaction)));
         }
-        Ok(ResolvedTransaction { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed_keys })
+        Ok(ResolvedTransaction {
+            outcome: RecordedOutcome::Committed { chosen },
+            consumed_outputs,
+            created_outputs,
+            committed_terms_and_notes: claimed_keys,
+        })
     }
 
-    fn check_times(&self, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+    fn check_expiry_and_seen_head(&self, prepared: &PreparedTransaction<'_>) -> Result<(), Rejection> {
         let mut log_time = self.context.log_time;
         if is_injected(InjectedBug::ExpiryByLocalClock) {
             log_time = LogTime::from_unix_millis(injected_bugs::local_clock(log_time.unix_millis()));
@@ -221,7 +241,7 @@ impl Resolver<'_> {
         if log_time >= valid_until {
             return Err(Rejection::Expired { log_time });
         }
-        if !prepared.head_is_known {
+        if !prepared.is_seen_head_in_history {
             let size = prepared.body().seen_head.map(|seen| seen.size).unwrap_or_default();
             return Err(Rejection::HeadUnknown { size });
         }
@@ -239,18 +259,18 @@ impl Resolver<'_> {
     fn consume_inputs(
         &mut self,
         movements: &Movements,
-        prepared: &PreparedMember<'_>,
+        prepared: &PreparedTransaction<'_>,
     ) -> Result<Vec<LiveOutput>, ResolveError> {
-        let mut consumed = Vec::with_capacity(prepared.effects.consumed.len());
-        let checked = self
-            .try_consume_inputs(movements, prepared, &mut consumed)
-            .and_then(|()| self.check_references(prepared))
-            .and_then(|()| Ok(check_terms(&self.claimed_keys, prepared)?))
-            .and_then(|()| Ok(check_notes(&self.claimed_keys, prepared)?));
-        match checked {
-            Ok(()) => Ok(consumed),
+        let mut consumed_outputs = Vec::with_capacity(prepared.effects.consumed.len());
+        let check_result = self
+            .try_consume_inputs(movements, prepared, &mut consumed_outputs)
+            .and_then(|()| self.check_reference_inputs(prepared))
+            .and_then(|()| Ok(check_terms_are_unsettled(&self.committed_terms_and_notes, prepared)?))
+            .and_then(|()| Ok(check_notes_are_new(&self.committed_terms_and_notes, prepared)?));
+        match check_result {
+            Ok(()) => Ok(consumed_outputs),
             Err(error) => {
-                self.restore(&consumed);
+                self.restore_consumed_outputs(&consumed_outputs);
                 Err(error)
             }
         }
@@ -268,7 +288,7 @@ impl Resolver<'_> {
     fn try_consume_inputs(
         &mut self,
         movements: &Movements,
-        prepared: &PreparedMember<'_>,
+        prepared: &PreparedTransaction<'_>,
         consumed: &mut Vec<LiveOutput>,
     ) -> Result<(), ResolveError> {
         let lengths = (prepared.effects.consumed.len(), prepared.input_locations.len());
@@ -277,13 +297,13 @@ impl Resolver<'_> {
         for (position, (input, (lookup, before))) in movements.inputs.iter().zip(lookup).enumerate() {
             let index = index_to_u16(position);
             let (output, origin) = *lookup;
-            match self.state_of(lookup, *before)? {
+            match self.output_state(lookup, *before)? {
                 OutputState::Unspent(location) => {
                     let output = LiveOutput { id: output, origin, place: location, contract: input.contract };
                     // For fault testing, an injected bug can leave allocations unspent here. The bug exists only with
                     // the `injected-bugs` feature.
-                    let stays_unspent =
-                        is_injected(InjectedBug::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
+                    let stays_unspent = is_injected(InjectedBug::AllocationNotConsumed)
+                        && matches!(input.contract, Contract::Allocation(_));
                     if !stays_unspent {
                         self.consume(&output, prepared.id());
                         consumed.push(output);
@@ -298,7 +318,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    fn check_references(&self, prepared: &PreparedMember<'_>) -> Result<(), ResolveError> {
+    fn check_reference_inputs(&self, prepared: &PreparedTransaction<'_>) -> Result<(), ResolveError> {
         assert_eq!(
             prepared.effects.referenced.len(),
             prepared.reference_locations.len(),
@@ -308,7 +328,7 @@ impl Resolver<'_> {
         for (position, (lookup, before)) in lookup.enumerate() {
             let reference = index_to_u16(position);
             let (output, _) = *lookup;
-            match self.state_of(lookup, *before)? {
+            match self.output_state(lookup, *before)? {
                 OutputState::Unspent(_) => {}
                 OutputState::Unknown => return Err(Rejection::ReferenceUnknown { reference, output }.into()),
                 OutputState::SpentBy(winner) => {
@@ -319,8 +339,9 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    fn state_of(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {
-        let changes = self.changes.get(id).filter(|_| before.is_none() || !is_injected(InjectedBug::StaleInputs));
+    fn output_state(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {
+        let changes =
+            self.output_changes.get(id).filter(|_| before.is_none() || !is_injected(InjectedBug::StaleInputs));
         match (changes, before) {
             (Some(OutputChange::Unspent(location)), _) => Ok(OutputState::Unspent(*location)),
             (Some(OutputChange::SpentBy(winner)), _) => Ok(OutputState::SpentBy(*winner)),
@@ -333,39 +354,39 @@ impl Resolver<'_> {
     }
 
     fn consume(&mut self, output: &LiveOutput, spender: TransactionId) {
-        let before = self.changes.insert(output.id, OutputChange::SpentBy(spender));
+        let before = self.output_changes.insert(output.id, OutputChange::SpentBy(spender));
         assert!(
             !matches!(before, Some(OutputChange::SpentBy(_))) || is_injected(InjectedBug::StaleInputs),
             "an output is consumed once"
         );
-        if let Some(holdings) = &mut self.holdings {
+        if let Some(holdings) = &mut self.spendable_positions {
             holdings.remove(output);
         }
     }
 
     fn mark_unspent(&mut self, output: &LiveOutput) {
-        self.changes.insert(output.id, OutputChange::Unspent(output.place));
-        if let Some(holdings) = &mut self.holdings {
+        self.output_changes.insert(output.id, OutputChange::Unspent(output.place));
+        if let Some(holdings) = &mut self.spendable_positions {
             holdings.add(*output);
         }
     }
 
     /// Marks consumed outputs as unspent again, whether they were created before or during this batch.
-    fn restore(&mut self, consumed: &[LiveOutput]) {
+    fn restore_consumed_outputs(&mut self, consumed: &[LiveOutput]) {
         for output in consumed {
             self.mark_unspent(output);
         }
     }
 
     /// Undoes the creation of outputs.
-    fn discard(&mut self, created: &[LiveOutput]) {
+    fn discard_created_outputs(&mut self, created: &[LiveOutput]) {
         for output in created {
-            let before = self.changes.remove(&output.id);
+            let before = self.output_changes.remove(&output.id);
             assert!(
                 matches!(before, Some(OutputChange::Unspent(_))),
                 "the spenders of an output are undone before its creator"
             );
-            if let Some(holdings) = &mut self.holdings {
+            if let Some(holdings) = &mut self.spendable_positions {
                 holdings.remove(output);
             }
         }
@@ -373,7 +394,10 @@ impl Resolver<'_> {
 }
 
 /// Rejects a transaction that proposes or settles terms that have already settled, in this batch or an earlier one.
-fn check_terms(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+fn check_terms_are_unsettled(
+    claimed_keys: &IdMap<TermsOrNoteId, TransactionId>,
+    prepared: &PreparedTransaction<'_>,
+) -> Result<(), Rejection> {
     let in_batch = |terms: &TermsId| Some((*terms, *claimed_keys.get(terms)?));
     let terms_ids = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
     match terms_ids.filter_map(in_batch).chain(prepared.earlier_settlement).min() {
@@ -385,7 +409,10 @@ fn check_terms(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &Prepar
 }
 
 /// Rejects a transaction with a note that has already been committed, in this batch or an earlier one.
-fn check_notes(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+fn check_notes_are_new(
+    claimed_keys: &IdMap<TermsOrNoteId, TransactionId>,
+    prepared: &PreparedTransaction<'_>,
+) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let in_batch = keys().filter_map(|key| Some((key, *claimed_keys.get(&key)?)));
     let before = prepared.repeated_note.filter(|_| !is_injected(InjectedBug::ReferenceUsedAgain));
@@ -402,13 +429,13 @@ enum OutputState {
 }
 
 fn reject_submission(
-    submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+    submission: &[(usize, &SequencedTransaction, &PreparedTransaction<'_>)],
     failed_member: usize,
     reason: Rejection,
 ) -> Vec<(usize, ResolvedTransaction)> {
     let code = reason.code();
     let group_rejection = Rejection::GroupMemberRejected { member: index_to_u16(failed_member), code };
-    let rejected = |(member, (index, ..)): (usize, &(usize, &SequencedMember, &PreparedMember<'_>))| {
+    let to_rejection = |(member, (index, ..)): (usize, &(usize, &SequencedTransaction, &PreparedTransaction<'_>))| {
         (
             *index,
             ResolvedTransaction::rejected(if member == failed_member {
@@ -418,11 +445,11 @@ fn reject_submission(
             }),
         )
     };
-    submission.iter().enumerate().map(rejected).collect()
+    submission.iter().enumerate().map(to_rejection).collect()
 }
 
 fn reject_group_with_duplicate(
-    submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+    submission: &[(usize, &SequencedTransaction, &PreparedTransaction<'_>)],
     duplicate_member: usize,
 ) -> Vec<(usize, ResolvedTransaction)> {
     let reason = Rejection::GroupMemberSequenced { member: index_to_u16(duplicate_member) };

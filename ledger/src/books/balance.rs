@@ -11,7 +11,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::{AssetType, Contract, LogTime, Quantity};
 
 /// The number of decimal digits in the low part of a [`MinorUnits`]. [`BASE`] is ten to this power.
-const LOW_DIGITS: usize = 19;
+const LOW_PART_DIGITS: usize = 19;
 const BASE: i128 = 10_000_000_000_000_000_000;
 /// The maximum number of digits to parse, which is enough for a hundred billion times the largest quantity.
 const DIGITS_MAX: usize = 50;
@@ -99,7 +99,7 @@ impl fmt::Display for MinorUnits {
         match *self {
             Self { high: ..0, .. } => write!(formatter, "-{}", -*self),
             Self { high: 0, low } => write!(formatter, "{low}"),
-            Self { high, low } => write!(formatter, "{high}{low:0LOW_DIGITS$}"),
+            Self { high, low } => write!(formatter, "{high}{low:0LOW_PART_DIGITS$}"),
         }
     }
 }
@@ -202,7 +202,7 @@ mod tests {
     use crate::identifier::canonical_bytes;
 
     #[test]
-    fn sums_of_any_size_survive_text_and_storage() {
+    fn sums_of_any_size_round_trip_through_text_and_storage() {
         let values = [0, 1, -1, BASE, -BASE, BASE - 1, i64::MAX.into(), i128::MAX, i128::MIN];
         for (one, other) in values.into_iter().flat_map(|one| values.map(|other| (one, other))) {
             let [first, second] = [one, other].map(|units| MinorUnits::from(Quantity::new(units)));

@@ -15,14 +15,14 @@ use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventSource {
     /// The transaction declares the event explicitly, through a reference or terms.
-    Stated,
+    Declared,
     /// A payment or issue without a reference, inferred from the parties' net changes.
     Inferred,
     /// The event is a redemption, which reduces the asset's supply. Its leg lists the holder as both payer and
     /// receiver.
     Redemption,
     /// A change to one party's balance that cannot be attributed to a counterparty. The event has no legs.
-    Other,
+    Unattributed,
 }
 
 /// A change to a party's free or locked balance of one asset.
@@ -53,16 +53,16 @@ pub struct ChangeEvent {
 
 impl EventSource {
     /// All variants of [`EventSource`].
-    pub const ALL: [Self; 4] = [Self::Stated, Self::Inferred, Self::Redemption, Self::Other];
+    pub const ALL: [Self; 4] = [Self::Declared, Self::Inferred, Self::Redemption, Self::Unattributed];
 
     /// Returns the event source's name in the wire format, such as `"inferred"`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Stated => "stated",
+            Self::Declared => "stated",
             Self::Inferred => "inferred",
             Self::Redemption => "redemption",
-            Self::Other => "other",
+            Self::Unattributed => "other",
         }
     }
 }
@@ -80,8 +80,8 @@ impl Change {
 
     fn from_movement(party: Party, movement: &PartyMovement) -> impl Iterator<Item = Self> {
         let parts = [(movement.change.free, None), (movement.change.locked, movement.expires_at)];
-        let changed = parts.into_iter().filter(|(units, _)| *units != MinorUnits::ZERO);
-        changed.map(move |(units, locked_until)| Self { party, asset: movement.asset, units, locked_until })
+        let nonzero_parts = parts.into_iter().filter(|(units, _)| *units != MinorUnits::ZERO);
+        nonzero_parts.map(move |(units, locked_until)| Self { party, asset: movement.asset, units, locked_until })
     }
 }
 
@@ -120,7 +120,7 @@ pub fn derive_change_events(
     let mut transactions: BTreeMap<_, _> =
         records.iter().map(|record| (record.sequence, TransactionEffect::default())).collect();
     let mut add = |sequence, output: &LiveOutput, is_created| {
-        transactions.entry(sequence).and_modify(|effect| effect.add(&output.contract, is_created));
+        transactions.entry(sequence).and_modify(|effect| effect.add_output(&output.contract, is_created));
     };
     created.iter().for_each(|output| add(output.place.sequence, output, true));
     for (output, spender) in consumed {
@@ -128,12 +128,12 @@ pub fn derive_change_events(
         add(spender, &output, false);
     }
     for event in stated {
-        transactions.entry(event.sequence).and_modify(|effect| effect.events.push(event));
+        transactions.entry(event.sequence).and_modify(|effect| effect.declared_events.push(event));
     }
     let mut events = Vec::<ChangeEvent>::with_capacity(stated.len());
     for event in records.iter().zip(transactions.into_values()).flat_map(|(record, effect)| effect.into_events(record))
     {
-        match events.last_mut().filter(|payment| labels_redemption(payment, &event)) {
+        match events.last_mut().filter(|payment| is_reference_for_redemption(payment, &event)) {
             Some(payment) => {
                 payment.source = EventSource::Redemption;
                 payment.changes.extend(event.changes);
@@ -146,8 +146,9 @@ pub fn derive_change_events(
 
 /// Whether `payment` exists only to attach a reference to the redemption `next`. A redemption cannot carry a reference,
 /// so the issuer first pays itself with the reference and then redeems that amount in the next transaction.
-fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
-    (payment.source, payment.event.kind, next.source) == (EventSource::Stated, EventKind::Paid, EventSource::Redemption)
+fn is_reference_for_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
+    (payment.source, payment.event.kind, next.source)
+        == (EventSource::Declared, EventKind::Paid, EventSource::Redemption)
         && payment.event.sequence.plus(1) == next.event.sequence
         && payment.event.legs == next.event.legs
 }
@@ -155,51 +156,56 @@ fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
 #[derive(Default)]
 struct TransactionEffect<'a> {
     /// For each party, the effect on its outputs and the events that involve it.
-    parties: BTreeMap<Party, (PartyEffect, Vec<&'a SettlementEvent>)>,
-    events: Vec<&'a SettlementEvent>,
+    effects_by_party: BTreeMap<Party, (PartyEffect, Vec<&'a SettlementEvent>)>,
+    declared_events: Vec<&'a SettlementEvent>,
     /// The assets for which payments must not be inferred from balance changes. An asset is excluded if one of its
     /// allocations is refundable to someone other than the payer. That looks like a payment, but the allocation may
     /// settle instead of being refunded.
-    conditional_assets: BTreeSet<AssetType>,
+    assets_excluded_from_inference: BTreeSet<AssetType>,
 }
 
 impl TransactionEffect<'_> {
-    fn add(&mut self, contract: &Contract, is_created: bool) {
-        self.parties.entry(contract.holder()).or_default().0.add(contract, is_created);
+    fn add_output(&mut self, contract: &Contract, is_created: bool) {
+        self.effects_by_party.entry(contract.holder()).or_default().0.add(contract, is_created);
         if matches!(contract, Contract::Allocation(locked) if locked.payer != locked.return_to) {
-            self.conditional_assets.insert(contract.asset());
+            self.assets_excluded_from_inference.insert(contract.asset());
         }
     }
 
     fn into_events(mut self, record: &OutcomeRecord) -> Vec<ChangeEvent> {
-        let mut events = Vec::with_capacity(self.events.len());
-        for stated in self.events {
-            let event = ChangeEvent::new(stated.clone(), EventSource::Stated, Vec::new());
-            event.parties.iter().for_each(|party| self.parties.entry(*party).or_default().1.push(stated));
+        let mut events = Vec::with_capacity(self.declared_events.len());
+        for stated in self.declared_events {
+            let event = ChangeEvent::new(stated.clone(), EventSource::Declared, Vec::new());
+            event.parties.iter().for_each(|party| self.effects_by_party.entry(*party).or_default().1.push(stated));
             events.push(event);
         }
-        let mut unexplained = BTreeMap::<AssetType, Vec<Change>>::new();
-        for (party, (effect, party_items)) in self.parties {
+        let mut unexplained_changes = BTreeMap::<AssetType, Vec<Change>>::new();
+        for (party, (effect, party_items)) in self.effects_by_party {
             let contents: Vec<_> =
                 party_items.iter().map(|event| (event.kind, event.terms, event.legs.as_slice())).collect();
             for movement in effect.into_movements(&party, &contents, true) {
-                let event =
-                    movement.leg.and_then(|(index, _)| events.get_mut(usize::from(party_items.get(index)?.number)));
+                let event = movement
+                    .event_and_leg_index
+                    .and_then(|(index, _)| events.get_mut(usize::from(party_items.get(index)?.number)));
                 event
-                    .map_or_else(|| unexplained.entry(movement.asset).or_default(), |event| &mut event.changes)
+                    .map_or_else(|| unexplained_changes.entry(movement.asset).or_default(), |event| &mut event.changes)
                     .extend(Change::from_movement(party, &movement));
             }
         }
-        for (asset, changes) in unexplained.into_iter().filter(|_| !is_injected(InjectedBug::ChangeWithoutEvent)) {
-            let unattributed = || {
+        for (asset, changes) in
+            unexplained_changes.into_iter().filter(|_| !is_injected(InjectedBug::ChangeWithoutEvent))
+        {
+            let unattributed_events = || {
                 let by_party = changes.chunk_by(|one, next| one.party == next.party);
-                by_party.map(|party_items| (EventSource::Other, EventKind::Paid, None, party_items.to_vec())).collect()
+                by_party
+                    .map(|party_items| (EventSource::Unattributed, EventKind::Paid, None, party_items.to_vec()))
+                    .collect()
             };
             for (source, kind, leg, changes) in infer_events(&changes)
-                .filter(|_| !self.conditional_assets.contains(&asset))
-                .unwrap_or_else(unattributed)
+                .filter(|_| !self.assets_excluded_from_inference.contains(&asset))
+                .unwrap_or_else(unattributed_events)
             {
-                let blank = SettlementEvent::blank(record.transaction, record.sequence, kind);
+                let blank = SettlementEvent::empty(record.transaction, record.sequence, kind);
                 let event = SettlementEvent { number: index_to_u16(events.len()), legs: Vec::from_iter(leg), ..blank };
                 events.push(ChangeEvent::new(event, source, changes));
             }

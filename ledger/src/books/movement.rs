@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to_balance};
-use super::hold::without_marker;
+use super::hold::without_hold_marker_leg;
 use crate::{Allocation, AssetType, Contract, EventKind, Leg, LogTime, Party, TermsId};
 
 /// An event's kind, terms and legs.
@@ -38,13 +38,13 @@ pub struct PartyMovement {
     /// The expiry of the allocation, if locked funds change.
     pub expires_at: Option<LogTime>,
     /// The event index and leg index to which the movement is attributed, if any.
-    pub leg: Option<(usize, usize)>,
+    pub event_and_leg_index: Option<(usize, usize)>,
 }
 
 /// The net effect of one transaction on one party's outputs.
 #[derive(Debug, Default)]
 pub struct PartyEffect {
-    change: AssetBalances,
+    balance_changes: AssetBalances,
     created_allocations: Vec<Allocation>,
     consumed_allocations: Vec<Allocation>,
 }
@@ -61,7 +61,7 @@ impl PartyEffect {
             }
             Contract::Grant(_) => return,
         };
-        add_to_balance(&mut self.change, contract.asset(), if is_created { value } else { -value });
+        add_to_balance(&mut self.balance_changes, contract.asset(), if is_created { value } else { -value });
     }
 
     /// Splits the party's net balance change into individual movements, each with a cause. `events` lists the known
@@ -80,33 +80,41 @@ impl PartyEffect {
             let lock = AssetBalance { free: -units, locked: units };
             let change = if cause == MovementCause::Lock { lock } else { -lock };
             let leg = by_terms.get(&funds.terms).map(|event| (*event, funds.leg.into()));
-            PartyMovement { cause, asset: funds.asset, change, expires_at: Some(funds.expires_at), leg }
+            PartyMovement {
+                cause,
+                asset: funds.asset,
+                change,
+                expires_at: Some(funds.expires_at),
+                event_and_leg_index: leg,
+            }
         };
         let mut movements: Vec<_> =
             self.created_allocations.iter().map(|funds| allocation_movement(MovementCause::Lock, funds)).collect();
         for (index, event) in events.iter().enumerate() {
-            self.add_legs(index, *event, party, &mut movements);
+            self.add_leg_movements(index, *event, party, &mut movements);
         }
         // Report a consumed allocation that funded no leg as a refund only if its event is known or `events` is
         // complete. Otherwise the allocation may have settled in an event that is missing.
-        let returned =
+        let refunded_allocations =
             self.consumed_allocations.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
-        movements.extend(returned.map(|funds| allocation_movement(MovementCause::Unlock, funds)));
-        movements.iter().for_each(|movement| add_to_balance(&mut self.change, movement.asset, -movement.change));
-        let unexplained = |(asset, change)| PartyMovement {
+        movements.extend(refunded_allocations.map(|funds| allocation_movement(MovementCause::Unlock, funds)));
+        movements
+            .iter()
+            .for_each(|movement| add_to_balance(&mut self.balance_changes, movement.asset, -movement.change));
+        let to_unexplained_movement = |(asset, change)| PartyMovement {
             cause: MovementCause::Unexplained,
             asset,
             change,
             expires_at: None,
-            leg: None,
+            event_and_leg_index: None,
         };
-        movements.extend(self.change.into_iter().map(unexplained));
+        movements.extend(self.balance_changes.into_iter().map(to_unexplained_movement));
         movements
     }
 
     /// Appends a balance movement for each leg of the event that `party` paid or received. If an allocation funded the
     /// leg, removes it from `consumed_allocations`.
-    fn add_legs(
+    fn add_leg_movements(
         &mut self,
         index: usize,
         (kind, terms, legs): EventContent<'_>,
@@ -126,9 +134,9 @@ impl PartyEffect {
                 asset: leg.asset,
                 change,
                 expires_at,
-                leg: Some((index, leg_index)),
+                event_and_leg_index: Some((index, leg_index)),
             };
-            let is_issued = cause == MovementCause::Issue || leg_index >= without_marker(legs).len();
+            let is_issued = cause == MovementCause::Issue || leg_index >= without_hold_marker_leg(legs).len();
             if leg.payer == *party && !is_issued {
                 let funds_leg = |funds: &Allocation| Some(funds.terms) == terms && usize::from(funds.leg) == leg_index;
                 movements.push(

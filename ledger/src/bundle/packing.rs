@@ -53,7 +53,7 @@ pub fn unpacked_bytes(bytes: &[u8]) -> usize {
 /// Fails if the compressed data is invalid, or the bundle exceeds the limits.
 pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, BundleFault> {
     let Some((length, block)) = parse_header(bytes) else {
-        return if is_packed(bytes) { Err(CORRUPT) } else { Ok(Cow::Borrowed(bytes)) };
+        return if is_packed(bytes) { Err(CORRUPTION_FAULT) } else { Ok(Cow::Borrowed(bytes)) };
     };
     // Check the declared length before allocating memory.
     if length > limits.bundle_bytes_max {
@@ -62,11 +62,11 @@ pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, Bun
     let mut bundle = vec![0; length];
     match decompress_into(block, &mut bundle) {
         Ok(written) if written == length => Ok(Cow::Owned(bundle)),
-        Ok(_) | Err(_) => Err(CORRUPT),
+        Ok(_) | Err(_) => Err(CORRUPTION_FAULT),
     }
 }
 
-const CORRUPT: BundleFault = BundleFault::Malformed("the packed bundle cannot be unpacked");
+const CORRUPTION_FAULT: BundleFault = BundleFault::Malformed("the packed bundle cannot be unpacked");
 
 /// Splits a compressed bundle into its uncompressed length and its LZ4 block. Returns `None` if `bytes` is not a
 /// compressed bundle.
@@ -81,7 +81,7 @@ mod tests {
 
     const LIMITS: &Limits = &Limits::V1;
 
-    fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, BundleFault> {
+    fn unpack_to_vec(bytes: &[u8]) -> Result<Vec<u8>, BundleFault> {
         unpack(bytes, LIMITS).map(Cow::into_owned)
     }
 
@@ -96,7 +96,7 @@ mod tests {
             };
             assert!(is_packed(&packed) && packed.len() < repetitive.len(), "{length}");
             assert_eq!(unpacked_bytes(&packed), repetitive.len());
-            assert_eq!(unpacked(&packed), Ok(repetitive));
+            assert_eq!(unpack_to_vec(&packed), Ok(repetitive));
         }
     }
 
@@ -106,7 +106,7 @@ mod tests {
         blake3::Hasher::new().finalize_xof().fill(&mut random);
         let bytes = [[1].as_slice(), &random].concat();
         assert_eq!(pack(&bytes), None);
-        assert_eq!(unpacked(&bytes), Ok(bytes));
+        assert_eq!(unpack_to_vec(&bytes), Ok(bytes));
     }
 
     #[test]
@@ -115,20 +115,20 @@ mod tests {
         // that LZ4 requires.
         let packed = [2, 20, 0, 0, 0, 0x38, 1, 2, 3, 3, 0, 0x50, 4, 5, 6, 7, 8];
         let bundle = [1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2, 3, 4, 5, 6, 7, 8];
-        assert_eq!(unpacked(&packed), Ok(bundle.to_vec()));
+        assert_eq!(unpack_to_vec(&packed), Ok(bundle.to_vec()));
     }
 
     #[test]
     fn a_corrupt_or_oversized_packed_bundle_is_refused() {
         let packed = pack(&[1; 1_000]).unwrap_or_default();
         for cut in 1..packed.len() {
-            assert!(unpacked(packed.get(..cut).unwrap_or_default()).is_err(), "{cut}");
+            assert!(unpack_to_vec(packed.get(..cut).unwrap_or_default()).is_err(), "{cut}");
         }
         for length in [0_u32, 999, 1_001] {
             let mut wrong = packed.clone();
             wrong.splice(1..5, length.to_le_bytes());
-            assert_eq!(unpacked(&wrong), Err(CORRUPT), "{length}");
+            assert_eq!(unpack_to_vec(&wrong), Err(CORRUPTION_FAULT), "{length}");
         }
-        assert_eq!(unpacked(&[2, 255, 255, 255, 255, 0]), Err(BundleFault::TooLarge("bytes")));
+        assert_eq!(unpack_to_vec(&[2, 255, 255, 255, 255, 0]), Err(BundleFault::TooLarge("bytes")));
     }
 }

@@ -10,9 +10,9 @@ use crate::rejection::{Counted, Part, Rejection};
 use crate::terms::{Leg, Terms};
 use crate::transaction::Command;
 
-use super::{check_count_limit, index};
+use super::{check_count_limit, index_to_u16};
 
-pub(super) fn check_counts(command: &Command, limits: &Limits) -> Result<(), Rejection> {
+pub(super) fn check_count_limits(command: &Command, limits: &Limits) -> Result<(), Rejection> {
     match command {
         Command::Transfer { .. } => Ok(()),
         Command::Settle { terms } => check_count_limit(Counted::Legs, terms.legs.len(), limits.legs_max),
@@ -45,12 +45,12 @@ pub(crate) fn command_legs(command: &Command) -> Vec<Leg> {
 
 /// The amount that each payer owes in each asset.
 pub(crate) fn amounts_owed(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
-    let mut owed = BTreeMap::new();
+    let mut amounts = BTreeMap::new();
     for leg in command_legs(command) {
-        let sum: &mut Quantity = owed.entry((leg.payer, leg.asset)).or_default();
+        let sum: &mut Quantity = amounts.entry((leg.payer, leg.asset)).or_default();
         *sum = sum.checked_add(leg.quantity).ok_or(Rejection::Overflow { asset: leg.asset })?;
     }
-    Ok(owed)
+    Ok(amounts)
 }
 
 /// Whether the terms have at least two legs, and no leg has the same payer and receiver.
@@ -62,5 +62,5 @@ fn require_signer(signers: &[Party], party: &Party, position: usize) -> Result<(
     if signers.binary_search(party).is_ok() {
         return Ok(());
     }
-    Err(Rejection::MissingSigner { party: *party, part: Part::Command, index: index(position) })
+    Err(Rejection::MissingSigner { party: *party, part: Part::Command, index: index_to_u16(position) })
 }

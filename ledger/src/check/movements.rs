@@ -14,9 +14,9 @@ use crate::terms::{Leg, Terms};
 use crate::transaction::{Body, Input, Movements, TermsAction, Unlock};
 
 use super::command::is_well_formed;
-use super::{check_count_limit, index};
+use super::{check_count_limit, index_to_u16};
 
-pub(super) fn check_counts(movements: &Movements, limits: &Limits) -> Result<(), Rejection> {
+pub(super) fn check_count_limits(movements: &Movements, limits: &Limits) -> Result<(), Rejection> {
     check_count_limit(Counted::Inputs, movements.inputs.len(), limits.inputs_max)?;
     check_count_limit(Counted::References, movements.references.len(), limits.references_max)?;
     check_count_limit(Counted::Outputs, movements.outputs.len(), limits.outputs_max)?;
@@ -40,40 +40,41 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
 /// checked the count limits and the signer list first. `id` is the transaction's id.
 pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
     let Body { signers, notes, .. } = body;
-    let context = MovementsContext { movements, signers, notes, terms: RevealedTerms::from_movements(movements, id) };
-    context.inputs_are_distinct()?;
-    context.quantities_are_in_range()?;
-    context.terms_are_well_formed()?;
-    context.terms_are_distinct()?;
-    context.unlocks_fit_contracts()?;
-    context.references_are_grants()?;
-    context.allocations_match_their_legs()?;
-    context.terms_are_used()?;
-    context.required_parties_have_signed()?;
-    context.legs_are_funded_once()?;
-    context.non_signers_are_paid()?;
-    context.assets_are_conserved()?;
-    context.negative_positions_are_granted()?;
-    context.supply_is_well_formed()
+    let context =
+        ValidationContext { movements, signers, notes, terms: TransactionTerms::from_movements(movements, id) };
+    context.check_inputs_are_distinct()?;
+    context.check_quantities_are_in_range()?;
+    context.check_terms_are_well_formed()?;
+    context.check_terms_are_distinct()?;
+    context.check_input_unlock_kinds()?;
+    context.check_references_are_grants()?;
+    context.check_allocations_match_legs()?;
+    context.check_terms_are_used()?;
+    context.check_required_signers()?;
+    context.check_legs_are_funded_once()?;
+    context.check_non_signers_are_paid()?;
+    context.check_assets_are_conserved()?;
+    context.check_negative_positions_have_grants()?;
+    context.check_supply_is_well_formed()
 }
 
 /// One set of terms in a transaction, with its precomputed id.
-struct IdentifiedTerms<'a> {
+struct TermsWithId<'a> {
     id: TermsId,
     action: TermsAction,
     terms: &'a Terms,
     /// The index of these terms' first leg among all legs of the transaction.
-    first_leg: usize,
+    first_leg_index: usize,
 }
 
 /// All terms that a transaction includes, in order and indexed by id.
-struct RevealedTerms<'a> {
-    entries: Vec<IdentifiedTerms<'a>>,
+struct TransactionTerms<'a> {
+    entries: Vec<TermsWithId<'a>>,
     leg_count: usize,
-    by_id: IdMap<TermsId, usize>,
+    index_by_id: IdMap<TermsId, usize>,
 }
 
-impl<'a> RevealedTerms<'a> {
+impl<'a> TransactionTerms<'a> {
     fn from_movements(movements: &'a Movements, transaction: &TransactionId) -> Self {
         let mut leg_count = 0_usize;
         let entries: Vec<_> = movements
@@ -82,37 +83,42 @@ impl<'a> RevealedTerms<'a> {
             .map(|entry| {
                 let first_leg = leg_count;
                 leg_count = leg_count.saturating_add(entry.terms.legs.len());
-                IdentifiedTerms { id: entry.terms.id(), action: entry.action, terms: &entry.terms, first_leg }
+                TermsWithId {
+                    id: entry.terms.id(),
+                    action: entry.action,
+                    terms: &entry.terms,
+                    first_leg_index: first_leg,
+                }
             })
             .collect();
         // Seeding the hasher with the transaction id prevents hash flooding, because changing the terms also changes
         // the seed.
         let mut by_id = IdHasherBuilder::new(transaction.as_bytes()).new_map(entries.len());
         by_id.extend(entries.iter().enumerate().map(|(position, revealed)| (revealed.id, position)));
-        Self { entries, leg_count, by_id }
+        Self { entries, leg_count, index_by_id: by_id }
     }
 
-    fn get(&self, id: &TermsId, action: TermsAction) -> Option<&IdentifiedTerms<'a>> {
-        self.entries.get(*self.by_id.get(id)?).filter(|revealed| revealed.action == action)
+    fn get(&self, id: &TermsId, action: TermsAction) -> Option<&TermsWithId<'a>> {
+        self.entries.get(*self.index_by_id.get(id)?).filter(|revealed| revealed.action == action)
     }
 }
 
 /// Quantities by party and asset; `None` if a sum does not fit in 128 bits.
-type PartySums = BTreeMap<(Party, AssetType), Option<Quantity>>;
+type SumsByPartyAndAsset = BTreeMap<(Party, AssetType), Option<Quantity>>;
 
 /// The data that the stateless rules need for a transaction with explicit inputs and outputs: its content, signers,
 /// notes and terms.
-struct MovementsContext<'a> {
+struct ValidationContext<'a> {
     movements: &'a Movements,
     signers: &'a [Party],
     notes: &'a [Note],
-    terms: RevealedTerms<'a>,
+    terms: TransactionTerms<'a>,
 }
 
-impl MovementsContext<'_> {
+impl ValidationContext<'_> {
     /// Rejects a transaction that lists an input or reference input twice. Inputs are compared by creating transaction
     /// and output index instead of by id, because that pair identifies at most one real output.
-    fn inputs_are_distinct(&self) -> Result<(), Rejection> {
+    fn check_inputs_are_distinct(&self) -> Result<(), Rejection> {
         let inputs = self.movements.inputs.iter().map(|input| (input.origin, &input.contract));
         let references = self.movements.references.iter().map(|reference| (reference.origin, &reference.contract));
         let all_inputs = inputs.chain(references);
@@ -130,7 +136,7 @@ impl MovementsContext<'_> {
         Ok(())
     }
 
-    fn quantities_are_in_range(&self) -> Result<(), Rejection> {
+    fn check_quantities_are_in_range(&self) -> Result<(), Rejection> {
         for (position, output) in self.movements.outputs.iter().enumerate() {
             let in_range = match output {
                 Contract::Position(holding) => holding.quantity != Quantity::ZERO,
@@ -138,52 +144,52 @@ impl MovementsContext<'_> {
                 Contract::Grant(_) => true,
             };
             if !in_range {
-                return Err(Rejection::QuantityOutOfRange { part: Part::Output, index: index(position) });
+                return Err(Rejection::QuantityOutOfRange { part: Part::Output, index: index_to_u16(position) });
             }
         }
         for (position, entry) in self.movements.terms.iter().enumerate() {
             if entry.terms.legs.iter().any(|leg| !leg.quantity.is_positive()) {
-                return Err(Rejection::QuantityOutOfRange { part: Part::Terms, index: index(position) });
+                return Err(Rejection::QuantityOutOfRange { part: Part::Terms, index: index_to_u16(position) });
             }
         }
         Ok(())
     }
 
-    fn terms_are_well_formed(&self) -> Result<(), Rejection> {
+    fn check_terms_are_well_formed(&self) -> Result<(), Rejection> {
         match self.terms.entries.iter().find(|revealed| !is_well_formed(revealed.terms)) {
             Some(revealed) => Err(Rejection::TermsMalformed { terms: revealed.id }),
             None => Ok(()),
         }
     }
 
-    fn terms_are_distinct(&self) -> Result<(), Rejection> {
+    fn check_terms_are_distinct(&self) -> Result<(), Rejection> {
         let mut entries = self.terms.entries.iter().enumerate();
-        match entries.find(|(position, revealed)| self.terms.by_id.get(&revealed.id) != Some(position)) {
+        match entries.find(|(position, revealed)| self.terms.index_by_id.get(&revealed.id) != Some(position)) {
             Some((_, revealed)) => Err(Rejection::DuplicateTerms { terms: revealed.id }),
             None => Ok(()),
         }
     }
 
-    fn unlocks_fit_contracts(&self) -> Result<(), Rejection> {
+    fn check_input_unlock_kinds(&self) -> Result<(), Rejection> {
         let fits = |input: &Input| match input.contract {
             Contract::Position(_) | Contract::Grant(_) => input.unlock == Unlock::Owner,
             Contract::Allocation(_) => input.unlock != Unlock::Owner,
         };
         match self.movements.inputs.iter().position(|input| !fits(input)) {
-            Some(position) => Err(Rejection::WrongUnlock { input: index(position) }),
+            Some(position) => Err(Rejection::WrongUnlock { input: index_to_u16(position) }),
             None => Ok(()),
         }
     }
 
-    fn references_are_grants(&self) -> Result<(), Rejection> {
+    fn check_references_are_grants(&self) -> Result<(), Rejection> {
         let is_grant = |contract: &Contract| matches!(contract, Contract::Grant(_));
         match self.movements.references.iter().position(|reference| !is_grant(&reference.contract)) {
-            Some(position) => Err(Rejection::WrongReference { reference: index(position) }),
+            Some(position) => Err(Rejection::WrongReference { reference: index_to_u16(position) }),
             None => Ok(()),
         }
     }
 
-    fn allocations_match_their_legs(&self) -> Result<(), Rejection> {
+    fn check_allocations_match_legs(&self) -> Result<(), Rejection> {
         for (position, input) in self.movements.inputs.iter().enumerate() {
             let Contract::Allocation(allocation) = &input.contract else { continue };
             let action = match input.unlock {
@@ -192,13 +198,13 @@ impl MovementsContext<'_> {
                 Unlock::Owner | Unlock::Withdraw | Unlock::Expire => continue,
             };
             if !self.matches_leg(allocation, action) {
-                return Err(Rejection::AllocationMismatch { part: Part::Input, index: index(position) });
+                return Err(Rejection::AllocationMismatch { part: Part::Input, index: index_to_u16(position) });
             }
         }
         for (position, output) in self.movements.outputs.iter().enumerate() {
             let Contract::Allocation(allocation) = output else { continue };
             if !self.matches_leg(allocation, TermsAction::Propose) {
-                return Err(Rejection::AllocationMismatch { part: Part::Output, index: index(position) });
+                return Err(Rejection::AllocationMismatch { part: Part::Output, index: index_to_u16(position) });
             }
         }
         Ok(())
@@ -212,31 +218,31 @@ impl MovementsContext<'_> {
         })
     }
 
-    fn terms_are_used(&self) -> Result<(), Rejection> {
-        let proposed = self.movements.outputs.iter().filter_map(|output| match output {
+    fn check_terms_are_used(&self) -> Result<(), Rejection> {
+        let proposed_terms_ids = self.movements.outputs.iter().filter_map(|output| match output {
             Contract::Allocation(allocation) => Some(allocation.terms),
             Contract::Position(_) | Contract::Grant(_) => None,
         });
-        let rejected = self.movements.inputs.iter().filter_map(|input| match &input.contract {
+        let rejected_terms_ids = self.movements.inputs.iter().filter_map(|input| match &input.contract {
             Contract::Allocation(allocation) if input.unlock == Unlock::Reject => Some(allocation.terms),
             Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
         });
-        let mut used = vec![false; self.terms.entries.len()];
-        for id in proposed.chain(rejected) {
-            if let Some(used) = self.terms.by_id.get(&id).and_then(|position| used.get_mut(*position)) {
-                *used = true;
+        let mut is_used = vec![false; self.terms.entries.len()];
+        for id in proposed_terms_ids.chain(rejected_terms_ids) {
+            if let Some(is_used) = self.terms.index_by_id.get(&id).and_then(|position| is_used.get_mut(*position)) {
+                *is_used = true;
             }
         }
-        let mut entries = self.terms.entries.iter().zip(used);
-        match entries.find(|(revealed, used)| revealed.action != TermsAction::Settle && !used) {
+        let mut entries = self.terms.entries.iter().zip(is_used);
+        match entries.find(|(revealed, is_used)| revealed.action != TermsAction::Settle && !is_used) {
             Some((revealed, _)) => Err(Rejection::TermsUnused { terms: revealed.id }),
             None => Ok(()),
         }
     }
 
-    fn required_parties_have_signed(&self) -> Result<(), Rejection> {
+    fn check_required_signers(&self) -> Result<(), Rejection> {
         for (position, input) in self.movements.inputs.iter().enumerate() {
-            self.input_is_signed(input, position)?;
+            self.check_input_is_signed(input, position)?;
         }
         for (position, output) in self.movements.outputs.iter().enumerate() {
             match output {
@@ -253,7 +259,7 @@ impl MovementsContext<'_> {
         Ok(())
     }
 
-    fn input_is_signed(&self, input: &Input, position: usize) -> Result<(), Rejection> {
+    fn check_input_is_signed(&self, input: &Input, position: usize) -> Result<(), Rejection> {
         match (&input.contract, input.unlock) {
             (Contract::Position(holding), _) => self.require_signer(&holding.owner, Part::Input, position),
             (Contract::Grant(grant), _) => self.require_signer(&grant.asset.issuer, Part::Input, position),
@@ -281,21 +287,21 @@ impl MovementsContext<'_> {
         if self.is_signer(party) {
             return Ok(());
         }
-        Err(Rejection::MissingSigner { party: *party, part, index: index(position) })
+        Err(Rejection::MissingSigner { party: *party, part, index: index_to_u16(position) })
     }
 
     /// Checks that each leg of the settled terms is funded by exactly one allocation, or that its payer signed this
     /// transaction.
-    fn legs_are_funded_once(&self) -> Result<(), Rejection> {
+    fn check_legs_are_funded_once(&self) -> Result<(), Rejection> {
         let mut funded = vec![false; self.terms.leg_count];
         for input in &self.movements.inputs {
             let Contract::Allocation(allocation) = &input.contract else { continue };
             if input.unlock != Unlock::Settle {
                 continue;
             }
-            // The allocation's leg exists, because `allocations_match_their_legs` has passed.
+            // The allocation's leg exists, because `check_allocations_match_legs` has passed.
             let terms = self.terms.get(&allocation.terms, TermsAction::Settle);
-            let leg_index = terms.map(|revealed| revealed.first_leg.saturating_add(usize::from(allocation.leg)));
+            let leg_index = terms.map(|revealed| revealed.first_leg_index.saturating_add(usize::from(allocation.leg)));
             if let Some(funded) = leg_index.and_then(|leg_index| funded.get_mut(leg_index))
                 && std::mem::replace(funded, true)
             {
@@ -303,17 +309,17 @@ impl MovementsContext<'_> {
             }
         }
         for (revealed, position, leg) in self.settled_legs() {
-            let is_funded = funded.get(revealed.first_leg.saturating_add(position)) == Some(&true);
+            let is_funded = funded.get(revealed.first_leg_index.saturating_add(position)) == Some(&true);
             if !is_funded && !self.is_signer(&leg.payer) {
-                return Err(Rejection::LegUnfunded { terms: revealed.id, leg: index(position) });
+                return Err(Rejection::LegUnfunded { terms: revealed.id, leg: index_to_u16(position) });
             }
         }
         Ok(())
     }
 
-    fn settled_legs(&self) -> impl Iterator<Item = (&IdentifiedTerms<'_>, usize, &Leg)> {
-        let settled = self.terms.entries.iter().filter(|revealed| revealed.action == TermsAction::Settle);
-        settled.flat_map(|revealed| {
+    fn settled_legs(&self) -> impl Iterator<Item = (&TermsWithId<'_>, usize, &Leg)> {
+        let settled_terms = self.terms.entries.iter().filter(|revealed| revealed.action == TermsAction::Settle);
+        settled_terms.flat_map(|revealed| {
             revealed.terms.legs.iter().enumerate().map(move |(position, leg)| (revealed, position, leg))
         })
     }
@@ -321,8 +327,8 @@ impl MovementsContext<'_> {
     /// Checks that each party that did not sign is paid at least what it is owed from settled legs, refunds and
     /// payments with a reference. The amounts are summed, so that one output cannot satisfy two obligations. Signers
     /// are exempt, because they agreed to the whole transaction.
-    fn non_signers_are_paid(&self) -> Result<(), Rejection> {
-        let mut due = PartySums::default();
+    fn check_non_signers_are_paid(&self) -> Result<(), Rejection> {
+        let mut due = SumsByPartyAndAsset::default();
         for (_, _, leg) in self.settled_legs() {
             self.add_unless_signer(&mut due, leg.receiver, leg.asset, leg.quantity);
         }
@@ -342,7 +348,7 @@ impl MovementsContext<'_> {
         if due.is_empty() {
             return Ok(());
         }
-        let mut paid = PartySums::default();
+        let mut paid = SumsByPartyAndAsset::default();
         for output in &self.movements.outputs {
             let Contract::Position(holding) = output else { continue };
             self.add_unless_signer(&mut paid, holding.owner, holding.asset, holding.quantity);
@@ -360,23 +366,23 @@ impl MovementsContext<'_> {
         overflow
     }
 
-    fn add_unless_signer(&self, sums: &mut PartySums, party: Party, asset: AssetType, quantity: Quantity) {
+    fn add_unless_signer(&self, sums: &mut SumsByPartyAndAsset, party: Party, asset: AssetType, quantity: Quantity) {
         if !self.is_signer(&party) {
             let sum = sums.entry((party, asset)).or_insert(Some(Quantity::ZERO));
             *sum = sum.and_then(|sum| sum.checked_add(quantity));
         }
     }
 
-    fn assets_are_conserved(&self) -> Result<(), Rejection> {
+    fn check_assets_are_conserved(&self) -> Result<(), Rejection> {
         let mut flows: BTreeMap<AssetType, (Quantity, Quantity)> = BTreeMap::new();
         for (asset, quantity) in self.movements.inputs.iter().filter_map(|input| input.contract.value()) {
-            add(&mut flows.entry(asset).or_default().0, asset, quantity)?;
+            try_add_quantity(&mut flows.entry(asset).or_default().0, asset, quantity)?;
         }
         for change in &self.movements.supply {
-            add(&mut flows.entry(change.asset).or_default().0, change.asset, change.quantity)?;
+            try_add_quantity(&mut flows.entry(change.asset).or_default().0, change.asset, change.quantity)?;
         }
         for (asset, quantity) in self.movements.outputs.iter().filter_map(Contract::value) {
-            add(&mut flows.entry(asset).or_default().1, asset, quantity)?;
+            try_add_quantity(&mut flows.entry(asset).or_default().1, asset, quantity)?;
         }
         match flows.into_iter().find(|(_, (inflow, outflow))| inflow != outflow) {
             Some((asset, (inflow, outflow))) => Err(Rejection::NotConserved { asset, inflow, outflow }),
@@ -384,36 +390,36 @@ impl MovementsContext<'_> {
         }
     }
 
-    fn negative_positions_are_granted(&self) -> Result<(), Rejection> {
+    fn check_negative_positions_have_grants(&self) -> Result<(), Rejection> {
         for (position, output) in self.movements.outputs.iter().enumerate() {
             let Contract::Position(holding) = output else { continue };
-            let granted = || {
+            let has_grant = || {
                 self.movements.references.iter().any(|reference| match &reference.contract {
                     Contract::Grant(grant) => grant.asset == holding.asset && grant.owner == holding.owner,
                     Contract::Position(_) | Contract::Allocation(_) => false,
                 })
             };
-            if holding.quantity.is_negative() && !granted() {
-                return Err(Rejection::GrantMissing { output: index(position) });
+            if holding.quantity.is_negative() && !has_grant() {
+                return Err(Rejection::GrantMissing { output: index_to_u16(position) });
             }
         }
         Ok(())
     }
 
-    fn supply_is_well_formed(&self) -> Result<(), Rejection> {
+    fn check_supply_is_well_formed(&self) -> Result<(), Rejection> {
         let supply = &self.movements.supply;
         if let Some(position) = supply.iter().position(|change| change.quantity == Quantity::ZERO) {
-            return Err(Rejection::SupplyMalformed { index: index(position) });
+            return Err(Rejection::SupplyMalformed { index: index_to_u16(position) });
         }
-        let unsorted = supply.iter().zip(supply.iter().skip(1)).position(|(a, b)| a.asset >= b.asset);
-        match unsorted {
-            Some(position) => Err(Rejection::SupplyMalformed { index: index(position.saturating_add(1)) }),
+        let first_unsorted_index = supply.iter().zip(supply.iter().skip(1)).position(|(a, b)| a.asset >= b.asset);
+        match first_unsorted_index {
+            Some(position) => Err(Rejection::SupplyMalformed { index: index_to_u16(position.saturating_add(1)) }),
             None => Ok(()),
         }
     }
 }
 
-fn add(sum: &mut Quantity, asset: AssetType, quantity: Quantity) -> Result<(), Rejection> {
+fn try_add_quantity(sum: &mut Quantity, asset: AssetType, quantity: Quantity) -> Result<(), Rejection> {
     *sum = sum.checked_add(quantity).ok_or(Rejection::Overflow { asset })?;
     Ok(())
 }

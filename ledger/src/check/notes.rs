@@ -8,13 +8,13 @@ use crate::note::{DECIMALS_MAX, NOTES_MAX, Note, ReferenceTarget};
 use crate::rejection::Rejection;
 use crate::transaction::{Body, Command, Intent, TermsAction};
 
-use super::index;
+use super::index_to_u16;
 
 pub(super) fn check(body: &Body) -> Result<(), Rejection> {
     let mut seen_ids = BTreeSet::new();
     for (position, note) in body.notes.iter().enumerate() {
         let is_valid = match note {
-            Note::Reference { party, target, .. } => has_target(&body.intent, party, *target),
+            Note::Reference { party, target, .. } => is_valid_reference_target(&body.intent, party, *target),
             Note::Description(description) => description.decimals <= DECIMALS_MAX,
         };
         let is_signed = body.signers.binary_search(&note.author()).is_ok();
@@ -22,13 +22,13 @@ pub(super) fn check(body: &Body) -> Result<(), Rejection> {
         // references.
         let is_second_payment = position > 0 && matches!(body.intent, Intent::Command(Command::Transfer { .. }));
         if position >= NOTES_MAX || !is_valid || !is_signed || is_second_payment || !seen_ids.insert(note.id()) {
-            return Err(Rejection::NoteInvalid { note: index(position) });
+            return Err(Rejection::NoteInvalid { note: index_to_u16(position) });
         }
     }
     Ok(())
 }
 
-fn has_target(intent: &Intent, party: &Party, target: ReferenceTarget) -> bool {
+fn is_valid_reference_target(intent: &Intent, party: &Party, target: ReferenceTarget) -> bool {
     match (intent, target) {
         (Intent::Movements(movements), ReferenceTarget::Payment(output)) => {
             let paid = movements.outputs.get(usize::from(output));

@@ -13,7 +13,7 @@ use crate::identifier::{Party, canonical_bytes};
 
 /// The prefix that marks the key list of a `RemoveProvers` change as an encoded governor-signed change. Its last byte
 /// is the encoding version.
-const TAG: &[u8; 16] = b"seriatim change1";
+const SIGNED_CHANGE_TAG: &[u8; 16] = b"seriatim change1";
 
 impl SignedChange {
     /// Encodes the signed change as the [`ConfigurationChange`] that is written to the log.
@@ -24,7 +24,7 @@ impl SignedChange {
     pub fn carrier(&self) -> ConfigurationChange {
         let bytes = canonical_bytes(self);
         let length = u32::try_from(bytes.len()).expect("a change is small");
-        let header = [TAG.as_slice(), &length.to_le_bytes()].concat();
+        let header = [SIGNED_CHANGE_TAG.as_slice(), &length.to_le_bytes()].concat();
         let key = |piece: &[u8]| {
             let mut key = [0; 32];
             key.iter_mut().zip(piece).for_each(|(slot, byte)| *slot = *byte);
@@ -38,7 +38,7 @@ impl SignedChange {
     pub fn of(change: &ConfigurationChange) -> Option<Self> {
         let ConfigurationChange::RemoveProvers(keys) = change else { return None };
         let (header, pieces) = keys.split_first()?;
-        header.as_bytes().strip_prefix(TAG)?;
+        header.as_bytes().strip_prefix(SIGNED_CHANGE_TAG)?;
         let bytes: Vec<u8> = pieces.iter().flat_map(|piece| *piece.as_bytes()).collect();
         let signed = Self::deserialize(&mut bytes.as_slice()).ok()?;
         (signed.carrier() == *change).then_some(signed)
@@ -49,7 +49,7 @@ impl SignedChange {
 /// it is.
 #[must_use]
 pub fn plain_changes(change: &ConfigurationChange) -> Vec<ConfigurationChange> {
-    match DecodedChange::decode_with_newest_protocol(change).signed() {
+    match DecodedChange::decode_with_newest_protocol(change).into_signed_change() {
         Some(SignedChange { change, .. }) => change.before.changes_to(&change.after),
         None => vec![change.clone()],
     }

@@ -204,7 +204,7 @@ impl GovernedChange {
             Err(ChangeFault::Protocol(status.settings.protocol))
         } else if self.after.incarnation != status.incarnation {
             Err(ChangeFault::OtherIncarnation)
-        } else if self.epoch != epoch && !is_injected(InjectedBug::ChangeOfAnyEpoch) {
+        } else if self.epoch != epoch && !is_injected(InjectedBug::ChangeEpochUnchecked) {
             Err(ChangeFault::OtherEpoch { found: self.epoch, current: epoch })
         } else if self.before != status.settings {
             Err(ChangeFault::OtherSettings)

@@ -16,10 +16,10 @@ use crate::setting::Setting;
 pub const KEYS_MAX: usize = 256;
 /// The flag bit that marks a private ledger in the encoded protocol version byte. Using a spare bit leaves the encoding
 /// of public ledgers unchanged, so protocol 8 binaries can still read the change that raises the protocol.
-const PRIVATE_BIT: u8 = 0x80;
+const PRIVATE_LEDGER_BIT: u8 = 0x80;
 /// The setting that allows unattested batches to be pruned. It is encoded as a dummy prover key, so that older clients
 /// can still verify signed changes and update their trust files.
-const PRUNE_UNATTESTED: Setting = Setting::PruneUnattested(true);
+const PRUNE_UNATTESTED_SETTING: Setting = Setting::PruneUnattested(true);
 
 /// An m-of-n signature requirement: a set of keys, and the number of them that must sign.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -75,13 +75,15 @@ impl BorshSerialize for GovernedSettings {
         let Self { incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, .. } =
             self;
         let mut provers = provers.clone();
-        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.pseudo_key()));
+        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED_SETTING.encode_as_key()));
         // Encode the archive and proof gap settings (added in protocol 12) as dummy validator keys. This does not
         // affect the trust file fingerprint that older releases compute, which excludes validator keys.
         let mut validators = validators.clone();
-        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).pseudo_key()));
-        validators.keys.extend(Setting::acknowledgements(&self.acknowledged_gaps).map(|setting| setting.pseudo_key()));
-        let protocol_byte = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
+        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).encode_as_key()));
+        validators
+            .keys
+            .extend(Setting::gap_acknowledgements(&self.acknowledged_gaps).map(|setting| setting.encode_as_key()));
+        let protocol_byte = self.protocol.number() | if self.is_private { PRIVATE_LEDGER_BIT } else { 0 };
         (
             incarnation,
             governors,
@@ -103,10 +105,12 @@ impl BorshDeserialize for GovernedSettings {
         let mut provers = Quorum::deserialize_reader(reader)?;
         let (keep_history_ms, keep_references_ms) = BorshDeserialize::deserialize_reader(reader)?;
         let protocol_byte = u8::deserialize_reader(reader)?;
-        let (protocol, is_private) =
-            (Protocol::try_from_slice(&[protocol_byte & !PRIVATE_BIT])?, protocol_byte & PRIVATE_BIT != 0);
+        let (protocol, is_private) = (
+            Protocol::try_from_slice(&[protocol_byte & !PRIVATE_LEDGER_BIT])?,
+            protocol_byte & PRIVATE_LEDGER_BIT != 0,
+        );
         let prunes_unattested =
-            protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED.pseudo_key());
+            protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED_SETTING.encode_as_key());
         let (mut waits_for_archive, mut acknowledged_gaps) = (false, BatchSet::default());
         validators.keys.retain(|key| {
             match Setting::of(&ConfigurationChange::RemoveProvers(vec![*key])).filter(|it| protocol >= it.protocol()) {
@@ -215,14 +219,15 @@ impl GovernedSettings {
         let only_in = |one: &Quorum, other: &Quorum| {
             Some(one.keys.difference(&other.keys).copied().collect::<Vec<_>>()).filter(|keys| !keys.is_empty())
         };
-        let required = |before: &Quorum, after: &Quorum| (before.required != after.required).then_some(after.required);
+        let changed_threshold =
+            |before: &Quorum, after: &Quorum| (before.required != after.required).then_some(after.required);
         let period = |before: Option<u64>, after: Option<u64>| (before != after).then_some(after);
         let changes = [
             only_in(&after.validators, &self.validators).map(Change::AddValidators),
-            required(&self.validators, &after.validators).map(Change::RequireCertificates),
+            changed_threshold(&self.validators, &after.validators).map(Change::RequireCertificates),
             only_in(&self.validators, &after.validators).map(Change::RemoveValidators),
             only_in(&after.provers, &self.provers).map(Change::AddProvers),
-            required(&self.provers, &after.provers).map(Change::RequireProvers),
+            changed_threshold(&self.provers, &after.provers).map(Change::RequireProvers),
             only_in(&self.provers, &after.provers).map(Change::RemoveProvers),
             period(self.keep_history_ms, after.keep_history_ms).map(Change::KeepHistory),
             period(self.keep_references_ms, after.keep_references_ms).map(|ms| Setting::KeepReferences(ms).change()),
@@ -234,6 +239,10 @@ impl GovernedSettings {
                 .then(|| Setting::PruneUnarchived(!after.waits_for_archive).change()),
         ];
         let gaps = after.acknowledged_gaps.difference(&self.acknowledged_gaps);
-        changes.into_iter().flatten().chain(Setting::acknowledgements(&gaps).map(|setting| setting.change())).collect()
+        changes
+            .into_iter()
+            .flatten()
+            .chain(Setting::gap_acknowledgements(&gaps).map(|setting| setting.change()))
+            .collect()
     }
 }

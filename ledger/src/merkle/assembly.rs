@@ -31,14 +31,15 @@ impl ProofPlan {
     #[must_use]
     pub fn consistency(old_size: u64, new_size: u64) -> Option<Self> {
         let path = (1..=new_size).contains(&old_size).then(|| consistency_path(old_size, new_size));
-        let nodes =
-            path.into_iter().flat_map(|it| it.seed.into_iter().chain(it.siblings.into_iter().map(|it| it.leaves)));
+        let nodes = path
+            .into_iter()
+            .flat_map(|it| it.starting_subtree.into_iter().chain(it.siblings.into_iter().map(|it| it.leaves)));
         (old_size <= new_size).then(|| Self(nodes.chain([0..old_size, 0..new_size]).collect()))
     }
 
     /// Returns the subtrees whose root hashes [`Self::assemble`] needs to build the proof.
     #[must_use]
-    pub fn subtrees(&self) -> BTreeSet<Subtree> {
+    pub fn required_subtrees(&self) -> BTreeSet<Subtree> {
         self.0.iter().cloned().flat_map(complete_subtrees).collect()
     }
 
@@ -46,7 +47,7 @@ impl ProofPlan {
     #[must_use]
     pub fn assemble(&self, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
         let node = |leaves: &Range<u64>| {
-            let right_to_left = roots(leaves.clone(), hashes)?.into_iter().rev();
+            let right_to_left = subtree_roots(leaves.clone(), hashes)?.into_iter().rev();
             Some(right_to_left.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(empty_root))
         };
         self.0.iter().map(node).collect()
@@ -62,12 +63,12 @@ pub fn peaks(size: u64) -> impl Iterator<Item = Subtree> {
 /// subtrees that [`peaks`] lists.
 #[must_use]
 pub fn frontier(size: u64, hashes: &SubtreeHashes) -> Option<MerkleFrontier> {
-    Some(MerkleFrontier::from_peaks(size, roots(0..size, hashes)?))
+    Some(MerkleFrontier::from_peaks(size, subtree_roots(0..size, hashes)?))
 }
 
 /// Appends leaves to a Merkle frontier. Calls `on_subtree` for each complete subtree already in the frontier, and for
 /// each subtree that a new leaf completes.
-pub fn extend(
+pub fn extend_frontier(
     frontier: &mut MerkleFrontier,
     leaves: impl Iterator<Item = Hash>,
     mut on_subtree: impl FnMut(Subtree, Hash),
@@ -81,7 +82,7 @@ pub fn extend(
     }
 }
 
-fn roots(leaves: Range<u64>, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
+fn subtree_roots(leaves: Range<u64>, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
     complete_subtrees(leaves).map(|subtree| hashes.get(&subtree).copied()).collect()
 }
 
@@ -96,7 +97,7 @@ mod tests {
         let leaf = |index: u64| leaf_hash(&index.to_le_bytes());
         let (mut tree, mut hashes) = (MerkleFrontier::new(), SubtreeHashes::new());
         for (last, size) in (0..40).zip(1..) {
-            extend(&mut tree, std::iter::once(leaf(last)), |subtree, hash| hashes.extend([(subtree, hash)]));
+            extend_frontier(&mut tree, std::iter::once(leaf(last)), |subtree, hash| hashes.extend([(subtree, hash)]));
             assert_eq!(frontier(size, &hashes).as_ref(), Some(&tree));
             for index in 0..size {
                 let path = ProofPlan::inclusion(index, size).unwrap().assemble(&hashes).unwrap();

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::MerkleFrontier;
 use super::shape::complete_subtrees;
-use super::tile::{self, TILE_HASHES, TILE_HEIGHT, TileId, TileNodes, level_of};
+use super::tile::{self, TILE_HASHES, TILE_HEIGHT, TileId, TileNodes, tile_level_for_height};
 use crate::Hash;
 
 /// An append-only Merkle log whose complete tiles are stored by the caller.
@@ -62,7 +62,12 @@ impl MerkleLog {
             let position = frontier.size();
             frontier.append_with_callback(*leaf, |height, hash| {
                 if height.is_multiple_of(TILE_HEIGHT) {
-                    complete.extend(push(partial_tiles, level_of(height), position, hash));
+                    complete.extend(append_to_partial_tile(
+                        partial_tiles,
+                        tile_level_for_height(height),
+                        position,
+                        hash,
+                    ));
                 }
             });
         }
@@ -91,8 +96,8 @@ impl MerkleLog {
         }
         let tiles: Vec<TileNodes> = self.partial_tiles.iter().map(|hashes| TileNodes::new(hashes.clone())).collect();
         let peaks = complete_subtrees(0..self.size()).map(|subtree| {
-            let tile = tiles.get(usize::from(level_of(subtree.height)))?;
-            tile.node(subtree)
+            let tile = tiles.get(usize::from(tile_level_for_height(subtree.height)))?;
+            tile.subtree_root(subtree)
         });
         peaks.eq(self.frontier.peaks().iter().copied().map(Some))
     }
@@ -119,7 +124,12 @@ fn tile_index(level: u8, position: u64) -> u64 {
 
 /// Appends `hash` to the partial tile at `level` that covers the leaf at `position`. Returns the encoded tile if it is
 /// now complete.
-fn push(partial_tiles: &mut Vec<Vec<Hash>>, level: u8, position: u64, hash: Hash) -> Option<(TileId, Vec<u8>)> {
+fn append_to_partial_tile(
+    partial_tiles: &mut Vec<Vec<Hash>>,
+    level: u8,
+    position: u64,
+    hash: Hash,
+) -> Option<(TileId, Vec<u8>)> {
     let level_index = usize::from(level);
     if partial_tiles.len() == level_index {
         partial_tiles.push(Vec::with_capacity(TILE_HASHES));

@@ -59,11 +59,11 @@ pub fn verify_inclusion(
     }
     let path = inclusion_path(index, size);
     check_length(path.len(), proof)?;
-    let computed = path.iter().zip(proof).fold(*leaf_hash, |node, (sibling, hash)| match sibling.side {
+    let computed_root = path.iter().zip(proof).fold(*leaf_hash, |node, (sibling, hash)| match sibling.side {
         Side::Left => node_hash(hash, &node),
         Side::Right => node_hash(&node, hash),
     });
-    check_root(&computed, root, ProofFault::Root)
+    check_root(&computed_root, root, ProofFault::Root)
 }
 
 /// Verifies that the old tree is a prefix of the new tree (RFC 6962, section 2.1.2). If `old_size` is 0, the root of a
@@ -83,14 +83,14 @@ pub fn verify_consistency(
         return Err(ProofFault::SizesReversed { old_size, new_size });
     }
     if old_size == 0 {
-        return verify_from_empty(old_root, new_size, new_root, proof);
+        return verify_consistency_with_empty_tree(old_root, new_size, new_root, proof);
     }
     let path = consistency_path(old_size, new_size);
-    let (seed, hashes) = match (&path.seed, proof) {
+    let (seed, hashes) = match (&path.starting_subtree, proof) {
         (Some(_), [seed, hashes @ ..]) => (seed, hashes),
         (Some(_), []) | (None, _) => (old_root, proof),
     };
-    check_length(usize::from(path.seed.is_some()).saturating_add(path.siblings.len()), proof)?;
+    check_length(usize::from(path.starting_subtree.is_some()).saturating_add(path.siblings.len()), proof)?;
 
     let (mut old, mut new) = (*seed, *seed);
     for (sibling, hash) in path.siblings.iter().zip(hashes) {
@@ -106,7 +106,12 @@ pub fn verify_consistency(
     check_root(&old, old_root, ProofFault::OldRoot)
 }
 
-fn verify_from_empty(old_root: &Hash, new_size: u64, new_root: &Hash, proof: &[Hash]) -> Result<(), ProofFault> {
+fn verify_consistency_with_empty_tree(
+    old_root: &Hash,
+    new_size: u64,
+    new_root: &Hash,
+    proof: &[Hash],
+) -> Result<(), ProofFault> {
     check_length(0, proof)?;
     if new_size == 0 {
         check_root(&empty_root(), new_root, ProofFault::Root)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::shape::{Subtree, complete_subtrees, consistency_path, inclusion_path};
-use super::tile::{self, TILE_HEIGHT, TileId, TileNodes, TileSource, level_of};
+use super::tile::{self, TILE_HEIGHT, TileId, TileNodes, TileSource, tile_level_for_height};
 use super::{MerkleLog, empty_root, node_hash};
 use crate::Hash;
 
@@ -53,7 +53,7 @@ pub enum LogFault<E> {
 pub struct LogReader<'a, S> {
     log: &'a MerkleLog,
     source: &'a S,
-    tiles: BTreeMap<TileId, TileNodes>,
+    tile_cache: BTreeMap<TileId, TileNodes>,
 }
 
 impl MerkleLog {
@@ -104,7 +104,7 @@ impl MerkleLog {
 
 impl<'a, S: TileSource> LogReader<'a, S> {
     fn new(log: &'a MerkleLog, source: &'a S) -> Self {
-        Self { log, source, tiles: BTreeMap::new() }
+        Self { log, source, tile_cache: BTreeMap::new() }
     }
 
     /// Proof that leaf `index` is in the tree of the first `tree_size` leaves, for `verify_inclusion`.
@@ -137,7 +137,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         }
         let path = consistency_path(old_size, new_size);
         let siblings = path.siblings.into_iter().map(|sibling| sibling.leaves);
-        path.seed.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
+        path.starting_subtree.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
     }
 
     /// The root of the first `tree_size` leaves.
@@ -176,8 +176,8 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     fn range_hash(&mut self, leaves: Range<u64>) -> Result<Hash, LogFault<S::Error>> {
         let subtrees: Vec<Subtree> = complete_subtrees(leaves).collect();
         let mut right_to_left = subtrees.into_iter().rev();
-        let last = right_to_left.next().expect("no node of a tree is empty");
-        let mut hash = self.subtree_hash(last)?;
+        let rightmost_subtree = right_to_left.next().expect("no node of a tree is empty");
+        let mut hash = self.subtree_hash(rightmost_subtree)?;
         for left in right_to_left {
             hash = node_hash(&self.subtree_hash(left)?, &hash);
         }
@@ -185,39 +185,43 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     }
 
     fn subtree_hash(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
-        let id = tile_of(subtree);
-        if !self.tiles.contains_key(&id) {
-            let tile = self.load(id)?;
-            self.tiles.insert(id, tile);
+        let id = tile_for_subtree(subtree);
+        if !self.tile_cache.contains_key(&id) {
+            let tile = self.load_tile(id)?;
+            self.tile_cache.insert(id, tile);
         }
-        let tile = self.tiles.get(&id).expect("inserted above");
-        Ok(tile.node(subtree).expect("a tile within the log's size holds its complete subtrees"))
+        let tile = self.tile_cache.get(&id).expect("inserted above");
+        Ok(tile.subtree_root(subtree).expect("a tile within the log's size holds its complete subtrees"))
     }
 
-    fn load(&mut self, id: TileId) -> Result<TileNodes, LogFault<S::Error>> {
+    fn load_tile(&mut self, id: TileId) -> Result<TileNodes, LogFault<S::Error>> {
         if let Some(hashes) = self.log.partial_tile(id) {
             return Ok(TileNodes::new(hashes.to_vec()));
         }
-        let stored = self.source.tile(id).map_err(LogFault::Source)?;
-        let stored = stored.ok_or(LogFault::TileMissing(id))?;
-        let hashes = tile::decode(stored.as_ref()).ok_or(LogFault::TileCorrupt(id))?;
+        let stored_tile = self.source.tile(id).map_err(LogFault::Source)?;
+        let stored_tile = stored_tile.ok_or(LogFault::TileMissing(id))?;
+        let hashes = tile::decode(stored_tile.as_ref()).ok_or(LogFault::TileCorrupt(id))?;
         let tile = TileNodes::new(hashes);
         // Verify the tile's root against its parent tile, which is verified in turn up to the in-memory log. Most
         // proofs need the parent tiles anyway, so the check costs only one hash.
-        if tile.root() == Some(self.subtree_hash(root_of(id))?) { Ok(tile) } else { Err(LogFault::TileCorrupt(id)) }
+        if tile.root() == Some(self.subtree_hash(subtree_for_tile(id))?) {
+            Ok(tile)
+        } else {
+            Err(LogFault::TileCorrupt(id))
+        }
     }
 }
 
 /// Returns the id of the Merkle tile from which the root of `subtree` can be read or computed.
-fn tile_of(subtree: Subtree) -> TileId {
-    let level = level_of(subtree.height);
-    let tile_height = root_of(TileId { level, index: 0 }).height;
+fn tile_for_subtree(subtree: Subtree) -> TileId {
+    let level = tile_level_for_height(subtree.height);
+    let tile_height = subtree_for_tile(TileId { level, index: 0 }).height;
     let above = tile_height.checked_sub(subtree.height).expect("a tile is higher than the nodes in it");
     TileId { level, index: subtree.index.checked_shr(above).expect("a tile spans eight heights") }
 }
 
 /// Returns the subtree that a complete Merkle tile covers.
-fn root_of(id: TileId) -> Subtree {
+fn subtree_for_tile(id: TileId) -> Subtree {
     let height = u32::from(id.level).saturating_add(1).saturating_mul(TILE_HEIGHT);
     Subtree { height, index: id.index }
 }

@@ -44,7 +44,7 @@ pub(super) struct Sibling {
 pub(super) struct ConsistencyPath {
     /// The leaf range of the old tree's last complete subtree, whose hash comes first in the proof. `None` if that
     /// subtree is the whole old tree, because the verifier already knows the old root.
-    pub(super) seed: Option<Range<u64>>,
+    pub(super) starting_subtree: Option<Range<u64>>,
     /// The siblings on the path from the old tree's last complete subtree to the root of the new tree.
     pub(super) siblings: Vec<Sibling>,
 }
@@ -54,7 +54,7 @@ pub(super) struct ConsistencyPath {
 pub(super) fn complete_subtrees(leaves: Range<u64>) -> impl Iterator<Item = Subtree> {
     let Range { mut start, end } = leaves;
     iter::from_fn(move || {
-        let height = length(&(start..end)).checked_ilog2()?;
+        let height = leaf_count(&(start..end)).checked_ilog2()?;
         let index = start.checked_shr(height).expect("a logarithm of 64 bits is below 64");
         start = start.checked_add(power_of_two(height)).expect("the subtree ends at `end` or before");
         Some(Subtree { height, index })
@@ -65,8 +65,8 @@ pub(super) fn complete_subtrees(leaves: Range<u64>) -> impl Iterator<Item = Subt
 pub(super) fn inclusion_path(index: u64, size: u64) -> Vec<Sibling> {
     let mut siblings = Vec::new();
     let mut node = 0..size;
-    while length(&node) > 1 {
-        siblings.push(descend(&mut node, index));
+    while leaf_count(&node) > 1 {
+        siblings.push(descend_towards_leaf(&mut node, index));
     }
     siblings.reverse();
     siblings
@@ -74,21 +74,21 @@ pub(super) fn inclusion_path(index: u64, size: u64) -> Vec<Sibling> {
 
 /// The path that links the tree of the first `old_size` leaves to that of `new_size` (`0 < old_size <= new_size`).
 pub(super) fn consistency_path(old_size: u64, new_size: u64) -> ConsistencyPath {
-    let last = old_size.checked_sub(1).expect("callers handle the empty tree, which has no leaf to lead to");
+    let last_old_leaf = old_size.checked_sub(1).expect("callers handle the empty tree, which has no leaf to lead to");
     let mut siblings = Vec::new();
     let mut node = 0..new_size;
     while node.end != old_size {
-        siblings.push(descend(&mut node, last));
+        siblings.push(descend_towards_leaf(&mut node, last_old_leaf));
     }
     siblings.reverse();
     let seed = (node.start != 0).then_some(node);
-    ConsistencyPath { seed, siblings }
+    ConsistencyPath { starting_subtree: seed, siblings }
 }
 
 /// Narrows `node` to the child that contains `leaf`, and returns the other child. `node` must cover at least two
 /// leaves.
-fn descend(node: &mut Range<u64>, leaf: u64) -> Sibling {
-    let middle = split(node);
+fn descend_towards_leaf(node: &mut Range<u64>, leaf: u64) -> Sibling {
+    let middle = right_child_start(node);
     if leaf < middle {
         let leaves = middle..node.end;
         node.end = middle;
@@ -102,13 +102,13 @@ fn descend(node: &mut Range<u64>, leaf: u64) -> Sibling {
 
 /// Returns the index of the first leaf in the right child of `node`. The left child's size is the largest power of two
 /// that is less than the node's size.
-fn split(node: &Range<u64>) -> u64 {
-    let height = length(node).checked_sub(1).and_then(u64::checked_ilog2);
+fn right_child_start(node: &Range<u64>) -> u64 {
+    let height = leaf_count(node).checked_sub(1).and_then(u64::checked_ilog2);
     let left = power_of_two(height.expect("a node with children has two leaves or more"));
     node.start.checked_add(left).expect("the left child ends before the node does")
 }
 
-fn length(leaves: &Range<u64>) -> u64 {
+fn leaf_count(leaves: &Range<u64>) -> u64 {
     leaves.end.checked_sub(leaves.start).expect("a range of leaves is not reversed")
 }
 

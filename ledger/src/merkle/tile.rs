@@ -72,7 +72,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Hash>> {
 }
 
 /// The level of the tile that holds nodes of this height.
-pub(super) fn level_of(height: u32) -> u8 {
+pub(super) fn tile_level_for_height(height: u32) -> u8 {
     let level = height.checked_div(TILE_HEIGHT).and_then(|level| u8::try_from(level).ok());
     level.expect("a height is below 64")
 }
@@ -82,7 +82,7 @@ pub(super) fn level_of(height: u32) -> u8 {
 pub(super) struct TileNodes {
     /// The hashes by height within the tile. Row 0 contains the stored hashes, and each later row contains the parents
     /// of the previous row.
-    rows: Vec<Vec<Hash>>,
+    hashes_by_height: Vec<Vec<Hash>>,
 }
 
 impl TileNodes {
@@ -92,18 +92,18 @@ impl TileNodes {
             let (pairs, _) = rows.last().expect("row 0 is there").as_chunks::<2>();
             rows.push(pairs.iter().map(|[left, right]| node_hash(left, right)).collect());
         }
-        Self { rows }
+        Self { hashes_by_height: rows }
     }
 
     /// The tile's own root, once the tile is complete.
     pub(super) fn root(&self) -> Option<Hash> {
-        self.rows.last()?.first().copied()
+        self.hashes_by_height.last()?.first().copied()
     }
 
     /// Returns the root of a subtree within this tile, or `None` if the tile does not yet contain the whole subtree.
-    pub(super) fn node(&self, subtree: Subtree) -> Option<Hash> {
+    pub(super) fn subtree_root(&self, subtree: Subtree) -> Option<Hash> {
         let height = subtree.height.checked_rem(TILE_HEIGHT)?;
-        let row = self.rows.get(usize::try_from(height).ok()?)?;
+        let row = self.hashes_by_height.get(usize::try_from(height).ok()?)?;
         let width = 1_u64.checked_shl(TILE_HEIGHT.checked_sub(height)?)?;
         let column = usize::try_from(subtree.index.checked_rem(width)?).ok()?;
         row.get(column).copied()

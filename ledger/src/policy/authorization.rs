@@ -3,9 +3,9 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use injected_bugs::{InjectedBug, is_injected};
 
-use super::key::{KeyClaim, KeySignatures, PublicKey};
+use super::key::{KeySignatures, PublicKey, UnverifiedSignature};
 use super::rules::{Policy, PolicyId};
-use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash_of};
+use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash_of_value};
 use crate::signature::{Signature, message, transaction_message};
 
 /// The maximum total number of signatures in one transaction.
@@ -20,7 +20,7 @@ pub fn authorization_message(
     party: &Party,
     policy: &PolicyId,
 ) -> [u8; 48] {
-    message(b"seriatim sign pt", &tagged_hash_of(b"seriatim approve", &[], &(id, group, party, policy)))
+    message(b"seriatim sign pt", &tagged_hash_of_value(b"seriatim approve", &[], &(id, group, party, policy)))
 }
 
 /// One signer's approval of a transaction.
@@ -43,16 +43,16 @@ pub enum AuthorizationFault {
     /// The transaction was signed with a founding key or policy that has since been replaced. Its signatures can never
     /// become valid.
     #[error("its keys were replaced by a newer signing policy: sign again with the current keys")]
-    Retired,
+    RetiredKeys,
     /// The transaction was signed under a policy version that is newer than the party's current policy.
     #[error("it signed under a policy that is not in force: submit the policy change first")]
     UnknownPolicy,
     /// The transaction was signed by a key that is not among the policy's spend keys.
     #[error("{0} is not one of its spend keys: sign with the keys in its policy")]
-    ForeignKey(PublicKey),
+    NotASpendKey(PublicKey),
     /// Too few spend keys have signed. The value is the number of missing signatures.
     #[error("too few of its spend keys have signed: collect {0} more")]
-    ShortQuorum(usize),
+    TooFewSignatures(usize),
 }
 
 impl Authorization {
@@ -65,7 +65,7 @@ impl Authorization {
         let (id, signatures, (current, policy)) = match (self, current) {
             (Self::FoundingKey(_), None) => return Ok(()),
             (Self::FoundingKey(_), Some(_)) if is_injected(InjectedBug::FoundingKeyNotRetired) => return Ok(()),
-            (Self::FoundingKey(_), Some(_)) => return Err(AuthorizationFault::Retired),
+            (Self::FoundingKey(_), Some(_)) => return Err(AuthorizationFault::RetiredKeys),
             (Self::Policy { .. }, None) => return Err(AuthorizationFault::UnknownPolicy),
             (Self::Policy { id, signatures }, Some(current)) => (id, signatures, current),
         };
@@ -76,33 +76,42 @@ impl Authorization {
             return if is_injected(InjectedBug::RetiredPolicyAccepted) {
                 Ok(())
             } else {
-                Err(AuthorizationFault::Retired)
+                Err(AuthorizationFault::RetiredKeys)
             };
         }
         if let Some(key) = signatures.keys().find(|key| !policy.spend.keys.contains(key)) {
             return if is_injected(InjectedBug::ForeignKeysAccepted) {
                 Ok(())
             } else {
-                Err(AuthorizationFault::ForeignKey(*key))
+                Err(AuthorizationFault::NotASpendKey(*key))
             };
         }
         match policy.spend.missing(signatures) {
             0 => Ok(()),
-            missing => Err(AuthorizationFault::ShortQuorum(missing)),
+            missing => Err(AuthorizationFault::TooFewSignatures(missing)),
         }
     }
 
     /// Returns the signatures, with their keys and messages, that must be verified to confirm that `party` approved
     /// `transaction`.
     #[must_use]
-    pub fn claims(&self, transaction: &TransactionId, group: Option<&AtomicGroupId>, party: &Party) -> Vec<KeyClaim> {
+    pub fn signatures_to_verify(
+        &self,
+        transaction: &TransactionId,
+        group: Option<&AtomicGroupId>,
+        party: &Party,
+    ) -> Vec<UnverifiedSignature> {
         match self {
             &Self::FoundingKey(signature) => {
-                vec![KeyClaim { key: (*party).into(), message: transaction_message(transaction, group), signature }]
+                vec![UnverifiedSignature {
+                    key: (*party).into(),
+                    message: transaction_message(transaction, group),
+                    signature,
+                }]
             }
             Self::Policy { id, signatures } => {
                 let message = authorization_message(transaction, group, party, id);
-                signatures.iter().map(|(&key, &signature)| KeyClaim { key, message, signature }).collect()
+                signatures.iter().map(|(&key, &signature)| UnverifiedSignature { key, message, signature }).collect()
             }
         }
     }

@@ -5,9 +5,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::key::{KeyClaim, KeySignatures};
+use super::key::{KeySignatures, UnverifiedSignature};
 use super::rules::{Policy, PolicyId};
-use crate::identifier::{ClusterId, Hash, Party, tagged_hash_of};
+use crate::identifier::{ClusterId, Hash, Party, tagged_hash_of_value};
 use crate::signature::message;
 
 /// The operation that a policy change performs.
@@ -73,7 +73,7 @@ impl PolicyChange {
     /// Returns the change's hash, which does not depend on who signs or relays it.
     #[must_use]
     pub fn hash(&self) -> Hash {
-        Hash::from_bytes(tagged_hash_of(b"seriatim pchange", &[], self))
+        Hash::from_bytes(tagged_hash_of_value(b"seriatim pchange", &[], self))
     }
 
     /// Returns the message that each key signs to approve this policy change.
@@ -96,9 +96,9 @@ pub struct SignedPolicyChange {
 impl SignedPolicyChange {
     /// Returns each of the change's signatures with the key and message needed to verify it.
     #[doc(hidden)]
-    pub fn claims(&self) -> impl Iterator<Item = KeyClaim> {
+    pub fn signatures_to_verify(&self) -> impl Iterator<Item = UnverifiedSignature> {
         let message = self.change.message();
-        self.signatures.iter().map(move |(&key, &signature)| KeyClaim { key, message, signature })
+        self.signatures.iter().map(move |(&key, &signature)| UnverifiedSignature { key, message, signature })
     }
 }
 

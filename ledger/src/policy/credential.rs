@@ -6,10 +6,10 @@ use std::str::FromStr;
 use borsh::BorshDeserialize;
 use injected_bugs::{InjectedBug, is_injected};
 
-use super::key::{KeyClaim, PublicKey};
+use super::key::{PublicKey, UnverifiedSignature};
 use super::rules::PolicyId;
 use super::state::PolicyState;
-use crate::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash_of};
+use crate::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash_of_value};
 use crate::read_credential::{Pass, PassFault, UnsignedPass, decode_text};
 use crate::signature::{Signature, message};
 
@@ -32,7 +32,7 @@ impl ReadCredential {
     /// Returns the message that a key of `policy` signs to issue a read credential with this `content`.
     #[must_use]
     pub fn message(content: &UnsignedPass, policy: &PolicyId) -> [u8; 48] {
-        message(b"seriatim sign pr", &tagged_hash_of(b"seriatim pass 2.", &[], &(content, policy)))
+        message(b"seriatim sign pr", &tagged_hash_of_value(b"seriatim pass 2.", &[], &(content, policy)))
     }
 
     /// Creates a read credential from `key`'s signature of [`Self::message`]. Does not verify the signature.
@@ -56,29 +56,30 @@ impl ReadCredential {
     /// # Errors
     /// Fails unless the bytes encode exactly one read credential.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, PassFault> {
-        let malformed = |_unreadable| PassFault::Malformed;
-        let (content, signature) = BorshDeserialize::deserialize(&mut bytes).map_err(malformed)?;
-        let policy_key = (!bytes.is_empty()).then(|| borsh::from_slice(bytes)).transpose().map_err(malformed)?;
+        let to_malformed_fault = |_unreadable| PassFault::Malformed;
+        let (content, signature) = BorshDeserialize::deserialize(&mut bytes).map_err(to_malformed_fault)?;
+        let policy_key =
+            (!bytes.is_empty()).then(|| borsh::from_slice(bytes)).transpose().map_err(to_malformed_fault)?;
         Ok(Self { content, signature, policy_key })
     }
 
     /// Returns the credential's signature with the key and message needed to verify it. The caller must also check
-    /// [`Self::is_current`].
+    /// [`Self::is_signer_authorized`].
     #[doc(hidden)]
     #[must_use]
-    pub fn claim(&self) -> KeyClaim {
+    pub fn signature_to_verify(&self) -> UnverifiedSignature {
         let (key, message) = match self.policy_key {
             Some((policy, key)) => (key, Self::message(&self.content, &policy)),
             None => (self.content.party.into(), self.content.message()),
         };
-        KeyClaim { key, message, signature: self.signature }
+        UnverifiedSignature { key, message, signature: self.signature }
     }
 
     /// Whether the key that signed the credential has read access under the party's current policy. `state` is `None`
     /// if the party has no policy.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_current(&self, state: Option<&PolicyState>) -> bool {
+    pub fn is_signer_authorized(&self, state: Option<&PolicyState>) -> bool {
         match (&self.policy_key, state) {
             _ if is_injected(InjectedBug::RetiredCredentialAccepted) => true,
             (Some((id, key)), Some(state)) => *id == state.id && state.policy.may_read(key),

@@ -76,9 +76,9 @@ impl PublicKey {
         if let (Self::P256(_), [_, _, high, low]) = (self, bytes.as_chunks_mut::<16>().0) {
             let s = (u128::from_be_bytes(*high), u128::from_be_bytes(*low));
             let (negated_low, borrow) = P256_ORDER.1.overflowing_sub(s.1);
-            let negated = (P256_ORDER.0.wrapping_sub(s.0).wrapping_sub(borrow.into()), negated_low);
-            if s < P256_ORDER && negated < s {
-                (*high, *low) = (negated.0.to_be_bytes(), negated.1.to_be_bytes());
+            let negated_s = (P256_ORDER.0.wrapping_sub(s.0).wrapping_sub(borrow.into()), negated_low);
+            if s < P256_ORDER && negated_s < s {
+                (*high, *low) = (negated_s.0.to_be_bytes(), negated_s.1.to_be_bytes());
             }
         }
         Signature::from_bytes(bytes)
@@ -125,7 +125,7 @@ impl FromStr for PublicKey {
 
 /// An Ed25519 or P-256 signature, with the public key and message needed to verify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyClaim {
+pub struct UnverifiedSignature {
     /// The public key against which the signature is verified.
     pub key: PublicKey,
     /// The signed message.
@@ -134,7 +134,7 @@ pub struct KeyClaim {
     pub signature: Signature,
 }
 
-impl KeyClaim {
+impl UnverifiedSignature {
     /// Whether the signature is valid.
     #[must_use]
     pub fn is_valid(&self) -> bool {
@@ -160,8 +160,8 @@ impl KeyClaim {
 /// A P-256 private key in memory, for tests and benchmarks. Its signatures are randomised, so simulations cannot use it.
 #[derive(Debug, Clone)]
 pub struct P256Key {
-    pair: Arc<EcdsaKeyPair>,
-    public: PublicKey,
+    key_pair: Arc<EcdsaKeyPair>,
+    public_key: PublicKey,
 }
 
 impl P256Key {
@@ -171,21 +171,23 @@ impl P256Key {
     pub fn from_seed(mut seed: [u8; 32]) -> Self {
         // The DER bytes that surround the scalar in an RFC 5915 private key: the header, and the field that identifies
         // the curve.
-        const HEADER: &[u8] = &[0x30, 0x31, 0x02, 0x01, 0x01, 0x04, 0x20];
-        const CURVE: &[u8] = &[0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+        const DER_HEADER: &[u8] = &[0x30, 0x31, 0x02, 0x01, 0x01, 0x04, 0x20];
+        const DER_CURVE_FIELD: &[u8] = &[0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
         seed = *blake3::hash(&seed).as_bytes();
         seed[0] = (seed[0] & 0x7f) | 0x40;
-        let pair =
-            EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, &[HEADER, &seed, CURVE].concat());
+        let pair = EcdsaKeyPair::from_private_key_der(
+            &ECDSA_P256_SHA256_FIXED_SIGNING,
+            &[DER_HEADER, &seed, DER_CURVE_FIELD].concat(),
+        );
         let pair = pair.expect("the scalar is above zero and below the group order");
         let public = PublicKey::from_p256_point(pair.public_key().as_ref()).expect("a derived point is on the curve");
-        Self { pair: Arc::new(pair), public }
+        Self { key_pair: Arc::new(pair), public_key: public }
     }
 
     /// The public key.
     #[must_use]
     pub const fn public_key(&self) -> PublicKey {
-        self.public
+        self.public_key
     }
 
     /// Signs a message.
@@ -194,7 +196,8 @@ impl P256Key {
     /// Panics if the operating system's random number generator fails.
     #[must_use]
     pub fn sign(&self, message: &[u8; 48]) -> Signature {
-        let signature = self.pair.sign(&SystemRandom::new(), message).expect("the system provides randomness");
-        self.public.normalize(Signature::from_bytes(signature.as_ref().try_into().expect("a signature has 64 bytes")))
+        let signature = self.key_pair.sign(&SystemRandom::new(), message).expect("the system provides randomness");
+        self.public_key
+            .normalize(Signature::from_bytes(signature.as_ref().try_into().expect("a signature has 64 bytes")))
     }
 }

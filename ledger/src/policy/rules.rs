@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use injected_bugs::{InjectedBug, is_injected};
 
 use super::key::{KeySignatures, PublicKey};
-use crate::identifier::{Hash, Party, tagged_hash_of};
+use crate::identifier::{Hash, Party, tagged_hash_of_value};
 
 /// The maximum number of keys in a quorum, and of read-only keys in a policy.
 pub const KEYS_MAX: usize = 16;
@@ -33,7 +33,7 @@ impl Quorum {
     #[must_use]
     pub fn missing(&self, signatures: &KeySignatures) -> usize {
         let signed = self.keys.iter().filter(|key| signatures.contains_key(key)).count();
-        if signed > 0 && is_injected(InjectedBug::ShortQuorumAccepted) {
+        if signed > 0 && is_injected(InjectedBug::QuorumThresholdIgnored) {
             return 0;
         }
         usize::from(self.threshold).saturating_sub(signed)
@@ -207,7 +207,7 @@ impl PolicyId {
     pub fn of(party: &Party, previous: Option<Self>, policy: &Policy) -> Self {
         Self {
             version: previous.map_or(1, |previous| previous.version.saturating_add(1)),
-            hash: Hash::from_bytes(tagged_hash_of(b"seriatim policy.", &[], &(party, previous, policy))),
+            hash: Hash::from_bytes(tagged_hash_of_value(b"seriatim policy.", &[], &(party, previous, policy))),
         }
     }
 }

@@ -28,7 +28,7 @@ impl RecoveryClock {
     pub fn advanced_to(self, log_time: LogTime) -> Self {
         let gap_ms = log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
         let counted_ms =
-            if is_injected(InjectedBug::LeapCompletesRecovery) { gap_ms } else { gap_ms.min(Self::GAP_MS_MAX) };
+            if is_injected(InjectedBug::ClockJumpCompletesRecovery) { gap_ms } else { gap_ms.min(Self::GAP_MS_MAX) };
         Self { elapsed_ms: self.elapsed_ms.saturating_add(counted_ms), log_time: log_time.max(self.log_time) }
     }
 }
@@ -69,7 +69,7 @@ pub struct PolicyRecord {
     /// The log time of the batch that committed the change.
     pub log_time: LogTime,
     /// The change with its signatures.
-    pub signed: SignedPolicyChange,
+    pub signed_change: SignedPolicyChange,
     /// The party's state after the change.
     pub state: PolicyState,
 }
@@ -160,8 +160,8 @@ impl PolicyState {
         };
         match &change.action {
             PolicyAction::Set(policy) => {
-                let founding = Policy::single(change.party.into());
-                let old = current.map_or(&founding, |state| &state.policy);
+                let founding_key_policy = Policy::single(change.party.into());
+                let old = current.map_or(&founding_key_policy, |state| &state.policy);
                 let quorum = if is_injected(InjectedBug::SpendKeysChangePolicy) { &old.spend } else { &old.admin };
                 check_signers(signed, old, "admin", quorum).map(|()| activate(policy))
             }

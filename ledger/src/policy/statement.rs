@@ -9,7 +9,7 @@ use super::rules::{Policy, PolicyId};
 use super::state::PolicyState;
 use crate::check::LedgerIdentity;
 use crate::head::HeadSignature;
-use crate::identifier::{ClusterId, Party, tagged_hash_of};
+use crate::identifier::{ClusterId, Party, tagged_hash_of_value};
 use crate::quantity::Sequence;
 use crate::signature::{SignatureClaim, SigningKey, message};
 
@@ -57,17 +57,17 @@ impl PolicyStatement {
     /// Signs the statement with a node's key.
     #[must_use]
     pub fn sign(&self, key: &SigningKey) -> HeadSignature {
-        HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
+        HeadSignature { node: key.party(), signature: key.sign(&self.signing_message()) }
     }
 
     /// Whether `signed` contains a node's valid signature of this policy statement.
     #[must_use]
     pub fn is_signed(&self, signed: &HeadSignature) -> bool {
-        SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
+        SignatureClaim { signer: signed.node, message: self.signing_message(), signature: signed.signature }.holds()
     }
 
-    fn message(&self) -> [u8; 48] {
-        message(b"seriatim sign pf", &tagged_hash_of(b"seriatim inforce", &[], self))
+    fn signing_message(&self) -> [u8; 48] {
+        message(b"seriatim sign pf", &tagged_hash_of_value(b"seriatim inforce", &[], self))
     }
 }
 

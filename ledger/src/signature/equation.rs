@@ -38,11 +38,11 @@ fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
     let mut terms = Vec::with_capacity(2 * claims.len() + 1);
     let mut basepoint_coefficient = Scalar::ZERO;
     let mut key_coefficients: BTreeMap<Party, Scalar> = BTreeMap::new();
-    for (claim, weight) in claims.iter().zip(weights(claims)) {
+    for (claim, weight) in claims.iter().zip(derive_batch_weights(claims)) {
         let (commitment, response) = claim.signature.as_bytes().split_first_chunk::<32>()?;
         let response: Option<Scalar> = Scalar::from_canonical_bytes(response.try_into().ok()?).into();
         basepoint_coefficient -= weight * response?;
-        *key_coefficients.entry(claim.signer).or_default() += weight * challenge(commitment, claim)?;
+        *key_coefficients.entry(claim.signer).or_default() += weight * challenge_scalar(commitment, claim)?;
         terms.push((weight, CompressedEdwardsY(*commitment).decompress()?));
     }
     terms.push((basepoint_coefficient, ED25519_BASEPOINT_POINT));
@@ -53,15 +53,15 @@ fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
     Some(EdwardsPoint::vartime_multiscalar_mul(factors, points))
 }
 
-fn challenge(commitment: &[u8; 32], claim: &SignatureClaim) -> Option<Scalar> {
-    let hashed = digest(&SHA512, &[commitment.as_slice(), claim.signer.as_bytes(), &claim.message].concat());
-    Some(Scalar::from_bytes_mod_order_wide(hashed.as_ref().try_into().ok()?))
+fn challenge_scalar(commitment: &[u8; 32], claim: &SignatureClaim) -> Option<Scalar> {
+    let hash = digest(&SHA512, &[commitment.as_slice(), claim.signer.as_bytes(), &claim.message].concat());
+    Some(Scalar::from_bytes_mod_order_wide(hash.as_ref().try_into().ok()?))
 }
 
 /// Derives a pseudorandom weight for each signature from a BLAKE3 hash of all keys, messages and signatures in the
 /// batch. Verification is therefore deterministic, and a signer cannot choose a weight, because changing any input
 /// changes all weights.
-fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
+fn derive_batch_weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
     let mut transcript = Vec::with_capacity(size_of_val(claims));
     for claim in claims {
         transcript.extend_from_slice(claim.signer.as_bytes());
@@ -100,7 +100,7 @@ mod tests {
         key.is_ok_and(|key| key.verify(&signature, &claim.message).is_ok())
     }
 
-    fn signed_claim(signer: u8, statement: u8) -> SignatureClaim {
+    fn valid_signature(signer: u8, statement: u8) -> SignatureClaim {
         let (key, message) = (SigningKey::from_seed([signer; 32]), message(b"seriatim sign tx", &[statement; 32]));
         SignatureClaim { signer: key.party(), message, signature: key.sign(&message) }
     }
@@ -110,7 +110,7 @@ mod tests {
         SignatureClaim { signature: Signature::from_bytes(bytes), ..claim }
     }
 
-    fn with_response_plus(claim: SignatureClaim, offset: Scalar) -> SignatureClaim {
+    fn add_to_signature_scalar(claim: SignatureClaim, offset: Scalar) -> SignatureClaim {
         let (commitment, response) = claim.signature.as_bytes().split_at(32);
         let response = Scalar::from_bytes_mod_order(response.try_into().expect("a half"));
         with_signature(claim, commitment, (response + offset).as_bytes())
@@ -118,10 +118,10 @@ mod tests {
 
     /// Returns whether the signature is valid, after asserting that single and batch verification agree with
     /// `ed25519-zebra`.
-    fn verify_and_compare(claim: SignatureClaim) -> bool {
+    fn verify_and_compare_with_zebra(claim: SignatureClaim) -> bool {
         let expected = verify_with_zebra(&claim);
         assert_eq!(
-            (verify_batch(&[claim]), verify_batch(&[signed_claim(1, 1), claim, signed_claim(2, 2)])),
+            (verify_batch(&[claim]), verify_batch(&[valid_signature(1, 1), claim, valid_signature(2, 2)])),
             (expected, expected),
             "{claim:?}"
         );
@@ -140,8 +140,8 @@ mod tests {
         assert_eq!(encodings.len(), 14, "ZIP-215 counts as many");
         for (key, commitment) in encodings.iter().flat_map(|key| encodings.iter().map(move |other| (key, other))) {
             let signer = Party::from_bytes(key.as_slice().try_into().expect("a point"));
-            assert!(verify_and_compare(with_signature(
-                SignatureClaim { signer, ..signed_claim(1, 1) },
+            assert!(verify_and_compare_with_zebra(with_signature(
+                SignatureClaim { signer, ..valid_signature(1, 1) },
                 commitment,
                 &[0; 32]
             )));
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_is_refused_wherever_it_is() {
-        let right = signed_claim(3, 3);
-        assert!(verify_and_compare(right));
+        let right = valid_signature(3, 3);
+        assert!(verify_and_compare_with_zebra(right));
         let bytes = [right.signer.as_bytes().as_slice(), &right.message, right.signature.as_bytes()].concat();
         for bit in (0..8 * bytes.len()).step_by(3) {
             let flip = |(at, byte): (usize, &u8)| if at == bit / 8 { byte ^ (1 << (bit % 8)) } else { *byte };
@@ -159,13 +159,13 @@ mod tests {
             let (signer, rest) = flipped.split_first_chunk().expect("a key");
             let (message, signature) = rest.split_first_chunk().expect("a message");
             let claim = SignatureClaim { signer: Party::from_bytes(*signer), message: *message, ..right };
-            assert!(!verify_and_compare(with_signature(claim, signature, &[])), "bit {bit}");
+            assert!(!verify_and_compare_with_zebra(with_signature(claim, signature, &[])), "bit {bit}");
         }
     }
 
     #[test]
-    fn a_response_that_is_not_reduced_is_refused() {
-        let right = signed_claim(4, 4);
+    fn a_signature_with_an_unreduced_scalar_is_refused() {
+        let right = valid_signature(4, 4);
         let (commitment, response) = right.signature.as_bytes().split_at(32);
         // Add the group order to the signature's scalar `s`, as (order − 1) plus an initial carry.
         let mut carry = 1;
@@ -175,14 +175,19 @@ mod tests {
             sum
         };
         let unreduced: Vec<u8> = response.iter().zip((-Scalar::ONE).to_bytes()).map(add).collect();
-        assert!(!verify_and_compare(with_signature(right, commitment, &unreduced)));
+        assert!(!verify_and_compare_with_zebra(with_signature(right, commitment, &unreduced)));
     }
 
     #[test]
     fn two_invalid_signatures_do_not_cancel_out() {
-        for (first, second) in [(signed_claim(5, 1), signed_claim(5, 2)), (signed_claim(5, 1), signed_claim(6, 1))] {
+        for (first, second) in
+            [(valid_signature(5, 1), valid_signature(5, 2)), (valid_signature(5, 1), valid_signature(6, 1))]
+        {
             assert!(verify_batch(&[first, second]));
-            assert!(!verify_batch(&[with_response_plus(first, Scalar::ONE), with_response_plus(second, -Scalar::ONE)]));
+            assert!(!verify_batch(&[
+                add_to_signature_scalar(first, Scalar::ONE),
+                add_to_signature_scalar(second, -Scalar::ONE)
+            ]));
         }
     }
 
@@ -193,9 +198,9 @@ mod tests {
         for size in [2, 94, 95, 255] {
             for signers in [1, size] {
                 let mut claims: Vec<SignatureClaim> =
-                    (0..size).map(|number| signed_claim(number % signers, number)).collect();
+                    (0..size).map(|number| valid_signature(number % signers, number)).collect();
                 assert!(verify_batch(&claims), "{size} of {signers}");
-                claims.insert(usize::from(size / 2), with_response_plus(signed_claim(0, 0), Scalar::ONE));
+                claims.insert(usize::from(size / 2), add_to_signature_scalar(valid_signature(0, 0), Scalar::ONE));
                 assert!(!verify_batch(&claims), "{size} of {signers}");
             }
         }

@@ -11,7 +11,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{Body, Intent, Movements, ReceivedTransaction, Transaction};
 use crate::identifier::{ClusterId, TransactionId, append_canonical_bytes, tagged_hash};
-use crate::policy::{Authorization, KeyClaim, SignedPolicyChange};
+use crate::policy::{Authorization, SignedPolicyChange, UnverifiedSignature};
 use crate::protocol::Protocol;
 use crate::quantity::LogTime;
 use crate::signature::transaction_message;
@@ -41,7 +41,7 @@ impl Extension {
                     && authorizations.iter().any(|it| matches!(it, Authorization::Policy { .. }))
             }
             Self::PolicyChange(signed) => {
-                *body == relay_body(signed.change.cluster, body.group, body.valid_until, body.nonce)
+                *body == policy_change_body(signed.change.cluster, body.group, body.valid_until, body.nonce)
             }
         };
         (fits && signatures.is_empty()).then_some(extension)
@@ -60,7 +60,7 @@ impl Extension {
     }
 }
 
-fn relay_body(cluster: ClusterId, group: u16, valid_until: LogTime, nonce: u64) -> Body {
+fn policy_change_body(cluster: ClusterId, group: u16, valid_until: LogTime, nonce: u64) -> Body {
     let intent = Intent::Movements(Movements::default());
     Body {
         cluster,
@@ -85,11 +85,11 @@ impl ReceivedTransaction {
     #[must_use]
     pub fn encode_authorized(body: Body, authorizations: Vec<Authorization>) -> (Self, Vec<u8>) {
         assert_eq!(body.signers.len(), authorizations.len(), "every signer has one authorization");
-        let plain = |authorization: &Authorization| match authorization {
+        let founding_key_signature = |authorization: &Authorization| match authorization {
             Authorization::FoundingKey(signature) => Some(*signature),
             Authorization::Policy { .. } => None,
         };
-        match authorizations.iter().map(plain).collect() {
+        match authorizations.iter().map(founding_key_signature).collect() {
             Some(signatures) => Self::encode(Transaction { body, signatures }),
             None => Self::encode_extended(body, Extension::Authorizations(authorizations)),
         }
@@ -103,7 +103,7 @@ impl ReceivedTransaction {
         valid_until: LogTime,
         nonce: u64,
     ) -> (Self, Vec<u8>) {
-        let body = relay_body(signed.change.cluster, group, valid_until, nonce);
+        let body = policy_change_body(signed.change.cluster, group, valid_until, nonce);
         Self::encode_extended(body, Extension::PolicyChange(Box::new(signed)))
     }
 
@@ -111,14 +111,14 @@ impl ReceivedTransaction {
         let (Self { transaction, id, .. }, mut bytes) = Self::encode(Transaction { body, signatures: Vec::new() });
         append_canonical_bytes(&mut bytes, &extension);
         let id = extension.transaction_id(id);
-        (Self { transaction, extension: Some(extension), id, encoded_bytes: bytes.len() }, bytes)
+        (Self { transaction, policy_extension: Some(extension), id, encoded_bytes: bytes.len() }, bytes)
     }
 
     /// Whether the transaction is signed under a signing policy or contains a policy change. If so, its signatures are
     /// stored separately, and the signature list of [`Self::transaction`] is empty.
     #[must_use]
     pub const fn uses_policies(&self) -> bool {
-        self.extension.is_some()
+        self.policy_extension.is_some()
     }
 
     /// The first protocol version under which the transaction can be sequenced.
@@ -135,7 +135,7 @@ impl ReceivedTransaction {
     /// nothing else, and its id covers both the change and the body.
     #[must_use]
     pub fn policy_change(&self) -> Option<&SignedPolicyChange> {
-        match &self.extension {
+        match &self.policy_extension {
             Some(Extension::PolicyChange(signed)) => Some(signed),
             Some(Extension::Authorizations(_)) | None => None,
         }
@@ -145,13 +145,13 @@ impl ReceivedTransaction {
     /// may differ from the number of signers (error 107).
     #[doc(hidden)]
     pub fn authorizations(&self) -> impl Iterator<Item = Cow<'_, Authorization>> {
-        let plain =
+        let founding_key_authorizations =
             self.transaction.signatures.iter().map(|signature| Cow::Owned(Authorization::FoundingKey(*signature)));
-        plain.chain(self.extended_authorizations().iter().map(Cow::Borrowed))
+        founding_key_authorizations.chain(self.extended_authorizations().iter().map(Cow::Borrowed))
     }
 
     fn extended_authorizations(&self) -> &[Authorization] {
-        match &self.extension {
+        match &self.policy_extension {
             Some(Extension::Authorizations(authorizations)) => authorizations,
             Some(Extension::PolicyChange(_)) | None => &[],
         }
@@ -169,17 +169,24 @@ impl ReceivedTransaction {
     /// Returns every signature that must be verified, paired with its signer's index. A policy change has no signer
     /// list, so each signature is paired with its own index.
     #[doc(hidden)]
-    pub fn claims(&self) -> impl Iterator<Item = (usize, KeyClaim)> {
+    pub fn signatures_to_verify(&self) -> impl Iterator<Item = (usize, UnverifiedSignature)> {
         let Transaction { body, signatures } = &self.transaction;
         let message = transaction_message(&self.id, body.atomic.as_ref());
-        let plain = body.signers.iter().zip(signatures);
-        let plain = plain.map(move |(&party, &signature)| KeyClaim { key: party.into(), message, signature });
-        let extended = body.signers.iter().zip(self.extended_authorizations()).enumerate();
-        let extended = extended.flat_map(|(index, (party, authorization))| {
-            authorization.claims(&self.id, body.atomic.as_ref(), party).into_iter().map(move |claim| (index, claim))
+        let founding_key_signatures = body.signers.iter().zip(signatures);
+        let founding_key_signatures = founding_key_signatures.map(move |(&party, &signature)| UnverifiedSignature {
+            key: party.into(),
+            message,
+            signature,
         });
-        let change = self.policy_change().into_iter().flat_map(SignedPolicyChange::claims);
-        plain.enumerate().chain(extended).chain(change.enumerate())
+        let extension_signatures = body.signers.iter().zip(self.extended_authorizations()).enumerate();
+        let extension_signatures = extension_signatures.flat_map(|(index, (party, authorization))| {
+            authorization
+                .signatures_to_verify(&self.id, body.atomic.as_ref(), party)
+                .into_iter()
+                .map(move |claim| (index, claim))
+        });
+        let change = self.policy_change().into_iter().flat_map(SignedPolicyChange::signatures_to_verify);
+        founding_key_signatures.enumerate().chain(extension_signatures).chain(change.enumerate())
     }
 }
 
@@ -187,6 +194,6 @@ impl ReceivedTransaction {
 impl BorshSerialize for ReceivedTransaction {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         self.transaction.serialize(writer)?;
-        self.extension.as_ref().map_or(Ok(()), |extension| extension.serialize(writer))
+        self.policy_extension.as_ref().map_or(Ok(()), |extension| extension.serialize(writer))
     }
 }

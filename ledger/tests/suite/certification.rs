@@ -13,7 +13,7 @@ use ledger::{
     RecordedOutcome, Rejection, Sequence, SupplyChange, Transaction, TransactionId, Unlock,
 };
 
-use crate::support::{MapState, TestLedger, TestSubmission, asset, identity, key, party};
+use crate::support::{InMemoryLedgerState, TestLedger, TestSubmission, asset, identity, key, party};
 
 fn transaction(movements: Movements, signer: &str) -> Transaction {
     let body = Body {
@@ -35,7 +35,7 @@ fn alice_position(quantity: i128) -> Contract {
     Contract::Position(Position { asset: asset("USD"), owner: party("alice"), quantity: Quantity::new(quantity) })
 }
 
-fn issue(quantity: i128) -> Transaction {
+fn issuance(quantity: i128) -> Transaction {
     let change = SupplyChange { asset: asset("USD"), quantity: Quantity::new(quantity) };
     transaction(
         Movements { outputs: vec![alice_position(quantity)], supply: vec![change], ..Movements::default() },
@@ -43,13 +43,13 @@ fn issue(quantity: i128) -> Transaction {
     )
 }
 
-fn issue_until(valid_until: LogTime) -> Transaction {
-    let body = Body { valid_until, ..issue(1).body };
+fn issuance_valid_until(valid_until: LogTime) -> Transaction {
+    let body = Body { valid_until, ..issuance(1).body };
     let signatures = vec![key("bank").sign_transaction(&body)];
     Transaction { body, signatures }
 }
 
-fn grouped(members: &[Transaction]) -> Vec<Transaction> {
+fn atomic_group(members: &[Transaction]) -> Vec<Transaction> {
     let ids: Vec<TransactionId> = members.iter().map(Transaction::id).collect();
     let atomic = Some(AtomicGroupId::of(&ids));
     let with_group_id =
@@ -58,9 +58,9 @@ fn grouped(members: &[Transaction]) -> Vec<Transaction> {
 }
 
 #[test]
-fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
+fn a_duplicate_input_is_rejected_despite_a_wrong_certificate() {
     let mut ledger = TestLedger::new();
-    let issued = issue(10);
+    let issued = issuance(10);
     ledger.apply_batch(LogTime::ZERO, &[TestSubmission::new(vec![issued.clone()])]);
     let input = Input {
         origin: Origin { transaction: issued.id(), index: 0 },
@@ -81,7 +81,7 @@ fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
 #[test]
 fn a_partly_certified_group_is_not_sequenced() {
     let mut ledger = TestLedger::new();
-    let submission = TestSubmission::new(grouped(&[issue(1), issue(2)]));
+    let submission = TestSubmission::new(atomic_group(&[issuance(1), issuance(2)]));
     for verdicts in [[true, false], [false, true]] {
         let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, std::slice::from_ref(&submission), &verdicts);
         assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
@@ -92,7 +92,7 @@ fn a_partly_certified_group_is_not_sequenced() {
 #[test]
 fn a_group_member_certified_on_its_own_is_not_sequenced() {
     let mut ledger = TestLedger::new();
-    let members = grouped(&[issue(1), issue(2)]);
+    let members = atomic_group(&[issuance(1), issuance(2)]);
     let effects =
         ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &[TestSubmission::new(members[..1].to_vec())], &[true]);
     assert_eq!(effects.results, [MemberResult::Rejected]);
@@ -101,8 +101,8 @@ fn a_group_member_certified_on_its_own_is_not_sequenced() {
 #[test]
 fn duplicate_submissions_in_a_bundle_are_sequenced_once() {
     let mut ledger = TestLedger::new();
-    let group = TestSubmission::new(grouped(&[issue(1), issue(3)]));
-    let single = TestSubmission::new(vec![issue(2)]);
+    let group = TestSubmission::new(atomic_group(&[issuance(1), issuance(3)]));
+    let single = TestSubmission::new(vec![issuance(2)]);
     let submissions = [group.clone(), single.clone(), group, single];
     let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
     let expected = [0, 1, 2, 0, 1, 2].map(MemberResult::Sequenced);
@@ -113,7 +113,7 @@ fn duplicate_submissions_in_a_bundle_are_sequenced_once() {
 #[test]
 fn a_group_that_contains_a_transaction_twice_is_not_sequenced() {
     let mut ledger = TestLedger::new();
-    let twice = TestSubmission::new(grouped(&[issue(1), issue(1)]));
+    let twice = TestSubmission::new(atomic_group(&[issuance(1), issuance(1)]));
     let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &[twice], &[true; 2]);
     assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
 }
@@ -121,9 +121,9 @@ fn a_group_that_contains_a_transaction_twice_is_not_sequenced() {
 #[test]
 fn an_already_sequenced_member_keeps_its_outcome_and_fails_its_group() {
     let rejected_for_member = |member| RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member });
-    let single = TestSubmission::new(vec![issue(2)]);
-    let group = TestSubmission::new(grouped(&[issue(1), issue(2), issue(3)]));
-    let overlapping = TestSubmission::new(grouped(&[issue(3), issue(4)]));
+    let single = TestSubmission::new(vec![issuance(2)]);
+    let group = TestSubmission::new(atomic_group(&[issuance(1), issuance(2), issuance(3)]));
+    let overlapping = TestSubmission::new(atomic_group(&[issuance(3), issuance(4)]));
     let submissions = [single, group.clone(), overlapping];
 
     let mut one_batch = TestLedger::new();
@@ -157,7 +157,7 @@ fn an_already_sequenced_member_keeps_its_outcome_and_fails_its_group() {
 fn a_certified_transaction_that_does_not_decode_is_rejected() {
     let mut builder = BundleBuilder::new();
     builder.push(Sequence::default(), &[vec![1_u8, 2, 3]]);
-    let certified = certified(builder.finish(), &[true]);
+    let certified = certified_bundle(builder.finish(), &[true]);
     let validators = validators(1, &["v1"]);
     let admitted = AdmittedBundle::admit(&certified, &validators, &Limits::V1).unwrap();
     let history = &KeptHistory::default();
@@ -169,11 +169,11 @@ fn a_certified_transaction_that_does_not_decode_is_rejected() {
         history,
         protocol: Protocol::NEWEST,
     };
-    let effects = apply(&MapState::default(), &Serial, &context, &admitted).unwrap();
+    let effects = apply(&InMemoryLedgerState::default(), &Serial, &context, &admitted).unwrap();
     assert_eq!(effects.results, [MemberResult::Rejected]);
 }
 
-fn certified(bundle: Vec<u8>, verdicts: &[bool]) -> CertifiedBundle {
+fn certified_bundle(bundle: Vec<u8>, verdicts: &[bool]) -> CertifiedBundle {
     let bundle_digest = BundleLayout::read(&bundle, &Limits::V1).unwrap().digest();
     CertifiedBundle { bundle, certificates: vec![certificate("v1", bundle_digest, verdicts, 5)] }
 }
@@ -244,7 +244,7 @@ fn a_transaction_that_may_have_been_pruned_is_not_sequenced_again() {
     // transactions are valid for at most a day.
     let pruned_until = ledger.history.beginning().expired_by;
     assert!(at(50) < pruned_until && pruned_until <= at(60), "{pruned_until}");
-    let until = |valid_until: LogTime| TestSubmission::new(vec![issue_until(valid_until)]);
+    let until = |valid_until: LogTime| TestSubmission::new(vec![issuance_valid_until(valid_until)]);
     let [pruned, expired, valid] = [pruned_until, pruned_until.plus_millis(1), at(60).plus_millis(1)].map(until);
     let effects = ledger.apply_batch(at(60), &[pruned.clone(), expired, valid]);
     let kinds = [MemberResult::Forgotten, MemberResult::Sequenced(0), MemberResult::Sequenced(1)];
@@ -253,14 +253,14 @@ fn a_transaction_that_may_have_been_pruned_is_not_sequenced_again() {
     assert!(effects.records[1].outcome.is_committed());
     // If any member of a group may have been pruned, no member is sequenced.
     let [first] = <[Transaction; 1]>::try_from(pruned.members).unwrap();
-    let group = TestSubmission::new(grouped(&[first, issue_until(at(61))]));
+    let group = TestSubmission::new(atomic_group(&[first, issuance_valid_until(at(61))]));
     let effects = ledger.apply_with_verdicts(&Serial, at(60), &[group], &[true, true]);
     assert_eq!(effects.results, [MemberResult::Forgotten, MemberResult::Forgotten]);
 }
 
 /// Applies 1,000 changes to the validator set. Returns the indices of the changes after which a certificate from an
 /// earlier epoch is still accepted.
-fn changes_that_old_certificates_survive() -> Vec<usize> {
+fn changes_accepting_stale_certificates() -> Vec<usize> {
     let bundle = BundleDigest::of(b"one");
     let mut configuration = Configuration::genesis();
     let all: Vec<Party> = (0..4).map(|number| party(&format!("v{number}"))).collect();
@@ -292,7 +292,7 @@ fn changes_that_old_certificates_survive() -> Vec<usize> {
 
 #[test]
 fn no_certificate_survives_a_change_of_the_validators() {
-    assert_eq!(changes_that_old_certificates_survive(), Vec::<usize>::new());
+    assert_eq!(changes_accepting_stale_certificates(), Vec::<usize>::new());
 }
 
 /// Checks that the validator change test detects the injected bug `OldEpochAccepted`.
@@ -301,7 +301,7 @@ fn no_certificate_survives_a_change_of_the_validators() {
 fn injected_bugs_are_detected() {
     let bug = injected_bugs::InjectedBug::OldEpochAccepted;
     injected_bugs::inject(Some(bug));
-    let survived = changes_that_old_certificates_survive();
+    let survived = changes_accepting_stale_certificates();
     injected_bugs::inject(None);
     let first = survived.first().expect("it is found: only the validators in force admit");
     let by = "authority (only the validators in force admit)";
@@ -310,5 +310,5 @@ fn injected_bugs_are_detected() {
         bug.sentence(),
         first + 1
     );
-    assert_eq!(changes_that_old_certificates_survive(), Vec::<usize>::new(), "without it nothing is found");
+    assert_eq!(changes_accepting_stale_certificates(), Vec::<usize>::new(), "without it nothing is found");
 }

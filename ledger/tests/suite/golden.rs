@@ -128,14 +128,14 @@ fn head() -> Head {
         group: 3,
         batch: 4,
         size: Sequence::new(1),
-        log_root: record().leaf(),
+        log_root: outcome_record().leaf(),
         unspent,
         log_time: LogTime::from_unix_millis(1_000),
         epoch: 2,
     }
 }
 
-fn record() -> OutcomeRecord {
+fn outcome_record() -> OutcomeRecord {
     OutcomeRecord {
         sequence: Sequence::default(),
         transaction: transaction().id(),
@@ -148,7 +148,7 @@ fn record() -> OutcomeRecord {
 pub(crate) fn receipt() -> Receipt {
     let head = head();
     let signatures = vec![head.sign(&key("golden node"))];
-    Receipt { record: record(), inclusion: vec![], head: SignedHead { head, signatures } }
+    Receipt { record: outcome_record(), inclusion: vec![], head: SignedHead { head, signatures } }
 }
 
 pub(crate) fn entries() -> Vec<LogEntry> {
@@ -277,12 +277,12 @@ fn encodings() -> Vec<String> {
     }
     lines.extend(transactions().iter().map(|transaction| golden_line("transaction", transaction)));
     lines.extend(rejections().iter().map(|reason| golden_line("rejection", reason)));
-    lines.push(golden_line("outcome-committed", &record().outcome));
+    lines.push(golden_line("outcome-committed", &outcome_record().outcome));
     lines.push(golden_line(
         "outcome-rejected",
         &RecordedOutcome::Rejected(Rejection::GroupMemberRejected { member: 1, code: 206 }),
     ));
-    lines.push(golden_line("record", &record()));
+    lines.push(golden_line("record", &outcome_record()));
     lines.push(golden_line("certificate", &certificate()));
     lines.push(golden_line(
         "validator-set",
@@ -306,7 +306,7 @@ fn identifiers() -> Vec<String> {
         format!("id-member {}", group_member().id()),
         format!("id-group {}", group_member().atomic.unwrap()),
         format!("id-bundle {}", BundleDigest::of(&bundle())),
-        format!("leaf {}", record().leaf()),
+        format!("leaf {}", outcome_record().leaf()),
         format!("head-hash {}", head().hash()),
         format!("key {}", key("golden node").party()),
         format!("signature {}", hex::encode(key("golden node").sign_transaction(&transaction().body).as_bytes())),
@@ -352,7 +352,7 @@ fn encodings_and_identifiers_are_fixed() {
 }
 
 #[test]
-fn the_encoding_of_a_position_is_what_the_documentation_says() {
+fn the_encoding_of_a_position_matches_the_documentation() {
     // The expected bytes are the variant tag 0, the issuer, the symbol's length and text, the owner, and the quantity
     // in 16-byte two's complement. All integers are little-endian.
     let expected = format!("00{}03555344{}fe{}", "01".repeat(32), "02".repeat(32), "ff".repeat(15));
@@ -380,7 +380,7 @@ fn changing_signatures_never_changes_an_identifier() {
 }
 
 #[test]
-fn every_field_of_a_body_but_its_group_changes_its_identifier() {
+fn the_transaction_id_depends_on_every_body_field_except_the_atomic_group() {
     let plain = body(Intent::Movements(movements()));
     let changed = [
         Body { cluster: ClusterId::of_name("other"), ..plain.clone() },
@@ -410,7 +410,7 @@ fn an_output_id_depends_on_creator_index_and_content() {
 }
 
 #[test]
-fn the_verdict_bitmap_keeps_every_verdict_whatever_the_length() {
+fn a_verdict_bitmap_of_any_length_round_trips() {
     for length in 0..40_usize {
         let verdicts: Vec<bool> = (0..length).map(|index| index % 3 == 0 || index % 7 == 2).collect();
         let bitmap = VerdictBitmap::of(&verdicts);
@@ -432,7 +432,7 @@ fn a_verdict_bitmap_of_the_wrong_length_or_with_bits_beyond_its_end_does_not_dec
 }
 
 #[test]
-fn a_set_out_of_order_or_with_repetitions_does_not_decode() {
+fn a_validator_set_with_unsorted_or_duplicate_keys_does_not_decode() {
     let set = |keys: Vec<Party>| ValidatorSet::try_from_slice(&canonical_bytes(&(1_u64, 1_u16, keys)));
     assert!(set(vec![party(1), party(2)]).is_ok());
     assert!(set(vec![party(2), party(1)]).is_err());

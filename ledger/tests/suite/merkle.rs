@@ -47,7 +47,7 @@ impl ReferenceTree {
             0 => empty_root(),
             1 => self.leaves[usize::try_from(start).unwrap()],
             count => {
-                let middle = start + split(count);
+                let middle = start + left_subtree_size(count);
                 node_hash(&self.root(start, middle), &self.root(middle, end))
             }
         };
@@ -60,7 +60,7 @@ impl ReferenceTree {
         if end - start == 1 {
             return Vec::new();
         }
-        let k = split(end - start);
+        let k = left_subtree_size(end - start);
         let (mut path, sibling) = if index < k {
             (self.path(index, start, start + k), self.root(start + k, end))
         } else {
@@ -82,7 +82,7 @@ impl ReferenceTree {
         if m == count {
             return if known { Vec::new() } else { vec![self.root(start, end)] };
         }
-        let k = split(count);
+        let k = left_subtree_size(count);
         let (mut proof, sibling) = if m <= k {
             (self.subproof(m, start, start + k, known), self.root(start + k, end))
         } else {
@@ -94,7 +94,7 @@ impl ReferenceTree {
 }
 
 /// Returns the leaf count of the left subtree in a tree of `count` leaves: the largest power of two below `count`.
-fn split(count: u64) -> u64 {
+fn left_subtree_size(count: u64) -> u64 {
     let mut k = 1;
     while k * 2 < count {
         k *= 2;
@@ -108,7 +108,7 @@ fn inclusion_shape(index: u64, size: u64) -> Vec<PathStep> {
     if size == 1 {
         return Vec::new();
     }
-    let k = split(size);
+    let k = left_subtree_size(size);
     let (mut shape, step) = if index < k {
         (inclusion_shape(index, k), PathStep::Right)
     } else {
@@ -123,7 +123,7 @@ fn consistency_shape(m: u64, size: u64, known: bool) -> Vec<PathStep> {
     if m == size {
         return if known { Vec::new() } else { vec![PathStep::Start] };
     }
-    let k = split(size);
+    let k = left_subtree_size(size);
     let (mut shape, step) = if m <= k {
         (consistency_shape(m, k, known), PathStep::Right)
     } else {
@@ -216,7 +216,7 @@ fn roots_match_an_independent_implementation() {
 }
 
 #[test]
-fn every_root_and_proof_up_to_300_leaves_is_that_of_the_rfc() {
+fn all_roots_and_proofs_up_to_300_leaves_match_rfc_6962() {
     let model = ReferenceTree::new(300);
     let (log, store) = TileStore::with_leaves(&model.leaves);
     let mut reader = log.reader(&store);
@@ -243,7 +243,7 @@ fn every_root_and_proof_up_to_300_leaves_is_that_of_the_rfc() {
 }
 
 #[test]
-fn proofs_are_the_same_whichever_tiles_are_complete() {
+fn proofs_from_a_partly_filled_tile_match_rfc_6962() {
     let model = ReferenceTree::new(70);
     for log_size in 0..=70 {
         let count = usize::try_from(log_size).unwrap();
@@ -261,7 +261,7 @@ fn proofs_are_the_same_whichever_tiles_are_complete() {
 }
 
 #[test]
-fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
+fn proofs_around_tile_boundaries_match_rfc_6962() {
     let model = ReferenceTree::new(66_000);
     let (log, store) = TileStore::with_leaves(&model.leaves);
     let edges = [1, 255, 256, 257, 511, 512, 513, 32_768, 65_279, 65_280, 65_535, 65_536, 65_537, 66_000];
@@ -276,7 +276,7 @@ fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
 }
 
 #[test]
-fn tiles_hold_256_leaf_hashes_or_256_roots_of_tiles() {
+fn a_tile_contains_256_leaf_hashes_or_256_subtree_roots() {
     let model = ReferenceTree::new(65_536 + 300);
     let (_, store) = TileStore::with_leaves(&model.leaves);
     let mut expected = BTreeMap::new();
@@ -410,7 +410,7 @@ fn a_misplaced_tile_is_reported_as_corrupt() {
 }
 
 #[test]
-fn verification_refuses_impossible_claims_of_any_magnitude() {
+fn verification_refuses_invalid_indices_and_sizes_without_overflow() {
     let hash = leaf_hash(b"leaf");
     for (index, size) in [(0, 0), (1, 1), (u64::MAX, u64::MAX), (u64::MAX, 0)] {
         let refused = verify_inclusion(&hash, index, size, &[], &hash);
@@ -430,7 +430,7 @@ fn verification_refuses_impossible_claims_of_any_magnitude() {
 }
 
 #[test]
-fn every_tree_extends_the_empty_one_and_only_the_empty_one_has_its_root() {
+fn every_tree_extends_the_empty_tree_and_size_zero_requires_the_empty_root() {
     let (empty, root) = (empty_root(), leaf_hash(b"leaf"));
     assert_eq!(verify_consistency(0, &empty, 0, &empty, &[]), Ok(()));
     assert_eq!(verify_consistency(0, &empty, 1, &root, &[]), Ok(()));
@@ -457,7 +457,7 @@ fn leaves_and_nodes_never_have_the_same_hash() {
 }
 
 #[test]
-fn a_claim_with_any_other_index_or_size_is_proved_only_by_a_path_of_the_same_shape() {
+fn an_inclusion_proof_verifies_only_for_indices_and_sizes_with_the_same_path_shape() {
     let model = ReferenceTree::new(40);
     for size in 1..=40 {
         let root = model.root(0, size);
@@ -477,7 +477,7 @@ fn a_claim_with_any_other_index_or_size_is_proved_only_by_a_path_of_the_same_sha
 }
 
 #[test]
-fn a_claim_of_any_other_sizes_is_proved_only_by_a_path_of_the_same_shape() {
+fn a_consistency_proof_verifies_only_for_tree_sizes_with_the_same_path_shape() {
     let model = ReferenceTree::new(40);
     for new in 2..=40 {
         for old in 1..new {
@@ -558,7 +558,7 @@ thread_local! {
 
 proptest! {
     #[test]
-    fn proofs_from_a_large_log_are_those_of_the_rfc(
+    fn proofs_from_a_large_log_match_rfc_6962(
         size in 1..=LARGE_LOG_SIZE,
         sample in any::<prop::sample::Index>(),
     ) {

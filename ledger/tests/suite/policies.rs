@@ -22,7 +22,7 @@ use ledger::{
     Transaction, UnsignedPass,
 };
 
-use crate::support::{MapState, ShuffledExecutor, identity, key, party};
+use crate::support::{InMemoryLedgerState, ShuffledExecutor, identity, key, party};
 use SubmitResult::{Committed, Duplicate, Invalid, Refused};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -40,7 +40,7 @@ enum SubmitResult {
 
 #[derive(Default)]
 struct Ledger {
-    state: MapState,
+    state: InMemoryLedgerState,
     policies: PolicyTable,
     now: LogTime,
     protocol: Option<Protocol>,
@@ -154,13 +154,13 @@ fn signed_transaction(body: &Body, policy: Option<PolicyId>, keys: &str) -> Rece
             Authorization::Policy { id, signatures: keys.split_whitespace().map(|name| sign(name, &message)).collect() }
         }
         None if *signer == party("alice") => Authorization::FoundingKey(key("alice").sign_transaction(body)),
-        None => Authorization::FoundingKey(key(&counterparty()).sign_transaction(body)),
+        None => Authorization::FoundingKey(key(&counterparty_name()).sign_transaction(body)),
     };
     ReceivedTransaction::encode_authorized(body.clone(), body.signers.iter().map(authorize).collect()).0
 }
 
 /// Returns the name of a test party whose id sorts before Alice's, so that it comes first in a list of signers.
-fn counterparty() -> String {
+fn counterparty_name() -> String {
     (0..1_000).map(|number| format!("bob{number}")).find(|name| party(name) < party("alice")).unwrap()
 }
 
@@ -179,7 +179,7 @@ fn unauthorized(fault: AuthorizationFault) -> SubmitResult {
     Refused(PolicyRefusal::Signer { party: party("alice"), fault })
 }
 
-fn refused(refusal: ChangeRefusal) -> SubmitResult {
+fn change_refused(refusal: ChangeRefusal) -> SubmitResult {
     Refused(PolicyRefusal::Change(refusal))
 }
 
@@ -202,7 +202,7 @@ fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
                 ),
                 Committed,
             ),
-            (signed_transaction(&after, old.0, &old.1), unauthorized(AuthorizationFault::Retired)),
+            (signed_transaction(&after, old.0, &old.1), unauthorized(AuthorizationFault::RetiredKeys)),
             (signed_transaction(&after, new.0, &new.1), Committed),
         ];
         for (transaction, submit_result) in steps {
@@ -217,19 +217,19 @@ fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
     assert_eq!(ledger.apply(&bundle[1..3]), [Duplicate, Duplicate]);
     assert_eq!(
         ledger.submit(signed_transaction(&body(99, &["alice"]), None, "")),
-        unauthorized(AuthorizationFault::Retired)
+        unauthorized(AuthorizationFault::RetiredKeys)
     );
 }
 
 #[test]
-fn any_quorum_commits_once_and_other_keys_do_not_block_it() {
+fn a_transaction_signed_by_a_quorum_commits_once_despite_earlier_unauthorised_attempts() {
     let mut ledger = Ledger::with_policy(Policy::new(quorum(2, "a b hsm"), quorum(1, "admin")), "a b hsm admin");
-    let swap = body(1, &["alice", &counterparty()]);
+    let swap = body(1, &["alice", &counterparty_name()]);
     for (keys, expected) in [
         ("", Invalid(107)),
-        ("a", unauthorized(AuthorizationFault::ShortQuorum(1))),
-        ("a admin", unauthorized(AuthorizationFault::ForeignKey(public_key("admin")))),
-        ("a b mallory", unauthorized(AuthorizationFault::ForeignKey(public_key("mallory")))),
+        ("a", unauthorized(AuthorizationFault::TooFewSignatures(1))),
+        ("a admin", unauthorized(AuthorizationFault::NotASpendKey(public_key("admin")))),
+        ("a b mallory", unauthorized(AuthorizationFault::NotASpendKey(public_key("mallory")))),
         ("a hsm", Committed),
         ("a b", Duplicate),
     ] {
@@ -244,13 +244,13 @@ fn any_quorum_commits_once_and_other_keys_do_not_block_it() {
 #[test]
 fn a_group_with_an_unauthorized_member_is_not_sequenced() {
     let mut ledger = Ledger::with_policy(single_key_policy("a"), "a");
-    let bodies = [body(1, &[&counterparty()]), body(2, &["alice"])];
+    let bodies = [body(1, &[&counterparty_name()]), body(2, &["alice"])];
     let atomic = Some(AtomicGroupId::of(&[bodies[0].id(), bodies[1].id()]));
     let group =
         |policy| Vec::from(bodies.clone().map(|body| signed_transaction(&Body { atomic, ..body }, policy, "a")));
     assert_eq!(
         ledger.apply(&[group(None), group(ledger.policy_id())]),
-        [Refused(PolicyRefusal::GroupMember(1)), unauthorized(AuthorizationFault::Retired), Committed, Committed]
+        [Refused(PolicyRefusal::GroupMember(1)), unauthorized(AuthorizationFault::RetiredKeys), Committed, Committed]
     );
 }
 
@@ -258,15 +258,20 @@ fn a_group_with_an_unauthorized_member_is_not_sequenced() {
 fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
     let policy = |admins| Policy::new(quorum(1, "spender"), quorum(admins, "a b c"));
     let mut ledger = Ledger::with_policy(policy(2), "spender a b c");
-    let (first, short) = (ledger.policy_id(), |role, missing| refused(ChangeRefusal::ShortQuorum { role, missing }));
+    let (first, short) =
+        (ledger.policy_id(), |role, missing| change_refused(ChangeRefusal::ShortQuorum { role, missing }));
     for (new, keys, expected) in [
         (single_key_policy("spender"), "spender", short("admin", 2)),
         (single_key_policy("d"), "a d", short("admin", 1)),
-        (single_key_policy("d"), "a b d alice", refused(ChangeRefusal::ForeignKey(public_key("alice")))),
+        (
+            single_key_policy("d"),
+            "a b d alice",
+            change_refused(ChangeRefusal::ForeignKey(public_key("alice"))),
+        ),
         (
             policy(2).with_readers([public_key("d")]),
             "a b",
-            refused(ChangeRefusal::UnprovedKey(public_key("d"))),
+            change_refused(ChangeRefusal::UnprovedKey(public_key("d"))),
         ),
         (policy(3), "a b", short("new admin", 1)),
         (policy(4), "a b c", Invalid(100)),
@@ -279,16 +284,16 @@ fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
     }
     assert_eq!(
         ledger.submit(policy_change_transaction(first, PolicyAction::Set(policy(2)), "b c", 99)),
-        refused(ChangeRefusal::OtherPolicy)
+        change_refused(ChangeRefusal::OtherPolicy)
     );
     // The ledger also refuses an invalid policy when it applies the bundle, because a faulty validator may certify one.
     let fault = PolicyFault::Threshold { role: "admin", threshold: 0, keys: 3 };
     assert_eq!(
         ledger.apply(&[vec![policy_change_transaction(ledger.policy_id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
-        [refused(fault.into())]
+        [change_refused(fault.into())]
     );
     ledger.now = FAR_FUTURE;
-    assert_eq!(ledger.change_policy(PolicyAction::Set(policy(2)), "a b"), refused(ChangeRefusal::Expired));
+    assert_eq!(ledger.change_policy(PolicyAction::Set(policy(2)), "a b"), change_refused(ChangeRefusal::Expired));
 }
 
 #[test]
@@ -299,18 +304,18 @@ fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
     );
     let start = |attempt| PolicyAction::StartRecovery { attempt, policy: single_key_policy("new") };
     let (complete, veto) = (|attempt| PolicyAction::CompleteRecovery { attempt }, PolicyAction::Veto { attempt: 1 });
-    let early = |remaining_ms| refused(ChangeRefusal::TooEarly { remaining_ms });
-    let short = |role| refused(ChangeRefusal::ShortQuorum { role, missing: 1 });
+    let early = |remaining_ms| change_refused(ChangeRefusal::TooEarly { remaining_ms });
+    let short = |role| change_refused(ChangeRefusal::ShortQuorum { role, missing: 1 });
     for (action, keys, expected) in [
         (start(1), "a new", short("recovery")),
         (start(1), "r new", Committed),
         (complete(1), "", early(2 * HOUR_MS)),
         (veto.clone(), "r", short("admin")),
         (veto.clone(), "a", Committed),
-        (complete(1), "", refused(ChangeRefusal::NotPending)),
-        (start(1), "r new", refused(ChangeRefusal::OtherAttempt)),
+        (complete(1), "", change_refused(ChangeRefusal::NotPending)),
+        (start(1), "r new", change_refused(ChangeRefusal::OtherAttempt)),
         (start(2), "r new", Committed),
-        (veto, "a", refused(ChangeRefusal::NotPending)),
+        (veto, "a", change_refused(ChangeRefusal::NotPending)),
     ] {
         assert_eq!(ledger.change_policy(action.clone(), keys), expected, "{action:?}");
     }
@@ -321,24 +326,24 @@ fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
     assert_eq!(ledger.change_policy(complete(2), ""), early(1));
     ledger.now = ledger.now.plus_millis(1);
     assert_eq!(ledger.change_policy(complete(2), ""), Committed);
-    assert_eq!(ledger.spend("a"), unauthorized(AuthorizationFault::ForeignKey(public_key("a"))));
+    assert_eq!(ledger.spend("a"), unauthorized(AuthorizationFault::NotASpendKey(public_key("a"))));
     assert_eq!(ledger.spend("new"), Committed);
 }
 
 #[test]
-fn format_2_has_no_effect_before_its_protocol_version() {
+fn a_policy_change_is_skipped_until_the_protocol_supports_policies() {
     let mut ledger = Ledger { protocol: Some(Protocol::PRUNING_WAITS), ..Ledger::default() };
     assert_eq!(ledger.change_policy(PolicyAction::Set(single_key_policy("a")), "alice a"), SubmitResult::Skipped);
     assert_eq!(ledger.spend(""), Committed);
 }
 
 #[test]
-fn every_changed_byte_of_a_signed_part_fails_validation() {
+fn changing_any_signed_byte_invalidates_the_transaction() {
     let id = PolicyId::of(&party("alice"), None, &single_key_policy("a"));
     let change = policy_change_transaction(Some(id), PolicyAction::Set(single_key_policy("hsm")), "a hsm", 0);
     // `valid_until` and the nonce of a policy change are unsigned, because the relaying client chooses them.
     for (original, unsigned) in
-        [(signed_transaction(&body(1, &["alice", &counterparty()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
+        [(signed_transaction(&body(1, &["alice", &counterparty_name()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
     {
         let bytes = canonical_bytes(&original);
         assert_eq!(ReceivedTransaction::decode(&bytes).unwrap(), original);
@@ -354,7 +359,7 @@ fn every_changed_byte_of_a_signed_part_fails_validation() {
 }
 
 #[test]
-fn parties_without_a_policy_have_only_format_1() {
+fn a_transaction_without_policies_must_use_encoding_format_1() {
     let (body, signature) = (body(1, &["alice"]), key("alice").sign_transaction(&body(1, &["alice"])));
     let plain = Transaction { body: body.clone(), signatures: vec![signature] };
     assert_eq!(canonical_bytes(&signed_transaction(&body, None, "")), plain.encode());
@@ -376,17 +381,18 @@ fn a_read_credential_is_valid_only_under_the_policy_that_it_names() {
         ReadCredential::new(content, id, key, signature)
     });
     let all = [content.sign(&key("alice")).to_string().parse().unwrap(), spender, reader, recovery];
-    assert!(all.iter().all(|it| it.claim().is_valid() && it.to_string().parse() == Ok(*it)));
+    assert!(all.iter().all(|it| it.signature_to_verify().is_valid() && it.to_string().parse() == Ok(*it)));
     assert_eq!(all.map(|it| it.to_string().len()), [304, 450, 452, 450]);
-    assert_eq!(all.map(|it| it.is_current(None)), [true, false, false, false]);
-    let current = |ledger: &Ledger| all.map(|it| it.is_current(Some(&ledger.policies.states[&party("alice")])));
+    assert_eq!(all.map(|it| it.is_signer_authorized(None)), [true, false, false, false]);
+    let current =
+        |ledger: &Ledger| all.map(|it| it.is_signer_authorized(Some(&ledger.policies.states[&party("alice")])));
     assert_eq!(current(&ledger), [false, true, true, false]);
     assert_eq!(ledger.change_policy(PolicyAction::Set(policy), "a"), Committed);
     assert_eq!(current(&ledger), [false; 4]);
 }
 
 #[test]
-fn public_keys_parse_as_people_type_them() {
+fn public_key_parsing_ignores_case_and_whitespace_and_accepts_addresses() {
     for key in ["a", "hsm"].map(public_key) {
         assert_eq!(format!(" {}\r\n", key.to_string().to_uppercase()).parse(), Ok(key));
         assert!(format!("{key}00").parse::<PublicKey>().is_err());
@@ -409,7 +415,7 @@ fn the_encodings_never_change() {
         PolicyAction::CompleteRecovery { attempt: 3 },
     ];
     let changes = actions.map(|action| policy_change_transaction(Some(id), action, "a b", 7)).map(|it| (it.id(), it));
-    let payment = signed_transaction(&body(1, &["alice", &counterparty()]), Some(id), "a b");
+    let payment = signed_transaction(&body(1, &["alice", &counterparty_name()]), Some(id), "a b");
     let credential =
         ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE), &id);
     assert_eq!(

@@ -26,7 +26,7 @@ struct Execution {
     results: Vec<Vec<MemberOutcome>>,
 }
 
-fn run(history: &[Batch], threads: &dyn Parallel) -> Execution {
+fn execute_history(history: &[Batch], threads: &dyn Parallel) -> Execution {
     let mut run = Execution { ledger: TestLedger::new(), effects: Vec::new(), results: Vec::new() };
     for batch in history {
         let passed: Vec<bool> = stateless_verdicts(&batch.submissions).iter().flatten().map(Result::is_ok).collect();
@@ -43,11 +43,11 @@ fn unspent_outputs(ledger: &TestLedger) -> BTreeMap<OutputId, ModelOutput> {
         contract: output.contract,
         created_at: output.place.sequence,
     };
-    ledger.state.unspent.iter().map(|(id, output)| (*id, to_model(output))).collect()
+    ledger.state.unspent_outputs.iter().map(|(id, output)| (*id, to_model(output))).collect()
 }
 
 fn assert_matches_model(history: &[Batch]) {
-    let run = run(history, &Serial);
+    let run = execute_history(history, &Serial);
     let mut model = Model::new(ledger::protocol::Protocol::NEWEST);
     for (batch, results) in history.iter().zip(&run.results) {
         let passed =
@@ -57,18 +57,18 @@ fn assert_matches_model(history: &[Batch]) {
     }
     let records: Vec<_> = run.effects.iter().flat_map(|effects| effects.records.clone()).collect();
     assert_eq!(model.ordered_records(), records);
-    assert_eq!(model.unspent, unspent_outputs(&run.ledger));
-    assert_eq!(model.spent, run.ledger.state.spent);
+    assert_eq!(model.unspent_outputs, unspent_outputs(&run.ledger));
+    assert_eq!(model.spender_by_output, run.ledger.state.spender_by_output);
 }
 
 fn assert_parallel_matches_serial(history: &[Batch]) {
-    let (serial, parallel) = (run(history, &Serial), run(history, &ShuffledExecutor));
+    let (serial, parallel) = (execute_history(history, &Serial), execute_history(history, &ShuffledExecutor));
     assert_eq!(serial.effects, parallel.effects);
     assert_eq!(canonical_bytes(&serial.ledger.commitments), canonical_bytes(&parallel.ledger.commitments));
 }
 
 /// Splits each batch in two, at the indices in `cuts`.
-fn split(history: &[Batch], cuts: &[usize]) -> Vec<Batch> {
+fn split_batches(history: &[Batch], cuts: &[usize]) -> Vec<Batch> {
     let halves = history.iter().zip(cuts.iter().cycle()).flat_map(|(batch, cut)| {
         let (first, second) = batch.submissions.split_at(cut % batch.submissions.len());
         [first, second].map(|half| Batch { log_time: batch.log_time, submissions: half.to_vec() })
@@ -77,11 +77,11 @@ fn split(history: &[Batch], cuts: &[usize]) -> Vec<Batch> {
 }
 
 fn assert_split_changes_nothing(history: &[Batch], cuts: &[usize]) {
-    let (unsplit, parts) = (run(history, &Serial), run(&split(history, cuts), &Serial));
+    let (unsplit, parts) = (execute_history(history, &Serial), execute_history(&split_batches(history, cuts), &Serial));
     let results = |run: &Execution| run.results.concat();
     assert_eq!(results(&unsplit), results(&parts));
-    assert_eq!(unsplit.ledger.state.unspent, parts.ledger.state.unspent);
-    assert_eq!(unsplit.ledger.state.spent, parts.ledger.state.spent);
+    assert_eq!(unsplit.ledger.state.unspent_outputs, parts.ledger.state.unspent_outputs);
+    assert_eq!(unsplit.ledger.state.spender_by_output, parts.ledger.state.spender_by_output);
     let head = |run: &Execution| {
         let head = *run.ledger.commitments.head();
         (head.size, head.log_root, head.unspent, head.log_time)
@@ -90,7 +90,7 @@ fn assert_split_changes_nothing(history: &[Batch], cuts: &[usize]) {
 }
 
 fn assert_assets_conserved(history: &[Batch]) {
-    let run = run(history, &Serial);
+    let run = execute_history(history, &Serial);
     let mut supply: BTreeMap<AssetType, i128> = BTreeMap::new();
     let transactions = history.iter().flat_map(|batch| &batch.submissions).flat_map(|one| &one.members);
     let by_id: BTreeMap<TransactionId, &Transaction> = transactions.map(|member| (member.id(), member)).collect();
@@ -104,7 +104,7 @@ fn assert_assets_conserved(history: &[Batch]) {
         }
     }
     let mut held: BTreeMap<AssetType, i128> = BTreeMap::new();
-    for (asset, quantity) in run.ledger.state.unspent.values().filter_map(|output| output.contract.value()) {
+    for (asset, quantity) in run.ledger.state.unspent_outputs.values().filter_map(|output| output.contract.value()) {
         *held.entry(asset).or_default() += quantity.minor_units();
     }
     supply.retain(|_, total| *total != 0);
@@ -113,7 +113,7 @@ fn assert_assets_conserved(history: &[Batch]) {
 }
 
 fn assert_outputs_spent_once_after_creation(history: &[Batch]) {
-    let run = run(history, &Serial);
+    let run = execute_history(history, &Serial);
     let mut consumed = BTreeSet::new();
     for output in run.effects.iter().flat_map(|effects| &effects.consumed) {
         assert!(consumed.insert(output.output.id), "consumed twice");
@@ -123,7 +123,7 @@ fn assert_outputs_spent_once_after_creation(history: &[Batch]) {
 }
 
 fn assert_groups_atomic(history: &[Batch]) {
-    let run = run(history, &Serial);
+    let run = execute_history(history, &Serial);
     let mut sequenced = BTreeSet::new();
     let submission_results = history.iter().zip(&run.results).flat_map(|(batch, results)| {
         let mut results = results.iter();
@@ -154,7 +154,7 @@ fn is_valid_for_too_long(submission: &TestSubmission, log_time: LogTime) -> bool
 }
 
 fn assert_resubmission_idempotent(history: &[Batch]) {
-    let mut run = run(history, &Serial);
+    let mut run = execute_history(history, &Serial);
     let (state, size) = (run.ledger.state.clone(), run.ledger.next_sequence());
     let last = history.last().unwrap().log_time;
     for (batch, results) in history.iter().zip(&run.results) {
@@ -173,13 +173,16 @@ fn assert_resubmission_idempotent(history: &[Batch]) {
         assert!(effects.records.is_empty() && effects.created.is_empty() && effects.consumed.is_empty());
     }
     let after = run.ledger.state.clone();
-    assert_eq!((state.unspent, state.spent, size), (after.unspent, after.spent, run.ledger.next_sequence()));
+    assert_eq!(
+        (state.unspent_outputs, state.spender_by_output, size),
+        (after.unspent_outputs, after.spender_by_output, run.ledger.next_sequence())
+    );
 }
 
 fn assert_digest_matches_unspent_outputs(history: &[Batch]) {
-    let run = run(history, &Serial);
+    let run = execute_history(history, &Serial);
     let mut backwards = UnspentDigest::default();
-    run.ledger.state.unspent.keys().rev().for_each(|id| backwards.insert(id));
+    run.ledger.state.unspent_outputs.keys().rev().for_each(|id| backwards.insert(id));
     assert_eq!(backwards, run.ledger.commitments.head().unspent);
 }
 
@@ -204,7 +207,7 @@ fn assert_level_order_matches_log_order(history: &[Batch]) {
             Batch { log_time: batch.log_time, submissions }
         })
         .collect();
-    let (in_order, by_level) = (run(&in_order, &Serial), run(&by_level, &ShuffledExecutor));
+    let (in_order, by_level) = (execute_history(&in_order, &Serial), execute_history(&by_level, &ShuffledExecutor));
     let outcomes = |run: &Execution| -> BTreeMap<TransactionId, RecordedOutcome> {
         run.ledger.state.outcomes.iter().map(|(id, (_, outcome))| (*id, outcome.clone())).collect()
     };
@@ -240,7 +243,7 @@ fn assert_dependencies_match_definition(history: &[Batch]) {
             let predecessors = dependencies.edges().into_iter().filter(|edge| edge.1 == later).map(|edge| edge.0);
             assert_eq!(level(later), predecessors.map(|index| level(index) + 1).max().unwrap_or(0));
             for earlier in 0..later {
-                if conflict(members[earlier], members[later]) {
+                if transactions_conflict(members[earlier], members[later]) {
                     assert!(reaches[earlier][later], "{earlier} and {later} conflict and are not linked");
                 }
             }
@@ -252,7 +255,7 @@ fn assert_dependencies_match_definition(history: &[Batch]) {
     }
 }
 
-fn conflict(earlier: &Transaction, later: &Transaction) -> bool {
+fn transactions_conflict(earlier: &Transaction, later: &Transaction) -> bool {
     let effects = [earlier, later].map(|it| Effects::of(&it.id(), &it.body));
     let named = |effects: &Effects| -> BTreeSet<OutputId> {
         effects.changed().copied().chain(effects.referenced.iter().map(|(id, _)| *id)).collect()
@@ -314,7 +317,7 @@ proptest! {
     }
 
     #[test]
-    fn executing_by_levels_equals_executing_in_log_order(history in histories()) {
+    fn executing_by_dependency_level_equals_executing_in_log_order(history in histories()) {
         assert_level_order_matches_log_order(&history);
     }
 
@@ -327,7 +330,7 @@ proptest! {
 /// Checks that the generated histories contain commits and every kind of conflict, without which the property tests
 /// would prove little.
 #[test]
-fn histories_reach_commits_and_every_kind_of_race() {
+fn generated_histories_contain_commits_and_every_kind_of_conflict() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
 
@@ -336,7 +339,7 @@ fn histories_reach_commits_and_every_kind_of_race() {
     for strategy in [histories().boxed(), histories_with_commands().boxed()] {
         for _ in 0..150 {
             let history = strategy.new_tree(&mut runner).unwrap().current();
-            for record in run(&history, &Serial).effects.iter().flat_map(|effects| &effects.records) {
+            for record in execute_history(&history, &Serial).effects.iter().flat_map(|effects| &effects.records) {
                 let name = match &record.outcome {
                     RecordedOutcome::Committed { chosen } => {
                         if chosen.is_empty() {

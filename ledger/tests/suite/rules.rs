@@ -6,7 +6,7 @@ use ledger::rejection::CATALOGUE;
 
 use crate::scenario::RuleTable;
 
-const TABLES: [(&str, &str); 3] = [
+const RULE_TABLES: [(&str, &str); 3] = [
     ("stateless.txt", include_str!("rules/stateless.txt")),
     ("stateful.txt", include_str!("rules/stateful.txt")),
     ("precedence.txt", include_str!("rules/precedence.txt")),
@@ -16,7 +16,7 @@ const TABLES: [(&str, &str); 3] = [
 fn every_row_has_its_expected_outcome_and_every_reason_has_a_row() {
     let mut differences = Vec::new();
     let mut occurred = BTreeSet::new();
-    for (file, text) in TABLES {
+    for (file, text) in RULE_TABLES {
         let table = RuleTable::parse(text);
         for row in &table.rows {
             let (found, reasons) = table.run(row);
@@ -37,7 +37,7 @@ fn every_row_has_its_expected_outcome_and_every_reason_has_a_row() {
 #[test]
 fn every_rejection_has_a_table_section_that_triggers_it() {
     let mut sections = BTreeSet::new();
-    for (_, text) in &TABLES[..2] {
+    for (_, text) in &RULE_TABLES[..2] {
         let table = RuleTable::parse(text);
         for row in &table.rows {
             let (_, reasons) = table.run(row);

@@ -21,77 +21,77 @@ fn load_vectors() -> Value {
     serde_json::from_str(VECTORS).unwrap()
 }
 
-fn text(value: &Value) -> &str {
+fn expect_str(value: &Value) -> &str {
     value.as_str().unwrap()
 }
 
-fn parsed<T: FromStr<Err: Debug>>(value: &Value) -> T {
-    text(value).parse().unwrap()
+fn parse_string<T: FromStr<Err: Debug>>(value: &Value) -> T {
+    expect_str(value).parse().unwrap()
 }
 
-fn number<T: TryFrom<u64, Error: Debug>>(value: &Value) -> T {
+fn parse_number<T: TryFrom<u64, Error: Debug>>(value: &Value) -> T {
     T::try_from(value.as_u64().unwrap()).unwrap()
 }
 
-fn items(value: &Value) -> &[Value] {
+fn expect_array(value: &Value) -> &[Value] {
     value.as_array().unwrap()
 }
 
-fn list<T>(value: &Value, read: impl Fn(&Value) -> T) -> Vec<T> {
-    items(value).iter().map(read).collect()
+fn parse_list<T>(value: &Value, read: impl Fn(&Value) -> T) -> Vec<T> {
+    expect_array(value).iter().map(read).collect()
 }
 
-fn optional<T>(value: &Value, read: impl Fn(&Value) -> T) -> Option<T> {
+fn parse_optional<T>(value: &Value, read: impl Fn(&Value) -> T) -> Option<T> {
     if value.is_null() { None } else { Some(read(value)) }
 }
 
 /// Splits a JSON enum of the form `{"variant": fields}` into the variant's name and its fields.
-fn kind(value: &Value) -> (&str, &Value) {
+fn split_variant(value: &Value) -> (&str, &Value) {
     let (name, fields) = value.as_object().unwrap().iter().next().unwrap();
     (name.as_str(), fields)
 }
 
-fn key(seed: &Value) -> SigningKey {
-    SigningKey::from_seed(hex::decode(text(seed)).unwrap().try_into().unwrap())
+fn key_from_seed(seed: &Value) -> SigningKey {
+    SigningKey::from_seed(hex::decode(expect_str(seed)).unwrap().try_into().unwrap())
 }
 
-fn quantity(value: &Value) -> Quantity {
-    Quantity::new(parsed(value))
+fn parse_quantity(value: &Value) -> Quantity {
+    Quantity::new(parse_string(value))
 }
 
-fn asset(value: &Value) -> AssetType {
-    AssetType { issuer: parsed(&value["issuer"]), symbol: parsed(&value["symbol"]) }
+fn parse_asset(value: &Value) -> AssetType {
+    AssetType { issuer: parse_string(&value["issuer"]), symbol: parse_string(&value["symbol"]) }
 }
 
-fn origin(value: &Value) -> Origin {
-    Origin { transaction: parsed(&value["transaction"]), index: number(&value["index"]) }
+fn parse_origin(value: &Value) -> Origin {
+    Origin { transaction: parse_string(&value["transaction"]), index: parse_number(&value["index"]) }
 }
 
-fn contract(value: &Value) -> Contract {
-    let (name, fields) = kind(value);
-    let asset = asset(&fields["asset"]);
+fn parse_contract(value: &Value) -> Contract {
+    let (name, fields) = split_variant(value);
+    let asset = parse_asset(&fields["asset"]);
     match name {
         "position" => Contract::Position(Position {
             asset,
-            owner: parsed(&fields["owner"]),
-            quantity: quantity(&fields["quantity"]),
+            owner: parse_string(&fields["owner"]),
+            quantity: parse_quantity(&fields["quantity"]),
         }),
-        "grant" => Contract::Grant(Grant { asset, owner: parsed(&fields["owner"]) }),
+        "grant" => Contract::Grant(Grant { asset, owner: parse_string(&fields["owner"]) }),
         "allocation" => Contract::Allocation(Allocation {
-            terms: parsed(&fields["terms"]),
-            leg: number(&fields["leg"]),
+            terms: parse_string(&fields["terms"]),
+            leg: parse_number(&fields["leg"]),
             asset,
-            quantity: quantity(&fields["quantity"]),
-            payer: parsed(&fields["payer"]),
-            return_to: parsed(&fields["return_to"]),
-            expires_at: LogTime::from_unix_millis(parsed(&fields["expires_at"])),
+            quantity: parse_quantity(&fields["quantity"]),
+            payer: parse_string(&fields["payer"]),
+            return_to: parse_string(&fields["return_to"]),
+            expires_at: LogTime::from_unix_millis(parse_string(&fields["expires_at"])),
         }),
         other => panic!("{other} is no contract"),
     }
 }
 
-fn input(value: &Value) -> Input {
-    let unlock = match text(&value["unlock"]) {
+fn parse_input(value: &Value) -> Input {
+    let unlock = match expect_str(&value["unlock"]) {
         "owner" => Unlock::Owner,
         "settle" => Unlock::Settle,
         "withdraw" => Unlock::Withdraw,
@@ -99,112 +99,112 @@ fn input(value: &Value) -> Input {
         "expire" => Unlock::Expire,
         other => panic!("{other} is no unlock"),
     };
-    Input { origin: origin(&value["origin"]), contract: contract(&value["contract"]), unlock }
+    Input { origin: parse_origin(&value["origin"]), contract: parse_contract(&value["contract"]), unlock }
 }
 
-fn grant_reference(value: &Value) -> Reference {
-    Reference { origin: origin(&value["origin"]), contract: contract(&value["contract"]) }
+fn parse_grant_reference(value: &Value) -> Reference {
+    Reference { origin: parse_origin(&value["origin"]), contract: parse_contract(&value["contract"]) }
 }
 
-fn supply_change(value: &Value) -> SupplyChange {
-    SupplyChange { asset: asset(&value["asset"]), quantity: quantity(&value["quantity"]) }
+fn parse_supply_change(value: &Value) -> SupplyChange {
+    SupplyChange { asset: parse_asset(&value["asset"]), quantity: parse_quantity(&value["quantity"]) }
 }
 
-fn leg(value: &Value) -> Leg {
+fn parse_leg(value: &Value) -> Leg {
     Leg {
-        payer: parsed(&value["payer"]),
-        receiver: parsed(&value["receiver"]),
-        asset: asset(&value["asset"]),
-        quantity: quantity(&value["quantity"]),
+        payer: parse_string(&value["payer"]),
+        receiver: parse_string(&value["receiver"]),
+        asset: parse_asset(&value["asset"]),
+        quantity: parse_quantity(&value["quantity"]),
     }
 }
 
-fn terms(value: &Value) -> Terms {
-    Terms { legs: list(&value["legs"], leg), nonce: parsed(&value["nonce"]) }
+fn parse_terms(value: &Value) -> Terms {
+    Terms { legs: parse_list(&value["legs"], parse_leg), nonce: parse_string(&value["nonce"]) }
 }
 
-fn terms_entry(value: &Value) -> TermsEntry {
-    let action = match text(&value["action"]) {
+fn parse_terms_entry(value: &Value) -> TermsEntry {
+    let action = match expect_str(&value["action"]) {
         "propose" => TermsAction::Propose,
         "settle" => TermsAction::Settle,
         "reject" => TermsAction::Reject,
         other => panic!("{other} is no action"),
     };
-    TermsEntry { action, terms: terms(&value["terms"]) }
+    TermsEntry { action, terms: parse_terms(&value["terms"]) }
 }
 
-fn command(value: &Value) -> Command {
-    match kind(value) {
+fn parse_command(value: &Value) -> Command {
+    match split_variant(value) {
         ("transfer", fields) => Command::Transfer {
-            asset: asset(&fields["asset"]),
-            from: parsed(&fields["from"]),
-            to: parsed(&fields["to"]),
-            quantity: quantity(&fields["quantity"]),
+            asset: parse_asset(&fields["asset"]),
+            from: parse_string(&fields["from"]),
+            to: parse_string(&fields["to"]),
+            quantity: parse_quantity(&fields["quantity"]),
         },
-        ("settle", fields) => Command::Settle { terms: terms(&fields["terms"]) },
+        ("settle", fields) => Command::Settle { terms: parse_terms(&fields["terms"]) },
         (other, _) => panic!("{other} is no command"),
     }
 }
 
-fn intent(value: &Value) -> Intent {
-    match kind(value) {
+fn parse_intent(value: &Value) -> Intent {
+    match split_variant(value) {
         ("movements", fields) => Intent::Movements(Movements {
-            inputs: list(&fields["inputs"], input),
-            references: list(&fields["references"], grant_reference),
-            outputs: list(&fields["outputs"], contract),
-            supply: list(&fields["supply"], supply_change),
-            terms: list(&fields["terms"], terms_entry),
+            inputs: parse_list(&fields["inputs"], parse_input),
+            references: parse_list(&fields["references"], parse_grant_reference),
+            outputs: parse_list(&fields["outputs"], parse_contract),
+            supply: parse_list(&fields["supply"], parse_supply_change),
+            terms: parse_list(&fields["terms"], parse_terms_entry),
         }),
-        ("command", fields) => Intent::Command(command(fields)),
+        ("command", fields) => Intent::Command(parse_command(fields)),
         (other, _) => panic!("{other} is no intent"),
     }
 }
 
-fn target(value: &Value) -> ReferenceTarget {
-    match kind(value) {
-        ("payment", index) => ReferenceTarget::Payment(number(index)),
-        ("terms", index) => ReferenceTarget::Terms(number(index)),
+fn parse_reference_target(value: &Value) -> ReferenceTarget {
+    match split_variant(value) {
+        ("payment", index) => ReferenceTarget::Payment(parse_number(index)),
+        ("terms", index) => ReferenceTarget::Terms(parse_number(index)),
         (other, _) => panic!("{other} is no target"),
     }
 }
 
-fn note(value: &Value) -> Note {
-    match kind(value) {
+fn parse_note(value: &Value) -> Note {
+    match split_variant(value) {
         ("reference", fields) => Note::Reference {
-            party: parsed(&fields["party"]),
-            reference: parsed(&fields["reference"]),
-            target: target(&fields["target"]),
+            party: parse_string(&fields["party"]),
+            reference: parse_string(&fields["reference"]),
+            target: parse_reference_target(&fields["target"]),
         },
         ("description", fields) => Note::Description(AssetDescription {
-            asset: asset(&fields["asset"]),
-            name: parsed(&fields["name"]),
-            decimals: number(&fields["decimals"]),
+            asset: parse_asset(&fields["asset"]),
+            name: parse_string(&fields["name"]),
+            decimals: parse_number(&fields["decimals"]),
         }),
         (other, _) => panic!("{other} is no note"),
     }
 }
 
-fn seen_head(value: &Value) -> SeenHead {
-    SeenHead { size: Sequence::new(parsed(&value["size"])), log_root: parsed(&value["log_root"]) }
+fn parse_seen_head(value: &Value) -> SeenHead {
+    SeenHead { size: Sequence::new(parse_string(&value["size"])), log_root: parse_string(&value["log_root"]) }
 }
 
-fn body_of(vector: &Value) -> Body {
+fn parse_body(vector: &Value) -> Body {
     let fields = &vector["fields"];
     Body {
-        cluster: parsed(&fields["cluster"]),
-        group: number(&fields["group"]),
-        valid_until: LogTime::from_unix_millis(parsed(&fields["valid_until"])),
-        nonce: parsed(&fields["nonce"]),
-        seen_head: optional(&fields["seen_head"], seen_head),
-        signers: list(&fields["signers"], parsed),
-        notes: list(&fields["notes"], note),
-        intent: intent(&fields["intent"]),
-        atomic: optional(&fields["atomic"], parsed),
+        cluster: parse_string(&fields["cluster"]),
+        group: parse_number(&fields["group"]),
+        valid_until: LogTime::from_unix_millis(parse_string(&fields["valid_until"])),
+        nonce: parse_string(&fields["nonce"]),
+        seen_head: parse_optional(&fields["seen_head"], parse_seen_head),
+        signers: parse_list(&fields["signers"], parse_string),
+        notes: parse_list(&fields["notes"], parse_note),
+        intent: parse_intent(&fields["intent"]),
+        atomic: parse_optional(&fields["atomic"], parse_string),
     }
 }
 
 fn decode_transaction(vector: &Value) -> ReceivedTransaction {
-    ReceivedTransaction::decode(&hex::decode(text(&vector["transaction"])).unwrap()).unwrap()
+    ReceivedTransaction::decode(&hex::decode(expect_str(&vector["transaction"])).unwrap()).unwrap()
 }
 
 /// Converts byte strings to a JSON array of hexadecimal strings, as in the vectors file.
@@ -213,38 +213,41 @@ fn hex_array<T: AsRef<[u8]>>(values: impl Iterator<Item = T>) -> Value {
 }
 
 #[test]
-fn the_ledger_and_the_parties_follow_from_name_and_seeds() {
+fn ledger_and_party_ids_match_the_test_vectors() {
     let file = load_vectors();
-    assert_eq!(ClusterId::of_name(text(&file["ledger"]["name"])).to_string(), text(&file["ledger"]["id"]));
-    for listed in items(&file["parties"]) {
-        let party = key(&listed["seed"]).party();
-        assert_eq!(party.to_string(), text(&listed["party"]));
-        assert_eq!(party.address(), text(&listed["address"]));
+    assert_eq!(
+        ClusterId::of_name(expect_str(&file["ledger"]["name"])).to_string(),
+        expect_str(&file["ledger"]["id"])
+    );
+    for listed in expect_array(&file["parties"]) {
+        let party = key_from_seed(&listed["seed"]).party();
+        assert_eq!(party.to_string(), expect_str(&listed["party"]));
+        assert_eq!(party.address(), expect_str(&listed["address"]));
     }
 }
 
 #[test]
-fn bytes_and_signatures_follow_from_fields_and_seeds() {
+fn encodings_and_signatures_match_the_test_vectors() {
     let file = load_vectors();
-    for vector in items(&file["vectors"]) {
-        let (name, body) = (text(&vector["name"]), body_of(vector));
-        assert_eq!(hex::encode(canonical_bytes(&body)), text(&vector["body"]), "{name}");
-        assert_eq!(body.id().to_string(), text(&vector["id"]), "{name}");
-        assert_eq!(hex::encode(body.signed_message()), text(&vector["message"]), "{name}");
-        let signatures = list(&vector["seeds"], |seed| key(seed).sign_transaction(&body));
+    for vector in expect_array(&file["vectors"]) {
+        let (name, body) = (expect_str(&vector["name"]), parse_body(vector));
+        assert_eq!(hex::encode(canonical_bytes(&body)), expect_str(&vector["body"]), "{name}");
+        assert_eq!(body.id().to_string(), expect_str(&vector["id"]), "{name}");
+        assert_eq!(hex::encode(body.signed_message()), expect_str(&vector["message"]), "{name}");
+        let signatures = parse_list(&vector["seeds"], |seed| key_from_seed(seed).sign_transaction(&body));
         let actual = hex_array(signatures.iter().map(|signature| *signature.as_bytes()));
         assert_eq!(actual, vector["signatures"], "{name}");
         let transaction = Transaction { body, signatures };
-        assert_eq!(hex::encode(transaction.encode()), text(&vector["transaction"]), "{name}");
+        assert_eq!(hex::encode(transaction.encode()), expect_str(&vector["transaction"]), "{name}");
         assert_eq!(decode_transaction(vector), ReceivedTransaction::from(transaction), "{name}");
     }
 }
 
 #[test]
-fn the_identifiers_of_outputs_terms_and_notes_follow_from_fields() {
+fn output_terms_and_note_ids_match_the_test_vectors() {
     let file = load_vectors();
-    for vector in items(&file["vectors"]) {
-        let (name, body) = (text(&vector["name"]), body_of(vector));
+    for vector in expect_array(&file["vectors"]) {
+        let (name, body) = (expect_str(&vector["name"]), parse_body(vector));
         let (outputs, terms): (Vec<Contract>, Vec<&Terms>) = match &body.intent {
             Intent::Movements(movements) => {
                 (movements.outputs.clone(), movements.terms.iter().map(|entry| &entry.terms).collect())
@@ -260,27 +263,31 @@ fn the_identifiers_of_outputs_terms_and_notes_follow_from_fields() {
 }
 
 #[test]
-fn the_nonce_of_the_proposal_follows_from_its_reference() {
+fn the_nonce_of_a_proposal_is_derived_from_its_reference() {
     let file = load_vectors();
-    let vector = items(&file["vectors"]).iter().find(|vector| text(&vector["name"]).starts_with("proposal")).unwrap();
-    let proposed = terms(&vector["fields"]["intent"]["movements"]["terms"][0]["terms"]);
+    let vector = expect_array(&file["vectors"])
+        .iter()
+        .find(|vector| expect_str(&vector["name"]).starts_with("proposal"))
+        .unwrap();
+    let proposed = parse_terms(&vector["fields"]["intent"]["movements"]["terms"][0]["terms"]);
     let note = &vector["fields"]["notes"][0]["reference"];
-    let derived = Terms::referenced(proposed.legs.clone(), &parsed(&note["party"]), &parsed(&note["reference"]));
+    let derived =
+        Terms::referenced(proposed.legs.clone(), &parse_string(&note["party"]), &parse_string(&note["reference"]));
     assert_eq!(derived, proposed);
 }
 
 #[test]
 fn every_vector_passes_stateless_validation() {
     let file = load_vectors();
-    let identity = LedgerIdentity { cluster: parsed(&file["ledger"]["id"]), group: 0 };
-    let transactions = list(&file["vectors"], decode_transaction);
+    let identity = LedgerIdentity { cluster: parse_string(&file["ledger"]["id"]), group: 0 };
+    let transactions = parse_list(&file["vectors"], decode_transaction);
     let group = |member: &ReceivedTransaction| member.transaction().body.atomic;
     let submissions: Vec<&[ReceivedTransaction]> =
         transactions.chunk_by(|one, next| group(one).is_some() && group(one) == group(next)).collect();
     assert!(submissions.iter().any(|members| members.len() > 1), "no vector is of an atomic group");
     let verdicts = check_submissions(&submissions, &identity, &Limits::V1).concat();
     assert_eq!(verdicts.len(), transactions.len());
-    for (vector, verdict) in items(&file["vectors"]).iter().zip(verdicts) {
-        assert_eq!(verdict.err(), None, "{}", text(&vector["name"]));
+    for (vector, verdict) in expect_array(&file["vectors"]).iter().zip(verdicts) {
+        assert_eq!(verdict.err(), None, "{}", expect_str(&vector["name"]));
     }
 }

@@ -19,7 +19,7 @@ use super::status::LAG_ENTRIES_MAX;
 use super::{Api, faults};
 use crate::gateway::ConfigureFault;
 use crate::leadership::{HandoverReason, hand_over};
-use crate::peers::CandidateHistory;
+use crate::peers::JoiningNodeCompatibility;
 use crate::replica::Replica;
 
 /// The time limit for a membership or configuration change.
@@ -51,7 +51,7 @@ pub enum MemberChange {
 
 /// The result of a membership change request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ChangeResult {
+pub enum MemberChangeResult {
     /// The change was applied. Holds a summary for the operator.
     Applied(String),
     /// Another node is the leader, and the request must be sent to that node.
@@ -61,17 +61,17 @@ pub enum ChangeResult {
 /// The operations that edit a key set, so that validators and provers can share the same code. Also contains the
 /// threshold's name for operator messages.
 struct KeySetOperations {
-    add: fn(Vec<Party>) -> ConfigurationChange,
-    require: fn(u16) -> ConfigurationChange,
-    remove: fn(Vec<Party>) -> ConfigurationChange,
+    add_keys: fn(Vec<Party>) -> ConfigurationChange,
+    set_threshold: fn(u16) -> ConfigurationChange,
+    remove_keys: fn(Vec<Party>) -> ConfigurationChange,
     threshold_label: &'static str,
 }
 
 /// An operator's requested changes to the validator or prover keys and their threshold.
-struct KeyChange {
-    add: Vec<Party>,
-    remove: Vec<Party>,
-    required: Option<u16>,
+struct KeySetChange {
+    keys_to_add: Vec<Party>,
+    keys_to_remove: Vec<Party>,
+    new_threshold: Option<u16>,
 }
 
 impl Api {
@@ -83,7 +83,7 @@ impl Api {
         if members.is_empty() {
             return Err(Problem::bad_request("members", "missing"));
         }
-        if self.replica()?.joins_governed_ledger().await {
+        if self.replica()?.is_joining_governed_ledger().await {
             let reason = "this node's ledger already exists and has governors: add the node with `seriatim admin join`";
             return Err(Problem::new(ProblemKind::AlreadyInitialized, reason));
         }
@@ -97,23 +97,25 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the change would be unsafe, or there is no leader.
-    pub async fn change_members(&self, change: &MemberChange) -> Result<ChangeResult, Problem> {
+    pub async fn change_members(&self, change: &MemberChange) -> Result<MemberChangeResult, Problem> {
         self.require_initialized()?;
         let replica = self.replica()?;
         let sequencer = replica.sequencer();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             if let Some(leader) = remote_leader(sequencer).await? {
-                return Ok(ChangeResult::Redirect(leader));
+                return Ok(MemberChangeResult::Redirect(leader));
             }
             if *change == MemberChange::Remove(sequencer.id()) {
-                self.refuse_unsigned_members(change).map_err(|fault| faults::from_member_fault(&fault))?;
+                self.refuse_unsigned_member_change(change).map_err(|fault| faults::from_member_fault(&fault))?;
                 return step_down(replica).await;
             }
-            let result = timeout_at(deadline, apply_change(self, replica, change)).await;
+            let result = timeout_at(deadline, apply_member_change(self, replica, change)).await;
             match result.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
-                Ok(summary) => return Ok(ChangeResult::Applied(summary)),
-                Err(MemberFault::NotLeader { leader: Some(leader) }) => return Ok(ChangeResult::Redirect(leader)),
+                Ok(summary) => return Ok(MemberChangeResult::Applied(summary)),
+                Err(MemberFault::NotLeader { leader: Some(leader) }) => {
+                    return Ok(MemberChangeResult::Redirect(leader));
+                }
                 // Leadership is changing and the attempt had no effect, so retry.
                 Err(MemberFault::NotLeader { leader: None }) if Instant::now() + LEADER_POLL_INTERVAL < deadline => {
                     sleep(LEADER_POLL_INTERVAL).await
@@ -127,9 +129,9 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the node has stopped.
-    pub async fn snapshot(&self) -> Result<String, Problem> {
-        let triggered = self.replica()?.sequencer().trigger_snapshot().await;
-        triggered.map_err(|reason| Problem::new(ProblemKind::ShuttingDown, reason))?;
+    pub async fn trigger_snapshot(&self) -> Result<String, Problem> {
+        let trigger_result = self.replica()?.sequencer().trigger_snapshot().await;
+        trigger_result.map_err(|reason| Problem::new(ProblemKind::ShuttingDown, reason))?;
         Ok(
             "a snapshot is being taken; `admin status --json` shows its `snapshot_index` when it is finished"
                 .to_owned(),
@@ -151,12 +153,18 @@ impl Api {
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.validator_set()?;
         let kind = KeySetOperations {
-            add: ConfigurationChange::AddValidators,
-            require: ConfigurationChange::RequireCertificates,
-            remove: ConfigurationChange::RemoveValidators,
+            add_keys: ConfigurationChange::AddValidators,
+            set_threshold: ConfigurationChange::RequireCertificates,
+            remove_keys: ConfigurationChange::RemoveValidators,
             threshold_label: "certificates required",
         };
-        self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
+        self.change_keys(
+            &kind,
+            &set.keys,
+            set.required,
+            KeySetChange { keys_to_add: add, keys_to_remove: remove, new_threshold: required },
+        )
+        .await
     }
 
     /// Sets the history retention period, which also limits how long transactions may be valid. `None` retains history
@@ -166,7 +174,7 @@ impl Api {
     /// Fails if the period is too short, or no leader confirms the change.
     pub async fn set_history_retention(&self, keep: Option<Duration>) -> Result<String, Problem> {
         self.require_initialized()?;
-        self.refuse_clock_leap()?;
+        self.refuse_if_clock_jumped()?;
         let keep_ms = keep.map(saturating::millis);
         if keep_ms.is_some_and(|keep| keep < KEEP_HISTORY_MS_MIN) {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
@@ -194,12 +202,18 @@ impl Api {
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.replica()?.state().configuration().provers;
         let kind = KeySetOperations {
-            add: ConfigurationChange::AddProvers,
-            require: ConfigurationChange::RequireProvers,
-            remove: ConfigurationChange::RemoveProvers,
+            add_keys: ConfigurationChange::AddProvers,
+            set_threshold: ConfigurationChange::RequireProvers,
+            remove_keys: ConfigurationChange::RemoveProvers,
             threshold_label: "must agree",
         };
-        self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
+        self.change_keys(
+            &kind,
+            &set.keys,
+            set.required,
+            KeySetChange { keys_to_add: add, keys_to_remove: remove, new_threshold: required },
+        )
+        .await
     }
 
     /// Applies a change to the validator or prover keys, and returns a summary. Keys are added first and removed last,
@@ -209,22 +223,22 @@ impl Api {
         kind: &KeySetOperations,
         keys: &BTreeSet<Party>,
         required: u16,
-        change: KeyChange,
+        change: KeySetChange,
     ) -> Result<String, Problem> {
         let mut summary = Vec::new();
-        let add: Vec<Party> = change.add.into_iter().filter(|key| !keys.contains(key)).collect();
+        let add: Vec<Party> = change.keys_to_add.into_iter().filter(|key| !keys.contains(key)).collect();
         if !add.is_empty() {
             summary.push(format!("{} added", add.len()));
-            self.configure((kind.add)(add)).await?;
+            self.commit_configuration_change((kind.add_keys)(add)).await?;
         }
-        if let Some(required) = change.required.filter(|requested| *requested != required) {
+        if let Some(required) = change.new_threshold.filter(|requested| *requested != required) {
             summary.push(format!("{required} {}", kind.threshold_label));
-            self.configure((kind.require)(required)).await?;
+            self.commit_configuration_change((kind.set_threshold)(required)).await?;
         }
-        let remove: Vec<Party> = change.remove.into_iter().filter(|key| keys.contains(key)).collect();
+        let remove: Vec<Party> = change.keys_to_remove.into_iter().filter(|key| keys.contains(key)).collect();
         if !remove.is_empty() {
             summary.push(format!("{} removed", remove.len()));
-            self.configure((kind.remove)(remove)).await?;
+            self.commit_configuration_change((kind.remove_keys)(remove)).await?;
         }
         if summary.is_empty() {
             summary.push("nothing to change".to_owned());
@@ -238,22 +252,22 @@ impl Api {
 
     /// Commits a change that sets a configuration value. Succeeds if the value is already set.
     pub(super) async fn ensure_setting(&self, change: ConfigurationChange) -> Result<(), Problem> {
-        self.refuse_unsigned()?;
+        self.refuse_unsigned_change()?;
         match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
             // The value may already be set, or governors may have been appointed concurrently and blocked the change.
             // Check for governors again before reporting success.
             Err(ConfigureFault::NoEffect) => {
                 self.await_freshness(Consistency::Linearizable).await?;
-                self.refuse_unsigned()
+                self.refuse_unsigned_change()
             }
             Err(fault @ ConfigureFault::Unconfirmed) => Err(faults::from_configure_fault(&fault)),
         }
     }
 
-    pub(super) async fn configure(&self, change: ConfigurationChange) -> Result<(), Problem> {
-        self.refuse_clock_leap()?;
-        self.refuse_unsigned()?;
+    pub(super) async fn commit_configuration_change(&self, change: ConfigurationChange) -> Result<(), Problem> {
+        self.refuse_if_clock_jumped()?;
+        self.refuse_unsigned_change()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.replica()?.configure(change, deadline).await.map_err(|fault| faults::from_configure_fault(&fault))
     }
@@ -261,54 +275,54 @@ impl Api {
 
 /// Returns the leader if it is another node. Waits for an election if there is no leader.
 async fn remote_leader(sequencer: &Sequencer) -> Result<Option<Leader>, Problem> {
-    let mut watch = sequencer.watch();
-    let known = timeout(ELECTION_TIMEOUT, watch.wait_for(|status| status.leader.is_some())).await;
-    let Ok(Ok(status)) = known else { return Err(faults::no_leader("the cluster has no leader")) };
+    let mut watch = sequencer.watch_status();
+    let wait_result = timeout(ELECTION_TIMEOUT, watch.wait_for(|status| status.leader.is_some())).await;
+    let Ok(Ok(status)) = wait_result else { return Err(faults::no_leader_problem("the cluster has no leader")) };
     let is_leader = status.role == RaftRole::Leader;
     Ok(status.leader.clone().filter(|leader| !is_leader && leader.id != status.id))
 }
 
 /// Transfers leadership, so that the next leader can remove this node.
-async fn step_down(replica: &Replica) -> Result<ChangeResult, Problem> {
+async fn step_down(replica: &Replica) -> Result<MemberChangeResult, Problem> {
     hand_over(replica.leadership(), HandoverReason::Removal)
         .await
         .map_err(|fault| faults::from_member_fault(&fault))?;
     remote_leader(replica.sequencer())
         .await?
-        .map(ChangeResult::Redirect)
-        .ok_or_else(|| faults::no_leader("leadership was not transferred"))
+        .map(MemberChangeResult::Redirect)
+        .ok_or_else(|| faults::no_leader_problem("leadership was not transferred"))
 }
 
-async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
+async fn apply_member_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
-    let unchecked_note = check_history(api, replica, change).await?;
+    let unchecked_note = check_new_member_history(api, replica, change).await?;
     let settings_guard = match change {
         MemberChange::TransferLeader(_) => None,
         MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
             Some(replica.lock_settings().await?)
         }
     };
-    let since = settings_guard.as_ref().map(|(_, barrier)| *barrier);
-    api.refuse_unsigned_members(change)?;
+    let leader_since = settings_guard.as_ref().map(|(_, barrier)| *barrier);
+    api.refuse_unsigned_member_change(change)?;
     match change {
         MemberChange::AddLearner { node, address } => {
             refuse_reused_id(replica, *node)?;
-            sequencer.add_learner_since(*node, address.clone(), since).await?;
+            sequencer.add_learner_if_leader_since(*node, address.clone(), leader_since).await?;
             Ok(format!("node {node} is a member at {address}; it votes once it is promoted{unchecked_note}"))
         }
         MemberChange::Promote(node) => {
             refuse_unregistered_learner(replica, *node)?;
             refuse_lagging_learner(api, sequencer, *node).await?;
-            sequencer.promote_since(*node, since).await?;
+            sequencer.promote_if_leader_since(*node, leader_since).await?;
             Ok(format!("node {node} votes"))
         }
         MemberChange::Remove(node) => {
             let was_member = sequencer.status().members.address(*node).is_some();
-            sequencer.remove_since(*node, since).await?;
+            sequencer.remove_if_leader_since(*node, leader_since).await?;
             if !was_member && !replica.state().configuration().nodes.contains_key(node) {
                 return Ok(format!("nothing was removed: node {node} is not a member, and has never registered a key"));
             }
-            let key_note = retire_key(replica, *node).await?;
+            let key_note = remove_validator_key(replica, *node).await?;
             Ok(format!("node {node} is no longer a member. Never reuse its id{key_note}"))
         }
         MemberChange::TransferLeader(node) => match sequencer.transfer_leader(*node, ELECTION_TIMEOUT).await? {
@@ -322,29 +336,33 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
 
 /// Refuses to add a node whose disk contains another cluster's data. If the node does not respond and so cannot be
 /// checked, accepts it and returns a warning for the operator.
-async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
+async fn check_new_member_history(
+    api: &Api,
+    replica: &Replica,
+    change: &MemberChange,
+) -> Result<&'static str, MemberFault> {
     let MemberChange::AddLearner { node, address } = change else { return Ok("") };
     if replica.sequencer().status().members.address(*node).is_some() || is_injected(InjectedBug::JoinUnchecked) {
         return Ok("");
     }
     refuse_reused_id(replica, *node)?;
-    let reason = match replica.peers().candidate_history(*node, address).await {
-        CandidateHistory::Compatible => return Ok(""),
-        CandidateHistory::Unknown => {
+    let reason = match replica.peers().check_joining_node(*node, address).await {
+        JoiningNodeCompatibility::Compatible => return Ok(""),
+        JoiningNodeCompatibility::Unresponsive => {
             return Ok(
                 ". It is not responding yet, so its data could not be checked: start it with an empty data directory",
             );
         }
-        CandidateHistory::Different => {
+        JoiningNodeCompatibility::OtherCluster => {
             "has a different history, such as a restored backup or a cluster of its own. Start it with a \
             new, empty data directory and without --initialize"
                 .to_owned()
         }
-        CandidateHistory::OtherLedger => format!(
+        JoiningNodeCompatibility::OtherLedger => format!(
             "belongs to another ledger. Start it with --cluster {} and a new, empty data directory",
             api.info().cluster_name
         ),
-        CandidateHistory::Opening => {
+        JoiningNodeCompatibility::OpeningDisk => {
             "is still opening its data, so its history cannot be checked. Wait until it has started".to_owned()
         }
     };
@@ -355,7 +373,7 @@ async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> R
 
 /// Removes a former node's key from the validator set, unless too few validators would remain or governors must sign
 /// the change. Returns a sentence to append to the operator's message.
-async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, MemberFault> {
+async fn remove_validator_key(replica: &Replica, node: NodeId) -> Result<&'static str, MemberFault> {
     let configuration = replica.state().configuration();
     let certifies = |key: &&Party| configuration.validators.keys.contains(key);
     let Some(key) = configuration.nodes.get(&node).filter(certifies) else { return Ok("") };
@@ -413,10 +431,10 @@ async fn refuse_lagging_learner(api: &Api, sequencer: &Sequencer, node: NodeId) 
     let Ok(Ok(learner)) = timeout(STATUS_TIMEOUT, api.fetch_member_status(node)).await else {
         return Err(MemberFault::Refused(format!("node {node} does not respond at {address}")));
     };
-    require_applied(node, learner.applied_index, status.last_log.unwrap_or_default())
+    check_apply_lag(node, learner.applied_index, status.last_log_index.unwrap_or_default())
 }
 
-fn require_applied(node: NodeId, applied: u64, last: u64) -> Result<(), MemberFault> {
+fn check_apply_lag(node: NodeId, applied: u64, last: u64) -> Result<(), MemberFault> {
     match last.saturating_sub(applied) {
         0..=LAG_ENTRIES_MAX => Ok(()),
         lag => Err(MemberFault::Refused(format!("node {node} lags by {lag} entries; the limit is {LAG_ENTRIES_MAX}"))),
@@ -429,7 +447,7 @@ mod tests {
 
     #[test]
     fn a_learner_that_has_stored_but_not_applied_the_log_is_not_promoted() {
-        assert!(require_applied(5, 722, 4_000).is_err_and(|fault| fault.to_string().contains("lags by 3278")));
-        assert!(require_applied(5, 3_000, 4_000).is_ok());
+        assert!(check_apply_lag(5, 722, 4_000).is_err_and(|fault| fault.to_string().contains("lags by 3278")));
+        assert!(check_apply_lag(5, 3_000, 4_000).is_ok());
     }
 }

@@ -20,11 +20,11 @@ use super::{Api, faults};
 
 /// The size of the chunks in which a snapshot file is read and sent, in bytes. Together with the stream's buffer limit,
 /// it bounds a backup's memory use.
-const PIECE_BYTES: usize = 1024 * 1024;
+const FILE_CHUNK_BYTES: usize = 1024 * 1024;
 /// The maximum number of backup stream messages that are buffered for a slow client.
-const BUFFERED_PIECES_MAX: usize = 1;
+const BUFFERED_MESSAGES_MAX: usize = 1;
 
-type Sender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
+type BackupPartSender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
 
 impl Api {
     /// Streams the parts of a backup until it completes or fails, or the receiver is dropped. Files whose hash is in
@@ -32,7 +32,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the node does not belong to a cluster yet, or is already sending a backup.
-    pub fn backup(
+    pub fn stream_backup(
         &self,
         known_hashes: BTreeSet<Bytes>,
     ) -> Result<mpsc::Receiver<Result<wire::BackupPart, Problem>>, Problem> {
@@ -41,7 +41,7 @@ impl Api {
         let permit = permits
             .try_acquire_owned()
             .map_err(|_taken| Problem::new(ProblemKind::Overloaded, "this node is already sending a backup"))?;
-        let (sender, parts) = mpsc::channel(BUFFERED_PIECES_MAX);
+        let (sender, parts) = mpsc::channel(BUFFERED_MESSAGES_MAX);
         let api = self.clone();
         self.spawn(async move {
             stream_until_disconnected(
@@ -54,10 +54,10 @@ impl Api {
         Ok(parts)
     }
 
-    async fn send_backup(&self, parts: &Sender, known_hashes: &BTreeSet<Bytes>) -> Result<(), Problem> {
+    async fn send_backup(&self, parts: &BackupPartSender, known_hashes: &BTreeSet<Bytes>) -> Result<(), Problem> {
         let replica = self.replica()?;
-        let stopped = |reason| Problem::new(ProblemKind::ShuttingDown, reason);
-        let (snapshot, head) = replica.snapshot().await.map_err(stopped)?.map_err(faults::from_state_fault)?;
+        let shutdown_problem = |reason| Problem::new(ProblemKind::ShuttingDown, reason);
+        let (snapshot, head) = replica.snapshot().await.map_err(shutdown_problem)?.map_err(faults::from_state_fault)?;
         let begin = wire::BackupBegin {
             cluster: self.info().cluster_name.clone(),
             node: self.info().node,
@@ -73,7 +73,7 @@ impl Api {
             }
             let mut offset = 0;
             loop {
-                let bytes = self.read_piece(&snapshot, entry.name(), offset).await?;
+                let bytes = self.read_file_chunk(&snapshot, entry.name(), offset).await?;
                 let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
                 let piece = wire::BackupPiece { file, offset, bytes };
                 send(parts, wire::BackupPart { part: Some(Part::Piece(piece)) }).await?;
@@ -86,9 +86,14 @@ impl Api {
         Ok(())
     }
 
-    async fn read_piece(&self, snapshot: &Arc<dyn SnapshotSource>, name: &str, offset: u64) -> Result<Bytes, Problem> {
+    async fn read_file_chunk(
+        &self,
+        snapshot: &Arc<dyn SnapshotSource>,
+        name: &str,
+        offset: u64,
+    ) -> Result<Bytes, Problem> {
         let (snapshot, name) = (Arc::clone(snapshot), name.to_owned());
-        let read = offload(self.replica()?.compute(), move || snapshot.read(&name, offset, PIECE_BYTES)).await;
+        let read = offload(self.replica()?.compute(), move || snapshot.read(&name, offset, FILE_CHUNK_BYTES)).await;
         read.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))
     }
 }

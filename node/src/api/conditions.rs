@@ -7,9 +7,9 @@ use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 use super::status::Health;
 use super::{Api, faults};
 use crate::connectivity::{ConnectivityFault, ConnectivityFaults, FaultImpact};
-use crate::integrity::Integrity;
+use crate::integrity::IntegrityTracker;
 use crate::replica::Replica;
-use crate::restore_guard::RestoreObstacle;
+use crate::restore_guard::RestoreBlockReason;
 
 impl Api {
     /// Creates the monitor that evaluates the node's health conditions for the readiness probe, metrics and log.
@@ -17,9 +17,9 @@ impl Api {
         let api = self.clone();
         HealthMonitor::new(self.process_health().clone(), move |report| {
             api.check_faults(report);
-            api.check_proofs(report);
+            api.check_proof_health(report);
             api.check_restore_hold(report);
-            let state = api.cluster_state();
+            let state = api.lifecycle_health();
             if let Some(name) = state.condition_name() {
                 report.add_not_ready(name, Some(state.to_string()));
             }
@@ -33,7 +33,7 @@ impl Api {
 
     /// The most important reason why the node is not ready, or [`Health::Ready`].
     pub fn health(&self) -> Health {
-        match (self.cluster_state(), self.fault_report().blocking_conditions().next()) {
+        match (self.lifecycle_health(), self.fault_report().blocking_conditions().next()) {
             (state @ (Health::Repairing | Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
             (_, Some(condition)) => Health::Impaired(condition.name),
         }
@@ -47,12 +47,15 @@ impl Api {
             self.fault_report().active_conditions().map(|condition| format!("node {node}: {}", condition.message)),
         );
         // Add the ledger-wide conditions without a node id, so that the cluster status shows each of them only once.
-        let mut shared = HealthReport::default();
-        self.check_proofs(&mut shared);
-        self.check_restore_hold(&mut shared);
-        warnings
-            .extend(shared.active_conditions().map(|condition| format!("{}: {}", condition.name, condition.message)));
-        warnings.extend(self.integrity().and_then(Integrity::repair_activity));
+        let mut ledger_wide_report = HealthReport::default();
+        self.check_proof_health(&mut ledger_wide_report);
+        self.check_restore_hold(&mut ledger_wide_report);
+        warnings.extend(
+            ledger_wide_report
+                .active_conditions()
+                .map(|condition| format!("{}: {}", condition.name, condition.message)),
+        );
+        warnings.extend(self.integrity_tracker().and_then(IntegrityTracker::repair_status_message));
         warnings
     }
 
@@ -61,17 +64,18 @@ impl Api {
     }
 
     /// Fails if this node cannot reach the leader but other nodes can, so that the client fails over immediately.
-    pub(super) fn refuse_unreachable_leader(&self) -> Result<(), Problem> {
+    pub(super) fn require_reachable_leader(&self) -> Result<(), Problem> {
         let fault = self.replica()?.connectivity().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
-        fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
+        fault.map_or(Ok(()), |fault| Err(faults::no_leader_problem(fault.message)))
     }
 
     /// Refuses a submission if too few validators have been reachable for a sustained period. The submission would
     /// otherwise time out with an unknown outcome.
-    pub(super) fn refuse_without_validators(&self) -> Result<(), Problem> {
+    pub(super) fn require_available_validators(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
         let fault = replica.connectivity().faults().certificates;
-        let fault = fault.filter(|fault| fault.impact != FaultImpact::Bypassed && !replica.can_get_certificates());
+        let fault =
+            fault.filter(|fault| fault.impact != FaultImpact::BypassedViaPeers && !replica.can_get_certificates());
         fault.map_or(Ok(()), |fault| Err(Problem::new(ProblemKind::NoValidators, fault.message)))
     }
 
@@ -93,11 +97,12 @@ impl Api {
         report.add_warning("outdated_validators", replica.and_then(outdated_validators_message));
         report.add_warning("high_rtt", replica.and_then(Replica::round_trip_warning));
         let leadership = replica.map(Replica::leadership);
-        report.add_warning("slow_disk", leadership.and_then(crate::leadership::disk_warning));
+        report.add_warning("slow_disk", leadership.and_then(crate::leadership::slow_disk_warning));
         report.add_warning("leader_demoted", leadership.and_then(|leadership| leadership.demotion.warning()));
         report.add_warning("unknown_preferred_leader", leadership.and_then(crate::leadership::preference_warning));
-        let restore = replica.and_then(Replica::restore_obstacle);
-        let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
+        let restore = replica.and_then(Replica::restore_block_reason);
+        let message =
+            |is_checking| restore.as_ref().filter(|it| (**it == RestoreBlockReason::CheckInProgress) == is_checking);
         report.add_not_ready("checking_restore", message(true).map(ToString::to_string));
         report.add_not_ready("conflicting_restore", message(false).map(ToString::to_string));
         self.check_integrity(report);
@@ -117,15 +122,15 @@ fn check_connectivity(replica: Option<&Replica>, report: &mut HealthReport) {
     );
     report.add_warning(
         "cannot_settle",
-        message(&leader, FaultImpact::Shared).or_else(|| message(&certificates, FaultImpact::Shared)),
+        message(&leader, FaultImpact::PossiblyShared).or_else(|| message(&certificates, FaultImpact::PossiblyShared)),
     );
-    report.add_warning("leader_relayed", message(&leader, FaultImpact::Bypassed));
-    report.add_warning("standby_validators", message(&certificates, FaultImpact::Bypassed));
+    report.add_warning("leader_relayed", message(&leader, FaultImpact::BypassedViaPeers));
+    report.add_warning("standby_validators", message(&certificates, FaultImpact::BypassedViaPeers));
 }
 
 fn outdated_validators_message(replica: &Replica) -> Option<String> {
-    let outdated = replica.pool().outdated_addresses(&replica.state().configuration().validators);
-    let addresses: Vec<&str> = outdated.iter().map(|address| address.as_str()).collect();
+    let outdated_addresses = replica.validator_pool().outdated_addresses(&replica.state().configuration().validators);
+    let addresses: Vec<&str> = outdated_addresses.iter().map(|address| address.as_str()).collect();
     (!addresses.is_empty()).then(|| {
         format!(
             "the validators at {} do not support signing policies, and get only other bundles. Upgrade them",
@@ -135,8 +140,8 @@ fn outdated_validators_message(replica: &Replica) -> Option<String> {
 }
 
 fn wrong_key_message(replica: &Replica) -> Option<String> {
-    let registered = replica.state().configuration().nodes.get(&replica.id()).copied()?;
-    (registered != replica.party()).then(|| {
+    let registered_key = replica.state().configuration().nodes.get(&replica.id()).copied()?;
+    (registered_key != replica.public_key()).then(|| {
         "the key file does not hold the key that the cluster has registered for this node, so its signatures are ignored. \
          Restore the original key file, or replace the node"
             .to_owned()
@@ -148,7 +153,7 @@ fn wrong_key_message(replica: &Replica) -> Option<String> {
 fn no_validator_message(replica: &Replica) -> Option<String> {
     wrong_key_message(replica)?;
     let set = &replica.state().configuration().validators;
-    (!set.keys.contains(&replica.party()) && !replica.can_get_certificates()).then(|| {
+    (!set.keys.contains(&replica.public_key()) && !replica.can_get_certificates()).then(|| {
         "writes cannot be validated, because this node's key is not admitted and no validator is available. Start a \
          validator, or admit the key with `seriatim admin add-validator --key-file FILE`"
             .to_owned()

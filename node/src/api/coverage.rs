@@ -2,7 +2,7 @@
 //! wait for both.
 
 use ledger::Hash;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::governance::ChangeFault;
 use ledger::merkle::assembly::Subtree;
 use ledger::protocol::Protocol;
@@ -23,7 +23,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the node cannot reach the requested read consistency in time.
-    pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
+    pub async fn proof_coverage(&self, consistency: Consistency) -> Result<ProofCoverage, Problem> {
         self.await_freshness(consistency).await?;
         Ok(self.replica()?.state().coverage())
     }
@@ -33,12 +33,12 @@ impl Api {
     ///
     /// # Errors
     /// Fails if too many subtrees are requested, the reader may not read evidence, or the disk fails.
-    pub async fn subtrees(&self, reader: &Reader, subtrees: Vec<Subtree>) -> Result<Vec<Option<Hash>>, Problem> {
+    pub async fn subtree_roots(&self, reader: &Reader, subtrees: Vec<Subtree>) -> Result<Vec<Option<Hash>>, Problem> {
         if subtrees.len() > SUBTREES_MAX {
             return Err(Problem::bad_request("subtrees", format!("request at most {SUBTREES_MAX} at a time")));
         }
         self.await_freshness(Consistency::Linearizable).await?;
-        self.read(reader, move |state| state.subtrees(&subtrees)).await
+        self.read(reader, move |state| state.subtree_roots(&subtrees)).await
     }
 
     /// Sets whether pruning may delete batches that the required provers have not attested. Safe to repeat.
@@ -86,16 +86,17 @@ impl Api {
         if batches.is_empty() {
             return Err(Problem::bad_request("last", "must not be before the first batch"));
         }
-        self.check_acknowledgement(&batches)?;
+        self.check_gap_acknowledgement(&batches)?;
         self.ensure_setting(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
         Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
     }
 
     /// Checks that `batches` may be acknowledged as a proof gap. The check runs before the change is proposed, because
     /// the result of applying a batch must not depend on attestations.
-    pub(super) fn check_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
+    pub(super) fn check_gap_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
         let state = self.replica()?.state();
-        let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);
+        let (gaps, acknowledged) =
+            (state.coverage().proof_gaps, state.governance_status([]).settings.acknowledged_gaps);
         let new = batches.difference(&acknowledged);
         let reason = if gaps.is_empty() && !new.is_empty() {
             "the ledger has no open gap".to_owned()
@@ -128,7 +129,7 @@ impl Api {
         let wire::ConfirmArchiveRequest { first_batch, last_batch, last_attestation, .. } = *request;
         let (replica, confirmation) =
             (self.replica()?, ArchiveConfirmation { first_batch, last_batch, last_attestation });
-        if !replica.state().advances_archive(&confirmation) {
+        if !replica.state().would_advance_archive(&confirmation) {
             return Ok(());
         }
         replica
@@ -139,7 +140,7 @@ impl Api {
 
     async fn require_protocol(&self, needed: Protocol, feature: &str) -> Result<(), Problem> {
         self.await_formation().await?;
-        self.refuse_clock_leap()?;
+        self.refuse_if_clock_jumped()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let active = self.replica()?.state().protocol();
         if active >= needed {

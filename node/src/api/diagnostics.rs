@@ -31,8 +31,8 @@ pub(super) struct BackupReports(Mutex<Option<(wire::BackupReport, Instant)>>);
 impl BackupReports {
     /// Stores a backup process's report, unless a process with a more recent backup is still reporting.
     fn add(&self, mut report: wire::BackupReport, now: Instant) {
-        let mut stored = self.lock();
-        if let Some((earlier, received)) = &*stored
+        let mut stored_report = self.lock();
+        if let Some((earlier, received)) = &*stored_report
             && earlier.complete_until_ms > report.complete_until_ms
         {
             if now.duration_since(*received) <= BACKUP_REPORT_AGE_MAX {
@@ -44,12 +44,12 @@ impl BackupReports {
                 (report.complete_until_ms, report.batch) = (earlier.complete_until_ms, earlier.batch);
             }
         }
-        *stored = Some((report, now));
+        *stored_report = Some((report, now));
     }
 
     fn latest(&self, now: Instant) -> Option<wire::BackupReport> {
         let (report, received) = self.lock().clone()?;
-        Some(wire::BackupReport { age_ms: millis(now.duration_since(received)), ..report })
+        Some(wire::BackupReport { age_ms: duration_to_millis(now.duration_since(received)), ..report })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(wire::BackupReport, Instant)>> {
@@ -69,24 +69,26 @@ impl ProverReports {
 
 impl Api {
     /// Records the state of a prover, if its key is configured.
-    pub(crate) fn report_prover(&self, report: wire::ProverReport) -> Result<(), Problem> {
-        let configured = self.replica()?.state().configuration().provers.keys;
+    pub(crate) fn record_prover_report(&self, report: wire::ProverReport) -> Result<(), Problem> {
+        let configured_keys = self.replica()?.state().configuration().provers.keys;
         let mut reports = self.0.prover_reports.lock();
-        reports.insert(proto::convert::canonical("key", &report.key)?, (report, Instant::now()));
-        reports.retain(|key, _| configured.contains(key));
+        reports.insert(proto::convert::decode_canonical("key", &report.key)?, (report, Instant::now()));
+        reports.retain(|key, _| configured_keys.contains(key));
         Ok(())
     }
 
     pub(crate) fn prover_reports(&self) -> Vec<wire::ProverReport> {
         let reports = self.0.prover_reports.lock().clone().into_values();
-        reports.map(|(report, received)| wire::ProverReport { age_ms: millis(received.elapsed()), ..report }).collect()
+        reports
+            .map(|(report, received)| wire::ProverReport { age_ms: duration_to_millis(received.elapsed()), ..report })
+            .collect()
     }
 
     /// Records the state of a backup process.
     ///
     /// # Errors
     /// Fails if the reporting process backs up another cluster.
-    pub fn report_backup(&self, report: wire::BackupReport) -> Result<(), Problem> {
+    pub fn record_backup_report(&self, report: wire::BackupReport) -> Result<(), Problem> {
         self.require_initialized()?;
         if report.complete_until_ms > 0 && report.incarnation != self.incarnation_bytes() {
             return Err(Problem::bad_request("incarnation", "belongs to another cluster: correct --endpoint"));
@@ -128,11 +130,11 @@ impl Api {
     pub(crate) fn overview(&self) -> Result<wire::NodeOverview, Problem> {
         let backup = self.backup_report();
         Ok(wire::NodeOverview {
-            cluster: Some(self.cluster()?),
+            cluster: Some(self.cluster_info()?),
             conditions: self.health_details().conditions,
             backup_batch: backup.as_ref().map(|report| report.batch),
             is_backup_failing: backup.is_some_and(|it| {
-                it.age_ms > millis(BACKUP_REPORT_AGE_MAX)
+                it.age_ms > duration_to_millis(BACKUP_REPORT_AGE_MAX)
                     || it.health.is_some_and(|health| !health.conditions.is_empty())
             }),
         })
@@ -153,13 +155,14 @@ pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -
     let expires = identity.and_then(tls::Identity::expires);
     wire::HealthDetails {
         conditions: conditions.collect(),
-        certificate_expires_ms: expires.map(|at| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())),
+        certificate_expires_ms: expires
+            .map(|at| duration_to_millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())),
     }
 }
 
 /// Converts a duration to whole milliseconds for the wire format, saturating at `u64::MAX`.
 #[must_use]
-pub fn millis(time: Duration) -> u64 {
+pub fn duration_to_millis(time: Duration) -> u64 {
     saturating::millis(time)
 }
 

@@ -17,19 +17,21 @@ use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::gateway::window::{BULK_PIECES_MAX, LIGHT_PIECES_MAX, PIECE_BYTES, Window};
+use crate::gateway::window::{ADMISSION_UNIT_BYTES, BULK_QUEUE_CAPACITY, InFlightWindow, LOW_LATENCY_QUEUE_CAPACITY};
 use crate::gateway::{GatewayOptions, Lane};
 
 /// The maximum size of the parts into which a request is split for fair queuing, in units of one transaction or 4 KiB.
 /// A part's last submission may exceed this limit.
-const SLOT_PIECES_MAX: u32 = 64;
-/// The largest request that may use the gateway's low-latency queue ([`Lane::Light`]), in units of one transaction or 4
-/// KiB.
-const LIGHT_SLOT_PIECES_MAX: u32 = 16;
-const _: () =
-    assert!(SLOT_PIECES_MAX < BULK_PIECES_MAX, "the gateway holds the queue slots of several clients at once");
+const REQUEST_PART_WEIGHT_MAX: u32 = 64;
+/// The largest request that may use the gateway's low-latency queue ([`Lane::LowLatency`]), in units of one transaction
+/// or 4 KiB.
+const SMALL_REQUEST_WEIGHT_MAX: u32 = 16;
 const _: () = assert!(
-    LIGHT_SLOT_PIECES_MAX <= LIGHT_PIECES_MAX && LIGHT_PIECES_MAX < BULK_PIECES_MAX,
+    REQUEST_PART_WEIGHT_MAX < BULK_QUEUE_CAPACITY,
+    "the gateway holds the queue slots of several clients at once"
+);
+const _: () = assert!(
+    SMALL_REQUEST_WEIGHT_MAX <= LOW_LATENCY_QUEUE_CAPACITY && LOW_LATENCY_QUEUE_CAPACITY < BULK_QUEUE_CAPACITY,
     "a light slot fits its lane, which is the smaller one"
 );
 /// The timeout for a submission whose request does not specify one. A client may request up to [`TIMEOUT_MAX`].
@@ -41,29 +43,29 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// An admission queue that shares the gateway's capacity fairly among clients, by granting permits in FIFO order.
 #[derive(Debug)]
 pub(super) struct FairQueue {
-    bulk: Arc<Semaphore>,
+    bulk_queue_permits: Arc<Semaphore>,
     /// The gateway's main queue counts as busy when at most this number of permits is free. Only then may small
     /// requests bypass it, because using a second queue under light load would double the number of bundles.
-    bulk_busy_at: usize,
-    light: Arc<Semaphore>,
+    busy_permit_threshold: usize,
+    low_latency_queue_permits: Arc<Semaphore>,
     /// The permits that [`Self::resize`] has added to the base capacity of the gateway's two queues: first the main
     /// queue, then the low-latency queue.
     extra_permits: Mutex<[usize; 2]>,
     /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
     /// the gateway's limit on queued transactions.
-    waiting_permits: Semaphore,
-    waiting_max: usize,
+    wait_queue_permits: Semaphore,
+    wait_queue_capacity: usize,
     /// Counts the submissions refused because no permits were available.
     refused_submissions: Counter,
 }
 
-fn semaphore(pieces: u32) -> Semaphore {
-    Semaphore::new(saturating::to_usize(pieces).min(Semaphore::MAX_PERMITS))
+fn new_semaphore(permit_count: u32) -> Semaphore {
+    Semaphore::new(saturating::to_usize(permit_count).min(Semaphore::MAX_PERMITS))
 }
 
 /// Whether a client that requests admission to the gateway already has submissions in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RequestKind {
+pub(super) enum ClientActivity {
     /// The client sent a unary request, or its submission stream has nothing in flight.
     Idle,
     /// The client's submission stream already has submissions in flight.
@@ -72,28 +74,28 @@ pub(super) enum RequestKind {
 
 /// A part of a request that is admitted to the gateway as a unit.
 #[derive(Debug)]
-pub(super) struct QueueSlot {
+pub(super) struct RequestPart {
     pub(super) submissions: Vec<wire::Submission>,
     /// When the request arrived.
     pub(super) arrived_at: Instant,
     /// The protocol and the trace context of the request.
-    pub(super) arrival: Arrival,
+    pub(super) request_context: Arrival,
     /// The time by which each of these submissions must have a result.
     pub(super) deadline: Instant,
 }
 
 /// Permits that admit submissions to the gateway. They are released when dropped.
 #[derive(Debug)]
-pub(super) struct SlotPermits {
+pub(super) struct AdmissionPermits {
     permit: OwnedSemaphorePermit,
     lane: Lane,
 }
 
-impl SlotPermits {
+impl AdmissionPermits {
     /// Splits off the permits for one submission, so that they can be released separately. If fewer permits remain than
     /// the submission needs, it gets all that remain.
-    pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
-        let pieces = saturating::to_usize(pieces(submission));
+    pub(super) fn split_for_submission(&mut self, submission: &wire::Submission) -> Option<Self> {
+        let pieces = saturating::to_usize(permits_for_submission(submission));
         Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
     }
 
@@ -107,25 +109,28 @@ impl FairQueue {
     /// Creates a queue with just enough permits to keep the gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // Disable the limit if the gateway injects delays for a benchmark, because delayed transactions cause no work.
-        let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { BULK_PIECES_MAX });
-        let light = semaphore(LIGHT_PIECES_MAX);
+        let bulk = new_semaphore(if gateway.artificial_delays.is_some() { u32::MAX } else { BULK_QUEUE_CAPACITY });
+        let light = new_semaphore(LOW_LATENCY_QUEUE_CAPACITY);
         let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
-            bulk_busy_at: bulk.available_permits().saturating_sub(light.available_permits()),
-            bulk: Arc::new(bulk),
-            light: Arc::new(light),
+            busy_permit_threshold: bulk.available_permits().saturating_sub(light.available_permits()),
+            bulk_queue_permits: Arc::new(bulk),
+            low_latency_queue_permits: Arc::new(light),
             extra_permits: Mutex::default(),
-            waiting_permits: Semaphore::new(waiting_max),
-            waiting_max,
+            wait_queue_permits: Semaphore::new(waiting_max),
+            wait_queue_capacity: waiting_max,
             refused_submissions: Counter::default(),
         }
     }
 
     /// Adds or removes permits to match the gateway's extra in-flight capacity in `window`. Excess permits that are
     /// still in use are removed by a later call.
-    pub(super) fn resize(&self, window: Window) {
+    pub(super) fn resize(&self, window: InFlightWindow) {
         let mut extra_permits = self.extra_permits.lock();
-        let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
+        let lanes = [
+            (&self.bulk_queue_permits, window.extra_bulk_capacity),
+            (&self.low_latency_queue_permits, window.extra_low_latency_capacity),
+        ];
         for (extra_permits, (lane, target)) in extra_permits.iter_mut().zip(lanes) {
             if target > *extra_permits {
                 lane.add_permits(target - std::mem::replace(extra_permits, target));
@@ -136,8 +141,8 @@ impl FairQueue {
     }
 
     /// Returns the total size of the unary requests that are waiting for permits, in units of one transaction or 4 KiB.
-    pub(super) fn waiting_pieces(&self) -> u64 {
-        saturating::to_u64(self.waiting_max.saturating_sub(self.waiting_permits.available_permits()))
+    pub(super) fn queued_weight(&self) -> u64 {
+        saturating::to_u64(self.wait_queue_capacity.saturating_sub(self.wait_queue_permits.available_permits()))
     }
 
     /// Returns the counter of submissions refused because no permits were available.
@@ -151,26 +156,29 @@ impl FairQueue {
     /// Fails if the permits are not granted by the request's deadline.
     pub(super) fn acquire(
         &self,
-        slot: &QueueSlot,
-        kind: RequestKind,
-    ) -> impl Future<Output = Result<SlotPermits, Problem>> + Send + use<> {
-        let (pieces, deadline) = (slot.pieces(), slot.deadline);
-        assert!((1..=BULK_PIECES_MAX).contains(&pieces), "a slot needs at least one permit and at most all permits");
-        let is_light = kind == RequestKind::Idle && pieces <= LIGHT_SLOT_PIECES_MAX;
-        let light = is_light.then(|| Arc::clone(&self.light));
-        let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
+        slot: &RequestPart,
+        kind: ClientActivity,
+    ) -> impl Future<Output = Result<AdmissionPermits, Problem>> + Send + use<> {
+        let (pieces, deadline) = (slot.permits_needed(), slot.deadline);
+        assert!(
+            (1..=BULK_QUEUE_CAPACITY).contains(&pieces),
+            "a slot needs at least one permit and at most all permits"
+        );
+        let is_light = kind == ClientActivity::Idle && pieces <= SMALL_REQUEST_WEIGHT_MAX;
+        let light = is_light.then(|| Arc::clone(&self.low_latency_queue_permits));
+        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.busy_permit_threshold);
         async move {
             // Choose between the main and low-latency queues only when the future is polled, because the caller may
             // first wait for its rate limit.
             let light = light.filter(|_| bulk.available_permits() <= busy_at);
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
-                return Ok(SlotPermits { permit, lane: Lane::Light });
+                return Ok(AdmissionPermits { permit, lane: Lane::LowLatency });
             }
             let began = Instant::now();
-            let acquired = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
+            let acquire_result = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
             Stage::Admission.add_wait(began.elapsed());
-            match acquired {
-                Ok(Ok(permit)) => Ok(SlotPermits { permit, lane: Lane::Bulk }),
+            match acquire_result {
+                Ok(Ok(permit)) => Ok(AdmissionPermits { permit, lane: Lane::Bulk }),
                 Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
             }
         }
@@ -181,39 +189,44 @@ impl FairQueue {
     ///
     /// # Errors
     /// Fails if too many requests are already waiting, or if the permits are not granted by the deadline.
-    pub(super) async fn acquire_bounded(&self, slot: &QueueSlot) -> Result<SlotPermits, Problem> {
+    pub(super) async fn acquire_bounded(&self, part: &RequestPart) -> Result<AdmissionPermits, Problem> {
         // Request no more permits than the queue has, so that a large atomic group can still enter a small queue. The
         // gateway enforces the exact transaction limit.
-        let pieces = slot.pieces().min(saturating::to_u32(self.waiting_max));
+        let permit_count = part.permits_needed().min(saturating::to_u32(self.wait_queue_capacity));
         let _waiting =
-            self.waiting_permits.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
-        self.acquire(slot, RequestKind::Idle).await
+            self.wait_queue_permits.try_acquire_many(permit_count).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
+        self.acquire(part, ClientActivity::Idle).await
     }
 }
 
-impl QueueSlot {
+impl RequestPart {
     /// Returns the number of permits that these submissions need, capped at the base capacity of the gateway's main
     /// queue.
-    pub(super) fn pieces(&self) -> u32 {
-        self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(BULK_PIECES_MAX)
+    pub(super) fn permits_needed(&self) -> u32 {
+        self.submissions.iter().map(permits_for_submission).fold(0, u32::saturating_add).min(BULK_QUEUE_CAPACITY)
     }
 }
 
 /// Splits a request into small runs of consecutive submissions that are queued separately, and starts the request's
 /// timeout.
-pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<QueueSlot> {
+pub(super) fn split_request(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<RequestPart> {
     let requested_timeout = Duration::from_millis(u64::from(request.timeout_ms));
     let time_limit = if requested_timeout.is_zero() { TIMEOUT_DEFAULT } else { requested_timeout.min(TIMEOUT_MAX) };
     let arrived_at = Instant::now();
     let deadline = arrived_at + time_limit;
-    let mut slots: VecDeque<QueueSlot> = VecDeque::new();
-    let mut slot_pieces = SLOT_PIECES_MAX;
+    let mut slots: VecDeque<RequestPart> = VecDeque::new();
+    let mut slot_pieces = REQUEST_PART_WEIGHT_MAX;
     for submission in request.submissions {
-        if slot_pieces >= SLOT_PIECES_MAX {
-            slots.push_back(QueueSlot { submissions: Vec::new(), arrived_at, arrival: arrival.clone(), deadline });
+        if slot_pieces >= REQUEST_PART_WEIGHT_MAX {
+            slots.push_back(RequestPart {
+                submissions: Vec::new(),
+                arrived_at,
+                request_context: arrival.clone(),
+                deadline,
+            });
             slot_pieces = 0;
         }
-        slot_pieces = slot_pieces.saturating_add(pieces(&submission));
+        slot_pieces = slot_pieces.saturating_add(permits_for_submission(&submission));
         slots.back_mut().expect("the first submission starts a slot").submissions.push(submission);
     }
     slots
@@ -221,11 +234,11 @@ pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) 
 
 /// Returns the number of permits that a submission needs: one per transaction or per 4 KiB, whichever is more. The
 /// result is capped at the base capacity of the gateway's main queue.
-fn pieces(submission: &wire::Submission) -> u32 {
+fn permits_for_submission(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
-    let by_bytes = saturating::to_u32(bytes.div_ceil(PIECE_BYTES));
+    let by_bytes = saturating::to_u32(bytes.div_ceil(ADMISSION_UNIT_BYTES));
     let by_count = saturating::to_u32(submission.transactions.len());
-    by_bytes.max(by_count).clamp(1, BULK_PIECES_MAX)
+    by_bytes.max(by_count).clamp(1, BULK_QUEUE_CAPACITY)
 }
 
 #[cfg(test)]
@@ -241,113 +254,117 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_split_into_slots_without_loss() {
+    async fn a_request_is_split_into_parts_without_loss() {
         for (submissions, bytes, slot_count, largest) in
             [(1, 10, 1, 1), (64, 10, 1, 64), (65, 10, 2, 64), (3, 160_000, 2, 2)]
         {
-            let slots = split_into_slots(request(submissions, bytes), &Arrival::default());
+            let slots = split_request(request(submissions, bytes), &Arrival::default());
             let sizes: Vec<usize> = slots.iter().map(|slot| slot.submissions.len()).collect();
             assert_eq!(
                 (sizes.len(), sizes.iter().max(), sizes.iter().sum()),
                 (slot_count, Some(&largest), submissions)
             );
         }
-        assert!(split_into_slots(request(0, 0), &Arrival::default()).is_empty());
+        assert!(split_request(request(0, 0), &Arrival::default()).is_empty());
     }
 
-    fn slot(bytes: usize) -> QueueSlot {
-        split_into_slots(request(1, bytes), &Arrival::default()).pop_front().unwrap()
+    fn request_part(bytes: usize) -> RequestPart {
+        split_request(request(1, bytes), &Arrival::default()).pop_front().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lane_follows_the_window_even_while_its_permits_are_in_use() {
+    async fn the_queue_can_be_resized_while_its_permits_are_in_use() {
         let (queue, full_slot, mut wide) =
-            (FairQueue::new(&GatewayOptions::default()), slot(4 << 20), Window::default());
-        wide.extra_bulk_pieces = 1_000;
+            (FairQueue::new(&GatewayOptions::default()), request_part(4 << 20), InFlightWindow::default());
+        wide.extra_bulk_capacity = 1_000;
         queue.resize(wide);
-        let held = [(); 2].map(|()| queue.acquire(&full_slot, RequestKind::Busy).now_or_never().unwrap().unwrap());
-        queue.resize(Window::default());
-        assert_eq!(queue.bulk.available_permits(), 0);
+        let held = [(); 2].map(|()| queue.acquire(&full_slot, ClientActivity::Busy).now_or_never().unwrap().unwrap());
+        queue.resize(InFlightWindow::default());
+        assert_eq!(queue.bulk_queue_permits.available_permits(), 0);
         drop(held);
-        queue.resize(Window::default());
-        assert_eq!(queue.bulk.available_permits(), 768);
+        queue.resize(InFlightWindow::default());
+        assert_eq!(queue.bulk_queue_permits.available_permits(), 768);
     }
 
     #[tokio::test(start_paused = true)]
     async fn permits_are_granted_in_order_until_the_deadline() {
         let queue = FairQueue::new(&GatewayOptions::default());
-        let (full_slot, small) = (slot(100 * 1024 * 1024), slot(10));
-        let mut held = queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
-        let mut first = queue.acquire(&small, RequestKind::Busy).boxed();
+        let (full_slot, small) = (request_part(100 * 1024 * 1024), request_part(10));
+        let mut held = queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
+        let mut first = queue.acquire(&small, ClientActivity::Busy).boxed();
         assert!((&mut first).now_or_never().is_none());
-        let late = queue.acquire(&full_slot, RequestKind::Busy).boxed();
-        drop(held.split_for(&small.submissions[0]).unwrap());
+        let late = queue.acquire(&full_slot, ClientActivity::Busy).boxed();
+        drop(held.split_for_submission(&small.submissions[0]).unwrap());
         drop(first.await.unwrap());
         assert_eq!(late.await.unwrap_err().kind, proto::ProblemKind::Overloaded);
         drop(held);
-        queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
+        queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_oversized_slot_holds_all_permits_until_its_submissions_complete() {
+    async fn an_oversized_request_part_holds_all_permits_until_its_submissions_complete() {
         let queue = FairQueue::new(&GatewayOptions::default());
         let (small, huge) = (request(63, 10), request(1, 100 * 1024 * 1024));
         let submissions = [small.submissions, huge.submissions].concat();
-        let heavy = split_into_slots(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default())
+        let heavy = split_request(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default())
             .pop_front()
             .unwrap();
-        let mut permits = queue.acquire(&heavy, RequestKind::Busy).await.unwrap();
-        let mut parts: Vec<SlotPermits> =
-            heavy.submissions.iter().map(|part| permits.split_for(part).unwrap()).collect();
+        let mut permits = queue.acquire(&heavy, ClientActivity::Busy).await.unwrap();
+        let mut parts: Vec<AdmissionPermits> =
+            heavy.submissions.iter().map(|part| permits.split_for_submission(part).unwrap()).collect();
         drop(permits);
-        assert!(queue.acquire(&slot(10), RequestKind::Busy).now_or_never().is_none());
+        assert!(queue.acquire(&request_part(10), ClientActivity::Busy).now_or_never().is_none());
         let last = parts.pop().unwrap();
         drop(parts);
-        assert!(queue.acquire(&slot(700 * PIECE_BYTES), RequestKind::Busy).now_or_never().is_none());
+        assert!(
+            queue.acquire(&request_part(700 * ADMISSION_UNIT_BYTES), ClientActivity::Busy).now_or_never().is_none()
+        );
         drop(last);
-        queue.acquire(&heavy, RequestKind::Busy).now_or_never().unwrap().unwrap();
+        queue.acquire(&heavy, ClientActivity::Busy).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn small_requests_overtake_the_queue_until_the_light_lane_is_full() {
+    async fn small_requests_bypass_the_main_queue_until_the_low_latency_queue_is_full() {
         let queue = FairQueue::new(&GatewayOptions::default());
-        let (full_slot, small) = (slot(100 * 1024 * 1024), slot(10));
-        let held = queue.acquire(&full_slot, RequestKind::Idle).await.unwrap();
+        let (full_slot, small) = (request_part(100 * 1024 * 1024), request_part(10));
+        let held = queue.acquire(&full_slot, ClientActivity::Idle).await.unwrap();
         assert_eq!(held.lane(), Lane::Bulk);
         let mut light = Vec::new();
-        for _ in 0..LIGHT_PIECES_MAX {
-            light.push(queue.acquire(&small, RequestKind::Idle).now_or_never().unwrap().unwrap());
+        for _ in 0..LOW_LATENCY_QUEUE_CAPACITY {
+            light.push(queue.acquire(&small, ClientActivity::Idle).now_or_never().unwrap().unwrap());
         }
-        assert!(light.iter().all(|permits| permits.lane() == Lane::Light));
-        assert!(queue.acquire(&small, RequestKind::Idle).now_or_never().is_none());
+        assert!(light.iter().all(|permits| permits.lane() == Lane::LowLatency));
+        assert!(queue.acquire(&small, ClientActivity::Idle).now_or_never().is_none());
         light.pop();
-        assert!(queue.acquire(&small, RequestKind::Busy).now_or_never().is_none());
-        assert!(queue.acquire(&slot(100_000), RequestKind::Idle).now_or_never().is_none());
-        queue.acquire(&small, RequestKind::Idle).now_or_never().unwrap().unwrap();
+        assert!(queue.acquire(&small, ClientActivity::Busy).now_or_never().is_none());
+        assert!(queue.acquire(&request_part(100_000), ClientActivity::Idle).now_or_never().is_none());
+        queue.acquire(&small, ClientActivity::Idle).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_light_lane_is_used_only_while_the_bulk_lane_is_busy() {
+    async fn the_low_latency_queue_is_used_only_while_the_main_queue_is_busy() {
         let queue = FairQueue::new(&GatewayOptions::default());
-        let take = async |kind| queue.acquire(&slot(10), kind).await.unwrap();
-        let requested_early = queue.acquire(&slot(10), RequestKind::Idle);
+        let take = async |kind| queue.acquire(&request_part(10), kind).await.unwrap();
+        let requested_early = queue.acquire(&request_part(10), ClientActivity::Idle);
         let mut held = Vec::new();
-        for (_, kind) in (0..LIGHT_PIECES_MAX).zip([RequestKind::Idle, RequestKind::Busy].into_iter().cycle()) {
+        for (_, kind) in
+            (0..LOW_LATENCY_QUEUE_CAPACITY).zip([ClientActivity::Idle, ClientActivity::Busy].into_iter().cycle())
+        {
             held.push(take(kind).await);
         }
         assert!(held.iter().all(|permits| permits.lane() == Lane::Bulk));
-        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Light);
-        assert_eq!(take(RequestKind::Busy).await.lane(), Lane::Bulk);
-        assert_eq!(requested_early.await.unwrap().lane(), Lane::Light);
+        assert_eq!(take(ClientActivity::Idle).await.lane(), Lane::LowLatency);
+        assert_eq!(take(ClientActivity::Busy).await.lane(), Lane::Bulk);
+        assert_eq!(requested_early.await.unwrap().lane(), Lane::LowLatency);
         held.pop();
-        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Bulk);
+        assert_eq!(take(ClientActivity::Idle).await.lane(), Lane::Bulk);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn single_requests_are_refused_when_too_many_wait() {
+    async fn unary_requests_are_refused_when_too_many_are_waiting() {
         let queue = FairQueue::new(&GatewayOptions::default());
-        let (full_slot, large) = (slot(100 * 1024 * 1024), slot(250_000));
-        let held = queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
+        let (full_slot, large) = (request_part(100 * 1024 * 1024), request_part(250_000));
+        let held = queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
         let mut waiting = Vec::new();
         let refused = loop {
             let mut wait = queue.acquire_bounded(&large).boxed();
@@ -358,7 +375,7 @@ mod tests {
         };
         assert_eq!(refused.kind, proto::ProblemKind::Overloaded);
         let waiting_max = GatewayOptions::default().queued_transactions_max;
-        assert_eq!(waiting.len(), waiting_max / usize::try_from(large.pieces()).unwrap());
+        assert_eq!(waiting.len(), waiting_max / usize::try_from(large.permits_needed()).unwrap());
         waiting.pop();
         drop(held);
         for wait in waiting {

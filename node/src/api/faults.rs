@@ -6,24 +6,24 @@ use proto::{Problem, ProblemKind};
 use sequencer::{InitializeFault, MemberFault, ReadFault};
 use state::StateFault;
 
-use crate::gateway::{ConfigureFault, Refusal};
+use crate::gateway::{AdmissionRefusal, ConfigureFault};
 use crate::replica::FreshnessFault;
 
 /// Approximate duration of an election.
 const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
-pub(super) fn no_leader(reason: impl Into<String>) -> Problem {
+pub(super) fn no_leader_problem(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::NoLeader, reason).after(ELECTION_DURATION)
 }
 
-pub(super) fn from_refusal(refusal: Refusal) -> Problem {
+pub(super) fn from_refusal(refusal: AdmissionRefusal) -> Problem {
     match refusal {
-        Refusal::Overloaded { retry_after, .. } => {
+        AdmissionRefusal::Overloaded { retry_after, .. } => {
             Problem { message: refusal.to_string(), ..Problem::overloaded(retry_after) }
         }
-        Refusal::Malformed(reason) => Problem::bad_request("transactions", reason),
-        Refusal::OutdatedValidators => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
-        Refusal::Stopping => Problem::new(ProblemKind::ShuttingDown, refusal.to_string()),
+        AdmissionRefusal::Malformed(reason) => Problem::bad_request("transactions", reason),
+        AdmissionRefusal::OutdatedValidators => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
+        AdmissionRefusal::Stopping => Problem::new(ProblemKind::ShuttingDown, refusal.to_string()),
     }
 }
 
@@ -34,13 +34,13 @@ pub(super) fn from_state_fault(fault: StateFault) -> Problem {
         StateFault::Storage(_)
         | StateFault::UnreadableRow(_)
         | StateFault::UnreadableEntry { .. }
-        | StateFault::View(_)
-        | StateFault::Inconsistent { .. }
+        | StateFault::LookupFailed(_)
+        | StateFault::UnspentSetMismatch { .. }
         | StateFault::PoliciesCorrupt(_)
         | StateFault::NewerProtocol { .. }
         | StateFault::ReplayMismatch { .. }
         | StateFault::ImportRefused(_)
-        | StateFault::Deferred
+        | StateFault::ReadDeferred
         | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn from_state_fault(fault: StateFault) -> Problem {
 pub(super) fn from_freshness_fault(fault: FreshnessFault) -> Problem {
     let kind = match &fault {
         FreshnessFault::Read(ReadFault::NotLeader { .. } | ReadFault::NoMajority(_)) => {
-            return no_leader(fault.to_string());
+            return no_leader_problem(fault.to_string());
         }
         FreshnessFault::Read(ReadFault::Stopped(_)) => ProblemKind::ShuttingDown,
         FreshnessFault::Behind { .. } | FreshnessFault::Read(ReadFault::Call(_) | ReadFault::Timeout) => {
@@ -61,7 +61,7 @@ pub(super) fn from_freshness_fault(fault: FreshnessFault) -> Problem {
 pub(super) fn from_member_fault(fault: &MemberFault) -> Problem {
     let message = fault.to_string();
     match fault {
-        MemberFault::NotLeader { .. } => no_leader(message),
+        MemberFault::NotLeader { .. } => no_leader_problem(message),
         MemberFault::InProgress => Problem::new(ProblemKind::MembershipUnsafe, message).after(ELECTION_DURATION),
         MemberFault::Refused(_) => Problem::new(ProblemKind::MembershipUnsafe, message),
         MemberFault::Unknown(_) => Problem::new(ProblemKind::OutcomeUnknown, message),

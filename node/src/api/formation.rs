@@ -19,7 +19,7 @@ use crate::replica::Replica;
 /// timeout, the cluster serves clients with the protocol version that it has reached.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between attempts at a formation step. Also the retry delay suggested to waiting clients.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Api {
     /// Marks this node as forming until the new cluster is fully set up. Must be called before [`Self::set_replica`].
@@ -28,7 +28,7 @@ impl Api {
         if has_members(replica) {
             return;
         }
-        self.0.is_forming.store(true, Ordering::Release);
+        self.0.is_forming_cluster.store(true, Ordering::Release);
         let (api, replica) = (self.clone(), replica.clone());
         self.spawn(async move {
             wait_for_first_leader(&replica).await;
@@ -36,10 +36,10 @@ impl Api {
             if replica.sequencer().status().members.voters.contains_key(&replica.id()) {
                 let mut progress = FormationProgress::observe(&replica);
                 while !is_formation_complete(&replica) && !progress.has_stalled(&replica) {
-                    sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
-            api.0.is_forming.store(false, Ordering::Release);
+            api.0.is_forming_cluster.store(false, Ordering::Release);
         });
     }
 
@@ -50,10 +50,10 @@ impl Api {
         wait_for_first_leader(replica).await;
         let mut progress = FormationProgress::observe(replica);
         let why = loop {
-            match self.raise_to_newest().await {
+            match self.raise_protocol_to_newest().await {
                 Ok(text) => return tracing::info!("{text}"),
                 Err(problem) if progress.has_stalled(replica) => break problem,
-                Err(_) => sleep(RETRY_PAUSE).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         tracing::info!(
@@ -65,7 +65,7 @@ impl Api {
     /// Whether the new cluster is still activating its protocol version or registering its members.
     pub(super) fn is_forming(&self) -> bool {
         // Also check the replica's state, because `is_forming_cluster` is updated by polling and may be slightly stale.
-        self.0.is_forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_formation_complete)
+        self.0.is_forming_cluster.load(Ordering::Acquire) && !self.replica().is_ok_and(is_formation_complete)
     }
 
     /// # Errors
@@ -77,7 +77,7 @@ impl Api {
         if self.info().is_founding_member {
             let message = "this node is waiting for its cluster to form. If the cluster already runs without this node, add the \
                            node with `seriatim admin join`";
-            return Err(Problem::new(ProblemKind::Starting, message).after(RETRY_PAUSE));
+            return Err(Problem::new(ProblemKind::Starting, message).after(RETRY_DELAY));
         }
         let message = "this node is not a member of a cluster yet";
         Err(Problem::new(ProblemKind::NotInitialized, message).after(Duration::from_secs(1)))
@@ -93,9 +93,9 @@ impl Api {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.is_forming() {
             if Instant::now() >= deadline {
-                return Err(Problem::new(ProblemKind::Starting, "the cluster is still forming").after(RETRY_PAUSE));
+                return Err(Problem::new(ProblemKind::Starting, "the cluster is still forming").after(RETRY_DELAY));
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -104,35 +104,35 @@ impl Api {
 /// Detects stalled cluster formation by tracking how long the protocol version has been unchanged.
 struct FormationProgress {
     protocol: Protocol,
-    since: Instant,
+    first_seen_at: Instant,
 }
 
 impl FormationProgress {
     fn observe(replica: &Replica) -> Self {
-        Self { protocol: replica.state().protocol(), since: Instant::now() }
+        Self { protocol: replica.state().protocol(), first_seen_at: Instant::now() }
     }
 
     fn has_stalled(&mut self, replica: &Replica) -> bool {
         if replica.state().protocol() != self.protocol {
             *self = Self::observe(replica);
         }
-        self.since.elapsed() >= STALL_TIMEOUT
+        self.first_seen_at.elapsed() >= STALL_TIMEOUT
     }
 }
 
 fn has_members(replica: &Replica) -> bool {
-    !replica.sequencer().watch().borrow().members.voters.is_empty()
+    !replica.sequencer().watch_status().borrow().members.voters.is_empty()
 }
 
 async fn wait_for_first_leader(replica: &Replica) {
-    let mut status = replica.sequencer().watch();
+    let mut status = replica.sequencer().watch_status();
     // Ignore the result, because the wait fails only when the node is stopping.
     drop(status.wait_for(|status| status.leader.is_some() && !status.members.voters.is_empty()).await);
 }
 
 fn is_formation_complete(replica: &Replica) -> bool {
     let (configuration, peers) = (replica.state().configuration(), replica.peers());
-    configuration.protocol >= replica.state().protocol_newest()
+    configuration.protocol >= replica.state().newest_supported_protocol()
         && (configuration.protocol < Protocol::REGISTRY || (peers.incarnation().is_some() && peers.is_registered()))
         && replica.sequencer().status().members.voters.keys().all(|voter| configuration.nodes.contains_key(voter))
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::admin::{CHANGE_TIMEOUT, MemberChange};
 use super::{Api, Reader, faults};
-use crate::gateway::{ConfigureFault, misstates_members};
+use crate::gateway::{ConfigureFault, has_membership_mismatch};
 
 /// The retry delay suggested to clients while a restored ledger awaits its governors' approval.
 const APPROVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -56,16 +56,16 @@ impl Api {
 
     fn governance_status(&self) -> Result<GovernanceStatus, Problem> {
         let replica = self.replica()?;
-        Ok(replica.state().governance(replica.sequencer().status().members.voters.keys().copied()))
+        Ok(replica.state().governance_status(replica.sequencer().status().members.voters.keys().copied()))
     }
 
     /// Commits a configuration change that the governors have signed. Safe to retry.
     ///
     /// # Errors
     /// Fails if the change would have no effect, or no leader confirms it.
-    pub async fn submit_change(&self, signed: &SignedChange, submitter: Submitter) -> Result<String, Problem> {
+    pub async fn submit_signed_change(&self, signed: &SignedChange, submitter: Submitter) -> Result<String, Problem> {
         self.await_formation().await?;
-        self.refuse_clock_leap()?;
+        self.refuse_if_clock_jumped()?;
         self.await_freshness(Consistency::Linearizable).await?;
         if let Some(confirmation) = self.describe_if_applied(signed).await? {
             return Ok(confirmation);
@@ -73,12 +73,12 @@ impl Api {
         let replica = self.replica()?;
         // Check the acknowledged proof gaps before the signatures, so that `--prepare` can report an invalid
         // acknowledgement in a change that is not signed yet.
-        self.check_acknowledgement(&signed.change.after.acknowledged_gaps)?;
+        self.check_gap_acknowledgement(&signed.change.after.acknowledged_gaps)?;
         replica.state().check_change(signed).map_err(refusal_problem)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
 
         if !before.has_governors() {
-            self.check_appointment(signed, submitter)?;
+            self.check_governor_appointment(signed, submitter)?;
         }
         if after.is_private && !before.is_private {
             self.require_tls()?;
@@ -92,8 +92,8 @@ impl Api {
         }
         // Read the state to learn whether the change was applied, because the log entry also reports "no effect" if an
         // earlier attempt committed the change.
-        let unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
-        self.await_freshness(Consistency::Linearizable).await.map_err(unknown)?;
+        let to_outcome_unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
+        self.await_freshness(Consistency::Linearizable).await.map_err(to_outcome_unknown)?;
         self.describe_if_applied(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
             Ok(()) => faults::from_configure_fault(&ConfigureFault::Unconfirmed),
             Err(fault) => refusal_problem(fault),
@@ -107,10 +107,11 @@ impl Api {
             return Ok(None);
         }
         // Each change starts a new epoch, so the number of elapsed epochs bounds how far back to search.
-        let first = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
-        let recent_changes =
-            self.read(&Reader::anonymous(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
-        let number = (first..)
+        let first_change_number = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
+        let recent_changes = self
+            .read(&Reader::anonymous(), move |state| state.signed_changes(first_change_number, SIGNED_CHANGES_MAX))
+            .await?;
+        let number = (first_change_number..)
             .zip(recent_changes)
             .find(|(_, applied)| applied.change == signed.change)
             .map(|(number, _)| number);
@@ -123,11 +124,11 @@ impl Api {
     /// Checks that the first governors are appointed by an operator, and that the change lists every member as a voter.
     /// Replicas cannot check this when they apply the change, because the replicated state records neither the caller
     /// nor an ungoverned ledger's voters.
-    fn check_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
+    fn check_governor_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
         if submitter != Submitter::Operator {
             return Err(Problem::new(ProblemKind::Forbidden, "only an operator can appoint the first governors"));
         }
-        if misstates_members(signed, &self.replica()?.sequencer().status().members) {
+        if has_membership_mismatch(signed, &self.replica()?.sequencer().status().members) {
             let reason = "the change does not list every member as a voter: promote or remove the learners, wait until \
                  every voter has its key in `seriatim admin members`, and prepare the change again";
             return Err(Problem::new(ProblemKind::MembershipUnsafe, reason));
@@ -136,7 +137,7 @@ impl Api {
     }
 
     /// Refuses a change without signatures on a ledger that has governors.
-    pub(super) fn refuse_unsigned(&self) -> Result<(), Problem> {
+    pub(super) fn refuse_unsigned_change(&self) -> Result<(), Problem> {
         match self.replica()?.state().governed_settings() {
             Some(settings) => Err(Problem::new(
                 ProblemKind::MembershipUnsafe,
@@ -147,20 +148,23 @@ impl Api {
     }
 
     /// Refuses a membership change that is inconsistent with the voter set that the governors have signed.
-    pub(super) fn refuse_unsigned_members(&self, change: &MemberChange) -> Result<(), MemberFault> {
+    pub(super) fn refuse_unsigned_member_change(&self, change: &MemberChange) -> Result<(), MemberFault> {
         let Some(settings) = self.replica().ok().and_then(|replica| replica.state().governed_settings()) else {
             return Ok(());
         };
-        let required = settings.governors.required;
+        let required_signatures = settings.governors.required;
         match change {
             MemberChange::AddLearner { node, .. } | MemberChange::Promote(node)
                 if !settings.voters.contains_key(node) =>
             {
-                Err(MemberFault::Refused(signatures_required_message(&format!("admitting node {node}"), required)))
+                Err(MemberFault::Refused(signatures_required_message(
+                    &format!("admitting node {node}"),
+                    required_signatures,
+                )))
             }
-            MemberChange::Remove(node) if settings.voters.contains_key(node) => {
-                Err(MemberFault::Refused(signatures_required_message(&format!("removing node {node}"), required)))
-            }
+            MemberChange::Remove(node) if settings.voters.contains_key(node) => Err(MemberFault::Refused(
+                signatures_required_message(&format!("removing node {node}"), required_signatures),
+            )),
             MemberChange::AddLearner { .. }
             | MemberChange::Promote(_)
             | MemberChange::Remove(_)
@@ -170,7 +174,7 @@ impl Api {
 
     /// Refuses transactions while a restored ledger awaits its governors' approval.
     pub(super) fn refuse_unapproved_restore(&self) -> Result<(), Problem> {
-        if !self.replica()?.state().awaits_governors() {
+        if !self.replica()?.state().awaits_restore_approval() {
             return Ok(());
         }
         let reason = "the ledger was restored from a backup, and accepts no transactions until its governors approve the \

@@ -20,11 +20,11 @@ const _: () = assert!(
 );
 
 impl Api {
-    async fn handshake(self) -> Handshake {
+    async fn build_handshake(self) -> Handshake {
         let info = self.info();
         let stage = match self.replica() {
-            Err(_) if info.started_empty => StartupStage::Fresh,
-            Err(_) => StartupStage::Opening,
+            Err(_) if info.started_empty => StartupStage::StartedEmpty,
+            Err(_) => StartupStage::OpeningDisk,
             Ok(replica) => startup_stage(replica).await,
         };
         Handshake { node: info.node, cluster: info.identity.cluster, stage, http_address: info.http_address.clone() }
@@ -38,23 +38,24 @@ async fn startup_stage(replica: &Replica) -> StartupStage {
         return StartupStage::Uninitialized;
     }
     // The initial membership is the first entry of the log.
-    let is_at_log_start = status.last_log.is_none_or(|last| last == 0);
+    let is_at_log_start = status.last_log_index.is_none_or(|last| last == 0);
     if is_at_log_start && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
-        return StartupStage::Founded;
+        return StartupStage::AwaitingFirstLeader;
     }
-    let confirmed = replica.await_freshness(Freshness::Linearizable, CONFIRM_TIMEOUT).await.is_ok();
-    StartupStage::Member { registered: replica.state().configuration().nodes, confirmed }
+    let is_confirmed = replica.await_freshness(Freshness::Linearizable, CONFIRM_TIMEOUT).await.is_ok();
+    StartupStage::Member { registered_nodes: replica.state().configuration().nodes, is_confirmed }
 }
 
 /// Serves internal calls. Handshakes are handled here, and all other calls go to the replica once it is running.
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refusal = match (PeerRequest::decode(method, &body), self.replica()) {
-            (PeerRequest::Handshake, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
+            (PeerRequest::Handshake, replica)
+            | (PeerRequest::GovernanceQuery | PeerRequest::LineageQuery, replica @ Err(_)) => {
                 if let Ok(replica) = replica {
-                    replica.peers().handle_introduction(&body);
+                    replica.peers().handle_address_announcement(&body);
                 }
-                let handshake = self.clone().handshake();
+                let handshake = self.clone().build_handshake();
                 return async move { Ok(canonical_bytes(&handshake.await).into()) }.boxed();
             }
             (request, Ok(replica)) => return replica.serve(method, request, body),
@@ -65,7 +66,7 @@ impl Service for Api {
             },
         };
         let probe_response =
-            self.integrity().filter(|_| method == Method::Status).and_then(|it| it.respond_to_probe(body));
+            self.integrity_tracker().filter(|_| method == Method::Status).and_then(|it| it.respond_to_probe(body));
         probe_response.unwrap_or_else(|| std::future::ready(Err(refusal)).boxed())
     }
 

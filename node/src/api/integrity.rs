@@ -6,7 +6,7 @@ use service::health::HealthReport;
 
 use super::Api;
 use super::status::{Health, SOFTWARE_VERSION};
-use crate::integrity::Integrity;
+use crate::integrity::IntegrityTracker;
 use crate::peers::AppliedCluster;
 
 impl Api {
@@ -15,8 +15,8 @@ impl Api {
     ///
     /// # Panics
     /// Panics if called twice.
-    pub fn set_integrity(&self, integrity: Integrity) {
-        assert!(self.0.integrity.set(integrity).is_ok(), "a node has one disk");
+    pub fn set_integrity_tracker(&self, integrity: IntegrityTracker) {
+        assert!(self.0.integrity_tracker.set(integrity).is_ok(), "a node has one disk");
     }
 
     /// Starts a disk scrub or, if the request sets `clear_warning`, clears the `suspect_disk` health warning.
@@ -28,35 +28,38 @@ impl Api {
         if !request.clear_warning {
             return Ok(wire::ScrubResponse { pass: replica.integrity().request_scrub() });
         }
-        let cleared = replica.integrity().clear_warning(replica.compute()).await;
-        cleared.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))?;
+        let clear_result = replica.integrity().clear_warning(replica.compute()).await;
+        clear_result.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))?;
         Ok(wire::ScrubResponse::default())
     }
 
-    pub(crate) fn integrity(&self) -> Option<&Integrity> {
-        self.0.integrity.get()
+    pub(crate) fn integrity_tracker(&self) -> Option<&IntegrityTracker> {
+        self.0.integrity_tracker.get()
     }
 
     /// Whether a repair is running, or is about to start because the replica has failed.
     pub(super) fn is_repairing(&self) -> bool {
-        let failure = || self.0.replica.get()?.sequencer().fatal().borrow().clone();
-        self.integrity()
+        let failure = || self.0.replica.get()?.sequencer().watch_fatal_fault().borrow().clone();
+        self.integrity_tracker()
             .is_some_and(|it| it.is_repairing() || failure().is_some_and(|reason| it.can_repair(&(&reason).into())))
     }
 
     /// Reports corruption as warnings only, because the node can still serve most requests.
     pub(super) fn check_integrity(&self, report: &mut HealthReport) {
-        report.add_warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
-        report.add_warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));
-        report.add_warning("startup_files", self.integrity().and_then(Integrity::startup_files_warning));
-        report.add_warning("suspect_disk", self.integrity().and_then(Integrity::suspect_disk_warning));
-        report.add_warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
+        report.add_warning(
+            "corrupt_tables",
+            self.integrity_tracker().and_then(IntegrityTracker::table_corruption_warning),
+        );
+        report.add_warning("corrupt_log", self.integrity_tracker().and_then(IntegrityTracker::log_corruption_warning));
+        report.add_warning("startup_files", self.integrity_tracker().and_then(IntegrityTracker::startup_files_warning));
+        report.add_warning("suspect_disk", self.integrity_tracker().and_then(IntegrityTracker::suspect_disk_warning));
+        report.add_warning("scrub_failed", self.integrity_tracker().and_then(IntegrityTracker::scrub_warning));
     }
 
     /// Builds the node's status during a repair from the last saved cluster configuration. Returns `None` if no repair
     /// is running.
     pub(super) fn repair_status(&self) -> Option<wire::NodeStatus> {
-        let integrity = self.integrity().filter(|_| self.is_repairing())?;
+        let integrity = self.integrity_tracker().filter(|_| self.is_repairing())?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&self.info().identity));
         let members = cluster.members.all().map(|(node, address)| wire::Member {
             node,
@@ -76,7 +79,7 @@ impl Api {
             protocol_newest: u32::from(cluster.protocol.number()),
             software_version: SOFTWARE_VERSION.to_owned(),
             incarnation: cluster.incarnation().map(|it| it.as_bytes().to_vec().into()).unwrap_or_default(),
-            incarnation_first_batch: cluster.registry.as_ref().map_or(0, |registry| registry.first_batch),
+            incarnation_first_batch: cluster.disk_registry.as_ref().map_or(0, |registry| registry.first_batch),
             keep_history_ms: settings.keep_history_ms,
             keep_references_ms: settings.keep_references_ms,
             is_private: settings.is_private,

@@ -36,10 +36,10 @@ pub(super) async fn log_pauses(replica: &Replica) {
             replica.gateway().queued_transactions() > 0,
             is_slow,
         );
-        let has_advanced = std::mem::replace(&mut applied, status.applied) != status.applied;
-        let paused = pending_since.map(|since| since.elapsed()).unwrap_or_default();
+        let has_advanced = std::mem::replace(&mut applied, status.last_applied) != status.last_applied;
+        let pause_duration = pending_since.map(|since| since.elapsed()).unwrap_or_default();
         match cause.filter(|_| !has_advanced && pending_since.is_some()) {
-            Some((stage, reason)) if paused >= log_after => {
+            Some((stage, reason)) if pause_duration >= log_after => {
                 let steps = slow
                     .iter()
                     .map(|it| format!("{}: {} for {:.1?}", it.stage.name(), it.description, it.began.elapsed()));
@@ -47,14 +47,14 @@ pub(super) async fn log_pauses(replica: &Replica) {
                 tracing::warn!(
                     stage = stage.name(),
                     slow_steps,
-                    "commits have paused for {paused:.1?}, waiting for {reason}"
+                    "commits have paused for {pause_duration:.1?}, waiting for {reason}"
                 );
-                log_after = paused * 4;
+                log_after = pause_duration * 4;
             }
             Some(_) => {}
             None => {
                 if log_after > LOGGED_PAUSE_MIN && has_advanced {
-                    tracing::info!("commits resumed after {paused:.1?}");
+                    tracing::info!("commits resumed after {pause_duration:.1?}");
                 }
                 (pending_since, log_after) = (cause.map(|_| Instant::now()), LOGGED_PAUSE_MIN);
             }
@@ -70,8 +70,8 @@ fn pause_cause(
     has_submissions: bool,
     is_slow: impl Fn(Stage) -> bool,
 ) -> Option<(Stage, &'static str)> {
-    let [applied, committed] = [status.applied, status.committed].map(|id| id.map(|id| id.index));
-    let has_entries = status.last_log > applied;
+    let [applied, committed] = [status.last_applied, status.last_committed].map(|id| id.map(|id| id.index));
+    let has_entries = status.last_log_index > applied;
     let causes = [
         (is_slow(Stage::LogWrite), Stage::LogWrite, "the log's disk"),
         (committed > applied && is_slow(Stage::Apply), Stage::Apply, "a flush to make room in memory"),
@@ -104,8 +104,12 @@ mod tests {
             (5, 5, true, true, Stage::Validation, Some("certificates from validators")),
             (5, 5, true, true, Stage::Flush, Some("entries from the leader")),
         ] {
-            let status =
-                Status { last_log: Some(last_log), committed: id(committed), applied: id(5), ..Status::default() };
+            let status = Status {
+                last_log_index: Some(last_log),
+                last_committed: id(committed),
+                last_applied: id(5),
+                ..Status::default()
+            };
             let found = pause_cause(&status, has_leader, has_submissions, |stage| stage == slow);
             assert_eq!(found.map(|(_, reason)| reason), expected);
         }

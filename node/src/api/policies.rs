@@ -17,14 +17,14 @@ const CHANGES_MAX: usize = 64;
 
 /// The policy state of each requested party, if it has a policy, with the head and recovery clock at the time of the
 /// read.
-pub(super) type Policies = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
+pub(super) type PolicySnapshot = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl Api {
     /// Returns the current policies of `parties`, in the same order.
     ///
     /// # Errors
     /// Fails if there are too many parties, or this node cannot provide the requested read consistency in time.
-    pub async fn policies(&self, parties: Vec<Party>, consistency: Consistency) -> Result<Policies, Problem> {
+    pub async fn policies(&self, parties: Vec<Party>, consistency: Consistency) -> Result<PolicySnapshot, Problem> {
         if parties.len() > PARTIES_MAX {
             let reason = format!("has more than {PARTIES_MAX} entries: send several requests");
             return Err(Problem::bad_request("parties", reason));

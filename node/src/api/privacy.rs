@@ -19,16 +19,16 @@ impl Api {
     /// or no leader confirms it.
     pub async fn make_private(&self, is_confirmed: bool) -> Result<String, Problem> {
         self.await_formation().await?;
-        self.refuse_clock_leap()?;
+        self.refuse_if_clock_jumped()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let state = self.replica()?.state();
         if state.is_private() {
             return Ok("the ledger is already private".to_owned());
         }
-        self.refuse_unsigned()?;
+        self.refuse_unsigned_change()?;
         self.require_tls()?;
         if state.protocol() < Protocol::PRIVACY {
-            return Err(unsafe_change(format!(
+            return Err(unsafe_change_problem(format!(
                 "a private ledger needs protocol {}, but this ledger uses {}: run `seriatim admin raise-protocol`",
                 Protocol::PRIVACY,
                 state.protocol()
@@ -51,12 +51,12 @@ impl Api {
     pub(super) fn require_tls(&self) -> Result<(), Problem> {
         match self.channels().identity() {
             Some(_) => Ok(()),
-            None => Err(unsafe_change("a private ledger needs TLS: restart the cluster with certificates")),
+            None => Err(unsafe_change_problem("a private ledger needs TLS: restart the cluster with certificates")),
         }
     }
 }
 
-fn unsafe_change(reason: impl Into<String>) -> Problem {
+fn unsafe_change_problem(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, reason)
 }
 

@@ -18,10 +18,10 @@ use crate::replica::Replica;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive progress checks without a leader after which client streams are closed. The resulting
 /// period is longer than an election.
-const LEADERLESS_SAMPLES: u32 = 10;
+const LEADERLESS_SAMPLES_MAX: u32 = 10;
 /// The number of consecutive progress checks in which no pending entry is applied before replication is considered
 /// stalled.
-const STALLED_SAMPLES: u32 = 16;
+const STALLED_SAMPLES_MAX: u32 = 16;
 /// How often a follower that receives no entries polls the leader for its last log index.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -51,64 +51,68 @@ impl fmt::Display for Outage {
 
 /// The end of the leader's log, as the leader has reported it.
 #[derive(Debug, Clone, Copy, Default)]
-struct LeaderLog {
+struct LeaderLogEnd {
     term: u64,
     last_index: u64,
 }
 
 #[derive(Debug, Default)]
 struct OutageDetector {
-    applied: u64,
-    leaderless_samples: u32,
-    stalled_samples: u32,
+    applied_index: u64,
+    leaderless_sample_count: u32,
+    stalled_sample_count: u32,
 }
 
 impl OutageDetector {
-    fn sample(&mut self, status: &Status, has_leader: bool, leader: LeaderLog) -> Option<Outage> {
-        let applied = status.applied.map_or(0, |id| id.index);
-        let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
+    fn record_sample(&mut self, status: &Status, has_leader: bool, leader: LeaderLogEnd) -> Option<Outage> {
+        let applied_index = status.last_applied.map_or(0, |id| id.index);
+        let commit_index = status.last_committed.map(|id| id.index).max(status.leader_commit_index).unwrap_or_default();
         // Ignore a log end that was reported in another term, because a new leader may have discarded those entries.
         let leader_end = (leader.term == status.term).then_some(leader.last_index);
-        let last_known_index = status.last_log.max(leader_end).unwrap_or_default().max(committed);
-        let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && last_known_index > applied;
+        let last_known_index = status.last_log_index.max(leader_end).unwrap_or_default().max(commit_index);
+        let is_waiting = std::mem::replace(&mut self.applied_index, applied_index) == applied_index
+            && last_known_index > applied_index;
         // Elections do not reset this count, because a cluster that cannot store entries may hold elections repeatedly.
-        self.stalled_samples = if is_waiting { self.stalled_samples.saturating_add(u32::from(has_leader)) } else { 0 };
-        self.leaderless_samples = if has_leader { 0 } else { self.leaderless_samples.saturating_add(1) };
-        if self.leaderless_samples >= LEADERLESS_SAMPLES {
+        self.stalled_sample_count =
+            if is_waiting { self.stalled_sample_count.saturating_add(u32::from(has_leader)) } else { 0 };
+        self.leaderless_sample_count = if has_leader { 0 } else { self.leaderless_sample_count.saturating_add(1) };
+        if self.leaderless_sample_count >= LEADERLESS_SAMPLES_MAX {
             return Some(Outage::NoQuorum);
         }
-        let stall = if committed > applied { Outage::NotApplying } else { Outage::NotCommitting };
-        (self.stalled_samples >= STALLED_SAMPLES).then_some(stall)
+        let stall = if commit_index > applied_index { Outage::NotApplying } else { Outage::NotCommitting };
+        (self.stalled_sample_count >= STALLED_SAMPLES_MAX).then_some(stall)
     }
 }
 
 impl Api {
     /// Watches the replica's progress; never returns.
     pub async fn monitor_progress(self, replica: Replica) {
-        let (leader, sequencer) = (watch::Sender::new(LeaderLog::default()), replica.sequencer());
-        let sampling = async {
+        let (leader, sequencer) = (watch::Sender::new(LeaderLogEnd::default()), replica.sequencer());
+        let sampling_loop = async {
             let mut detector = OutageDetector::default();
             loop {
-                let outage = detector.sample(&sequencer.status(), sequencer.has_active_leader(), *leader.borrow());
+                let outage =
+                    detector.record_sample(&sequencer.status(), sequencer.has_active_leader(), *leader.borrow());
                 self.0.outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        tokio::join!(sampling, self.poll_leader(&replica, &leader), super::pauses::log_pauses(&replica));
+        tokio::join!(sampling_loop, self.poll_leader(&replica, &leader), super::pauses::log_pauses(&replica));
     }
 
     /// Polls the leader for the end of its log. Otherwise, a follower that gets heartbeats but no entries could not
     /// distinguish an idle cluster from a stalled cluster.
-    async fn poll_leader(&self, replica: &Replica, log: &watch::Sender<LeaderLog>) {
+    async fn poll_leader(&self, replica: &Replica, log: &watch::Sender<LeaderLogEnd>) {
         loop {
-            let before = replica.sequencer().status().last_log;
+            let before = replica.sequencer().status().last_log_index;
             sleep(LEADER_POLL_INTERVAL).await;
             let status = replica.sequencer().status();
-            if let Some(leader) = status.leader.filter(|leader| leader.id != status.id && status.last_log == before)
+            if let Some(leader) =
+                status.leader.filter(|leader| leader.id != status.id && status.last_log_index == before)
                 && let Ok(Ok(reported)) = timeout(LEADER_POLL_INTERVAL, self.fetch_member_status(leader.id)).await
                 && reported.leader == reported.node
             {
-                log.send_replace(LeaderLog { term: reported.term, last_index: reported.last_log_index });
+                log.send_replace(LeaderLogEnd { term: reported.term, last_index: reported.last_log_index });
             }
         }
     }
@@ -125,7 +129,7 @@ impl Api {
     /// the next new one.
     pub(super) fn refuse_stream_during_outage(&self, from: u64, newest: u64) -> Result<(), Problem> {
         let outage = self.0.outage.borrow().filter(|_| !(1..=newest).contains(&from));
-        outage.map_or(Ok(()), |outage| Err(stream_problem(outage)))
+        outage.map_or(Ok(()), |outage| Err(outage_problem(outage)))
     }
 
     /// Waits until `source` signals new items for a stream that has caught up.
@@ -141,12 +145,12 @@ impl Api {
             changed = source.changed() => {
                 changed.map_err(|_closed| Problem::new(ProblemKind::ShuttingDown, "this node is stopping"))
             }
-            Some(outage) = outage => Err(stream_problem(outage)),
+            Some(outage) = outage => Err(outage_problem(outage)),
         }
     }
 }
 
-fn stream_problem(outage: Outage) -> Problem {
+fn outage_problem(outage: Outage) -> Problem {
     Problem::new(ProblemKind::NoLeader, format!("{outage}. Resume the stream on another node"))
 }
 
@@ -156,32 +160,33 @@ mod tests {
 
     use super::*;
 
-    fn status(last_log: u64, committed: u64, applied: u64) -> Status {
+    fn raft_status(last_log: u64, committed: u64, applied: u64) -> Status {
         let id = |index| Some(EntryId { term: 2, node: 1, index });
         Status {
             term: 2,
-            last_log: Some(last_log),
-            committed: id(committed),
-            applied: id(applied),
+            last_log_index: Some(last_log),
+            last_committed: id(committed),
+            last_applied: id(applied),
             ..Status::default()
         }
     }
 
     #[test]
-    fn an_outage_is_reported_once_it_lasts_and_clears_with_progress() {
-        let (unknown, ahead) = (LeaderLog::default(), LeaderLog { term: 2, last_index: 6 });
+    fn a_sustained_outage_is_reported_and_clears_when_progress_resumes() {
+        let (unknown, ahead) = (LeaderLogEnd::default(), LeaderLogEnd { term: 2, last_index: 6 });
         for (stuck, has_leader, leader, expected) in [
-            (status(5, 5, 5), true, unknown, None),
-            (status(5, 5, 5), false, unknown, Some(Outage::NoQuorum)),
-            (status(6, 5, 5), true, unknown, Some(Outage::NotCommitting)),
-            (status(5, 5, 5), true, ahead, Some(Outage::NotCommitting)),
-            (status(5, 5, 5), true, LeaderLog { term: 1, ..ahead }, None),
-            (status(6, 6, 5), true, unknown, Some(Outage::NotApplying)),
+            (raft_status(5, 5, 5), true, unknown, None),
+            (raft_status(5, 5, 5), false, unknown, Some(Outage::NoQuorum)),
+            (raft_status(6, 5, 5), true, unknown, Some(Outage::NotCommitting)),
+            (raft_status(5, 5, 5), true, ahead, Some(Outage::NotCommitting)),
+            (raft_status(5, 5, 5), true, LeaderLogEnd { term: 1, ..ahead }, None),
+            (raft_status(6, 6, 5), true, unknown, Some(Outage::NotApplying)),
         ] {
             let mut detector = OutageDetector::default();
-            let found: Vec<_> = (0..=STALLED_SAMPLES).map(|_| detector.sample(&stuck, has_leader, leader)).collect();
+            let found: Vec<_> =
+                (0..=STALLED_SAMPLES_MAX).map(|_| detector.record_sample(&stuck, has_leader, leader)).collect();
             assert_eq!((found[4], found.last()), (None, Some(&expected)), "{stuck:?}");
-            assert_eq!(detector.sample(&status(9, 6, 6), true, leader), None);
+            assert_eq!(detector.record_sample(&raft_status(9, 6, 6), true, leader), None);
         }
     }
 
@@ -189,7 +194,10 @@ mod tests {
     fn a_busy_node_that_always_has_pending_entries_is_not_stalled() {
         let mut detector = OutageDetector::default();
         for index in 0..100 {
-            assert_eq!(detector.sample(&status(index + 9, index + 3, index), true, LeaderLog::default()), None);
+            assert_eq!(
+                detector.record_sample(&raft_status(index + 9, index + 3, index), true, LeaderLogEnd::default()),
+                None
+            );
         }
     }
 }

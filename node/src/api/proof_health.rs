@@ -12,13 +12,13 @@ use state::{LedgerState, ProofProgress};
 use super::Api;
 
 /// The age at which an unattested or unarchived batch raises a warning. The alert `SeriatimProofLags` has the same threshold.
-const WAITING_AGE_MAX: Duration = Duration::from_secs(300);
-const RUNBOOK: &str = "docs/runbooks/proof-alarms.md";
+const BATCH_OVERDUE_AGE: Duration = Duration::from_secs(300);
+const RUNBOOK_PATH: &str = "docs/runbooks/proof-alarms.md";
 
 /// A cache of the oldest unattested or unarchived batch. The batch's log time is loaded in the background, because
 /// probes must not wait for the disk. The health monitor refreshes the cache once per second.
 #[derive(Debug, Default)]
-pub(super) struct WaitingBatch {
+pub(super) struct OldestPendingBatchCache {
     batch: Option<(u64, LogTime)>,
     is_loading: bool,
 }
@@ -26,34 +26,34 @@ pub(super) struct WaitingBatch {
 /// A process that consumes committed batches: the provers or the archive.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BatchConsumer {
-    Proofs,
+    Provers,
     Archive,
 }
 
 impl Api {
-    pub(super) fn check_proofs(&self, report: &mut HealthReport) {
+    pub(super) fn check_proof_health(&self, report: &mut HealthReport) {
         let state = self.replica().ok().map(|replica| replica.state());
         let proofs = state.map(|state| state.proof_status());
-        report.add_warning("proof_refuted", proofs.as_ref().and_then(refuted_warning));
-        report.add_warning("proof_inconclusive", proofs.as_ref().and_then(inconclusive_warning));
+        report.add_warning("proof_refuted", proofs.as_ref().and_then(proof_refuted_warning));
+        report.add_warning("proof_inconclusive", proofs.as_ref().and_then(proof_inconclusive_warning));
         report.add_warning(
             "proof_overdue",
             state.zip(proofs).and_then(|(state, proofs)| self.proof_overdue_warning(state, &proofs)),
         );
-        report.add_warning("proof_gap", state.and_then(|state| gap_warning(state)));
+        report.add_warning("proof_gap", state.and_then(|state| proof_gap_warning(state)));
         report.add_warning("archive_overdue", self.archive_overdue_warning());
         report.add_warning("pruning_held_back", state.and_then(|state| pruning_held_back_warning(state)));
     }
 
     /// Returns the number and age of the oldest retained batch that `consumer` has not yet attested or archived. The
     /// age grows even while the ledger is idle.
-    pub(crate) fn oldest_waiting_batch(&self, consumer: BatchConsumer) -> Option<(u64, Duration)> {
+    pub(crate) fn oldest_pending_batch(&self, consumer: BatchConsumer) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
         let oldest = match consumer {
-            BatchConsumer::Proofs => replica.state().oldest_unattested(),
-            BatchConsumer::Archive => replica.state().oldest_unarchived(),
+            BatchConsumer::Provers => replica.state().oldest_unattested_batch(),
+            BatchConsumer::Archive => replica.state().oldest_unarchived_batch(),
         };
-        let mut cache = self.waiting_batch(consumer);
+        let mut cache = self.oldest_pending_batch_cache(consumer);
         let Some(oldest) = oldest else {
             cache.batch = None;
             return None;
@@ -62,9 +62,9 @@ impl Api {
             let (api, replica, state) = (self.clone(), replica.clone(), Arc::clone(replica.state()));
             self.spawn(async move {
                 // Ignore read errors, because a failing disk is reported by other conditions.
-                let record = offload(replica.compute(), move || state.evidence(oldest)).await.ok().flatten();
-                *api.waiting_batch(consumer) =
-                    WaitingBatch { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
+                let record = offload(replica.compute(), move || state.batch_for_provers(oldest)).await.ok().flatten();
+                *api.oldest_pending_batch_cache(consumer) =
+                    OldestPendingBatchCache { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
             });
         }
         let (batch, since) = cache.batch?;
@@ -75,41 +75,42 @@ impl Api {
         ))
     }
 
-    fn waiting_batch(&self, consumer: BatchConsumer) -> MutexGuard<'_, WaitingBatch> {
+    fn oldest_pending_batch_cache(&self, consumer: BatchConsumer) -> MutexGuard<'_, OldestPendingBatchCache> {
         let cache = match consumer {
-            BatchConsumer::Proofs => &self.0.oldest_unattested_batch,
+            BatchConsumer::Provers => &self.0.oldest_unattested_batch,
             BatchConsumer::Archive => &self.0.oldest_unarchived_batch,
         };
         cache.lock()
     }
 
     fn archive_overdue_warning(&self) -> Option<String> {
-        let (batch, _) = self.oldest_waiting_batch(BatchConsumer::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
+        let (batch, _) =
+            self.oldest_pending_batch(BatchConsumer::Archive).filter(|(_, age)| *age > BATCH_OVERDUE_AGE)?;
         Some(format!(
             "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backups run` \
              is running with --keep-log. See docs/runbooks/archive.md",
-            WAITING_AGE_MAX.as_secs() / 60
+            BATCH_OVERDUE_AGE.as_secs() / 60
         ))
     }
 
     fn proof_overdue_warning(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
-        let oldest = self.oldest_waiting_batch(BatchConsumer::Proofs);
+        let oldest = self.oldest_pending_batch(BatchConsumer::Provers);
         // Do not warn about pruned, unattested batches if they were pruned before the ledger had any prover.
-        let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
+        let may_have_pruned_needed_batches = state.may_prune_unattested_batches() || proofs.attested_batch > 0;
         // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.
-        if may_be_stranded
+        if may_have_pruned_needed_batches
             && state.protocol() < Protocol::COVERAGE
-            && state.oldest_unattested()? > proofs.attested_batch + 1
+            && state.oldest_unattested_batch()? > proofs.attested_batch + 1
         {
             let remedy = "Start a prover with a new key from a recent checkpoint. See docs/runbooks/pruning.md";
             return Some(format!("unattested batches have been pruned, so the provers cannot continue. {remedy}"));
         }
         let (batch, age) = oldest?;
-        (age > WAITING_AGE_MAX).then(|| {
+        (age > BATCH_OVERDUE_AGE).then(|| {
             format!(
                 "batch {batch} has been waiting for attestation for more than {} minutes. Check that the required \
-                 provers are running and keeping up. See {RUNBOOK}",
-                WAITING_AGE_MAX.as_secs() / 60
+                 provers are running and keeping up. See {RUNBOOK_PATH}",
+                BATCH_OVERDUE_AGE.as_secs() / 60
             )
         })
     }
@@ -117,27 +118,30 @@ impl Api {
 
 /// Returns the warning for a refuted batch. The warning omits the prover's message, because health endpoints are
 /// unauthenticated.
-fn refuted_warning(proofs: &ProofProgress) -> Option<String> {
-    let alarms = proofs.provers.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
-    let batch = alarms.chain(proofs.gaps.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;
+fn proof_refuted_warning(proofs: &ProofProgress) -> Option<String> {
+    let alarms =
+        proofs.progress_by_prover.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
+    let batch =
+        alarms.chain(proofs.gaps_by_prover.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;
     Some(format!(
         "a prover has refuted or disputed batch {batch}, so either the ledger or the prover is faulty. Settlement \
-         continues. Run `seriatim verify ledger` and follow {RUNBOOK}"
+         continues. Run `seriatim verify ledger` and follow {RUNBOOK_PATH}"
     ))
 }
 
-fn inconclusive_warning(proofs: &ProofProgress) -> Option<String> {
-    let undecided = proofs.provers.values().flatten().filter(|progress| progress.inconclusive > 0);
-    let gaps = proofs.gaps.values().filter(|gap| !gap.is_refuted).map(|gap| gap.first_batch);
-    let batch = undecided.filter_map(state::ProverProgress::first_unproved).chain(gaps).min()?;
+fn proof_inconclusive_warning(proofs: &ProofProgress) -> Option<String> {
+    let inconclusive_provers =
+        proofs.progress_by_prover.values().flatten().filter(|progress| progress.inconclusive_batch_count > 0);
+    let gaps = proofs.gaps_by_prover.values().filter(|gap| !gap.is_refuted).map(|gap| gap.first_batch);
+    let batch = inconclusive_provers.filter_map(state::ProverProgress::first_unproved_batch).chain(gaps).min()?;
     Some(format!(
         "a prover gave an inconclusive verdict, and its proofs do not count from batch {batch} on. This points to the \
-         prover, not to the ledger. Prove the batch again with a new key, as described in {RUNBOOK}"
+         prover, not to the ledger. Prove the batch again with a new key, as described in {RUNBOOK_PATH}"
     ))
 }
 
-fn gap_warning(state: &LedgerState) -> Option<String> {
-    let gaps = state.coverage().gaps;
+fn proof_gap_warning(state: &LedgerState) -> Option<String> {
+    let gaps = state.coverage().proof_gaps;
     (!gaps.is_empty()).then(|| {
         format!(
             "the required provers have not proved {gaps}, and the attested position cannot pass a gap. Provers close a \
@@ -148,15 +152,15 @@ fn gap_warning(state: &LedgerState) -> Option<String> {
 
 fn pruning_held_back_warning(state: &LedgerState) -> Option<String> {
     let provers = format!(
-        "Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow`"
+        "Restore the provers ({RUNBOOK_PATH}), or give up these proofs with `seriatim admin prune-unattested allow`"
     );
-    let provers = if state.coverage().gaps.is_empty() {
+    let provers = if state.coverage().proof_gaps.is_empty() {
         provers
     } else {
         "Close or acknowledge the gap in the proofs".to_owned()
     };
     let archive = "Restore the backup process, or give up these batches with `seriatim admin prune-unarchived allow`";
-    let (cause, remedy) = match (state.batches_held_for_provers() > 0, state.batches_held_for_archive() > 0) {
+    let (cause, remedy) = match (state.batch_count_held_for_provers() > 0, state.batch_count_held_for_archive() > 0) {
         (false, false) => return None,
         (true, false) => ("the provers", provers),
         (false, true) => ("the archive", archive.to_owned()),

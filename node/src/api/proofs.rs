@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::streams::{send, stream_until_disconnected};
-use super::visible::EVIDENCE_RESOURCE;
+use super::visible::EVIDENCE_RESOURCE_NAME;
 use super::{Api, Reader};
 use crate::gateway::ConfigureFault;
 
@@ -41,7 +41,7 @@ impl Api {
         reader: Reader,
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
-        self.require_full_visibility(&reader, EVIDENCE_RESOURCE)?;
+        self.require_full_visibility(&reader, EVIDENCE_RESOURCE_NAME)?;
         self.check_start_batch(from_batch.max(1), self.replica()?.state().earliest_evidence_batch()).await?;
         let (sender, evidence) = mpsc::channel(BUFFERED_BATCHES_MAX);
         let api = self.clone();
@@ -94,7 +94,7 @@ impl Api {
             };
         }
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        match self.replica()?.attest(attestation.to_vec(), deadline).await {
+        match self.replica()?.commit_attestation(attestation.to_vec(), deadline).await {
             Ok(()) => Ok(()),
             Err(ConfigureFault::NoEffect) if self.is_latest_attestation(&attestation).await? => Ok(()),
             Err(ConfigureFault::NoEffect) => Err(Problem::new(
@@ -142,8 +142,8 @@ impl Api {
         consistency: Consistency,
     ) -> Result<(Vec<EncodedAttestation>, Option<u64>), Problem> {
         self.await_freshness(consistency).await?;
-        let requested = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
-        let limit = if requested == 0 { ATTESTATIONS_MAX } else { requested.min(ATTESTATIONS_MAX) };
+        let requested_limit = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
+        let limit = if requested_limit == 0 { ATTESTATIONS_MAX } else { requested_limit.min(ATTESTATIONS_MAX) };
         let (found, count) = self
             .read(&Reader::anonymous(), move |state| Ok((state.attestations(from, limit)?, state.attestation_count())))
             .await?;
@@ -203,29 +203,29 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proof_status(&self, consistency: Consistency) -> Result<convert::ProofStatus, Problem> {
         self.await_freshness(consistency).await?;
-        Ok(proof_status(&self.replica()?.state().proof_status()))
+        Ok(proof_status_to_wire(&self.replica()?.state().proof_status()))
     }
 }
 
 /// Converts the proof status to its wire form.
-pub(super) fn proof_status(status: &ProofProgress) -> convert::ProofStatus {
+pub(super) fn proof_status_to_wire(status: &ProofProgress) -> convert::ProofStatus {
     let prover = |(key, progress): (&ledger::Party, &Option<state::ProverProgress>)| {
         let progress = progress.as_ref();
         convert::ProverStatus {
             key: *key,
-            last: progress.map(|progress| progress.last_hash),
-            number: progress.map_or(0, |progress| progress.number),
+            last: progress.map(|progress| progress.last_attestation_hash),
+            number: progress.map_or(0, |progress| progress.last_attestation_number),
             last_batch: progress.map_or(0, |progress| progress.last_batch),
-            proved: progress.map_or(0, |progress| progress.proved),
-            inconclusive: progress.map_or(0, |progress| progress.inconclusive),
+            proved: progress.map_or(0, |progress| progress.proved_batch_count),
+            inconclusive: progress.map_or(0, |progress| progress.inconclusive_batch_count),
             alarm: progress.and_then(state::ProverProgress::reported_alarm).map(|it| (it.batch, it.description)),
         }
     };
     convert::ProofStatus {
-        attestations: status.attestations,
+        attestations: status.attestation_count,
         attested_batch: status.attested_batch,
-        required: status.required,
-        provers: status.provers.iter().map(prover).collect(),
+        required: status.required_prover_count,
+        provers: status.progress_by_prover.iter().map(prover).collect(),
     }
 }
 

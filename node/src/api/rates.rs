@@ -60,7 +60,10 @@ impl RateLimitKey {
     /// Identifies a caller by its certificate's subject, or by its address if it has no certificate.
     #[must_use]
     pub fn from_caller(caller: &Caller) -> Self {
-        caller.peer.subject().map_or_else(|| Self::Address(site_prefix(caller.address)), Self::Certificate)
+        caller
+            .peer
+            .subject()
+            .map_or_else(|| Self::Address(truncate_to_network_prefix(caller.address)), Self::Certificate)
     }
 
     const fn kind(&self) -> ClientKind {
@@ -81,7 +84,7 @@ impl fmt::Display for RateLimitKey {
 }
 
 /// Reduces an IPv6 address to its /64 prefix, because a client can use any address within its prefix.
-fn site_prefix(address: IpAddr) -> IpAddr {
+fn truncate_to_network_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> IPV6_PREFIX_BITS << IPV6_PREFIX_BITS))
@@ -119,13 +122,13 @@ impl CountersByClientKind {
 
 /// The rate limiter's metrics since the node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RateMetrics {
+pub(crate) struct RateLimitMetrics {
     /// The number of tracked clients, which have recently used part of their rate allowance.
-    pub(crate) clients: usize,
+    pub(crate) tracked_client_count: usize,
     /// The number of refused submissions, by client kind (certificate or address).
-    pub(crate) refused: [(&'static str, u64); 2],
+    pub(crate) refusal_counts: [(&'static str, u64); 2],
     /// The number of times that a stream was throttled, by client kind (certificate or address).
-    pub(crate) delayed: [(&'static str, u64); 2],
+    pub(crate) delay_counts: [(&'static str, u64); 2],
 }
 
 /// Tokio's clock, which tests and simulations can pause.
@@ -146,28 +149,28 @@ type Limiter = RateLimiter<RateLimitKey, DashMapStateStore<RateLimitKey>, TokioC
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientRateLimiter {
     limits: Option<Arc<RateLimits>>,
-    counts: Arc<RateCounters>,
+    counters: Arc<RateLimitCounters>,
 }
 
 #[derive(Debug)]
 struct RateLimits {
     rate: ClientRate,
     clock: TokioClock,
-    allowances: Limiter,
+    submission_limiter: Limiter,
     /// Limits how often each client is logged.
     log_limiter: Limiter,
 }
 
 #[derive(Debug, Default)]
-struct RateCounters {
-    refused: CountersByClientKind,
-    delayed: CountersByClientKind,
+struct RateLimitCounters {
+    refusals: CountersByClientKind,
+    delays: CountersByClientKind,
 }
 
 impl ClientRateLimiter {
     /// Creates the rate limiter. If `rate` is `None`, clients are not limited.
     pub(super) fn new(rate: Option<ClientRate>) -> Self {
-        Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counts: Arc::default() }
+        Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counters: Arc::default() }
     }
 
     /// Deducts `pieces` (units of one transaction or 4 KiB) from a client's rate allowance. In-process submissions have
@@ -177,7 +180,7 @@ impl ClientRateLimiter {
     /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
     pub(super) fn try_consume(&self, client: Option<&RateLimitKey>, pieces: u32) -> Result<(), Problem> {
         let (Some(limits), Some(client)) = (&self.limits, client) else { return Ok(()) };
-        limits.try_consume(client, pieces).map_err(|delay| limits.problem(client, delay))
+        limits.try_consume(client, pieces).map_err(|delay| limits.rate_limited_problem(client, delay))
     }
 
     /// Deducts `pieces` (units of one transaction or 4 KiB) from a streaming client's rate allowance, waiting until
@@ -192,22 +195,22 @@ impl ClientRateLimiter {
         deadline: Instant,
     ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {
         let limited_client = self.limits.clone().zip(client.cloned());
-        let counts = Arc::clone(&self.counts);
+        let counts = Arc::clone(&self.counters);
         async move {
             let Some((limits, client)) = limited_client else { return Ok(()) };
             let mut is_first = true;
             // Retry in a loop, because another stream of the same client may take the refilled allowance first.
             while let Err(delay) = limits.try_consume(&client, pieces) {
-                let until = Instant::now() + delay;
-                if until > deadline {
-                    return Err(limits.problem(&client, delay));
+                let retry_at = Instant::now() + delay;
+                if retry_at > deadline {
+                    return Err(limits.rate_limited_problem(&client, delay));
                 }
                 if is_first {
-                    limits.log(&client);
-                    counts.delayed.counter(client.kind()).add(1);
+                    limits.log_limited_client(&client);
+                    counts.delays.counter(client.kind()).add(1);
                 }
                 is_first = false;
-                sleep_until(until).await;
+                sleep_until(retry_at).await;
             }
             Ok(())
         }
@@ -216,15 +219,15 @@ impl ClientRateLimiter {
     /// Counts refused submissions.
     pub(super) fn count_refused(&self, client: Option<&RateLimitKey>, submissions: u64) {
         if let Some(client) = client {
-            self.counts.refused.counter(client.kind()).add(submissions);
+            self.counters.refusals.counter(client.kind()).add(submissions);
         }
     }
 
-    pub(super) fn metrics(&self) -> RateMetrics {
-        RateMetrics {
-            clients: self.limits.as_ref().map_or(0, |limits| limits.allowances.len()),
-            refused: self.counts.refused.labelled_values(),
-            delayed: self.counts.delayed.labelled_values(),
+    pub(super) fn metrics(&self) -> RateLimitMetrics {
+        RateLimitMetrics {
+            tracked_client_count: self.limits.as_ref().map_or(0, |limits| limits.submission_limiter.len()),
+            refusal_counts: self.counters.refusals.labelled_values(),
+            delay_counts: self.counters.delays.labelled_values(),
         }
     }
 
@@ -233,7 +236,7 @@ impl ClientRateLimiter {
         let Some(limits) = self.limits else { return };
         loop {
             sleep(EVICTION_INTERVAL).await;
-            for limiter in [&limits.allowances, &limits.log_limiter] {
+            for limiter in [&limits.submission_limiter, &limits.log_limiter] {
                 limiter.retain_recent();
                 limiter.shrink_to_fit();
             }
@@ -245,11 +248,11 @@ impl RateLimits {
     fn new(rate: ClientRate) -> Self {
         let clock = TokioClock(Instant::now());
         let allowance = Quota::per_second(rate.per_second_max).allow_burst(rate.burst_max);
-        let logging = Quota::with_period(LOG_INTERVAL_MIN).expect("the interval is not zero");
+        let log_quota = Quota::with_period(LOG_INTERVAL_MIN).expect("the interval is not zero");
         Self {
             rate,
-            allowances: RateLimiter::dashmap_with_clock(allowance, clock.clone()),
-            log_limiter: RateLimiter::dashmap_with_clock(logging, clock.clone()),
+            submission_limiter: RateLimiter::dashmap_with_clock(allowance, clock.clone()),
+            log_limiter: RateLimiter::dashmap_with_clock(log_quota, clock.clone()),
             clock,
         }
     }
@@ -258,19 +261,20 @@ impl RateLimits {
     /// wait. A request larger than the burst size consumes one full burst.
     fn try_consume(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
-        let taken = self.allowances.check_key_n(client, pieces).expect("the request is capped at the burst size");
-        taken.map_err(|until| until.wait_time_from(self.clock.now()).max(RETRY_DELAY_MIN))
+        let check_result =
+            self.submission_limiter.check_key_n(client, pieces).expect("the request is capped at the burst size");
+        check_result.map_err(|until| until.wait_time_from(self.clock.now()).max(RETRY_DELAY_MIN))
     }
 
-    fn problem(&self, client: &RateLimitKey, delay: Duration) -> Problem {
-        self.log(client);
+    fn rate_limited_problem(&self, client: &RateLimitKey, delay: Duration) -> Problem {
+        self.log_limited_client(client);
         let ClientRate { per_second_max, burst_max } = self.rate;
         let message =
             format!("a client may submit {per_second_max} transactions per second, in bursts of up to {burst_max}");
         Problem::new(ProblemKind::RateLimited, message).after(delay)
     }
 
-    fn log(&self, client: &RateLimitKey) {
+    fn log_limited_client(&self, client: &RateLimitKey) {
         if self.log_limiter.check_key(client).is_ok() {
             let ClientRate { per_second_max, burst_max } = self.rate;
             tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is throttled or refused");
@@ -286,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    fn rates(per_second: u32, burst: u32) -> ClientRateLimiter {
+    fn rate_limiter(per_second: u32, burst: u32) -> ClientRateLimiter {
         let number = |count| NonZeroU32::new(count).unwrap();
         ClientRateLimiter::new(Some(ClientRate { per_second_max: number(per_second), burst_max: number(burst) }))
     }
@@ -296,12 +300,12 @@ mod tests {
     }
 
     fn address_client(address: &str) -> RateLimitKey {
-        RateLimitKey::Address(site_prefix(address.parse().unwrap()))
+        RateLimitKey::Address(truncate_to_network_prefix(address.parse().unwrap()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_client_has_its_own_burst_and_rate() {
-        let rates = rates(10, 64);
+        let rates = rate_limiter(10, 64);
         let (one, other) = (certificate_client("one"), certificate_client("other"));
         for _ in 0..4 {
             rates.try_consume(Some(&one), 16).unwrap();
@@ -319,7 +323,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_larger_than_the_burst_takes_the_whole_burst() {
-        let rates = rates(10, 64);
+        let rates = rate_limiter(10, 64);
         let client = address_client("192.0.2.7");
         rates.try_consume(Some(&client), 768).unwrap();
         let refused = rates.try_consume(Some(&client), 768).unwrap_err();
@@ -328,7 +332,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_waits_for_its_allowance_unless_the_deadline_is_too_near() {
-        let rates = rates(10, 64);
+        let rates = rate_limiter(10, 64);
         let client = certificate_client("one");
         let deadline = Instant::now() + Duration::from_secs(10);
         rates.consume_or_wait(Some(&client), 64, deadline).now_or_never().unwrap().unwrap();
@@ -339,12 +343,12 @@ mod tests {
             rates.consume_or_wait(Some(&client), 64, Instant::now() + Duration::from_secs(6)).await.unwrap_err();
         assert_eq!((refused.kind, refused.retry_after), (ProblemKind::RateLimited, Some(Duration::from_millis(6_400))));
         assert_eq!(started.elapsed(), Duration::from_secs(2), "it is refused at once");
-        assert_eq!(rates.metrics().delayed, [("certificate", 1), ("address", 0)]);
+        assert_eq!(rates.metrics().delay_counts, [("certificate", 1), ("address", 0)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn streams_of_one_client_share_its_rate() {
-        let rates = rates(10, 10);
+        let rates = rate_limiter(10, 10);
         let client = certificate_client("one");
         let deadline = Instant::now() + Duration::from_secs(100);
         rates.try_consume(Some(&client), 10).unwrap();
@@ -356,18 +360,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_limit_applies_without_a_rate_or_within_the_process() {
-        let (unlimited, limited) = (ClientRateLimiter::new(None), rates(1, 1));
+    async fn no_limit_applies_if_none_is_configured_or_the_caller_is_in_process() {
+        let (unlimited, limited) = (ClientRateLimiter::new(None), rate_limiter(1, 1));
         for _ in 0..1_000 {
             unlimited.try_consume(Some(&certificate_client("one")), 768).unwrap();
             limited.try_consume(None, 768).unwrap();
         }
-        assert_eq!((unlimited.metrics().clients, limited.metrics().clients), (0, 0));
+        assert_eq!((unlimited.metrics().tracked_client_count, limited.metrics().tracked_client_count), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn addresses_of_one_site_are_one_client() {
-        let rates = rates(1, 1);
+    async fn addresses_with_the_same_ipv6_prefix_share_a_limit() {
+        let rates = rate_limiter(1, 1);
         rates.try_consume(Some(&address_client("2001:db8:0:1::1")), 1).unwrap();
         rates.try_consume(Some(&address_client("2001:db8:0:1:ffff::2")), 1).unwrap_err();
         rates.try_consume(Some(&address_client("2001:db8:0:2::1")), 1).unwrap();
@@ -378,13 +382,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_clients_with_a_full_allowance_are_evicted() {
-        let rates = rates(10, 600);
+        let rates = rate_limiter(10, 600);
         let (quiet, busy) = (certificate_client("quiet"), certificate_client("busy"));
         rates.try_consume(Some(&quiet), 10).unwrap();
         rates.try_consume(Some(&busy), 600).unwrap();
         let evicting = tokio::spawn(rates.clone().evict_idle_clients());
         tokio::time::sleep(EVICTION_INTERVAL + RETRY_DELAY_MIN).await;
-        assert_eq!(rates.metrics().clients, 1);
+        assert_eq!(rates.metrics().tracked_client_count, 1);
         rates.try_consume(Some(&busy), 600).unwrap_err();
         evicting.abort();
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
-use ledger::policy::{KeyClaim, ReadCredential};
+use ledger::policy::{ReadCredential, UnverifiedSignature};
 use ledger::read_credential::PassFault;
 use proto::convert::Consistency;
 use proto::privacy::CredentialRefusal;
@@ -37,7 +37,7 @@ pub struct Reader {
     pub(super) expires_at: Option<Instant>,
     credentials: Arc<[ReadCredential]>,
     /// The number of policy changes in the ledger when the credentials last passed the revocation check.
-    checked_policy_changes: Option<u64>,
+    checked_policy_change_count: Option<u64>,
 }
 
 /// The reason why a read credential does not match its party's current signing policy. If several credentials fail,
@@ -65,18 +65,18 @@ impl Reader {
             parties: Arc::default(),
             expires_at: None,
             credentials: Arc::default(),
-            checked_policy_changes: None,
+            checked_policy_change_count: None,
         }
     }
 
     /// Returns an anonymous reader, for reading public data.
     pub(super) fn anonymous() -> Self {
-        Self::from_peer(Peer::Unknown)
+        Self::from_peer(Peer::WithoutCertificate)
     }
 
     /// Fails if any of the reader's credentials has been revoked. This check may read from disk.
     pub(super) fn check_not_revoked(&self, state: &LedgerState) -> Result<(), Problem> {
-        if self.unchecked_changes(state).is_none() {
+        if self.policy_change_count_if_stale(state).is_none() {
             return Ok(());
         }
         self.find_unusable_credential(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
@@ -84,16 +84,17 @@ impl Reader {
 
     /// Returns the ledger's total number of policy changes, or `None` if the reader's credentials do not need a new
     /// revocation check.
-    fn unchecked_changes(&self, state: &LedgerState) -> Option<u64> {
-        let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().changes);
-        changes.filter(|_| changes != self.checked_policy_changes)
+    fn policy_change_count_if_stale(&self, state: &LedgerState) -> Option<u64> {
+        let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().change_count);
+        changes.filter(|_| changes != self.checked_policy_change_count)
     }
 
     fn find_unusable_credential(&self, state: &LedgerState) -> Result<Option<UnusableCredential>, Problem> {
         let parties: Vec<Party> = self.credentials.iter().map(|credential| credential.content.party).collect();
         let (policies, ..) = state.policies(&parties).map_err(faults::from_state_fault)?;
-        let unusable = self.credentials.iter().zip(policies).filter(|(it, policy)| !it.is_current(policy.as_deref()));
-        let reasons = unusable.map(|(credential, policy)| {
+        let unusable_credentials =
+            self.credentials.iter().zip(policies).filter(|(it, policy)| !it.is_signer_authorized(policy.as_deref()));
+        let reasons = unusable_credentials.map(|(credential, policy)| {
             if credential.policy_key.map(|(id, _)| id.version) > policy.map(|policy| policy.id.version) {
                 UnusableCredential::UnknownPolicy(credential.content.party)
             } else {
@@ -110,17 +111,17 @@ impl Reader {
 pub(super) struct VerifiedCredentials(Mutex<HashSet<ReadCredential>>);
 
 impl VerifiedCredentials {
-    fn unverified(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
-        let verified = self.0.lock();
-        credentials.iter().filter(|credential| !verified.contains(*credential)).copied().collect()
+    fn filter_unverified(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
+        let cache = self.0.lock();
+        credentials.iter().filter(|credential| !cache.contains(*credential)).copied().collect()
     }
 
     fn add(&self, credentials: Vec<ReadCredential>) {
-        let mut verified = self.0.lock();
-        if verified.len() + credentials.len() > VERIFIED_CREDENTIALS_MAX {
-            verified.clear();
+        let mut cache = self.0.lock();
+        if cache.len() + credentials.len() > VERIFIED_CREDENTIALS_MAX {
+            cache.clear();
         }
-        verified.extend(credentials);
+        cache.extend(credentials);
     }
 }
 
@@ -140,28 +141,34 @@ impl Api {
             );
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
         }
-        let unknown = || Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet");
-        let (incarnation, now) = (*self.incarnation().ok_or_else(unknown)?.as_bytes(), self.log_time()?);
-        let checked = |bytes: &Bytes| {
+        let unknown_incarnation_problem =
+            || Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet");
+        let (incarnation, now) =
+            (*self.incarnation().ok_or_else(unknown_incarnation_problem)?.as_bytes(), self.log_time()?);
+        let decode_and_check = |bytes: &Bytes| {
             let credential = ReadCredential::decode(bytes)?;
             credential.content.check(self.info().identity.cluster, incarnation, now).map(|()| credential)
         };
-        let credentials: Arc<[ReadCredential]> =
-            encoded_credentials.iter().map(checked).collect::<Result<_, _>>().map_err(invalid_credential_problem)?;
-        self.refuse_held_readers(credentials.iter().map(|it| &it.content.party))?;
+        let credentials: Arc<[ReadCredential]> = encoded_credentials
+            .iter()
+            .map(decode_and_check)
+            .collect::<Result<_, _>>()
+            .map_err(invalid_credential_problem)?;
+        self.refuse_blocked_readers(credentials.iter().map(|it| &it.content.party))?;
         let parties = Arc::new(credentials.iter().map(|it| it.content.party).collect());
         let remaining_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
         let expires_at = remaining_ms.map(|remaining_ms| Instant::now() + Duration::from_millis(remaining_ms));
         let checked_policy_changes = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
-        let mut reader = Reader { peer, parties, expires_at, credentials, checked_policy_changes };
-        let mut unusable = self.check_policies(&mut reader).await?;
-        if matches!(unusable, Some(UnusableCredential::UnknownPolicy(_))) {
+        let mut reader =
+            Reader { peer, parties, expires_at, credentials, checked_policy_change_count: checked_policy_changes };
+        let mut unusable_credential = self.check_credentials_against_policies(&mut reader).await?;
+        if matches!(unusable_credential, Some(UnusableCredential::UnknownPolicy(_))) {
             // Catch up and check again, because this node may not have applied the credential's signing policy yet.
             self.await_freshness(Consistency::Linearizable).await?;
-            unusable = self.check_policies(&mut reader).await?;
+            unusable_credential = self.check_credentials_against_policies(&mut reader).await?;
         }
-        if let Some(unusable) = unusable {
-            return Err(unusable.into());
+        if let Some(unusable_credential) = unusable_credential {
+            return Err(unusable_credential.into());
         }
         self.verify_signatures(&reader.credentials).await?;
         Ok(reader)
@@ -169,24 +176,32 @@ impl Api {
 
     /// Checks the reader's credentials against their parties' current signing policies, and reports any unusable
     /// credential. Skips the check if no policy has changed since it last passed.
-    pub(super) async fn check_policies(&self, reader: &mut Reader) -> Result<Option<UnusableCredential>, Problem> {
+    pub(super) async fn check_credentials_against_policies(
+        &self,
+        reader: &mut Reader,
+    ) -> Result<Option<UnusableCredential>, Problem> {
         let replica = self.replica()?;
         // Read the number of policy changes first, so that a change during this check triggers another check.
-        let Some(changes) = reader.unchecked_changes(replica.state()) else { return Ok(None) };
+        let Some(changes) = reader.policy_change_count_if_stale(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
-        let unusable = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;
-        reader.checked_policy_changes = unusable.is_none().then_some(changes);
-        Ok(unusable)
+        let unusable_credential = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;
+        reader.checked_policy_change_count = unusable_credential.is_none().then_some(changes);
+        Ok(unusable_credential)
     }
 
     async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
-        let unverified = self.0.credentials.unverified(credentials);
+        let unverified = self.0.verified_credentials.filter_unverified(credentials);
         if unverified.is_empty() || is_injected(InjectedBug::ReadCredentialUnverified) {
             return Ok(());
         }
-        let verify = move || KeyClaim::all_valid(unverified.iter().map(ReadCredential::claim)).then_some(unverified);
-        let verified = offload(self.replica()?.compute(), verify).await;
-        self.0.credentials.add(verified.ok_or_else(|| invalid_credential_problem(PassFault::FalseSignature))?);
+        let verify = move || {
+            UnverifiedSignature::all_valid(unverified.iter().map(ReadCredential::signature_to_verify))
+                .then_some(unverified)
+        };
+        let verified_credentials = offload(self.replica()?.compute(), verify).await;
+        self.0
+            .verified_credentials
+            .add(verified_credentials.ok_or_else(|| invalid_credential_problem(PassFault::FalseSignature))?);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use ledger::{
 use proto::convert::{AssetStatus, Consistency, Holdings, Proposal, Proposals, TransactionStatus};
 use proto::{Problem, ProblemKind};
 use sequencer::ReadFault;
-use state::{HoldingsCursor, LogConsistency, OpenProposal, PROPOSALS_MAX};
+use state::{HoldingsCursor, LogConsistencyProof, OpenProposal, PROPOSALS_MAX};
 
 use tokio::time::{Instant, sleep};
 
@@ -38,9 +38,9 @@ impl Api {
             Consistency::Linearizable => replica::Freshness::Linearizable,
         };
         self.require_initialized()?;
-        self.refuse_disputed()?;
+        self.refuse_if_head_disputed()?;
         if consistency == replica::Freshness::Linearizable {
-            self.refuse_unreachable_leader()?;
+            self.require_reachable_leader()?;
         }
         let deadline = Instant::now() + READ_TIMEOUT;
         loop {
@@ -84,17 +84,17 @@ impl Api {
     /// Returns the error for a transaction that is not in the log or has been pruned.
     #[must_use]
     pub fn transaction_not_found(&self, id: &TransactionId) -> Problem {
-        let unknown = Problem::not_found("transaction", id.to_string());
+        let not_found = Problem::not_found("transaction", id.to_string());
         match self.replica().map(|replica| replica.state().earliest_batch()) {
             Ok(earliest) if earliest > 1 => {
                 let message = format!(
                     "{}, or it has been pruned: history begins with batch {earliest}. To search the archive, run \
                      `seriatim backups find REPOSITORY {id}`",
-                    unknown.message
+                    not_found.message
                 );
-                Problem { message, earliest_batch: Some(earliest), ..unknown }
+                Problem { message, earliest_batch: Some(earliest), ..not_found }
             }
-            Ok(_) | Err(_) => unknown,
+            Ok(_) | Err(_) => not_found,
         }
     }
 
@@ -133,12 +133,12 @@ impl Api {
     ///
     /// # Errors
     /// Fails if this node does not reach the new size in time.
-    pub async fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
+    pub async fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistencyProof, Problem> {
         if old > new {
             return Err(Problem::bad_request("old_size", "is larger than new_size"));
         }
         self.await_freshness(Consistency::AtLeast(new)).await?;
-        self.read(&Reader::anonymous(), move |state| state.consistency(old, new)).await
+        self.read(&Reader::anonymous(), move |state| state.consistency_proof(old, new)).await
     }
 
     /// Returns a page of an owner's unspent outputs, starting after the cursor `after`.
@@ -163,7 +163,7 @@ impl Api {
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, HOLDINGS_PAGE_MAX);
         let page = self.read(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
-        let next = page.next.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
+        let next = page.next_cursor.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
         Ok(Holdings { outputs: page.outputs, head: page.head, next })
     }
 
@@ -182,7 +182,7 @@ impl Api {
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, PROPOSALS_MAX);
         let page = self.read(reader, move |state| state.proposals(&party, after.as_ref(), limit)).await?;
-        let proposals: Vec<Proposal> = page.proposals.into_iter().map(proposal).collect();
+        let proposals: Vec<Proposal> = page.proposals.into_iter().map(convert_proposal).collect();
         let next = proposals.last().filter(|_| page.has_more).map(|last| last.terms.id());
         Ok(Proposals { proposals, head: page.head, next, settled_by: None, refund: None })
     }
@@ -199,9 +199,15 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
-        let (VisibleTerms { open: found, settled_by, refund }, head) =
-            self.read(reader, move |state| Ok((state.terms(&terms)?, state.head()))).await?;
-        Ok(Proposals { proposals: found.into_iter().map(proposal).collect(), head, next: None, settled_by, refund })
+        let (VisibleTerms { open_proposal: found, settled_by, refund }, head) =
+            self.read(reader, move |state| Ok((state.terms_status(&terms)?, state.head()))).await?;
+        Ok(Proposals {
+            proposals: found.into_iter().map(convert_proposal).collect(),
+            head,
+            next: None,
+            settled_by,
+            refund,
+        })
     }
 
     /// Returns the event that a party's reference identifies, and the head after the event's batch.
@@ -223,13 +229,13 @@ impl Api {
     ///
     /// # Errors
     /// Fails if this node cannot provide the requested read consistency in time.
-    pub async fn description(
+    pub async fn asset_description(
         &self,
         asset: AssetType,
         consistency: Consistency,
     ) -> Result<Option<AssetDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anonymous(), move |state| state.description(&asset)).await
+        self.read(&Reader::anonymous(), move |state| state.asset_description(&asset)).await
     }
 
     /// Returns the issuer's description of an asset, and whether the asset was used before it was described.
@@ -238,8 +244,8 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let record = self.read(&Reader::anonymous(), move |state| state.asset(&asset)).await?;
-        Ok(AssetStatus::new(record.description, record.used_undescribed))
+        let record = self.read(&Reader::anonymous(), move |state| state.asset_record(&asset)).await?;
+        Ok(AssetStatus::new(record.description, record.was_used_before_description))
     }
 
     /// Returns the first description that the issuer published for an asset, signed by the cluster's nodes. Returns
@@ -253,10 +259,11 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<SignedDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        let Some(found) = self.read(&Reader::anonymous(), move |state| state.asset(&asset)).await?.description else {
+        let Some(found) = self.read(&Reader::anonymous(), move |state| state.asset_record(&asset)).await?.description
+        else {
             return Ok(None);
         };
-        Ok(Some(self.replica()?.signed_description(found).await))
+        Ok(Some(self.replica()?.signed_asset_description(found).await))
     }
 
     /// Returns the terms with the given id if they settled within the retained history.
@@ -265,14 +272,14 @@ impl Api {
     }
 }
 
-fn proposal(open: OpenProposal) -> Proposal {
+fn convert_proposal(open: OpenProposal) -> Proposal {
     Proposal { terms: open.terms, allocations: open.allocations }
 }
 
 /// Caps the requested page size at `max`. A request for 0 selects `max`.
-fn page_size(requested: u32, max: usize) -> usize {
-    let requested = usize::try_from(requested).unwrap_or(max);
-    if requested == 0 { max } else { requested.min(max) }
+fn page_size(requested_size: u32, max: usize) -> usize {
+    let requested_size = usize::try_from(requested_size).unwrap_or(max);
+    if requested_size == 0 { max } else { requested_size.min(max) }
 }
 
 /// Whether the error may be temporary, so that a retry can succeed.

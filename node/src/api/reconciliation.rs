@@ -1,7 +1,7 @@
 //! Linearizable reads that applications use for reconciliation: balances, log positions and bulk reference lookups.
 
 use ledger::LogTime;
-use proto::convert::{self, Balances, Consistency, REFERENCES_MAX};
+use proto::convert::{self, Balances, Consistency, REFERENCES_PER_LOOKUP_MAX};
 use proto::{Problem, ProblemKind, wire};
 use state::BalanceScan;
 
@@ -24,19 +24,19 @@ impl Api {
         loop {
             let head;
             (head, scan) = self.read(reader, move |state| Ok((state.scan_balances(&owner, &mut scan)?, scan))).await?;
-            if scan.sums().len() > ASSETS_MAX {
+            if scan.balances().len() > ASSETS_MAX {
                 let message = format!("the party holds more than {ASSETS_MAX} assets: name one, or list its holdings");
                 return Err(Problem::new(ProblemKind::MessageTooLarge, message));
             }
             if let Some(head) = head {
-                return Ok((&Balances { head, assets: scan.sums().clone() }).into());
+                return Ok((&Balances { head, balances_by_asset: scan.balances().clone() }).into());
             }
         }
     }
 
     pub(crate) async fn find_position(&self, request: wire::FindPositionRequest) -> Result<wire::LogPosition, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
-        self.read(&Reader::anonymous(), move |state| state.position(request).map(Into::into)).await
+        self.read(&Reader::anonymous(), move |state| state.find_position(request).map(Into::into)).await
     }
 
     pub(crate) async fn reference_statuses(
@@ -44,10 +44,10 @@ impl Api {
         reader: &Reader,
         references: &[wire::PartyReference],
     ) -> Result<wire::ReferenceStatuses, Problem> {
-        if references.len() > REFERENCES_MAX {
+        if references.len() > REFERENCES_PER_LOOKUP_MAX {
             return Err(Problem::bad_request(
                 "references",
-                format!("has more than {REFERENCES_MAX} elements: split the request"),
+                format!("has more than {REFERENCES_PER_LOOKUP_MAX} elements: split the request"),
             ));
         }
         let references: Vec<_> = references.iter().map(convert::reference).collect::<Result<_, _>>()?;

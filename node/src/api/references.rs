@@ -48,14 +48,15 @@ impl Api {
     /// Returns the error for a reference that is unknown or has been pruned.
     #[must_use]
     pub fn reference_not_found(reference: String, status: &ReferenceStatus) -> Problem {
-        let unknown = Problem::not_found("reference", reference);
-        let Some(pruned) = status.forgotten else { return unknown };
-        let until = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(pruned.until.unix_millis()));
+        let not_found = Problem::not_found("reference", reference);
+        let Some(pruned) = status.forgotten else { return not_found };
+        let pruned_until =
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(pruned.until.unix_millis()));
         let message = format!(
-            "{}, or it is no longer retained: the ledger has pruned references from before {until}",
-            unknown.message
+            "{}, or it is no longer retained: the ledger has pruned references from before {pruned_until}",
+            not_found.message
         );
-        Problem { message, earliest_batch: Some(pruned.before_batch), ..unknown }
+        Problem { message, earliest_batch: Some(pruned.before_batch), ..not_found }
     }
 
     /// Sets how long references are retained. `None` retains them indefinitely.
@@ -65,9 +66,9 @@ impl Api {
     /// reduced without `allow_repeats`, or no leader confirms the change.
     pub async fn set_reference_retention(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
         self.await_formation().await?;
-        self.refuse_clock_leap()?;
+        self.refuse_if_clock_jumped()?;
         self.await_freshness(Consistency::Linearizable).await?;
-        self.refuse_unsigned()?;
+        self.refuse_unsigned_change()?;
         let replica = self.replica()?;
         let configuration = replica.state().configuration();
         if configuration.protocol < Protocol::REFERENCES {
@@ -87,7 +88,7 @@ impl Api {
             );
             return Err(Problem::bad_request("keep_ms", reason));
         }
-        let (retention_text, previous_ms) = (format_period(keep_ms), replica.state().keep_references_ms());
+        let (retention_text, previous_ms) = (format_period(keep_ms), replica.state().reference_retention_ms());
         let warning = format!("an instruction that is resubmitted after more than {retention_text} is PAID AGAIN");
         if is_below(previous_ms) && !allow_repeats {
             let reason = format!(

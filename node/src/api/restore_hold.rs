@@ -18,25 +18,25 @@ use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use seams::traces::{Parent, Span, SpanKind};
 use service::health::HealthReport;
-use state::{HoldUpdate, LedgerState, RestoreHold, StateFault};
+use state::{LedgerState, RestoreHold, RestoreHoldUpdate, StateFault};
 use tokio::time::Instant;
 
 use super::admin::CHANGE_TIMEOUT;
 use super::{Api, faults};
 use crate::gateway::Lane;
 
-const CLOSED_MESSAGE: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
+const CLUSTER_CLOSED_MESSAGE: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
     An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
 /// The retry delay suggested to clients while the cluster is closed after a restore.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
-const RELAY_VALIDITY_MS_MAX: u64 = 60_000;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const RESUBMISSION_VALIDITY_MS_MAX: u64 = 60_000;
 /// The maximum number of parties that the node status lists as blocked after a restore.
 const LISTED_PARTIES_MAX: usize = 100;
 
 /// The result of resubmitting a signing policy change that was lost in a restore.
-enum RelayOutcome {
+enum ResubmissionOutcome {
     Committed,
-    Waiting { remaining_ms: u64 },
+    AwaitingRecoveryDelay { remaining_ms: u64 },
     Refused(String),
 }
 
@@ -49,7 +49,10 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the changes do not all belong to one party, or the cluster cannot commit them now.
-    pub async fn reapply(&self, mut changes: Vec<SignedPolicyChange>) -> Result<wire::ReapplyResponse, Problem> {
+    pub async fn reapply_policy_changes(
+        &self,
+        mut changes: Vec<SignedPolicyChange>,
+    ) -> Result<wire::ReapplyResponse, Problem> {
         let party = changes.first().map(|signed| signed.change.party);
         let party = party.filter(|party| changes.iter().all(|signed| signed.change.party == *party));
         let party = party.ok_or_else(|| Problem::bad_request("changes", "must be changes of exactly one party"))?;
@@ -60,42 +63,49 @@ impl Api {
                 "the backup predates signing policies: run `seriatim admin raise-protocol`, and repeat this command";
             return Err(Problem::new(ProblemKind::MembershipUnsafe, reason));
         }
-        let mut known_hashes = self.read_for_operator(move |state| state.policy_change_hashes(&party)).await?;
+        let mut known_hashes = self.read_without_access_checks(move |state| state.policy_change_hashes(&party)).await?;
         changes.retain(|signed| known_hashes.insert(signed.change.hash()));
-        changes.sort_by_key(|signed| chain_position(&signed.change));
+        changes.sort_by_key(|signed| policy_change_sort_key(&signed.change));
         let cluster = self.info().identity.cluster;
         let has_lost_changes = changes.iter().any(|signed| signed.change.cluster == cluster);
-        let mut response = self.relay_in_order(party, changes).await?;
-        let is_held = self.replica()?.state().restore_hold().is_some_and(|hold| hold.blocks(&party));
+        let mut response = self.resubmit_policy_changes_in_order(party, changes).await?;
+        let is_held = self.replica()?.state().restore_hold().is_some_and(|hold| hold.blocks_party(&party));
         if is_held && has_lost_changes && !response.refusal.is_empty() {
             // Keep the party blocked by setting its unblocking condition to a policy change that can never commit.
             // Using the refused change as the condition would be unsafe, because it may come from an attacker, and any
             // client would then be allowed to submit it.
-            let impossible = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
-            response.is_blocked = self.update_hold(HoldUpdate::Await(Box::new(impossible))).await?.blocks(&party);
+            let impossible_change = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
+            response.is_blocked = self
+                .update_restore_hold(RestoreHoldUpdate::AwaitPolicyChange(Box::new(impossible_change)))
+                .await?
+                .blocks_party(&party);
         }
         Ok(response)
     }
 
-    async fn relay_in_order(
+    async fn resubmit_policy_changes_in_order(
         &self,
         party: Party,
         changes: Vec<SignedPolicyChange>,
     ) -> Result<wire::ReapplyResponse, Problem> {
         let mut response = wire::ReapplyResponse::default();
         let Some(last) = changes.last().map(|signed| Box::new(signed.change.clone())) else { return Ok(response) };
-        if !changes.is_sorted_by(|one, next| chain_position(&one.change) < chain_position(&next.change)) {
+        if !changes.is_sorted_by(|one, next| policy_change_sort_key(&one.change) < policy_change_sort_key(&next.change))
+        {
             response.refusal = "the sources have conflicting changes, so one may come from a stolen key: confirm the \
                 genuine source with the party, and reapply only that source"
                 .to_owned();
             return Ok(response);
         }
         for signed in changes {
-            match self.relay_change(signed).await? {
-                RelayOutcome::Committed => response.applied += 1,
-                RelayOutcome::Refused(refusal) => return Ok(wire::ReapplyResponse { refusal, ..response }),
-                RelayOutcome::Waiting { remaining_ms } => {
-                    let is_blocked = self.update_hold(HoldUpdate::Await(last)).await?.blocks(&party);
+            match self.resubmit_policy_change(signed).await? {
+                ResubmissionOutcome::Committed => response.applied += 1,
+                ResubmissionOutcome::Refused(refusal) => return Ok(wire::ReapplyResponse { refusal, ..response }),
+                ResubmissionOutcome::AwaitingRecoveryDelay { remaining_ms } => {
+                    let is_blocked = self
+                        .update_restore_hold(RestoreHoldUpdate::AwaitPolicyChange(last))
+                        .await?
+                        .blocks_party(&party);
                     return Ok(wire::ReapplyResponse { remaining_ms, is_blocked, ..response });
                 }
             }
@@ -103,32 +113,36 @@ impl Api {
         Ok(response)
     }
 
-    async fn relay_change(&self, signed: SignedPolicyChange) -> Result<RelayOutcome, Problem> {
+    async fn resubmit_policy_change(&self, signed: SignedPolicyChange) -> Result<ResubmissionOutcome, Problem> {
         let (replica, party, now) = (self.replica()?, signed.change.party, self.log_time()?);
-        let (states, head, clock) = self.read_for_operator(move |state| state.policies(&[party])).await?;
+        let (states, head, clock) = self.read_without_access_checks(move |state| state.policies(&[party])).await?;
         if signed.change.cluster != head.cluster {
-            return Ok(RelayOutcome::Refused("a change belongs to another ledger: leave out its file".to_owned()));
+            return Ok(ResubmissionOutcome::Refused(
+                "a change belongs to another ledger: leave out its file".to_owned(),
+            ));
         }
         match PolicyState::after(states.first().and_then(Option::as_deref), &signed, head.size, clock.advanced_to(now))
         {
             Ok(_) => {}
-            Err(ChangeRefusal::TooEarly { remaining_ms }) => return Ok(RelayOutcome::Waiting { remaining_ms }),
+            Err(ChangeRefusal::TooEarly { remaining_ms }) => {
+                return Ok(ResubmissionOutcome::AwaitingRecoveryDelay { remaining_ms });
+            }
             Err(ChangeRefusal::OtherPolicy) => {
                 let reason = "a change does not continue the party's current policy: supply the earlier changes from the \
                     party's file, or have the party sign a new change";
-                return Ok(RelayOutcome::Refused(reason.to_owned()));
+                return Ok(ResubmissionOutcome::Refused(reason.to_owned()));
             }
-            Err(refusal) => return Ok(RelayOutcome::Refused(refusal.to_string())),
+            Err(refusal) => return Ok(ResubmissionOutcome::Refused(refusal.to_string())),
         }
         let validity_ms = replica.state().configuration().validity_ms_max(replica.state().limits()) / 2;
-        let valid_until = now.plus_millis(validity_ms.min(RELAY_VALIDITY_MS_MAX));
+        let valid_until = now.plus_millis(validity_ms.min(RESUBMISSION_VALIDITY_MS_MAX));
         let (_, bytes) = ReceivedTransaction::encode_policy_change(signed, head.group, valid_until, 0);
         let span = Span::child("submission", SpanKind::Internal, &Parent::current());
         let decisions =
             replica.gateway().submit(Lane::Bulk, vec![bytes.into()], Instant::now() + CHANGE_TIMEOUT, span, None);
         match decisions.map_err(faults::from_refusal)?.await.unwrap_or_default().pop() {
-            Some(Decision::Sequenced { .. }) => Ok(RelayOutcome::Committed),
-            Some(Decision::Rejected(rejection)) => Ok(RelayOutcome::Refused(rejection.to_string())),
+            Some(Decision::Sequenced { .. }) => Ok(ResubmissionOutcome::Committed),
+            Some(Decision::Rejected(rejection)) => Ok(ResubmissionOutcome::Refused(rejection.to_string())),
             Some(Decision::Unknown(problem)) => Err(problem),
             None => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node is stopping")),
         }
@@ -139,7 +153,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails if a member runs a binary that does not support the restore hold, or no leader confirms the change.
-    pub async fn resume(&self, unblock: Vec<Party>) -> Result<String, Problem> {
+    pub async fn resume_after_restore(&self, unblock: Vec<Party>) -> Result<String, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let state = self.replica()?.state();
         if state.restore_hold().is_none() {
@@ -154,15 +168,15 @@ impl Api {
                 Problem { message, ..problem }
             })?;
         }
-        let hold = self.update_hold(HoldUpdate::Resume { unblock }).await?;
-        tracing::warn!(blocked = hold.blocked.len(), "an operator has opened the restored cluster");
-        Ok(blocked_warning(&hold)
+        let hold = self.update_restore_hold(RestoreHoldUpdate::Resume { parties_to_unblock: unblock }).await?;
+        tracing::warn!(blocked = hold.blocked_parties.len(), "an operator has opened the restored cluster");
+        Ok(blocked_parties_warning(&hold)
             .map_or("the cluster is open".to_owned(), |warning| format!("the cluster is open, but {warning}")))
     }
 
     /// Commits a change to the restore hold (the restrictions on parties after a restore), and returns the new
     /// restrictions.
-    async fn update_hold(&self, update: HoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
+    async fn update_restore_hold(&self, update: RestoreHoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
         let replica = self.replica()?;
         replica
             .update_restore_hold(update, Instant::now() + CHANGE_TIMEOUT)
@@ -172,7 +186,7 @@ impl Api {
         Ok(replica.state().restore_hold().unwrap_or_default())
     }
 
-    async fn read_for_operator<T: Send + 'static>(
+    async fn read_without_access_checks<T: Send + 'static>(
         &self,
         read: impl FnOnce(&LedgerState) -> Result<T, StateFault> + Send + 'static,
     ) -> Result<T, Problem> {
@@ -183,18 +197,25 @@ impl Api {
 
     /// Refuses a client's submission while the cluster is closed after a restore, or if it uses the keys of a party
     /// that is still blocked.
-    pub(super) fn refuse_held_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
+    pub(super) fn refuse_blocked_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
         let Some(hold) = self.current_restore_hold()? else { return Ok(()) };
         members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
-            let change = received.policy_change().map(|signed| &signed.change).filter(|change| !hold.awaits(change));
-            refuse_held(&hold, received.transaction().body.signers.iter().chain(change.map(|change| &change.party)))
+            let change =
+                received.policy_change().map(|signed| &signed.change).filter(|change| !hold.awaits_change(change));
+            refuse_blocked_parties(
+                &hold,
+                received.transaction().body.signers.iter().chain(change.map(|change| &change.party)),
+            )
         })
     }
 
     /// On a private ledger, refuses the read credentials of parties that are blocked after a restore.
-    pub(super) fn refuse_held_readers<'a>(&self, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
+    pub(super) fn refuse_blocked_readers<'a>(
+        &self,
+        parties: impl IntoIterator<Item = &'a Party>,
+    ) -> Result<(), Problem> {
         match self.current_restore_hold()? {
-            Some(hold) if self.replica()?.state().is_private() => refuse_held(&hold, parties),
+            Some(hold) if self.replica()?.state().is_private() => refuse_blocked_parties(&hold, parties),
             Some(_) | None => Ok(()),
         }
     }
@@ -214,18 +235,18 @@ impl Api {
     /// because operators, provers and joining nodes must reach it through load balancers.
     pub(super) fn check_restore_hold(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
-        report.add_warning("restore_held", hold.is_closed.then(|| CLOSED_MESSAGE.to_owned()));
-        report.add_warning("parties_blocked", blocked_warning(&hold));
+        report.add_warning("restore_held", hold.blocks_all_parties.then(|| CLUSTER_CLOSED_MESSAGE.to_owned()));
+        report.add_warning("parties_blocked", blocked_parties_warning(&hold));
     }
 }
 
-pub(super) fn hold_status(hold: &RestoreHold) -> wire::RestoreHold {
+pub(super) fn restore_hold_to_wire(hold: &RestoreHold) -> wire::RestoreHold {
     wire::RestoreHold {
-        is_closed: hold.is_closed,
-        batch: hold.batch,
-        size: hold.size.get(),
+        is_closed: hold.blocks_all_parties,
+        batch: hold.last_restored_batch,
+        size: hold.restored_log_size.get(),
         blocked: hold
-            .blocked
+            .blocked_parties
             .keys()
             .take(LISTED_PARTIES_MAX)
             .map(|party| Bytes::copy_from_slice(party.as_bytes()))
@@ -233,15 +254,15 @@ pub(super) fn hold_status(hold: &RestoreHold) -> wire::RestoreHold {
     }
 }
 
-fn refuse_held<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
-    if hold.is_closed {
-        return Err(Problem::new(ProblemKind::NotInitialized, CLOSED_MESSAGE).after(RETRY_PAUSE));
+fn refuse_blocked_parties<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
+    if hold.blocks_all_parties {
+        return Err(Problem::new(ProblemKind::NotInitialized, CLUSTER_CLOSED_MESSAGE).after(RETRY_DELAY));
     }
-    parties.into_iter().find(|party| hold.blocks(party)).map_or(Ok(()), |party| Err(blocked_party_problem(party)))
+    parties.into_iter().find(|party| hold.blocks_party(party)).map_or(Ok(()), |party| Err(blocked_party_problem(party)))
 }
 
-fn blocked_warning(hold: &RestoreHold) -> Option<String> {
-    let subject = match hold.blocked.len() {
+fn blocked_parties_warning(hold: &RestoreHold) -> Option<String> {
+    let subject = match hold.blocked_parties.len() {
         0 => return None,
         1 => "1 party is".to_owned(),
         count => format!("{count} parties are"),
@@ -254,7 +275,7 @@ fn blocked_warning(hold: &RestoreHold) -> Option<String> {
 }
 
 /// Returns the sort key for a party's policy changes. At most one change with a given key can commit.
-fn chain_position(change: &PolicyChange) -> (Option<u64>, u64, bool) {
+fn policy_change_sort_key(change: &PolicyChange) -> (Option<u64>, u64, bool) {
     let version = change.previous.map(|id| id.version);
     let (PolicyAction::StartRecovery { attempt, .. } | PolicyAction::Veto { attempt }) = change.action else {
         return (version, u64::MAX, true);

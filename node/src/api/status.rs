@@ -14,9 +14,9 @@ use state::{Incarnation, LedgerState};
 use validator::ValidatorState;
 
 use super::proof_health::BatchConsumer;
-use super::proofs::proof_status;
+use super::proofs::proof_status_to_wire;
 use super::{Api, faults};
-use crate::clocks::ClockLeap;
+use crate::clocks::ClockJump;
 use crate::replica::Replica;
 
 /// The version of this binary.
@@ -40,13 +40,13 @@ pub enum Health {
     /// The cluster is new, and is still activating its protocol version and registering its members.
     Forming,
     /// The node is waiting for the cluster to record its process start in the log.
-    Registering,
+    RegisteringStart,
     /// The node is the only voter, and its clock is too far ahead.
-    ClockLeap(ClockLeap),
+    ClockJump(ClockJump),
     /// Another voter's ledger has diverged from this node's, and neither version has a majority.
-    Disputed,
+    HeadDisputed,
     /// The ledger was restored, and its governors have not approved the restore.
-    Unapproved,
+    AwaitingRestoreApproval,
     /// The node does not vote yet.
     Learner,
     /// A failing health check prevents the node from serving clients. The value is the check's name.
@@ -69,10 +69,10 @@ impl Health {
             Self::NoLeader => "no_leader",
             Self::Lagging(_) => "lagging",
             Self::Forming => "forming",
-            Self::Registering => "registering",
-            Self::ClockLeap(_) => "clock_leap",
-            Self::Disputed => "disputed",
-            Self::Unapproved => "awaiting_governors",
+            Self::RegisteringStart => "registering",
+            Self::ClockJump(_) => "clock_leap",
+            Self::HeadDisputed => "disputed",
+            Self::AwaitingRestoreApproval => "awaiting_governors",
             Self::Learner => "learner",
             Self::Impaired(condition) => condition,
             Self::Ready => return None,
@@ -91,10 +91,10 @@ impl fmt::Display for Health {
             Self::NoLeader => formatter.write_str("no leader"),
             Self::Lagging(entries) => write!(formatter, "lagging by {entries} entries"),
             Self::Forming => formatter.write_str("forming the cluster"),
-            Self::Registering => formatter.write_str("registering its start"),
-            Self::ClockLeap(leap) => leap.fmt(formatter),
-            Self::Disputed => formatter.write_str("its ledger is disputed"),
-            Self::Unapproved => formatter.write_str("awaiting the governors"),
+            Self::RegisteringStart => formatter.write_str("registering its start"),
+            Self::ClockJump(leap) => leap.fmt(formatter),
+            Self::HeadDisputed => formatter.write_str("its ledger is disputed"),
+            Self::AwaitingRestoreApproval => formatter.write_str("awaiting the governors"),
             Self::Learner => formatter.write_str("learner"),
             Self::Impaired(condition) => formatter.write_str(&condition.replace('_', " ")),
             Self::Ready => formatter.write_str("ready"),
@@ -118,10 +118,12 @@ pub const fn role_name(role: RaftRole) -> &'static str {
 
 /// Formats a validator's state as text, including any reason that the state carries.
 #[must_use]
-pub fn validator_state(state: &ValidatorState) -> String {
+pub fn format_validator_state(state: &ValidatorState) -> String {
     match state {
         ValidatorState::Healthy => "healthy".to_owned(),
-        ValidatorState::Probation { failures, reason } => format!("probation after {failures} failures: {reason}"),
+        ValidatorState::Probation { failure_count: failures, reason } => {
+            format!("probation after {failures} failures: {reason}")
+        }
         ValidatorState::Faulty { reason } => format!("faulty: {reason}"),
         ValidatorState::UnknownKey => "unknown key".to_owned(),
     }
@@ -130,7 +132,7 @@ pub fn validator_state(state: &ValidatorState) -> String {
 impl Api {
     /// Returns the node's health as determined by its lifecycle and Raft state. [`Self::health`] also considers the
     /// other health checks.
-    pub(super) fn cluster_state(&self) -> Health {
+    pub(super) fn lifecycle_health(&self) -> Health {
         if self.is_repairing() {
             return Health::Repairing;
         }
@@ -138,25 +140,28 @@ impl Api {
             return Health::Stopping;
         }
         let Ok(replica) = self.replica() else { return Health::Starting };
-        if let Some(reason) = replica.sequencer().fatal().borrow().clone() {
+        if let Some(reason) = replica.sequencer().watch_fatal_fault().borrow().clone() {
             return Health::Stopped(reason.to_string());
         }
         if let Some(exclusion) = replica.peers().exclusion() {
-            return Health::Stopped(exclusion.advice(replica.id()));
+            return Health::Stopped(exclusion.operator_advice(replica.id()));
         }
-        if self.refuse_disputed().is_err() {
-            return Health::Disputed;
+        if self.refuse_if_head_disputed().is_err() {
+            return Health::HeadDisputed;
         }
         let health = health_from_raft_status(&replica.sequencer().status(), replica.sequencer().has_active_leader());
         if health == Health::Ready && self.is_forming() {
             return Health::Forming;
         }
         if health == Health::Ready && !replica.peers().is_registered() {
-            return Health::Registering;
+            return Health::RegisteringStart;
         }
-        let health =
-            if health == Health::Ready && replica.state().awaits_governors() { Health::Unapproved } else { health };
-        replica.clock_leap().map_or(health, Health::ClockLeap)
+        let health = if health == Health::Ready && replica.state().awaits_restore_approval() {
+            Health::AwaitingRestoreApproval
+        } else {
+            health
+        };
+        replica.clock_leap().map_or(health, Health::ClockJump)
     }
 
     /// Returns warnings about membership and configuration problems that an operator must fix.
@@ -180,7 +185,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails while the node is starting.
-    pub fn cluster(&self) -> Result<wire::ClusterInfo, Problem> {
+    pub fn cluster_info(&self) -> Result<wire::ClusterInfo, Problem> {
         let info = self.info();
         let replica = self.replica()?;
         let status = replica.sequencer().status();
@@ -232,31 +237,31 @@ impl Api {
             role: role_name(status.role).to_owned(),
             term: status.term,
             leader: status.leader.as_ref().map_or(0, |leader| leader.id),
-            last_log_index: status.last_log.unwrap_or_default(),
-            committed_index: status.committed.map_or(0, |id| id.index),
-            applied_index: status.applied.map_or(0, |id| id.index),
-            snapshot_index: status.snapshot.unwrap_or_default(),
-            purged_index: status.purged.unwrap_or_default(),
+            last_log_index: status.last_log_index.unwrap_or_default(),
+            committed_index: status.last_committed.map_or(0, |id| id.index),
+            applied_index: status.last_applied.map_or(0, |id| id.index),
+            snapshot_index: status.snapshot_index.unwrap_or_default(),
+            purged_index: status.purged_index.unwrap_or_default(),
             head: canonical_bytes(&state.head()).into(),
             members: self.members(&status),
             validators: Some(self.validators()?),
-            log_bytes: disk.log,
-            ledger_bytes: disk.ledger,
+            log_bytes: disk.log_bytes,
+            ledger_bytes: disk.ledger_bytes,
             live_outputs: state.unspent_count(),
             queued_transactions: saturating::to_u32(replica.gateway().queued_transactions()),
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
-            restore_hold: state.restore_hold().as_deref().map(super::restore_hold::hold_status),
-            prunes_unattested: state.prunes_unattested(),
+            restore_hold: state.restore_hold().as_deref().map(super::restore_hold::restore_hold_to_wire),
+            prunes_unattested: state.may_prune_unattested_batches(),
             coverage: Some((&state.coverage()).into()),
             prover_reports: self.prover_reports(),
             keep_history_ms: state.configuration().keep_history_ms,
-            keep_references_ms: state.keep_references_ms(),
+            keep_references_ms: state.reference_retention_ms(),
             forgotten_references: state.pruned_references().1.map(Into::into),
-            proofs: Some((&proof_status(&state.proof_status())).into()),
+            proofs: Some((&proof_status_to_wire(&state.proof_status())).into()),
             protocol: u32::from(state.configuration().protocol.number()),
-            protocol_newest: u32::from(state.protocol_newest().number()),
+            protocol_newest: u32::from(state.newest_supported_protocol().number()),
             software_version: SOFTWARE_VERSION.to_owned(),
             incarnation: self.incarnation_bytes(),
             incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
@@ -267,8 +272,8 @@ impl Api {
             health_details: Some(self.health_details()),
             backup: self.backup_report(),
             unattested_age_ms: self
-                .oldest_waiting_batch(BatchConsumer::Proofs)
-                .map_or(0, |(_, age)| super::diagnostics::millis(age)),
+                .oldest_pending_batch(BatchConsumer::Provers)
+                .map_or(0, |(_, age)| super::diagnostics::duration_to_millis(age)),
         })
     }
 
@@ -299,18 +304,18 @@ impl Api {
     fn validators(&self) -> Result<wire::ValidatorSetInfo, Problem> {
         let replica = self.replica()?;
         let set = replica.state().configuration().validators;
-        let known = replica.pool().status().into_iter().map(|validator| wire::ValidatorStatus {
+        let validator_statuses = replica.validator_pool().status().into_iter().map(|validator| wire::ValidatorStatus {
             address: validator.address.as_str().to_owned(),
             key: validator.key.map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
-            state: validator_state(&validator.state),
-            in_flight: saturating::to_u32(validator.in_flight),
-            bundles: validator.served,
+            state: format_validator_state(&validator.state),
+            in_flight: saturating::to_u32(validator.in_flight_count),
+            bundles: validator.certified_count,
         });
         Ok(wire::ValidatorSetInfo {
             epoch: set.epoch,
             required: u32::from(set.required),
             keys: set.keys.iter().map(|key| key.as_bytes().to_vec().into()).collect(),
-            known: known.collect(),
+            known: validator_statuses.collect(),
         })
     }
 }
@@ -329,8 +334,8 @@ fn health_from_raft_status(status: &Status, has_leader: bool) -> Health {
         return Health::Learner;
     }
     // Also use the cluster's commit index, because the node's own commit index is stale after downtime.
-    let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
-    match committed.saturating_sub(status.applied.map_or(0, |id| id.index)) {
+    let commit_index = status.last_committed.map(|id| id.index).max(status.leader_commit_index).unwrap_or_default();
+    match commit_index.saturating_sub(status.last_applied.map_or(0, |id| id.index)) {
         lag if lag > LAG_ENTRIES_MAX => Health::Lagging(lag),
         _ => Health::Ready,
     }
@@ -357,9 +362,9 @@ mod tests {
         let local_entry = EntryId { term: 1, node: 1, index: 10 };
         let status_after_downtime = |cluster_committed| Status {
             role: RaftRole::Follower,
-            committed: Some(local_entry),
-            applied: Some(local_entry),
-            cluster_committed,
+            last_committed: Some(local_entry),
+            last_applied: Some(local_entry),
+            leader_commit_index: cluster_committed,
             members: Arc::new(members.clone()),
             ..Status::default()
         };

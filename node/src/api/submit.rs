@@ -20,17 +20,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use validator::PolicyWork;
 
-use super::fair_queue::{QueueSlot, RequestKind, SlotPermits, split_into_slots};
+use super::fair_queue::{AdmissionPermits, ClientActivity, RequestPart, split_request};
 use super::{Api, RateLimitKey, faults, privacy};
 use crate::gateway::{self, Lane};
 
 /// The maximum number of in-flight submissions per streaming submit call. This is half of the gateway's capacity, so
 /// one client leaves room for others. A client that sends more is slowed down, not refused.
-const PIPELINE_SUBMISSIONS_MAX: usize = 8_192;
+const SUBMISSIONS_PER_STREAM_MAX: usize = 8_192;
 /// The maximum number of results in one response message of a streaming submit call.
 const RESULTS_PER_MESSAGE_MAX: usize = 512;
 /// The number of unsent results at which a streaming submit call stops reading requests.
-const RESULTS_READY_MAX: usize = 2 * RESULTS_PER_MESSAGE_MAX;
+const UNSENT_RESULTS_MAX: usize = 2 * RESULTS_PER_MESSAGE_MAX;
 /// How long a client may stop reading results before its streaming submit call is closed.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -53,9 +53,9 @@ impl Api {
         let submissions = request.submissions.len();
         let mut in_flight = FuturesOrdered::new();
         let mut results = Vec::new();
-        for slot in split_into_slots(request, arrival) {
+        for slot in split_request(request, arrival) {
             let permits = {
-                let mut permits = std::pin::pin!(self.acquire_for_request(client, &slot));
+                let mut permits = std::pin::pin!(self.acquire_request_permits(client, &slot));
                 loop {
                     tokio::select! {
                         permits = &mut permits => break permits,
@@ -85,26 +85,26 @@ impl Api {
     }
 
     /// Charges the client's rate limit and acquires admission permits for one part of a unary request.
-    async fn acquire_for_request(
+    async fn acquire_request_permits(
         &self,
         client: Option<&RateLimitKey>,
-        slot: &QueueSlot,
-    ) -> Result<SlotPermits, Problem> {
-        self.rate_limiter().try_consume(client, slot.pieces())?;
+        slot: &RequestPart,
+    ) -> Result<AdmissionPermits, Problem> {
+        self.rate_limiter().try_consume(client, slot.permits_needed())?;
         self.fair_queue().acquire_bounded(slot).await
     }
 
     /// Waits for the client's rate limit and acquires admission permits for one part of a streamed request.
-    fn acquire_for_stream(
+    fn acquire_stream_permits(
         &self,
         client: Option<&RateLimitKey>,
-        slot: &QueueSlot,
-        kind: RequestKind,
-    ) -> BoxFuture<'static, Result<SlotPermits, Problem>> {
-        let allowed = self.rate_limiter().consume_or_wait(client, slot.pieces(), slot.deadline);
+        slot: &RequestPart,
+        kind: ClientActivity,
+    ) -> BoxFuture<'static, Result<AdmissionPermits, Problem>> {
+        let rate_limit_wait = self.rate_limiter().consume_or_wait(client, slot.permits_needed(), slot.deadline);
         let permits = self.fair_queue().acquire(slot, kind);
         async move {
-            allowed.await?;
+            rate_limit_wait.await?;
             permits.await
         }
         .boxed()
@@ -116,7 +116,7 @@ impl Api {
     ///
     /// Reading is throttled by the client's rate limit, and pauses while too many outcomes or unread results are
     /// pending. A completed submission releases its admission permits even if its result is unread.
-    pub async fn pipeline<E>(
+    pub async fn serve_submit_stream<E>(
         &self,
         client: Option<&RateLimitKey>,
         requests: impl Stream<Item = Result<wire::SubmitRequest, E>>,
@@ -131,10 +131,10 @@ impl Api {
         let mut last_read = Instant::now();
         let mut is_open = true;
         while is_open || !slots.is_empty() || next_slot.is_some() || !in_flight.is_empty() || !ready.is_empty() {
-            let has_capacity = in_flight.len() < PIPELINE_SUBMISSIONS_MAX && ready.len() < RESULTS_READY_MAX;
+            let has_capacity = in_flight.len() < SUBMISSIONS_PER_STREAM_MAX && ready.len() < UNSENT_RESULTS_MAX;
             if has_capacity && next_slot.is_none() {
-                let kind = if in_flight.is_empty() { RequestKind::Idle } else { RequestKind::Busy };
-                next_slot = slots.pop_front().map(|slot| (self.acquire_for_stream(client, &slot, kind), slot));
+                let kind = if in_flight.is_empty() { ClientActivity::Idle } else { ClientActivity::Busy };
+                next_slot = slots.pop_front().map(|slot| (self.acquire_stream_permits(client, &slot, kind), slot));
             }
             let all_granted = next_slot.is_none();
             // Every branch is cancellation safe. Always poll a pending request for admission permits, because permits
@@ -159,7 +159,7 @@ impl Api {
                     ready.extend(std::iter::from_fn(|| in_flight.next().now_or_never().flatten()));
                 }
                 request = requests.next(), if is_open && has_capacity && all_granted => match request {
-                    Some(Ok(request)) => slots = split_into_slots(request, &arrival),
+                    Some(Ok(request)) => slots = split_request(request, &arrival),
                     Some(Err(_)) | None => is_open = false,
                 },
                 () = results.closed() => return,
@@ -172,8 +172,8 @@ impl Api {
     fn submit_each(
         &self,
         client: Option<&RateLimitKey>,
-        mut slot: QueueSlot,
-        permits: Result<SlotPermits, Problem>,
+        mut slot: RequestPart,
+        permits: Result<AdmissionPermits, Problem>,
     ) -> Vec<impl Future<Output = SubmissionResult> + use<>> {
         let (mut permits, ready) = match permits {
             Ok(permits) => (Some(permits), self.check_ready_to_submit()),
@@ -192,11 +192,12 @@ impl Api {
         {
             replica.gateway().transaction_metrics().stages.admission.record(slot.arrived_at.elapsed());
         }
-        let lane = permits.as_ref().map_or(Lane::Bulk, SlotPermits::lane);
+        let lane = permits.as_ref().map_or(Lane::Bulk, AdmissionPermits::lane);
         let submissions = std::mem::take(&mut slot.submissions);
         let admit = |submission: wire::Submission| {
-            let submission_permits = permits.as_mut().and_then(|permits| permits.split_for(&submission));
-            let decisions = ready.clone().and_then(|()| self.admit(lane, &submission, &slot, submission_permits));
+            let submission_permits = permits.as_mut().and_then(|permits| permits.split_for_submission(&submission));
+            let decisions =
+                ready.clone().and_then(|()| self.admit_submission(lane, &submission, &slot, submission_permits));
             // Drop the transactions of a refused submission now, instead of holding them until the client reads the
             // refusal.
             let transactions = if decisions.is_ok() { submission.transactions } else { Vec::new() };
@@ -205,16 +206,16 @@ impl Api {
         submissions.into_iter().map(admit).collect()
     }
 
-    fn admit(
+    fn admit_submission(
         &self,
         lane: Lane,
         submission: &wire::Submission,
-        slot: &QueueSlot,
-        permits: Option<SlotPermits>,
+        slot: &RequestPart,
+        permits: Option<AdmissionPermits>,
     ) -> Result<oneshot::Receiver<Vec<Decision>>, Problem> {
         let replica = self.replica()?;
         let limits = replica.state().limits();
-        let members = convert::submission_members(submission, limits.group_members_max)?;
+        let members = convert::submission_transactions(submission, limits.group_members_max)?;
         if members.len() > 1 && !BundleBuilder::new().fits(members, limits) {
             let message = format!("the group is larger than a bundle of {} bytes", limits.bundle_bytes_max);
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
@@ -223,9 +224,9 @@ impl Api {
         if replica.state().is_private() {
             privacy::refuse_multi_signer_commands(members)?;
         }
-        self.refuse_held_submission(members)?;
-        let span = Span::entry("submission", SpanKind::Server, &slot.arrival.parent, slot.arrived_at);
-        slot.arrival.call.into_iter().for_each(|call| span.name_call(call));
+        self.refuse_blocked_submission(members)?;
+        let span = Span::entry("submission", SpanKind::Server, &slot.request_context.parent, slot.arrived_at);
+        slot.request_context.call.into_iter().for_each(|call| span.name_call(call));
         span.set("seriatim.node", || saturating::to_i64(replica.id()));
         span.past_until_now("admission", slot.arrived_at);
         let permits = permits.map(|permits| -> gateway::GatewayPermits { Box::new(permits) });
@@ -260,27 +261,27 @@ impl Api {
         if self.is_stopping() {
             return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
         }
-        self.refuse_clock_leap()?;
-        if let Some(obstacle) = self.replica()?.restore_obstacle() {
-            return Err(faults::no_leader(obstacle.to_string()));
+        self.refuse_if_clock_jumped()?;
+        if let Some(obstacle) = self.replica()?.restore_block_reason() {
+            return Err(faults::no_leader_problem(obstacle.to_string()));
         }
         self.refuse_unapproved_restore()?;
-        self.refuse_disputed()?;
-        self.refuse_unreachable_leader()?;
-        self.refuse_without_validators()?;
+        self.refuse_if_head_disputed()?;
+        self.require_reachable_leader()?;
+        self.require_available_validators()?;
         self.require_initialized()
     }
 
     /// # Errors
     /// Fails if a voter's ledger differs from this node's, and neither version has a majority.
-    pub(super) fn refuse_disputed(&self) -> Result<(), Problem> {
-        let disputed = self.replica()?.head_difference().filter(|difference| difference.is_undecided);
-        disputed.map_or(Ok(()), |difference| Err(Problem::new(ProblemKind::NoLeader, difference.message)))
+    pub(super) fn refuse_if_head_disputed(&self) -> Result<(), Problem> {
+        let dispute = self.replica()?.head_difference().filter(|difference| difference.is_disputed);
+        dispute.map_or(Ok(()), |difference| Err(Problem::new(ProblemKind::NoLeader, difference.message)))
     }
 
     /// # Errors
     /// Fails if this node is the only voter, and has stopped sequencing because its clock jumped ahead.
-    pub(super) fn refuse_clock_leap(&self) -> Result<(), Problem> {
+    pub(super) fn refuse_if_clock_jumped(&self) -> Result<(), Problem> {
         let leap = self.replica()?.clock_leap();
         leap.map_or(Ok(()), |leap| Err(Problem::new(ProblemKind::NoLeader, leap.to_string())))
     }

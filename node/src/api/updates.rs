@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use self::decoded::DecodedBatch;
-pub(super) use self::decoded::RecentUpdates;
-pub(super) use self::feed::SharedFeed;
+pub(super) use self::decoded::DecodedBatchCache;
+pub(super) use self::feed::BatchFeedHandle;
 use super::streams::{send, stream_until_disconnected};
 use super::visible::Visibility;
 use super::{Api, Reader};
@@ -70,7 +70,7 @@ pub struct UpdateFilter {
     /// The kind of data to send for each batch.
     pub content: UpdateContent,
     /// Whether to include refunds whose counterparties are unknown because their proposals were pruned.
-    pub with_unattributed: bool,
+    pub with_unattributed_refunds: bool,
     /// Whether to include the outcome records.
     pub with_records: bool,
     /// Whether to send the newest head as a progress report when the filter skips batches.
@@ -79,29 +79,34 @@ pub struct UpdateFilter {
 
 /// A filter that has been restricted to the data that its reader may see.
 #[derive(Debug)]
-struct PermittedFilter {
+struct AuthorisedFilter {
     filter: UpdateFilter,
     /// Whether to send a batch even if the filter selects nothing in it.
     sends_every_batch: bool,
     /// Whether the filter is scoped to the reader's parties on a private ledger.
     is_party_scoped: bool,
     /// Whether the filter is permitted only while the ledger is not private.
-    needs_open_ledger: bool,
+    needs_public_ledger: bool,
 }
 
-impl PermittedFilter {
+impl AuthorisedFilter {
     fn new(reader: &Reader, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
         let (visibility, sends_every_batch) = (reader.visibility(is_private)?, filter.parties.is_empty());
         filter.parties.iter().try_for_each(|party| visibility.require_party(party))?;
         let Visibility::Parties(reader_parties) = visibility else {
             let needs_open_ledger = !matches!(reader.visibility(true), Ok(Visibility::Everything));
-            return Ok(Self { filter, sends_every_batch, is_party_scoped: false, needs_open_ledger });
+            return Ok(Self {
+                filter,
+                sends_every_batch,
+                is_party_scoped: false,
+                needs_public_ledger: needs_open_ledger,
+            });
         };
         if sends_every_batch {
             filter.parties.clone_from(reader_parties);
         }
-        filter.with_unattributed = false;
-        Ok(Self { filter, sends_every_batch, is_party_scoped: true, needs_open_ledger: false })
+        filter.with_unattributed_refunds = false;
+        Ok(Self { filter, sends_every_batch, is_party_scoped: true, needs_public_ledger: false })
     }
 }
 
@@ -111,21 +116,23 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the reader may not see a watched party, or the first batch is not available.
-    pub async fn watch(
+    pub async fn watch_updates(
         &self,
         reader: &Reader,
         watch: UpdateFilter,
     ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
-        let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
-        self.check_start_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
+        let authorised_filter = AuthorisedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
+        self.check_start_batch(authorised_filter.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
         let (sender, updates) = mpsc::channel(BUFFERED_UPDATES_MAX);
         let (api, expires_at, reader) = (self.clone(), reader.expires_at, reader.clone());
         self.spawn(stream_until_disconnected(sender, move |sender| async move {
-            let mut next = permitted.filter.from_batch;
-            let sending = api.send_updates(reader, &permitted, &mut next, &sender);
+            let mut next = authorised_filter.filter.from_batch;
+            let sending = api.send_updates(reader, &authorised_filter, &mut next, &sender);
             let Some(expires_at) = expires_at else { return sending.await };
             let result = timeout_at(expires_at, sending).await;
-            result.unwrap_or_else(|_expired| Err(stream_ended(next, "a read credential for this stream has expired")))
+            result.unwrap_or_else(|_expired| {
+                Err(stream_ended_problem(next, "a read credential for this stream has expired"))
+            })
         }));
         Ok(updates)
     }
@@ -163,7 +170,7 @@ impl Api {
     async fn send_updates(
         &self,
         mut reader: Reader,
-        permitted: &PermittedFilter,
+        permitted: &AuthorisedFilter,
         next: &mut u64,
         updates: &mpsc::Sender<Result<FilteredUpdate, Problem>>,
     ) -> Result<(), Problem> {
@@ -174,20 +181,20 @@ impl Api {
         loop {
             let ((pending, newest), mut sent_at) = (subscription.take_pending(), Instant::now());
             let (first, last) = pending.map_or((1, 0), RangeInclusive::into_inner);
-            let mut batches = pin!(self.batches(first.max(*next), last, newest.batch));
+            let mut batches = pin!(self.stream_decoded_batches(first.max(*next), last, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
                 // Check access after reading the batch, so that the policies are at least as recent as the batch.
                 self.check_access(&mut reader, permitted, decoded.is_private, *next).await?;
                 if permitted.is_party_scoped && watch.with_records {
-                    decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
+                    decoded.audiences.get_or_try_init(|| self.compute_audiences(&decoded)).await?;
                 }
                 if watch.content == UpdateContent::Changes {
-                    decoded.changes.get_or_try_init(|| self.changes(&decoded)).await?;
+                    decoded.change_events.get_or_try_init(|| self.compute_change_events(&decoded)).await?;
                 }
                 let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
                 let update =
-                    select(permitted, &decoded).or_else(|| is_due.then(|| progress_update(decoded.update.head)));
+                    filter_batch(permitted, &decoded).or_else(|| is_due.then(|| progress_update(decoded.update.head)));
                 if let Some(update) = update {
                     send(updates, update).await?;
                     sent_at = Instant::now();
@@ -202,7 +209,7 @@ impl Api {
                 }
                 *next = newest.batch + 1;
             }
-            subscription.wait(self).await?;
+            subscription.wait_for_update(self).await?;
         }
     }
 
@@ -210,21 +217,23 @@ impl Api {
     async fn check_access(
         &self,
         reader: &mut Reader,
-        permitted: &PermittedFilter,
+        permitted: &AuthorisedFilter,
         is_private: bool,
         next: u64,
     ) -> Result<(), Problem> {
-        if is_private && permitted.needs_open_ledger {
-            return Err(stream_ended(next, "the ledger has become private"));
+        if is_private && permitted.needs_public_ledger {
+            return Err(stream_ended_problem(next, "the ledger has become private"));
         }
         if is_injected(InjectedBug::StreamOutlivesRotation) {
             return Ok(());
         }
-        self.check_policies(reader).await?.map_or(Ok(()), |unusable| Err(stream_ended(next, &unusable.to_string())))
+        self.check_credentials_against_policies(reader)
+            .await?
+            .map_or(Ok(()), |unusable| Err(stream_ended_problem(next, &unusable.to_string())))
     }
 }
 
-fn stream_ended(next: u64, reason: &str) -> Problem {
+fn stream_ended_problem(next: u64, reason: &str) -> Problem {
     CredentialRefusal::StreamEnded(next)
         .into_problem(format!("{reason}: resume the stream from batch {next} with valid read credentials"))
 }
@@ -235,12 +244,12 @@ fn progress_update(head: Head) -> FilteredUpdate {
 }
 
 /// Returns the part of a batch that matches the subscriber's filter, or `None` if nothing matches.
-fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
+fn filter_batch(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
     let (watch, DecodedBatch { update, index, .. }) = (&permitted.filter, decoded);
     if watch.content == UpdateContent::Changes {
-        let watched = |party: &Party| watch.parties.is_empty() || watch.parties.contains(party);
-        let (changes, index) = decoded.changes.get()?;
-        let changes: Vec<_> = index.select(changes, watch).map(|it| it.filter_parties(watched)).collect();
+        let is_watched = |party: &Party| watch.parties.is_empty() || watch.parties.contains(party);
+        let (changes, index) = decoded.change_events.get()?;
+        let changes: Vec<_> = index.select(changes, watch).map(|it| it.filter_parties(is_watched)).collect();
         return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress_update(update.head) });
     }
     let events = index.events.select(&update.events, watch);
@@ -249,14 +258,16 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
         return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress_update(update.head) });
     }
     let events = events.filter(|event| !event.references.is_empty()).cloned().collect();
-    let created = index.created.select(&update.created, watch).copied().collect();
-    let (consumed, proposals) =
-        (index.consumed.select(&update.consumed, watch), index.proposals.select(&update.proposals, watch));
+    let created = index.created_outputs.select(&update.created, watch).copied().collect();
+    let (consumed, proposals) = (
+        index.consumed_outputs.select(&update.consumed, watch),
+        index.proposals.select(&update.proposals, watch),
+    );
     let proposal = |(entry, allocations): &(ledger::TermsEntry, Vec<ledger::view::LiveOutput>)| Proposal {
         terms: entry.terms.clone(),
         allocations: allocations.clone(),
     };
-    let selected = Update {
+    let filtered_update = Update {
         created,
         consumed: consumed.map(|(output, spender)| Consumed { output: *output, spender: *spender }).collect(),
         proposals: proposals.map(proposal).collect(),
@@ -264,14 +275,16 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
         head: update.head,
     };
     let is_relevant = permitted.sends_every_batch
-        || !(selected.created.is_empty() && selected.consumed.is_empty() && selected.proposals.is_empty());
-    is_relevant.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
+        || !(filtered_update.created.is_empty()
+            && filtered_update.consumed.is_empty()
+            && filtered_update.proposals.is_empty());
+    is_relevant.then_some(FilteredUpdate { update: filtered_update, events, changes: Vec::new() })
 }
 
 /// Returns a batch's outcome records. A party-scoped subscriber gets only the records that one of its watched parties
 /// may see.
-fn visible_records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
-    if !permitted.is_party_scoped || is_injected(InjectedBug::OthersRecordsShown) {
+fn visible_records(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
+    if !permitted.is_party_scoped || is_injected(InjectedBug::OtherPartiesRecordsDisclosed) {
         return decoded.record.records.clone();
     }
     let with_audiences = decoded.record.records.iter().zip(decoded.audiences.get().into_iter().flatten());

@@ -23,39 +23,39 @@ impl Api {
     /// Fails if a member does not support the version or does not respond, or no leader confirms the change.
     pub async fn raise_protocol(&self) -> Result<String, Problem> {
         self.await_formation().await?;
-        self.raise_to_newest().await
+        self.raise_protocol_to_newest().await
     }
 
     /// Activates every protocol version that this node supports. Unlike [`Self::raise_protocol`], does not wait for the
     /// cluster to finish forming.
-    pub(super) async fn raise_to_newest(&self) -> Result<String, Problem> {
-        let mut raised = None;
-        while let Some(next) = self.raise_by_one().await? {
-            raised = Some(next);
+    pub(super) async fn raise_protocol_to_newest(&self) -> Result<String, Problem> {
+        let mut activated_version = None;
+        while let Some(next) = self.activate_next_protocol().await? {
+            activated_version = Some(next);
         }
-        let Some(raised) = raised else {
+        let Some(activated_version) = activated_version else {
             let active = self.replica()?.state().configuration().protocol;
             return Ok(format!(
                 "version {active} is already active and is the newest that this node supports: nothing to raise"
             ));
         };
         Ok(format!(
-            "protocol version {raised} is active; binaries that do not support it can no longer participate"
+            "protocol version {activated_version} is active; binaries that do not support it can no longer participate"
         ))
     }
 
     /// Activates the next protocol version and returns it. Returns `None` if the newest supported version is already
     /// active.
-    async fn raise_by_one(&self) -> Result<Option<Protocol>, Problem> {
+    async fn activate_next_protocol(&self) -> Result<Option<Protocol>, Problem> {
         self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let replica = self.replica()?;
         let state = replica.state();
         let active = state.configuration().protocol;
-        let next = active.next().filter(|next| *next <= state.protocol_newest());
+        let next = active.next().filter(|next| *next <= state.newest_supported_protocol());
         let Some(next) = next else { return Ok(None) };
         self.require_protocol_support(next).await?;
-        self.configure(ConfigurationChange::RaiseProtocol(next)).await?;
+        self.commit_configuration_change(ConfigurationChange::RaiseProtocol(next)).await?;
         Ok(Some(next))
     }
 
@@ -63,9 +63,9 @@ impl Api {
     pub(super) async fn require_protocol_support(&self, next: Protocol) -> Result<(), Problem> {
         let replica = self.replica()?;
         let members = replica.sequencer().status().members;
-        let others = members.all().filter(|(id, _)| *id != replica.id());
-        let reasons = join_all(others.map(|(id, _)| self.unsupported_reason(id, next))).await;
-        let newest = replica.state().protocol_newest();
+        let other_members = members.all().filter(|(id, _)| *id != replica.id());
+        let reasons = join_all(other_members.map(|(id, _)| self.unsupported_reason(id, next))).await;
+        let newest = replica.state().newest_supported_protocol();
         let local_reason =
             (newest < next).then(|| format!("node {} supports only up to version {newest}", replica.id()));
         let reasons: Vec<String> = reasons.into_iter().chain([local_reason]).flatten().collect();

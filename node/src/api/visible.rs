@@ -32,12 +32,12 @@ use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use service::access::{has_full_read_access, require_full_read_access};
 use state::{
-    AssetRecord, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState, LogConsistency,
+    AssetRecord, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState, LogConsistencyProof,
     OpenProposal, OpenProposals, StateFault,
 };
 use tls::Peer;
 
-use super::policies::Policies;
+use super::policies::PolicySnapshot;
 use super::reader::Reader;
 use super::{Api, faults};
 
@@ -67,7 +67,7 @@ pub(super) struct VisibleTransaction {
 /// The state of a set of terms as the reader may see it: open, settled or refunded.
 #[derive(Default)]
 pub(super) struct VisibleTerms {
-    pub(super) open: Option<OpenProposal>,
+    pub(super) open_proposal: Option<OpenProposal>,
     pub(super) settled_by: Option<TransactionId>,
     pub(super) refund: Option<Refund>,
 }
@@ -81,7 +81,7 @@ impl Reader {
         } else if self.peer == Peer::Plain {
             Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, but this node runs without TLS"))
         } else if self.parties.is_empty() {
-            Err(CredentialRefusal::Needed.into_problem(
+            Err(CredentialRefusal::Missing.into_problem(
                 "the ledger is private: present a valid read credential for the party (`seriatim wallet pass`), or an \
                  auditor's certificate",
             ))
@@ -201,7 +201,7 @@ impl VisibleLedger<'_> {
 
     pub(super) fn scan_balances(&self, owner: &Party, scan: &mut BalanceScan) -> Result<Option<Head>, Problem> {
         self.visibility()?.require_party(owner)?;
-        scan.advance(self.state, super::reads::HOLDINGS_PAGE_MAX).map_err(faults::from_state_fault)
+        scan.scan_next_page(self.state, super::reads::HOLDINGS_PAGE_MAX).map_err(faults::from_state_fault)
     }
 
     pub(super) fn proposals(
@@ -216,17 +216,17 @@ impl VisibleLedger<'_> {
 
     /// Returns whether the terms are open, settled or refunded. After the terms' final transaction is pruned, their
     /// parties are unknown, so the terms are hidden from party-scoped readers.
-    pub(super) fn terms(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
+    pub(super) fn terms_status(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
         let visibility = self.visibility()?;
         let mut found = VisibleTerms {
-            open: self.state.proposal(terms).map_err(faults::from_state_fault)?,
+            open_proposal: self.state.proposal(terms).map_err(faults::from_state_fault)?,
             settled_by: self.state.settled_by(terms).map_err(faults::from_state_fault)?,
             refund: self.state.refund(terms).map_err(faults::from_state_fault)?,
         };
-        if matches!(visibility, Visibility::Everything) || is_injected(InjectedBug::OthersTermsShown) {
+        if matches!(visibility, Visibility::Everything) || is_injected(InjectedBug::OtherPartiesTermsDisclosed) {
             return Ok(found);
         }
-        if let Some(open) = &found.open {
+        if let Some(open) = &found.open_proposal {
             let is_named = visibility.includes_any(open.terms.parties().into_iter());
             return Ok(if is_named { found } else { VisibleTerms::default() });
         }
@@ -267,7 +267,7 @@ impl VisibleLedger<'_> {
         reference: &SettlementReference,
     ) -> Result<ReferenceStatus, Problem> {
         let visibility = self.visibility()?;
-        Ok(visible_status(
+        Ok(visible_reference_status(
             visibility,
             self.state.reference_status(party, reference).map_err(faults::from_state_fault)?,
         ))
@@ -279,27 +279,30 @@ impl VisibleLedger<'_> {
     ) -> Result<Vec<ReferenceStatus>, Problem> {
         let visibility = self.visibility()?;
         let statuses = self.state.reference_statuses(references).map_err(faults::from_state_fault)?;
-        Ok(statuses.into_iter().map(|status| visible_status(visibility, status)).collect())
+        Ok(statuses.into_iter().map(|status| visible_reference_status(visibility, status)).collect())
     }
 
     pub(super) fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
         let visibility = self.visibility()?;
-        Ok(visible_status(visibility, self.state.proposal_reference(terms).map_err(faults::from_state_fault)?))
+        Ok(visible_reference_status(
+            visibility,
+            self.state.proposal_reference_status(terms).map_err(faults::from_state_fault)?,
+        ))
     }
 
-    pub(super) fn subtrees(
+    pub(super) fn subtree_roots(
         &self,
         subtrees: &[ledger::merkle::assembly::Subtree],
     ) -> Result<Vec<Option<ledger::Hash>>, Problem> {
         if self.is_private {
-            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE)?;
+            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE_NAME)?;
         }
-        self.state.subtrees(subtrees).map_err(faults::from_state_fault)
+        self.state.subtree_roots(subtrees).map_err(faults::from_state_fault)
     }
 
     pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
         if self.is_private {
-            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE)?;
+            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE_NAME)?;
         }
         self.state.batch_bytes(batch).map_err(faults::from_state_fault)
     }
@@ -315,9 +318,9 @@ pub(super) fn audience<'a>(
 }
 
 /// The words for batch evidence in the error message that refuses an unauthorised read.
-pub(super) const EVIDENCE_RESOURCE: &str = "the evidence";
+pub(super) const EVIDENCE_RESOURCE_NAME: &str = "the evidence";
 
-fn visible_status(visibility: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
+fn visible_reference_status(visibility: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
     let is_visible = status.found.as_ref().is_some_and(|(event, _)| visibility.includes_any(event.parties()));
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
@@ -329,7 +332,7 @@ impl VisibleLedger<'_> {
         self.state.head()
     }
 
-    pub(super) fn position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
+    pub(super) fn find_position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
         let read = |number| {
             let batch =
                 self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::UnreadableRow("batches (missing)")));
@@ -338,7 +341,7 @@ impl VisibleLedger<'_> {
         loop {
             let earliest = self.state.earliest_batch();
             let found = LogPosition::find(request, (earliest, self.head()), read, |size| {
-                Ok(self.consistency(size, size)?.old_root)
+                Ok(self.consistency_proof(size, size)?.old_root)
             });
             // Retry a failed search if more batches were pruned while it ran.
             if found.is_ok() || self.state.earliest_batch() == earliest {
@@ -348,22 +351,22 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn pruned_until(&self) -> LogTime {
-        self.state.pruned_until()
+        self.state.pruned_until_time()
     }
 
-    pub(super) fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
+    pub(super) fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistencyProof, Problem> {
         self.state.consistency_proof(old, new).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn description(&self, asset: &AssetType) -> Result<Option<ledger::AssetDescription>, Problem> {
-        self.state.description(asset).map_err(faults::from_state_fault)
+    pub(super) fn asset_description(&self, asset: &AssetType) -> Result<Option<ledger::AssetDescription>, Problem> {
+        self.state.asset_description(asset).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn asset(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
-        self.state.asset(asset).map_err(faults::from_state_fault)
+    pub(super) fn asset_record(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
+        self.state.asset_record(asset).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn policies(&self, parties: &[Party]) -> Result<Policies, Problem> {
+    pub(super) fn policies(&self, parties: &[Party]) -> Result<PolicySnapshot, Problem> {
         self.state.policies(parties).map_err(faults::from_state_fault)
     }
 
@@ -387,7 +390,7 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn attestation_count(&self) -> u64 {
-        self.state.proof_status().attestations
+        self.state.proof_status().attestation_count
     }
 
     pub(super) fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, Problem> {
@@ -395,7 +398,7 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn batch_attestations(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, Problem> {
-        self.state.attestations_of(batch).map_err(faults::from_state_fault)
+        self.state.attestations_for_batch(batch).map_err(faults::from_state_fault)
     }
 
     /// Returns the reason why an attestation would be refused, if any.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use proto::Problem;
-use sequencer::SuccessionFault;
+use sequencer::BootstrapFault;
 use state::StateFault;
 use storage::StorageFault;
 
@@ -28,16 +28,16 @@ pub enum BackupFault {
         detail: String,
     },
     /// The target directory is not empty.
-    #[error("{directory} is not empty (it holds {found}): choose a directory that is empty or does not exist", directory = .directory.display())]
+    #[error("{directory} is not empty (it holds {existing_entry}): choose a directory that is empty or does not exist", directory = .directory.display())]
     NotEmpty {
         /// The directory that already has files.
         directory: PathBuf,
         /// The name of one entry in the directory.
-        found: String,
+        existing_entry: String,
     },
     /// The node did not send the whole backup.
     #[error(
-        "the backup was interrupted after {received} of {total} bytes: {problem}. {directory} does not hold a complete backup \
+        "the backup was interrupted after {received_bytes} of {total_bytes} bytes: {problem}. {directory} does not hold a complete backup \
          (it has no manifest.json): remove it and take the backup again, from this node or another",
         directory = .directory.display()
     )]
@@ -45,9 +45,9 @@ pub enum BackupFault {
         /// The directory of the incomplete backup.
         directory: PathBuf,
         /// The number of bytes that arrived before the transfer ended.
-        received: u64,
+        received_bytes: u64,
         /// The size of the backup according to its manifest, in bytes.
-        total: u64,
+        total_bytes: u64,
         /// The problem that ended the transfer.
         problem: Box<Problem>,
     },
@@ -128,7 +128,7 @@ pub enum BackupFault {
     },
     /// The backup belongs to another ledger.
     #[error("this is a backup of ledger \"{found}\", not of \"{expected}\"")]
-    OtherLedger {
+    WrongLedger {
         /// The ledger's name in the backup.
         found: String,
         /// The ledger name that the caller expected.
@@ -227,7 +227,7 @@ pub enum BackupFault {
     },
     /// The restored node's Raft log cannot be initialised.
     #[error("the new node's log cannot be prepared: {0}")]
-    Succession(#[source] SuccessionFault),
+    Succession(#[source] BootstrapFault),
     /// An operation of the file system failed.
     #[error("input/output error while {action} ({path}): {source}", path = .path.display())]
     Io {
@@ -261,7 +261,7 @@ impl BackupFault {
             Self::FileDamaged { .. } => "FileDamaged",
             Self::TablesCorrupt { .. } => "TablesCorrupt",
             Self::FileUnknown { .. } => "FileUnknown",
-            Self::OtherLedger { .. } => "OtherLedger",
+            Self::WrongLedger { .. } => "OtherLedger",
             Self::StateUnusable(_) => "StateUnusable",
             Self::StateDiffers { .. } => "StateDiffers",
             Self::SignatureFalse { .. } => "SignatureFalse",

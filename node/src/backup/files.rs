@@ -30,7 +30,7 @@ pub(super) fn list_directory(directory: &Path) -> Result<Vec<String>, BackupFaul
 /// Returns an error if a directory is not empty.
 pub(super) fn require_empty(directory: &Path) -> Result<(), BackupFault> {
     match list_directory(directory)?.into_iter().find(|name| name != LOST_AND_FOUND) {
-        Some(found) => Err(BackupFault::NotEmpty { directory: directory.to_path_buf(), found }),
+        Some(found) => Err(BackupFault::NotEmpty { directory: directory.to_path_buf(), existing_entry: found }),
         None => Ok(()),
     }
 }

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
 use ledger::{ClusterId, Head};
 use proto::wire;
-use sequencer::{Applied, EntryId};
+use sequencer::{AppliedPosition, EntryId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use storage::{FileEntry, Manifest};
 
 use super::BackupFault;
 
-const FORMAT: &str = "seriatim-backup 2";
+const MANIFEST_FORMAT: &str = "seriatim-backup 2";
 
 /// Where and when a backup was taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +32,8 @@ pub struct BackupManifest {
     cluster: String,
     origin: BackupOrigin,
     head: Head,
-    position: Applied,
-    snapshot: Manifest,
+    position: AppliedPosition,
+    snapshot_manifest: Manifest,
 }
 
 /// The manifest fields that are parsed. All other fields are informational and can be derived from these.
@@ -55,7 +55,7 @@ struct FileFields {
     blake3: String,
 }
 
-fn corrupt_manifest(detail: impl Into<String>) -> BackupFault {
+fn corrupt_manifest_fault(detail: impl Into<String>) -> BackupFault {
     BackupFault::ManifestDamaged { detail: detail.into() }
 }
 
@@ -66,11 +66,11 @@ impl BackupManifest {
     /// Returns [`BackupFault::ManifestCorrupt`] if the manifest's fields contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
-            return Err(corrupt_manifest(format!("its head does not belong to ledger \"{cluster}\"")));
+            return Err(corrupt_manifest_fault(format!("its head does not belong to ledger \"{cluster}\"")));
         }
-        let position =
-            Applied::decode(snapshot.label()).ok_or_else(|| corrupt_manifest("its log position cannot be read"))?;
-        Ok(Self { cluster, origin, head, position, snapshot })
+        let position = AppliedPosition::decode(snapshot.label())
+            .ok_or_else(|| corrupt_manifest_fault("its log position cannot be read"))?;
+        Ok(Self { cluster, origin, head, position, snapshot_manifest: snapshot })
     }
 
     /// Builds the manifest from the first message of a node's backup stream.
@@ -79,9 +79,10 @@ impl BackupManifest {
     /// Fails if the message cannot be decoded or its parts contradict each other.
     pub fn from_begin_message(begin: wire::BackupBegin, taken_at: String) -> Result<Self, BackupFault> {
         let wire::BackupBegin { cluster, node, role, head, manifest, .. } = begin;
-        let head = Head::try_from_slice(&head).map_err(|_malformed| corrupt_manifest("its head cannot be read"))?;
-        let snapshot =
-            Manifest::decode(&manifest).ok_or_else(|| corrupt_manifest("the snapshot's manifest cannot be read"))?;
+        let head =
+            Head::try_from_slice(&head).map_err(|_malformed| corrupt_manifest_fault("its head cannot be read"))?;
+        let snapshot = Manifest::decode(&manifest)
+            .ok_or_else(|| corrupt_manifest_fault("the snapshot's manifest cannot be read"))?;
         Self::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)
     }
 
@@ -101,30 +102,30 @@ impl BackupManifest {
     }
 
     /// The last log entry that the backup reflects, and the members at that point.
-    pub const fn position(&self) -> &Applied {
+    pub const fn position(&self) -> &AppliedPosition {
         &self.position
     }
 
     /// Returns the manifest of the snapshot's files.
-    pub const fn snapshot(&self) -> &Manifest {
-        &self.snapshot
+    pub const fn snapshot_manifest(&self) -> &Manifest {
+        &self.snapshot_manifest
     }
 
     /// The content of the manifest file.
     pub fn to_json(&self) -> Value {
-        let EntryId { term, node, index } = self.position.last;
+        let EntryId { term, node, index } = self.position.last_entry;
         let file = |file: &FileEntry| json!({ "name": file.name(), "bytes": file.length(), "blake3": file.hash().to_hex().as_str() });
         json!({
-            "format": FORMAT,
+            "format": MANIFEST_FORMAT,
             "cluster": self.cluster,
             "origin": self.origin,
             "head": json::head(&self.head),
             "head_bytes": hex::encode(canonical_bytes(&self.head)),
             "position": { "index": index, "term": term, "leader": node },
-            "label": hex::encode(self.snapshot.label()),
-            "bytes": self.snapshot.total_bytes(),
-            "files": self.snapshot.files().iter().map(file).collect::<Vec<_>>(),
-            "snapshot_digest": self.snapshot.digest().to_hex().as_str(),
+            "label": hex::encode(self.snapshot_manifest.label()),
+            "bytes": self.snapshot_manifest.total_bytes(),
+            "files": self.snapshot_manifest.files().iter().map(file).collect::<Vec<_>>(),
+            "snapshot_digest": self.snapshot_manifest.digest().to_hex().as_str(),
         })
     }
 
@@ -133,35 +134,37 @@ impl BackupManifest {
     /// # Errors
     /// Fails if the content differs in any way from what [`Self::to_json`] writes.
     pub fn read(content: &[u8]) -> Result<Self, BackupFault> {
-        let value: Value = serde_json::from_slice(content).map_err(|fault| corrupt_manifest(fault.to_string()))?;
+        let value: Value =
+            serde_json::from_slice(content).map_err(|fault| corrupt_manifest_fault(fault.to_string()))?;
         let format = value.get("format").and_then(Value::as_str).unwrap_or_default();
-        if format != FORMAT {
+        if format != MANIFEST_FORMAT {
             return Err(BackupFault::FormatUnknown { found: format.to_owned() });
         }
         let fields: ManifestFields =
-            serde_json::from_value(value.clone()).map_err(|fault| corrupt_manifest(fault.to_string()))?;
+            serde_json::from_value(value.clone()).map_err(|fault| corrupt_manifest_fault(fault.to_string()))?;
         let head = decode_hex("head_bytes", &fields.head_bytes)?;
-        let head =
-            Head::try_from_slice(&head).map_err(|_malformed| corrupt_manifest("its head_bytes are not a head"))?;
+        let head = Head::try_from_slice(&head)
+            .map_err(|_malformed| corrupt_manifest_fault("its head_bytes are not a head"))?;
         let files = fields.files.into_iter().map(parse_file_entry).collect::<Result<Vec<_>, _>>()?;
         let label: Bytes = decode_hex("label", &fields.label)?.into();
-        let snapshot = Manifest::new(label, files).ok_or_else(|| corrupt_manifest("a file is listed twice"))?;
+        let snapshot = Manifest::new(label, files).ok_or_else(|| corrupt_manifest_fault("a file is listed twice"))?;
         let manifest = Self::new(fields.cluster, fields.origin, head, snapshot)?;
         // Re-encode the manifest and compare, to detect missing or extra fields and incorrect informational fields.
         if manifest.to_json() != value {
-            return Err(corrupt_manifest("its parts contradict one another"));
+            return Err(corrupt_manifest_fault("its parts contradict one another"));
         }
         Ok(manifest)
     }
 }
 
 fn decode_hex(field: &str, text: &str) -> Result<Vec<u8>, BackupFault> {
-    hex::decode(text).map_err(|fault| corrupt_manifest(format!("{field}: {fault}")))
+    hex::decode(text).map_err(|fault| corrupt_manifest_fault(format!("{field}: {fault}")))
 }
 
 fn parse_file_entry(FileFields { name, bytes, blake3 }: FileFields) -> Result<FileEntry, BackupFault> {
     let hash = decode_hex("blake3", &blake3)?;
-    let hash =
-        <[u8; 32]>::try_from(hash).map_err(|_length| corrupt_manifest(format!("the hash of {name} is invalid")))?;
-    FileEntry::new(&*name, bytes, hash.into()).ok_or_else(|| corrupt_manifest(format!("\"{name}\" is not a file name")))
+    let hash = <[u8; 32]>::try_from(hash)
+        .map_err(|_length| corrupt_manifest_fault(format!("the hash of {name} is invalid")))?;
+    FileEntry::new(&*name, bytes, hash.into())
+        .ok_or_else(|| corrupt_manifest_fault(format!("\"{name}\" is not a file name")))
 }

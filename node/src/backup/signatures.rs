@@ -1,16 +1,16 @@
 //! Verifies the transaction signatures in a backup. No head commits to the signatures, so only verification shows that
 //! they are intact.
 
-use checker::signatures::precheck;
+use checker::signatures::precheck_batches;
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
-use ledger::policy::KeyClaim;
+use ledger::policy::UnverifiedSignature;
 use state::{LedgerState, StateFault};
 
-use super::{BackupFault, BackupProgress};
+use super::{BackupFault, BackupProgressCallback};
 
 /// The approximate total size of the batches whose signatures are verified together, in bytes.
-const GROUP_BYTES: usize = 1024 * 1024;
+const VERIFICATION_GROUP_BYTES: usize = 1024 * 1024;
 /// The estimated size of a batch record without its bundle.
 const RECORD_OVERHEAD_BYTES: usize = 1024;
 
@@ -23,16 +23,17 @@ pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     while !rest.is_empty() {
         let mut group_bytes = 0;
         let fits = |record: &&&BatchRecord| {
-            let has_room = group_bytes < GROUP_BYTES;
+            let has_room = group_bytes < VERIFICATION_GROUP_BYTES;
             group_bytes += estimated_bytes(record);
             has_room
         };
         let (group, later) = rest.split_at(rest.iter().take_while(fits).count());
-        for (record, screened) in group.iter().zip(precheck(group.iter().copied())) {
-            let verified = screened.map_err(|fault| fault.to_string());
-            let verified = verified.and_then(|screened| screened.verified_count().map_err(ToString::to_string));
+        for (record, screened) in group.iter().zip(precheck_batches(group.iter().copied())) {
+            let verification = screened.map_err(|fault| fault.to_string());
+            let verification =
+                verification.and_then(|screened| screened.verified_signature_count().map_err(ToString::to_string));
             signatures +=
-                verified.map_err(|reason| BackupFault::SignatureFalse { batch: record.head.batch, reason })?;
+                verification.map_err(|reason| BackupFault::SignatureFalse { batch: record.head.batch, reason })?;
         }
         rest = later;
     }
@@ -40,19 +41,19 @@ pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
 }
 
 /// Verifies the signatures in every batch that a state retains. Progress is reported as a fraction of `total_bytes`.
-pub(super) fn verify_history(
+pub(super) fn verify_history_signatures(
     state: &LedgerState,
     total_bytes: u64,
-    progress: BackupProgress<'_>,
+    progress: BackupProgressCallback<'_>,
 ) -> Result<u64, BackupFault> {
     let (first, last) = (state.earliest_evidence_batch().max(1), state.head().batch);
     let (mut signatures, mut group, mut group_bytes) = (0, Vec::new(), 0);
     for batch in first..=last {
         let missing = || BackupFault::SignatureFalse { batch, reason: "its record is missing".to_owned() };
-        let record = state.evidence(batch)?.ok_or_else(missing)?;
+        let record = state.batch_for_provers(batch)?.ok_or_else(missing)?;
         group_bytes += estimated_bytes(&record);
         group.push(record);
-        if group_bytes >= GROUP_BYTES || batch == last {
+        if group_bytes >= VERIFICATION_GROUP_BYTES || batch == last {
             signatures += verify_signatures(&group.iter().map(|record| &**record).collect::<Vec<_>>())?;
             (group, group_bytes) = (Vec::new(), 0);
             let done = u128::from(total_bytes) * u128::from(batch + 1 - first) / u128::from(last + 1 - first);
@@ -64,9 +65,11 @@ pub(super) fn verify_history(
 
 /// Verifies the signatures of the stored policy changes, which are retained even after their batches are pruned.
 pub(super) fn verify_policy_records(state: &LedgerState) -> Result<(), StateFault> {
-    state.visit_stored_policy_records(|record| match KeyClaim::all_valid(record.signed.claims()) {
-        true => Ok(()),
-        false => Err(StateFault::PoliciesCorrupt("a change has an invalid signature")),
+    state.visit_stored_policy_records(|record| {
+        match UnverifiedSignature::all_valid(record.signed_change.signatures_to_verify()) {
+            true => Ok(()),
+            false => Err(StateFault::PoliciesCorrupt("a change has an invalid signature")),
+        }
     })
 }
 

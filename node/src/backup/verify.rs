@@ -15,11 +15,11 @@ use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink, StorageFault
 
 use super::files::{create_directory, io_fault, list_directory, remove};
 use super::manifest::BackupManifest;
-use super::signatures::{verify_history, verify_policy_records};
-use super::{BackupFault, BackupProgress, FILES_DIRECTORY, LostChanges, MANIFEST_FILE};
+use super::signatures::{verify_history_signatures, verify_policy_records};
+use super::{BackupFault, BackupProgressCallback, FILES_DIRECTORY, LostPolicyChanges, MANIFEST_FILE};
 
 /// The size of each read from a backup file.
-const PIECE_BYTES: usize = 1024 * 1024;
+const READ_BUFFER_BYTES: usize = 1024 * 1024;
 /// The name of the temporary directory in which the state is opened for verification. By default, it is created in the
 /// backup's directory.
 const SCRATCH_DIRECTORY: &str = "verify.partial";
@@ -29,28 +29,28 @@ const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 /// A source of backup content, which need not be a plain directory.
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// Returns the next bytes of a snapshot file, or nothing at the end of the file. Files are read sequentially.
-    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
+    fn read_file_chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
     /// Applies the batches after the snapshot, and returns the number of signatures verified in them.
-    fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault>;
+    fn roll_forward(&self, state: &LedgerState, progress: BackupProgressCallback<'_>) -> Result<u64, BackupFault>;
     /// Returns the policy changes that were committed after the restored head.
-    fn lost_changes(&self, _restored: &Head) -> Result<LostChanges, BackupFault> {
-        Ok(LostChanges::default())
+    fn lost_policy_changes(&self, _restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
+        Ok(LostPolicyChanges::default())
     }
 }
 
 /// A backup source that reads the `files/` directory of a local backup.
 #[derive(Debug)]
-struct PlainFiles(PathBuf);
+struct DirectorySource(PathBuf);
 
-impl BackupSource for PlainFiles {
-    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
-        let (path, mut piece) = (self.0.join(file.name()), vec![0; PIECE_BYTES]);
+impl BackupSource for DirectorySource {
+    fn read_file_chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
+        let (path, mut piece) = (self.0.join(file.name()), vec![0; READ_BUFFER_BYTES]);
         let read = File::open(&path).and_then(|file| file.read_at(&mut piece, offset));
         piece.truncate(read.map_err(io_fault("reading a file", &path))?);
         Ok(piece)
     }
 
-    fn roll_forward(&self, _: &LedgerState, _: BackupProgress<'_>) -> Result<u64, BackupFault> {
+    fn roll_forward(&self, _: &LedgerState, _: BackupProgressCallback<'_>) -> Result<u64, BackupFault> {
         Ok(0)
     }
 }
@@ -69,24 +69,24 @@ pub struct BackupContents {
     /// The head after the last batch.
     pub head: Head,
     /// The number of unspent outputs. They have been verified against the head's UTXO set digest.
-    pub unspent_outputs: u64,
+    pub unspent_output_count: u64,
     /// The first batch of the retained history.
     pub earliest_batch: u64,
     /// The ids of all nodes that ever registered a key. These ids must not be reused.
-    pub nodes: BTreeSet<u64>,
+    pub used_node_ids: BTreeSet<u64>,
     /// The keys of all registered nodes and of the governors.
     pub keys: BTreeSet<ledger::Party>,
     /// The number of configured validators.
-    pub validators: usize,
+    pub validator_count: usize,
     /// The number of certificates that a bundle needs.
-    pub certificates: u16,
+    pub required_certificate_count: u16,
     /// The number of configured provers.
-    pub provers: usize,
+    pub prover_count: usize,
     /// The number of parties with a signing policy. The stored policies have been verified against their digest.
-    pub policies: u64,
+    pub policy_count: u64,
     /// The number of verified transaction signatures. Verification covers every signature in the backup. A restore
     /// reports 0.
-    pub signatures: u64,
+    pub signature_count: u64,
     /// On a governed ledger, the hash of all state that determines outcomes. The governors sign this hash to approve a
     /// restore.
     pub state_hash: Option<ledger::Hash>,
@@ -109,7 +109,7 @@ impl Backup {
         let backup = Self {
             directory: directory.to_path_buf(),
             manifest: BackupManifest::read(&content)?,
-            source: Arc::new(PlainFiles(directory.join(FILES_DIRECTORY))),
+            source: Arc::new(DirectorySource(directory.join(FILES_DIRECTORY))),
         };
         backup.check_files()?;
         Ok(backup)
@@ -131,7 +131,7 @@ impl Backup {
     }
 
     fn check_files(&self) -> Result<(), BackupFault> {
-        let snapshot = self.manifest.snapshot();
+        let snapshot = self.manifest.snapshot_manifest();
         for file in snapshot.files() {
             let name = file.name().to_owned();
             let path = self.path(file);
@@ -161,7 +161,7 @@ impl Backup {
         if found == cluster {
             return Ok(());
         }
-        Err(BackupFault::OtherLedger { found: found.to_owned(), expected: cluster.to_owned() })
+        Err(BackupFault::WrongLedger { found: found.to_owned(), expected: cluster.to_owned() })
     }
 
     /// Verifies the backup's files, ledger state and signatures. If the caller supplies an independently obtained head,
@@ -172,7 +172,7 @@ impl Backup {
         &self,
         scratch: Option<&Path>,
         given: Option<&Head>,
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<BackupContents, BackupFault> {
         Ok(self.verify_with_seen_head(scratch, given, None, progress)?.0)
     }
@@ -184,7 +184,7 @@ impl Backup {
         scratch: Option<&Path>,
         given: Option<&Head>,
         seen: Option<&Head>,
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<(BackupContents, bool), BackupFault> {
         self.with_scratch_directory(scratch, |target| self.verify_in_directory(target, given, seen, progress))
     }
@@ -213,8 +213,8 @@ impl Backup {
         self.open_snapshot(directory, SCRATCH_OWNER, &|_, _| {})
     }
 
-    pub(super) fn lost_changes(&self, restored: &Head) -> Result<LostChanges, BackupFault> {
-        self.source.lost_changes(restored)
+    pub(super) fn lost_policy_changes(&self, restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
+        self.source.lost_policy_changes(restored)
     }
 
     fn with_scratch_directory<T>(
@@ -224,7 +224,7 @@ impl Backup {
     ) -> Result<T, BackupFault> {
         let parent = scratch.unwrap_or(&self.directory);
         create_directory(parent)?;
-        let _lock = lock(parent)?;
+        let _lock = lock_directory(parent)?;
         let target = parent.join(SCRATCH_DIRECTORY);
         remove(&target)?;
         create_directory(&target)?;
@@ -238,11 +238,12 @@ impl Backup {
         target: &Path,
         given: Option<&Head>,
         seen: Option<&Head>,
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<(BackupContents, bool), BackupFault> {
         let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
         verify_policy_records(&state)?;
-        let retained_signatures = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
+        let retained_signatures =
+            verify_history_signatures(&state, self.manifest.snapshot_manifest().total_bytes(), progress)?;
         let signatures = retained_signatures + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
             self.compare_head(&state, given)?;
@@ -251,26 +252,32 @@ impl Backup {
             None | Some(Err(BackupFault::HeadNewer { .. } | BackupFault::HeadForgotten { .. })) => false,
             Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
         };
-        let point =
-            state.governed_settings().map(|_| state.restore_point(&self.hashing_progress(progress))).transpose()?;
+        let point = state
+            .governed_settings()
+            .map(|_| state.compute_restore_point(&self.hashing_progress(progress)))
+            .transpose()?;
         Ok((
-            BackupContents { signatures, state_hash: point.map(|point| point.state), ..summarise(&state) },
+            BackupContents {
+                signature_count: signatures,
+                state_hash: point.map(|point| point.state),
+                ..summarise_state(&state)
+            },
             has_seen,
         ))
     }
 
     /// Returns a progress callback for hashing the state, which uses the size of the files as the estimated total.
-    pub(super) fn hashing_progress<'a>(&self, progress: BackupProgress<'a>) -> impl Fn(u64) + 'a {
-        let total = self.manifest.snapshot().total_bytes();
+    pub(super) fn hashing_progress<'a>(&self, progress: BackupProgressCallback<'a>) -> impl Fn(u64) + 'a {
+        let total = self.manifest.snapshot_manifest().total_bytes();
         move |done| progress(done, total.max(done))
     }
 
     /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.
-    pub(super) fn open_copy(
+    pub(super) fn copy_and_open_state(
         &self,
         target: &Path,
         identity: &[u8],
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<LedgerState, BackupFault> {
         let state = self.open_snapshot(target, identity, progress)?;
         self.source.roll_forward(&state, progress)?;
@@ -281,12 +288,12 @@ impl Backup {
         &self,
         target: &Path,
         identity: &[u8],
-        progress: BackupProgress<'_>,
+        progress: BackupProgressCallback<'_>,
     ) -> Result<LedgerState, BackupFault> {
         let kv = RocksKv::open(target, identity, KvOptions::default())?;
-        let mut sink = kv.begin_restore(self.manifest.snapshot().clone())?;
-        let (mut done, total) = (0, self.manifest.snapshot().total_bytes());
-        for file in self.manifest.snapshot().files() {
+        let mut sink = kv.begin_restore(self.manifest.snapshot_manifest().clone())?;
+        let (mut done, total) = (0, self.manifest.snapshot_manifest().total_bytes());
+        for file in self.manifest.snapshot_manifest().files() {
             self.copy_file(file, &mut *sink, &mut |bytes| {
                 done += bytes;
                 progress(done, total);
@@ -310,7 +317,7 @@ impl Backup {
     ) -> Result<(), BackupFault> {
         let (mut hasher, mut offset) = (Hasher::new(), 0);
         loop {
-            let piece = self.source.read_piece(file, offset)?;
+            let piece = self.source.read_file_chunk(file, offset)?;
             let length = u64::try_from(piece.len()).expect("a piece is small");
             if length == 0 {
                 break;
@@ -338,7 +345,7 @@ impl Backup {
                 expected: describe(expected),
             });
         }
-        let (found, expected) = (state.position().unwrap_or_default(), self.manifest.snapshot().label());
+        let (found, expected) = (state.position().unwrap_or_default(), self.manifest.snapshot_manifest().label());
         if found != *expected {
             let (found, expected) = (hex::encode(found), hex::encode(expected));
             return Err(BackupFault::StateDiffers { property: "the position in the log", found, expected });
@@ -350,12 +357,12 @@ impl Backup {
         let backup_head = state.head();
         if given.cluster != backup_head.cluster {
             let (found, expected) = (self.manifest.cluster().to_owned(), given.cluster.to_string());
-            return Err(BackupFault::OtherLedger { found, expected });
+            return Err(BackupFault::WrongLedger { found, expected });
         }
         if given.size > backup_head.size {
             return Err(BackupFault::HeadNewer { head_size: given.size.get(), backup_size: backup_head.size.get() });
         }
-        let contradicted = |found: String, expected: String| {
+        let contradiction_error = |found: String, expected: String| {
             Err(BackupFault::HeadContradicted { size: given.size.get(), found, expected })
         };
         let consistency = state.consistency_proof(given.size, backup_head.size);
@@ -364,17 +371,17 @@ impl Backup {
         }
         let consistency = consistency.map_err(BackupFault::StateUnusable)?;
         if consistency.old_root != given.log_root {
-            return contradicted(consistency.old_root.to_string(), given.log_root.to_string());
+            return contradiction_error(consistency.old_root.to_string(), given.log_root.to_string());
         }
         if given.batch == backup_head.batch && *given != backup_head {
-            return contradicted(backup_head.hash().to_string(), given.hash().to_string());
+            return contradiction_error(backup_head.hash().to_string(), given.hash().to_string());
         }
         Ok(())
     }
 }
 
 /// Locks a scratch directory against other verifications until dropped.
-fn lock(directory: &Path) -> Result<File, BackupFault> {
+fn lock_directory(directory: &Path) -> Result<File, BackupFault> {
     let handle = File::open(directory).map_err(io_fault("opening the directory", directory))?;
     match handle.try_lock() {
         Ok(()) => Ok(handle),
@@ -384,20 +391,20 @@ fn lock(directory: &Path) -> Result<File, BackupFault> {
 }
 
 /// Summarises a ledger state. The caller fills in the signature count and the state hash.
-pub(super) fn summarise(state: &LedgerState) -> BackupContents {
+pub(super) fn summarise_state(state: &LedgerState) -> BackupContents {
     let configuration = state.configuration();
     let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);
     BackupContents {
         keys: configuration.nodes.values().copied().chain(governors).collect(),
         head: state.head(),
-        unspent_outputs: state.unspent_count(),
+        unspent_output_count: state.unspent_count(),
         earliest_batch: state.earliest_batch(),
-        nodes: configuration.nodes.keys().copied().collect(),
-        validators: configuration.validators.keys.len(),
-        certificates: configuration.validators.required,
-        provers: configuration.provers.keys.len(),
-        policies: state.policy_summary().parties,
-        signatures: 0,
+        used_node_ids: configuration.nodes.keys().copied().collect(),
+        validator_count: configuration.validators.keys.len(),
+        required_certificate_count: configuration.validators.required,
+        prover_count: configuration.provers.keys.len(),
+        policy_count: state.policy_summary().party_count,
+        signature_count: 0,
         state_hash: None,
     }
 }

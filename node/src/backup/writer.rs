@@ -28,10 +28,10 @@ struct BackupTransfer {
     node: u64,
     role: String,
     head: Head,
-    snapshot: Manifest,
+    snapshot_manifest: Manifest,
     /// The index of the current or next file in the manifest.
     file_index: usize,
-    partial: Option<PartialFile>,
+    partial_file: Option<PartialFile>,
     received_bytes: u64,
 }
 
@@ -45,16 +45,16 @@ struct PartialFile {
 
 /// The progress of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReceivedSize {
+pub struct DownloadProgress {
     /// The number of file bytes received so far.
-    pub bytes: u64,
+    pub received_bytes: u64,
     /// The total size of the backup's files, in bytes.
-    pub total: u64,
+    pub total_bytes: u64,
 }
 
-const OUT_OF_ORDER: &str = "a part of the backup arrived out of order";
+const OUT_OF_ORDER_MESSAGE: &str = "a part of the backup arrived out of order";
 
-fn invalid_part(reason: impl Into<String>) -> Problem {
+fn invalid_part_problem(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, reason)
 }
 
@@ -63,7 +63,7 @@ impl BackupWriter {
     ///
     /// # Errors
     /// Returns [`BackupFault::NotEmpty`] or a disk error.
-    pub fn in_empty_directory(directory: &Path) -> Result<Self, BackupFault> {
+    pub fn create(directory: &Path) -> Result<Self, BackupFault> {
         require_empty(directory)?;
         create_directory(directory)?;
         Ok(Self { directory: directory.to_path_buf(), transfer: None })
@@ -73,30 +73,32 @@ impl BackupWriter {
     ///
     /// # Errors
     /// Returns [`BackupFault::BrokenOff`] if the part is out of sequence, or a disk error.
-    pub fn write_part(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
+    pub fn write_part(&mut self, part: wire::BackupPart) -> Result<DownloadProgress, BackupFault> {
         self.handle_part(part).map_err(|fault| wrap_disk_fault(&self.directory, fault))
     }
 
-    fn handle_part(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
+    fn handle_part(&mut self, part: wire::BackupPart) -> Result<DownloadProgress, BackupFault> {
         match part.part {
             Some(Part::Begin(begin)) if self.transfer.is_none() => self.begin(begin),
-            Some(Part::Piece(piece)) => self.handle_piece(&piece),
-            Some(Part::Begin(_)) | None => Err(self.transfer_fault(invalid_part(OUT_OF_ORDER))),
+            Some(Part::Piece(piece)) => self.handle_file_chunk(&piece),
+            Some(Part::Begin(_)) | None => Err(self.transfer_fault(invalid_part_problem(OUT_OF_ORDER_MESSAGE))),
         }
     }
 
-    fn begin(&mut self, begin: wire::BackupBegin) -> Result<ReceivedSize, BackupFault> {
+    fn begin(&mut self, begin: wire::BackupBegin) -> Result<DownloadProgress, BackupFault> {
         let transfer = BackupTransfer::from_begin_message(begin).map_err(|problem| self.transfer_fault(problem))?;
         create_directory(&self.directory.join(FILES_DIRECTORY))?;
         self.transfer = Some(transfer);
-        Ok(self.received())
+        Ok(self.progress())
     }
 
-    fn handle_piece(&mut self, piece: &wire::BackupPiece) -> Result<ReceivedSize, BackupFault> {
+    fn handle_file_chunk(&mut self, piece: &wire::BackupPiece) -> Result<DownloadProgress, BackupFault> {
         let directory = self.directory.join(FILES_DIRECTORY);
-        let Some(transfer) = &mut self.transfer else { return Err(self.transfer_fault(invalid_part(OUT_OF_ORDER))) };
-        match transfer.write_piece(&directory, piece)? {
-            Ok(()) => Ok(self.received()),
+        let Some(transfer) = &mut self.transfer else {
+            return Err(self.transfer_fault(invalid_part_problem(OUT_OF_ORDER_MESSAGE)));
+        };
+        match transfer.write_file_chunk(&directory, piece)? {
+            Ok(()) => Ok(self.progress()),
             Err(problem) => Err(self.transfer_fault(problem)),
         }
     }
@@ -104,8 +106,13 @@ impl BackupWriter {
     /// Returns the error for a transfer that `problem` interrupted.
     #[must_use]
     pub fn transfer_fault(&self, problem: Problem) -> BackupFault {
-        let ReceivedSize { bytes, total } = self.received();
-        BackupFault::BrokenOff { directory: self.directory.clone(), received: bytes, total, problem: Box::new(problem) }
+        let DownloadProgress { received_bytes: bytes, total_bytes: total } = self.progress();
+        BackupFault::BrokenOff {
+            directory: self.directory.clone(),
+            received_bytes: bytes,
+            total_bytes: total,
+            problem: Box::new(problem),
+        }
     }
 
     /// Returns the sending node's id and role, and the backup's head. Returns `None` until the backup stream's first
@@ -114,12 +121,12 @@ impl BackupWriter {
         self.transfer.as_ref().map(|transfer| (transfer.node, transfer.role.as_str(), &transfer.head))
     }
 
-    fn received(&self) -> ReceivedSize {
+    fn progress(&self) -> DownloadProgress {
         let (bytes, total) = self
             .transfer
             .as_ref()
-            .map_or((0, 0), |transfer| (transfer.received_bytes, transfer.snapshot.total_bytes()));
-        ReceivedSize { bytes, total }
+            .map_or((0, 0), |transfer| (transfer.received_bytes, transfer.snapshot_manifest.total_bytes()));
+        DownloadProgress { received_bytes: bytes, total_bytes: total }
     }
 
     /// Completes the backup after the stream's last message. Syncs all files to disk, and then writes the manifest.
@@ -128,7 +135,7 @@ impl BackupWriter {
     /// Returns [`BackupFault::BrokenOff`] if parts are missing, or a disk error.
     pub fn finish(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
         let directory = self.directory.clone();
-        self.complete(taken_at).map_err(|fault| {
+        self.sync_and_write_manifest(taken_at).map_err(|fault| {
             // Remove the manifest after a failure, because it may not be durable and would make the backup look
             // complete.
             drop(remove(&directory.join(MANIFEST_FILE)));
@@ -136,9 +143,11 @@ impl BackupWriter {
         })
     }
 
-    fn complete(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
-        let is_complete =
-            self.transfer.as_ref().is_some_and(|transfer| transfer.file_index == transfer.snapshot.files().len());
+    fn sync_and_write_manifest(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
+        let is_complete = self
+            .transfer
+            .as_ref()
+            .is_some_and(|transfer| transfer.file_index == transfer.snapshot_manifest.files().len());
         let transfer = match self.transfer {
             Some(transfer) if is_complete => transfer,
             Some(_) | None => {
@@ -147,13 +156,13 @@ impl BackupWriter {
                 );
             }
         };
-        assert!(transfer.partial.is_none(), "every file is durable before the manifest is written");
+        assert!(transfer.partial_file.is_none(), "every file is durable before the manifest is written");
         assert_eq!(
             transfer.received_bytes,
-            transfer.snapshot.total_bytes(),
+            transfer.snapshot_manifest.total_bytes(),
             "a complete backup has every byte of its manifest"
         );
-        let BackupTransfer { cluster, node, role, head, snapshot, .. } = transfer;
+        let BackupTransfer { cluster, node, role, head, snapshot_manifest: snapshot, .. } = transfer;
         let manifest = BackupManifest::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)?;
         sync(&self.directory.join(FILES_DIRECTORY))?;
         sync(&self.directory)?;
@@ -175,41 +184,55 @@ impl BackupTransfer {
     fn from_begin_message(begin: wire::BackupBegin) -> Result<Self, Problem> {
         // Validate the manifest before downloading any files, because the backup is useless without it.
         let manifest = BackupManifest::from_begin_message(begin, String::new())
-            .map_err(|fault| invalid_part(fault.to_string()))?;
-        let (cluster, head, snapshot) = (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot().clone());
+            .map_err(|fault| invalid_part_problem(fault.to_string()))?;
+        let (cluster, head, snapshot) =
+            (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot_manifest().clone());
         let BackupOrigin { node, role, .. } = manifest.origin().clone();
-        Ok(Self { cluster, node, role, head, snapshot, file_index: 0, partial: None, received_bytes: 0 })
+        Ok(Self {
+            cluster,
+            node,
+            role,
+            head,
+            snapshot_manifest: snapshot,
+            file_index: 0,
+            partial_file: None,
+            received_bytes: 0,
+        })
     }
 
     /// Writes one chunk of a backup file. The outer error is a disk failure, and the inner error is invalid data from
     /// the sender.
-    fn write_piece(&mut self, directory: &Path, piece: &wire::BackupPiece) -> Result<Result<(), Problem>, BackupFault> {
-        let offset = self.partial.as_ref().map_or(0, |partial| partial.length);
-        let entry = match self.snapshot.files().get(self.file_index) {
+    fn write_file_chunk(
+        &mut self,
+        directory: &Path,
+        piece: &wire::BackupPiece,
+    ) -> Result<Result<(), Problem>, BackupFault> {
+        let offset = self.partial_file.as_ref().map_or(0, |partial| partial.length);
+        let entry = match self.snapshot_manifest.files().get(self.file_index) {
             Some(entry) if usize::try_from(piece.file) == Ok(self.file_index) && piece.offset == offset => entry,
-            Some(_) | None => return Ok(Err(invalid_part(OUT_OF_ORDER))),
+            Some(_) | None => return Ok(Err(invalid_part_problem(OUT_OF_ORDER_MESSAGE))),
         };
-        let added = u64::try_from(piece.bytes.len()).expect("a piece is shorter than 2^64 bytes");
-        let length = offset.saturating_add(added);
-        if length > entry.length() || (added == 0 && entry.length() > 0) {
-            return Ok(Err(invalid_part(format!("a piece does not fit file {}", entry.name()))));
+        let chunk_bytes = u64::try_from(piece.bytes.len()).expect("a piece is shorter than 2^64 bytes");
+        let length = offset.saturating_add(chunk_bytes);
+        if length > entry.length() || (chunk_bytes == 0 && entry.length() > 0) {
+            return Ok(Err(invalid_part_problem(format!("a piece does not fit file {}", entry.name()))));
         }
-        let mut partial = match self.partial.take() {
+        let mut partial = match self.partial_file.take() {
             Some(partial) => partial,
             None => PartialFile::create(directory.join(entry.name()))?,
         };
         partial.file.write_all(&piece.bytes).map_err(io_fault("writing a file", &partial.path))?;
         partial.hasher.update(&piece.bytes);
         partial.length = length;
-        self.received_bytes = self.received_bytes.saturating_add(added);
+        self.received_bytes = self.received_bytes.saturating_add(chunk_bytes);
         if length < entry.length() {
-            self.partial = Some(partial);
+            self.partial_file = Some(partial);
             return Ok(Ok(()));
         }
         let hash = partial.hasher.finalize();
         if hash != entry.hash() {
             let reason = format!("file {} arrived with hash {hash} instead of {}", entry.name(), entry.hash());
-            return Ok(Err(invalid_part(reason)));
+            return Ok(Err(invalid_part_problem(reason)));
         }
         partial.file.sync_all().map_err(io_fault("syncing to disk", &partial.path))?;
         self.file_index += 1;

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use sequencer::NodeId;
 use tokio::time::Instant;
-use validator::CertificateSupply;
+use validator::CertificateAvailability;
 
 use super::links::Route;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of further consecutive connectivity checks that must find a fault before it is reported. Checks are
 /// counted instead of elapsed time, so that a pause of this process does not trigger a report.
-const SUSTAINED_SAMPLES: u32 = 8;
+const SUSTAINED_FAULT_SAMPLES_MIN: u32 = 8;
 /// The longest expected delay between this node and a peer detecting the same fault.
 const DETECTION_SKEW: Duration = Duration::from_secs(3);
 /// How long this node trusts a peer's `can_settle` report. The period is long enough to tolerate one lost probe.
-pub(super) const REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
+pub(super) const PEER_REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
 const _: () = assert!(
-    REPORT_LIFETIME.as_millis() < SAMPLE_INTERVAL.saturating_mul(SUSTAINED_SAMPLES).as_millis(),
+    PEER_REPORT_LIFETIME.as_millis() < SAMPLE_INTERVAL.saturating_mul(SUSTAINED_FAULT_SAMPLES_MIN).as_millis(),
     "a report expires before its sender can fail readiness"
 );
 
@@ -30,19 +30,19 @@ const _: () = assert!(
 pub(super) struct ConnectivitySample {
     /// The leader and the route to it. `None` if this node does not hear from a leader.
     pub(super) leader: Option<(NodeId, Route)>,
-    /// Whether a leader heartbeat has arrived within [`REPORT_LIFETIME`]. Heartbeats are used because a leader running
-    /// an older release sends no connectivity probes.
+    /// Whether a leader heartbeat has arrived within [`PEER_REPORT_LIFETIME`]. Heartbeats are used because a leader
+    /// running an older release sends no connectivity probes.
     pub(super) is_leader_running: bool,
-    pub(super) supply: CertificateSupply,
+    pub(super) certificate_supply: CertificateAvailability,
 }
 
 /// How a connectivity fault affects this node's ability to serve clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultImpact {
     /// This node still settles transactions, because peers relay its calls or validate its bundles.
-    Bypassed,
+    BypassedViaPeers,
     /// This node cannot settle transactions, and its peers may have the same fault.
-    Shared,
+    PossiblyShared,
     /// This node cannot settle transactions, but at least one peer is unaffected.
     Local,
 }
@@ -64,50 +64,50 @@ pub(crate) struct ConnectivityFaults {
 /// A run of consecutive samples that meet a condition, stored as the time of the first sample and the number of later
 /// samples.
 #[derive(Debug, Default)]
-struct Streak(Option<(Instant, u32)>);
+struct SampleStreak(Option<(Instant, u32)>);
 
-impl Streak {
+impl SampleStreak {
     fn record(&mut self, is_condition_met: bool, now: Instant) {
         self.0 =
             is_condition_met.then(|| self.0.map_or((now, 0), |(since, samples)| (since, samples.saturating_add(1))));
     }
 
     fn sustained_since(&self) -> Option<Instant> {
-        self.0.filter(|(_, samples)| *samples >= SUSTAINED_SAMPLES).map(|(since, _)| since)
+        self.0.filter(|(_, samples)| *samples >= SUSTAINED_FAULT_SAMPLES_MIN).map(|(since, _)| since)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FaultDetector {
-    latest: Option<ConnectivitySample>,
-    leader_link_down: Streak,
-    leader_unreachable: Streak,
-    validators_missing: Streak,
-    certificates_missing: Streak,
+    latest_sample: Option<ConnectivitySample>,
+    leader_link_down_streak: SampleStreak,
+    leader_unreachable_streak: SampleStreak,
+    validators_missing_streak: SampleStreak,
+    certificates_missing_streak: SampleStreak,
     /// When a peer last reported that it can settle.
-    peer_could_settle_at: Option<Instant>,
+    healthy_peer_seen_at: Option<Instant>,
 }
 
 impl FaultDetector {
     pub(super) fn record(&mut self, sample: Option<ConnectivitySample>, now: Instant) {
         let route = sample.as_ref().and_then(|sample| sample.leader.as_ref()).map(|(_, route)| route);
-        self.leader_link_down.record(route.is_some_and(|route| *route != Route::Direct), now);
-        self.leader_unreachable.record(matches!(route, Some(Route::Broken { .. })), now);
-        let supply = sample.as_ref().map_or(CertificateSupply::Sufficient, |sample| sample.supply);
-        self.validators_missing.record(supply != CertificateSupply::Sufficient, now);
-        self.certificates_missing.record(matches!(supply, CertificateSupply::Insufficient { .. }), now);
-        self.latest = sample;
+        self.leader_link_down_streak.record(route.is_some_and(|route| *route != Route::Direct), now);
+        self.leader_unreachable_streak.record(matches!(route, Some(Route::Broken { .. })), now);
+        let supply = sample.as_ref().map_or(CertificateAvailability::Sufficient, |sample| sample.certificate_supply);
+        self.validators_missing_streak.record(supply != CertificateAvailability::Sufficient, now);
+        self.certificates_missing_streak.record(matches!(supply, CertificateAvailability::Insufficient { .. }), now);
+        self.latest_sample = sample;
     }
 
-    pub(super) fn record_settling_peer(&mut self, at: Instant) {
-        self.peer_could_settle_at = self.peer_could_settle_at.max(Some(at));
+    pub(super) fn record_healthy_peer(&mut self, at: Instant) {
+        self.healthy_peer_seen_at = self.healthy_peer_seen_at.max(Some(at));
     }
 
     /// Whether the leader and enough validators were reachable in the latest sample, directly or through peers.
     pub(super) fn can_settle(&self) -> bool {
-        self.latest.as_ref().is_some_and(|sample| sample.leader.is_some())
-            && self.leader_unreachable.0.is_none()
-            && self.certificates_missing.0.is_none()
+        self.latest_sample.as_ref().is_some_and(|sample| sample.leader.is_some())
+            && self.leader_unreachable_streak.0.is_none()
+            && self.certificates_missing_streak.0.is_none()
     }
 
     pub(super) fn faults(&self, now: Instant) -> ConnectivityFaults {
@@ -115,19 +115,23 @@ impl FaultDetector {
     }
 
     fn leader_fault(&self, now: Instant) -> Option<ConnectivityFault> {
-        self.leader_link_down.sustained_since()?;
-        let sample = self.latest.as_ref()?;
+        self.leader_link_down_streak.sustained_since()?;
+        let sample = self.latest_sample.as_ref()?;
         let (leader, route) = sample.leader.as_ref()?;
         let (impact, cause, effect) = match route {
             Route::Direct => return None,
             Route::Relayed { relay, cause } => (
-                FaultImpact::Bypassed,
+                FaultImpact::BypassedViaPeers,
                 cause,
                 format!("It relays writes and linearizable reads through node {relay}"),
             ),
             Route::Broken { cause } => {
-                let since = self.leader_unreachable.sustained_since()?;
-                let impact = if sample.is_leader_running { FaultImpact::Local } else { self.impact(since, now) };
+                let unreachable_since = self.leader_unreachable_streak.sustained_since()?;
+                let impact = if sample.is_leader_running {
+                    FaultImpact::Local
+                } else {
+                    self.classify_impact(unreachable_since, now)
+                };
                 (impact, cause, "No peer can relay its writes and linearizable reads".to_owned())
             }
         };
@@ -139,15 +143,15 @@ impl FaultDetector {
     }
 
     fn certificate_fault(&self, now: Instant) -> Option<ConnectivityFault> {
-        self.validators_missing.sustained_since()?;
-        let (impact, cause) = match self.latest.as_ref()?.supply {
-            CertificateSupply::Sufficient => return None,
-            CertificateSupply::NeedsStandbys => (
-                FaultImpact::Bypassed,
+        self.validators_missing_streak.sustained_since()?;
+        let (impact, cause) = match self.latest_sample.as_ref()?.certificate_supply {
+            CertificateAvailability::Sufficient => return None,
+            CertificateAvailability::NeedsStandbys => (
+                FaultImpact::BypassedViaPeers,
                 "this node has too few usable validators, so other nodes validate its transactions".to_owned(),
             ),
-            CertificateSupply::Insufficient { found, required } => (
-                self.impact(self.certificates_missing.sustained_since()?, now),
+            CertificateAvailability::Insufficient { available_count: found, required_count: required } => (
+                self.classify_impact(self.certificates_missing_streak.sustained_since()?, now),
                 format!(
                     "this node cannot settle, because it can obtain only {found} of {required} required validator \
                      certificates, even with the help of other nodes"
@@ -162,10 +166,10 @@ impl FaultDetector {
     }
 
     /// Classifies a fault that has prevented settlement on this node since `since`.
-    fn impact(&self, since: Instant, now: Instant) -> FaultImpact {
+    fn classify_impact(&self, since: Instant, now: Instant) -> FaultImpact {
         let is_local =
-            self.peer_could_settle_at.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
-        if is_local { FaultImpact::Local } else { FaultImpact::Shared }
+            self.healthy_peer_seen_at.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + PEER_REPORT_LIFETIME);
+        if is_local { FaultImpact::Local } else { FaultImpact::PossiblyShared }
     }
 }
 
@@ -175,27 +179,28 @@ mod tests {
 
     use super::*;
 
-    const INSUFFICIENT_SUPPLY: CertificateSupply = CertificateSupply::Insufficient { found: 1, required: 2 };
+    const INSUFFICIENT_SUPPLY: CertificateAvailability =
+        CertificateAvailability::Insufficient { available_count: 1, required_count: 2 };
 
-    fn sample(route: Route, supply: CertificateSupply) -> ConnectivitySample {
-        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, supply }
+    fn sample(route: Route, supply: CertificateAvailability) -> ConnectivitySample {
+        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, certificate_supply: supply }
     }
 
     /// Feeds `sample` to a fault detector 16 times, with a healthy peer during the first `peer_samples` steps. Returns
     /// one character per step: 'B' (bypassed through peers), 'S' (possibly shared by peers), 'L' (local) or '.' (no
     /// fault).
-    fn impacts(sample: &ConnectivitySample, peer_samples: u32) -> String {
+    fn impact_timeline(sample: &ConnectivitySample, peer_samples: u32) -> String {
         let (mut detector, start) = (FaultDetector::default(), Instant::now());
         let step = |number| {
             let now = start + SAMPLE_INTERVAL * number;
             if number < peer_samples {
-                detector.record_settling_peer(now);
+                detector.record_healthy_peer(now);
             }
             detector.record(Some(sample.clone()), now);
             let ConnectivityFaults { leader, certificates } = detector.faults(now);
             leader.or(certificates).map_or('.', |fault| match fault.impact {
-                FaultImpact::Bypassed => 'B',
-                FaultImpact::Shared => 'S',
+                FaultImpact::BypassedViaPeers => 'B',
+                FaultImpact::PossiblyShared => 'S',
                 FaultImpact::Local => 'L',
             })
         };
@@ -203,24 +208,24 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sustained_fault_that_a_peer_does_not_share_is_local() {
+    fn a_fault_is_local_only_if_it_persists_while_a_peer_is_healthy() {
         let broken = Route::Broken { cause: CallError::Timeout };
         let relayed = Route::Relayed { relay: 2, cause: CallError::Timeout };
         for (route, supply, peer_samples, expected) in [
-            (Route::Direct, CertificateSupply::Sufficient, 16, "................"),
-            (Route::Direct, CertificateSupply::NeedsStandbys, 16, "........BBBBBBBB"),
+            (Route::Direct, CertificateAvailability::Sufficient, 16, "................"),
+            (Route::Direct, CertificateAvailability::NeedsStandbys, 16, "........BBBBBBBB"),
             (Route::Direct, INSUFFICIENT_SUPPLY, 16, "........LLLLLLLL"),
             (Route::Direct, INSUFFICIENT_SUPPLY, 6, "........SSSSSSSS"),
             (Route::Direct, INSUFFICIENT_SUPPLY, 9, "........LLLLLSSS"),
-            (relayed, CertificateSupply::Sufficient, 16, "........BBBBBBBB"),
-            (broken.clone(), CertificateSupply::Sufficient, 16, "........LLLLLLLL"),
-            (broken.clone(), CertificateSupply::Sufficient, 0, "........SSSSSSSS"),
+            (relayed, CertificateAvailability::Sufficient, 16, "........BBBBBBBB"),
+            (broken.clone(), CertificateAvailability::Sufficient, 16, "........LLLLLLLL"),
+            (broken.clone(), CertificateAvailability::Sufficient, 0, "........SSSSSSSS"),
         ] {
             let sample = sample(route, supply);
-            assert_eq!(impacts(&sample, peer_samples), expected, "{sample:?}, {peer_samples}");
+            assert_eq!(impact_timeline(&sample, peer_samples), expected, "{sample:?}, {peer_samples}");
         }
         let with_heartbeats =
-            ConnectivitySample { is_leader_running: true, ..sample(broken, CertificateSupply::Sufficient) };
-        assert_eq!(impacts(&with_heartbeats, 0), "........LLLLLLLL");
+            ConnectivitySample { is_leader_running: true, ..sample(broken, CertificateAvailability::Sufficient) };
+        assert_eq!(impact_timeline(&with_heartbeats, 0), "........LLLLLLLL");
     }
 }

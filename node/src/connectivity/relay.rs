@@ -29,7 +29,7 @@ const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// A call that a relay forwards to another member.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RelayRequest {
-    to: NodeId,
+    destination: NodeId,
     method: u8,
     timeout_ms: u64,
     body: Vec<u8>,
@@ -42,9 +42,9 @@ type RelayResponse = Result<Vec<u8>, String>;
 impl RelayRequest {
     /// Runs on the relay, and forwards the call to its destination.
     pub(super) async fn deliver(self, peers: &Peers) -> RelayResponse {
-        let Self { to, method, timeout_ms, body } = self;
-        let relayed = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));
-        let method = relayed.ok_or_else(|| format!("method {method} cannot be relayed"))?;
+        let Self { destination: to, method, timeout_ms, body } = self;
+        let relayable_method = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));
+        let method = relayable_method.ok_or_else(|| format!("method {method} cannot be relayed"))?;
         let address = peers.address_of(to).filter(|_| to != peers.id());
         let address = address.ok_or_else(|| format!("node {to} is not a peer of the relay"))?;
         let timeout = Duration::from_millis(timeout_ms).min(RELAY_TIMEOUT_MAX);
@@ -59,9 +59,9 @@ impl RelayRequest {
 impl Connectivity {
     async fn call_via_relay(self, relay: NodeId, request: RelayRequest, timeout: Duration) -> Result<Bytes, CallError> {
         let peers = &self.0.peers;
-        let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
-        let address = peers.address_of(relay).ok_or_else(removed)?;
-        self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
+        let relay_removed_error = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
+        let address = peers.address_of(relay).ok_or_else(relay_removed_error)?;
+        self.0.relayed_call_count.fetch_add(1, Ordering::Relaxed);
         // Extend the timeout by the worst-case transfer time, because this node cannot observe progress between the
         // relay and the leader.
         let timeout = timeout + slowest_link_transfer_time(request.body.len());
@@ -117,17 +117,17 @@ impl Transport for Connectivity {
             self.0.peers.call_node(node, address, method, body, timeout).inspect_err(record).boxed()
         } else {
             let timeout_ms = saturating::millis(timeout);
-            let request = RelayRequest { to: node, method: method.number(), timeout_ms, body: body.into() };
+            let request = RelayRequest { destination: node, method: method.number(), timeout_ms, body: body.into() };
             self.clone().call_via_relay(hop, request, timeout).boxed()
         };
         async move {
-            let rerouted = links.wait_for(|links| links.is_superseded(hop, node)).map(|it| it.is_ok());
+            let route_change = links.wait_for(|links| links.is_route_superseded(hop, node)).map(|it| it.is_ok());
             // Abandon the call if its route fails, so that the caller can retry on the new route. Only the response is
             // lost, as with a timeout.
             tokio::select! {
                 biased;
                 response = call => response,
-                true = rerouted => Err(CallError::Lost(format!("the route to node {node} has failed"))),
+                true = route_change => Err(CallError::Lost(format!("the route to node {node} has failed"))),
             }
         }
         .boxed()

@@ -23,9 +23,11 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 use validator::{PolicyWork, PoolCapacity};
 
-use super::linger::{LINGER, PAUSE_MAX, PAUSE_MIN};
-use super::window::Window;
-use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, forward, traced, unauthorised};
+use super::linger::{BUNDLE_WAIT_MAX, BUNDLE_WAIT_MIN, NEXT_SUBMISSION_WAIT};
+use super::window::InFlightWindow;
+use super::{
+    AdmissionRefusal, Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced, unauthorised,
+};
 
 /// The maximum number of smaller bundles into which a full bundle is split for idle validators. Splitting is limited
 /// because signatures are cheaper to verify together.
@@ -44,12 +46,12 @@ const LINGER_BYTES_MAX: usize = 16 * 1024;
 pub(super) async fn run(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,
-    in_flight: Arc<InFlight>,
+    in_flight: Arc<InFlightBundles>,
 ) {
     let mut overflow = None;
     let (mut previous_closed_at, mut previous_submissions) = (Instant::now(), 0);
     loop {
-        let first = match overflow.take() {
+        let first_submission = match overflow.take() {
             Some(pending) => pending,
             None => match arrivals.recv().await {
                 Some(pending) => pending,
@@ -57,36 +59,50 @@ pub(super) async fn run(
             },
         };
         let GatewayInner { dependencies, options, .. } = &*gateway.0;
-        let capacity = || dependencies.pool.capacity(&dependencies.state.configuration().validators);
-        let (window, began) = (gateway.window(), Instant::now());
-        if let Some(delay) = crate::state_machine::admission_delay(dependencies.state.memory_percent()) {
+        let capacity = || dependencies.validator_pool.capacity(&dependencies.state.configuration().validators);
+        let (window, began) = (gateway.in_flight_window(), Instant::now());
+        if let Some(delay) = crate::state_machine::admission_delay(dependencies.state.overlay_memory_percent()) {
             sleep(delay).await;
         }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
-        let transactions_max = bundle_size_limit(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
+        let transactions_max =
+            bundle_size_limit(arrivals.len() + 1, capacity.idle_slots, options.bundle_transactions_max);
         // Stop waiting for more submissions well before the first submission's deadline.
-        let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(previous_closed_at);
-        let linger_until = previous_closed_at + gateway.0.linger.pause().max(window.spacing.unwrap_or_default());
+        let latest_close_time =
+            first_submission.deadline.checked_sub(2 * BUNDLE_WAIT_MAX).unwrap_or(previous_closed_at);
+        let linger_until = previous_closed_at
+            + gateway.0.linger_estimator.linger_time().max(window.pacing_interval.unwrap_or_default());
         // In a multi-region cluster, do not wait for the previous bundle to complete, because that takes too long.
-        let (wait_min, linger_bytes_max) =
-            if window.spacing.is_some() { (LINGER, usize::MAX) } else { (PAUSE_MIN, LINGER_BYTES_MAX) };
-        let due = latest.min(linger_until.max(Instant::now() + wait_min));
-        let mut open = OpenBundle::new(first, transactions_max, linger_bytes_max);
+        let (wait_min, linger_bytes_max) = if window.pacing_interval.is_some() {
+            (NEXT_SUBMISSION_WAIT, usize::MAX)
+        } else {
+            (BUNDLE_WAIT_MIN, LINGER_BYTES_MAX)
+        };
+        let close_time = latest_close_time.min(linger_until.max(Instant::now() + wait_min));
+        let mut open = OpenBundle::new(first_submission, transactions_max, linger_bytes_max);
         let follows_another = in_flight.count() > 1;
         overflow = tokio::select! {
             biased;
-            overflow = open.fill(&mut arrivals, due, usize::MAX, &gateway) => overflow,
-            () = in_flight.wait_until_alone() => None,
+            overflow = open.fill(&mut arrivals, close_time, usize::MAX, &gateway) => overflow,
+            () = in_flight.wait_for_other_bundles() => None,
         };
         if overflow.is_none() && in_flight.count() == 1 {
             // Wait briefly for closed-loop clients, which submit again as soon as they get a response and would
             // otherwise miss this bundle.
-            let expected = previous_submissions + if follows_another { open.submissions.len() } else { 0 };
-            overflow = open.fill(&mut arrivals, latest.min(Instant::now() + LINGER), expected, &gateway).await;
+            let expected_submission_count =
+                previous_submissions + if follows_another { open.submissions.len() } else { 0 };
+            overflow = open
+                .fill(
+                    &mut arrivals,
+                    latest_close_time.min(Instant::now() + NEXT_SUBMISSION_WAIT),
+                    expected_submission_count,
+                    &gateway,
+                )
+                .await;
         }
         previous_submissions = open.submissions.len();
         previous_closed_at = Instant::now();
-        gateway.0.counters.bundles.fetch_add(1, Ordering::Relaxed);
+        gateway.0.counters.bundle_count.fetch_add(1, Ordering::Relaxed);
         Stage::Bundling.add_wait(previous_closed_at - began);
         drop(Stage::Validation.measure(|| seams::tasks::spawn(process_bundle(gateway.clone(), open, permit))));
     }
@@ -100,19 +116,19 @@ fn bundle_size_limit(waiting: usize, idle: usize, max: usize) -> usize {
 
 /// Counts the in-flight bundles of one gateway queue.
 #[derive(Debug, Default)]
-pub(super) struct InFlight {
+pub(super) struct InFlightBundles {
     count: AtomicUsize,
     bundle_completed: Notify,
 }
 
-impl InFlight {
+impl InFlightBundles {
     /// The number of bundles in flight.
     pub(super) fn count(&self) -> usize {
         self.count.load(Ordering::Acquire)
     }
 
     /// Waits until the caller's bundle is the only bundle in flight.
-    async fn wait_until_alone(&self) {
+    async fn wait_for_other_bundles(&self) {
         while self.count() > 1 {
             self.bundle_completed.notified().await;
         }
@@ -123,16 +139,16 @@ impl InFlight {
     async fn acquire(
         self: &Arc<Self>,
         options: &GatewayOptions,
-        window: Window,
+        window: InFlightWindow,
         capacity: impl Fn() -> PoolCapacity,
-    ) -> (PoolCapacity, Permit) {
+    ) -> (PoolCapacity, InFlightPermit) {
         loop {
             let capacity = capacity();
-            let max = window.bundle_limit(options, capacity.concurrent);
+            let max = window.bundle_limit(options, capacity.total_slots);
             if self.count.load(Ordering::Acquire) < max {
                 let before = self.count.fetch_add(1, Ordering::AcqRel);
                 assert!(before < max, "only one task takes the permits of a lane");
-                return (capacity, Permit(Arc::clone(self)));
+                return (capacity, InFlightPermit(Arc::clone(self)));
             }
             // No wake-up is lost, because `Notify` stores the notification if a bundle completed after the check above.
             self.bundle_completed.notified().await;
@@ -141,9 +157,9 @@ impl InFlight {
 }
 
 /// Counts a bundle as in flight until dropped.
-struct Permit(Arc<InFlight>);
+struct InFlightPermit(Arc<InFlightBundles>);
 
-impl Drop for Permit {
+impl Drop for InFlightPermit {
     fn drop(&mut self) {
         let before = self.0.count.fetch_sub(1, Ordering::AcqRel);
         assert!(before > 0, "a bundle is in flight until its permit is dropped");
@@ -199,24 +215,24 @@ impl OpenBundle {
     }
 
     fn push(&mut self, pending: PendingSubmission) {
-        self.builder.push(pending.stamp, &pending.members);
+        self.builder.push(pending.stamp, &pending.transactions);
         self.policy_work = self.policy_work + pending.policy_work;
         self.submissions.push(pending);
     }
 
     fn fits(&self, pending: &PendingSubmission, gateway: &Gateway) -> bool {
         let options = &gateway.0.options;
-        self.builder.bytes_len() + pending.bytes() + (self.policy_work + pending.policy_work).bytes()
+        self.builder.bytes_len() + pending.total_bytes() + (self.policy_work + pending.policy_work).bytes()
             <= options.bundle_bytes_max
-            && self.builder.transactions() + pending.members.len() <= self.transactions_max
-            && self.builder.fits(&pending.members, gateway.0.dependencies.state.limits())
+            && self.builder.transactions() + pending.transactions.len() <= self.transactions_max
+            && self.builder.fits(&pending.transactions, gateway.0.dependencies.state.limits())
     }
 }
 
 /// Processes one bundle and responds to its submissions. Releases the permit when the bundle is applied or abandoned.
-async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: Permit) {
-    let queueing = &gateway.0.dependencies.metrics.stages.queueing;
-    open.submissions.iter().for_each(|pending| queueing.record(pending.admitted_at.elapsed()));
+async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: InFlightPermit) {
+    let queueing_metric = &gateway.0.dependencies.metrics.stages.queueing;
+    open.submissions.iter().for_each(|pending| queueing_metric.record(pending.admitted_at.elapsed()));
     let span = traced::start_bundle_span(&open.submissions);
     let mut decisions = BundleDecisions::new(open.submissions);
     let mut builder = open.builder;
@@ -226,16 +242,16 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: Permit) {
             decisions.submissions.into_iter().partition(|pending| pending.policy_work.uses_policies());
         let mut unsupported = BundleDecisions::new(unsupported);
         // The outcome is unknown, because an earlier attempt may already be in the log.
-        unsupported.members.fill(Some(unknown_decision(&refusal.to_string())));
-        unsupported.send(&gateway);
+        unsupported.by_transaction.fill(Some(unknown_decision(&refusal.to_string())));
+        unsupported.send_responses(&gateway);
         (decisions, builder) = (BundleDecisions::new(others), BundleBuilder::new());
-        decisions.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.members));
+        decisions.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.transactions));
     }
     drop(permit);
-    if let Some((batch, _)) = decisions.applied {
-        traced::await_attestation(&gateway, &span, batch);
+    if let Some((batch, _)) = decisions.applied_batch {
+        traced::trace_attestation(&gateway, &span, batch);
     }
-    decisions.send(&gateway);
+    decisions.send_responses(&gateway);
 }
 
 /// Certifies and forwards the bundle until this replica has applied it or the deadline passes.
@@ -247,7 +263,7 @@ async fn sequence_bundle(
     builder: BundleBuilder,
     decisions: &mut BundleDecisions,
     span: &Span,
-) -> Result<(), Refusal> {
+) -> Result<(), AdmissionRefusal> {
     let dependencies = &gateway.0.dependencies;
     let Some(deadline) = decisions.submissions.iter().map(|pending| pending.deadline).max() else { return Ok(()) };
     let policy_work: PolicyWork = decisions.submissions.iter().map(|pending| pending.policy_work).sum();
@@ -255,28 +271,32 @@ async fn sequence_bundle(
     let layout = BundleLayout::read(bytes, dependencies.state.limits())
         .inspect_err(|fault| tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"));
     let Ok(layout) = layout.map(Arc::new) else { return Ok(()) };
-    assert_eq!(layout.members().len(), decisions.members.len(), "a bundle holds exactly its submissions");
+    assert_eq!(layout.members().len(), decisions.by_transaction.len(), "a bundle holds exactly its submissions");
     span.set("seriatim.bundle", || layout.digest().to_string());
-    let (_registration, mut applied) = gateway.0.waiting.register(layout.digest());
-    let mut certifying = None;
+    let (_registration, mut applied) = gateway.0.bundle_waiters.register(layout.digest());
+    let mut certification_activity = None;
     while Instant::now() < deadline {
-        certifying.get_or_insert_with(|| Stage::Validation.activity("waiting for certificates"));
+        certification_activity.get_or_insert_with(|| Stage::Validation.activity("waiting for certificates"));
         let configuration = dependencies.state.configuration();
         let began = Instant::now();
         let packed = if configuration.protocol >= Protocol::PACKED { bundle::pack(bytes) } else { None };
         let payload = packed.map_or_else(|| bytes.clone(), Bytes::from);
-        let certify =
-            dependencies.pool.certify(payload.clone(), Arc::clone(&layout), policy_work, &configuration.validators);
+        let certify = dependencies.validator_pool.certify(
+            payload.clone(),
+            Arc::clone(&layout),
+            policy_work,
+            &configuration.validators,
+        );
         let validation = Span::child("validation", SpanKind::Internal, &span.parent());
         let certified = match timeout_at(deadline, validation.parent().carry(certify)).await {
             Ok(Ok(certified)) => certified,
             Ok(Err(fault)) => {
                 tracing::debug!(%fault, "a bundle could not be certified yet");
                 validation.fail("uncertified");
-                if policy_work.uses_policies() && gateway.is_missing_policy_support() {
-                    return Err(Refusal::OutdatedValidators);
+                if policy_work.uses_policies() && gateway.has_outdated_validators() {
+                    return Err(AdmissionRefusal::OutdatedValidators);
                 }
-                sleep(gateway.0.options.retry_pause).await;
+                sleep(gateway.0.options.retry_delay).await;
                 continue;
             }
             Err(_) => {
@@ -284,7 +304,7 @@ async fn sequence_bundle(
                 break;
             }
         };
-        drop((validation, certifying.take()));
+        drop((validation, certification_activity.take()));
         let certified_at = Instant::now();
         dependencies.metrics.stages.validation.record(certified_at - began);
         Stage::Validation.add_wait(certified_at - began);
@@ -297,44 +317,47 @@ async fn sequence_bundle(
         // Cancelling the forwarding is safe, because the outcome comes from applying the log on this replica.
         let ordering = Span::child("ordering", SpanKind::Internal, &span.parent());
         let forwarding = ordering.parent().carry(forward::deliver_until_applied(gateway, certified, deadline));
-        let decided = tokio::select! {
-            decided = applied.recv() => decided,
+        let applied_result = tokio::select! {
+            applied_result = applied.recv() => applied_result,
             () = forwarding => None,
         };
-        if let Some(decided) = &decided {
-            let latency = decided.started_at.saturating_duration_since(certified_at);
+        if let Some(applied_result) = &applied_result {
+            let latency = applied_result.started_at.saturating_duration_since(certified_at);
             dependencies.metrics.stages.ordering.record(latency);
             Stage::Replication.add_wait(latency);
-            gateway.0.linger.record(latency);
-            ordering.end_at(decided.started_at);
-            span.past("apply", decided.started_at, decided.finished_at);
+            gateway.0.linger_estimator.record(latency);
+            ordering.end_at(applied_result.started_at);
+            span.past("apply", applied_result.started_at, applied_result.finished_at);
         }
-        match decided.as_deref().map(|decided| &decided.entry) {
-            Some(AppliedEntry { result: EntryResult::Applied { results, batch, refusals }, .. }) => {
+        match applied_result.as_deref().map(|applied_result| &applied_result.entry) {
+            Some(AppliedEntry {
+                result: EntryResult::BundleApplied { results, batch, policy_refusals: refusals },
+                ..
+            }) => {
                 assert_eq!(results.len(), layout.members().len(), "every member of an applied bundle has a result");
                 let batch = batch.as_ref().map(|batch| (batch.head.batch, batch.records.as_slice()));
-                decisions.applied = batch.map(|(number, _)| (number, Instant::now()));
+                decisions.applied_batch = batch.map(|(number, _)| (number, Instant::now()));
                 for (member, result) in results.iter().enumerate().filter(|(member, _)| !refusals.contains_key(member))
                 {
                     let bytes = layout.members().get(member).and_then(|range| bytes.get(range.clone()));
-                    decisions.decide(
+                    decisions.set_decision(
                         member,
                         applied_decision(&dependencies.state, bytes.unwrap_or_default(), result, batch),
                     );
                 }
                 for submission in layout.submissions() {
                     propagate_validity_rejection(
-                        decisions.members.get_mut(submission.members.clone()).unwrap_or_default(),
+                        decisions.by_transaction.get_mut(submission.members.clone()).unwrap_or_default(),
                     );
                 }
                 for (member, decision) in unauthorised_decisions(gateway, bytes, &layout, results, refusals).await {
-                    decisions.decide(member, Some(decision));
+                    decisions.set_decision(member, Some(decision));
                 }
                 break;
             }
-            Some(AppliedEntry { result: EntryResult::NotAdmitted(fault), .. }) => {
+            Some(AppliedEntry { result: EntryResult::BundleNotAdmitted(fault), .. }) => {
                 tracing::debug!(%fault, "the certificates of a bundle are outdated: certifying it again");
-                gateway.0.counters.recertified.fetch_add(1, Ordering::Relaxed);
+                gateway.0.counters.recertified_count.fetch_add(1, Ordering::Relaxed);
             }
             Some(_) | None => {}
         }
@@ -354,12 +377,14 @@ async fn unauthorised_decisions(
         return Vec::new();
     }
     let dependencies = &gateway.0.dependencies;
-    refusals.values().for_each(|refusal| dependencies.metrics.policy_refusals.count(refusal));
+    refusals.values().for_each(|refusal| dependencies.metrics.policy_refusals.record(refusal));
     let (state, bytes, layout) = (Arc::clone(&dependencies.state), bytes.clone(), Arc::clone(layout));
     let (results, refusals) = (results.to_vec(), refusals.clone());
-    let decide = move || unauthorised::decisions(&state, &bytes, &layout, &results, &refusals);
-    let decided = offload(&*dependencies.compute, decide).await;
-    decided.inspect_err(|fault| tracing::warn!(%fault, "cannot look up unauthorised transactions")).unwrap_or_default()
+    let decide = move || unauthorised::refusal_decisions(&state, &bytes, &layout, &results, &refusals);
+    let lookup_result = offload(&*dependencies.compute, decide).await;
+    lookup_result
+        .inspect_err(|fault| tracing::warn!(%fault, "cannot look up unauthorised transactions"))
+        .unwrap_or_default()
 }
 
 /// The longest time, in milliseconds, that another submission of the same transaction may take to reach the log through
@@ -369,7 +394,7 @@ const DUPLICATE_ARRIVAL_MS_MAX: u64 = 60_000;
 /// Returns the result for a transaction that was not sequenced because its `valid_until` exceeds the limit `latest`. If
 /// the excess is small, the outcome is reported as unknown instead of rejected. The limit advances with log time, so
 /// another submission of the transaction could still be sequenced.
-fn excess_validity_decision(member: &[u8], latest: LogTime) -> Option<Decision> {
+fn validity_too_long_decision(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
     let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_ARRIVAL_MS_MAX);
     Some(if is_final {
@@ -404,7 +429,7 @@ fn applied_decision(
 ) -> Option<Decision> {
     match result {
         MemberResult::Rejected => None,
-        MemberResult::ValidityTooLong { latest } => excess_validity_decision(member, *latest),
+        MemberResult::ValidityTooLong { latest } => validity_too_long_decision(member, *latest),
         MemberResult::Forgotten => {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned. \
                  `seriatim backups find` looks it up in the archive";
@@ -430,25 +455,25 @@ fn applied_decision(
 /// The results to return to clients for each transaction in one bundle.
 struct BundleDecisions {
     submissions: Vec<PendingSubmission>,
-    members: Vec<Option<Decision>>,
+    by_transaction: Vec<Option<Decision>>,
     /// The batch number that the bundle received, and the time at which the gateway saw it applied.
-    applied: Option<(u64, Instant)>,
+    applied_batch: Option<(u64, Instant)>,
 }
 
 impl BundleDecisions {
     fn new(submissions: Vec<PendingSubmission>) -> Self {
-        let count = submissions.iter().map(|pending| pending.members.len()).sum();
-        Self { submissions, members: vec![None; count], applied: None }
+        let count = submissions.iter().map(|pending| pending.transactions.len()).sum();
+        Self { submissions, by_transaction: vec![None; count], applied_batch: None }
     }
 
     fn reject(&mut self, rejections: Vec<(usize, Rejection)>) {
         for (member, rejection) in rejections {
-            self.decide(member, Some(Decision::Rejected(rejection)));
+            self.set_decision(member, Some(Decision::Rejected(rejection)));
         }
     }
 
-    fn decide(&mut self, member: usize, decision: Option<Decision>) {
-        if let Some(slot) = self.members.get_mut(member)
+    fn set_decision(&mut self, member: usize, decision: Option<Decision>) {
+        if let Some(slot) = self.by_transaction.get_mut(member)
             && decision.is_some()
         {
             *slot = decision;
@@ -456,32 +481,36 @@ impl BundleDecisions {
     }
 
     fn all_decided(&self) -> bool {
-        self.members.iter().all(Option::is_some)
+        self.by_transaction.iter().all(Option::is_some)
     }
 
-    fn send(self, gateway: &Gateway) {
+    fn send_responses(self, gateway: &Gateway) {
         let counters = &gateway.0.counters;
         let metrics = &gateway.0.dependencies.metrics;
-        let mut decisions = self.members.into_iter();
+        let mut decisions = self.by_transaction.into_iter();
         for pending in self.submissions {
-            gateway.release(pending.members.len(), pending.bytes());
+            gateway.release_queue_capacity(pending.transactions.len(), pending.total_bytes());
             let decisions: Vec<Decision> = decisions
                 .by_ref()
-                .take(pending.members.len())
+                .take(pending.transactions.len())
                 .map(|decision| match decision {
                     Some(decision) => decision,
-                    None if is_injected(InjectedBug::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
+                    None if is_injected(InjectedBug::TimeoutReportedAsRefusal) => {
+                        Decision::Rejected(Rejection::Malformed {})
+                    }
                     None => unknown_decision("no outcome before the deadline"),
                 })
                 .collect();
-            for (decision, transaction) in decisions.iter().zip(&pending.members) {
+            for (decision, transaction) in decisions.iter().zip(&pending.transactions) {
                 let (counter, rejection) = match decision {
-                    Decision::Sequenced { record, .. } => (&counters.completed, rejection(&record.outcome)),
-                    Decision::Rejected(reason) => (&counters.rejected, Some(reason)),
-                    Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
-                        (&counters.unauthorised, None)
+                    Decision::Sequenced { record, .. } => {
+                        (&counters.completed_count, rejection_reason(&record.outcome))
                     }
-                    Decision::Unknown(_) => (&counters.unknown, None),
+                    Decision::Rejected(reason) => (&counters.rejected_count, Some(reason)),
+                    Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
+                        (&counters.unauthorised_count, None)
+                    }
+                    Decision::Unknown(_) => (&counters.unknown_outcome_count, None),
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 if let Some(rejection) = rejection {
@@ -490,7 +519,7 @@ impl BundleDecisions {
             }
             metrics.stages.response.record(pending.admitted_at.elapsed());
             pending.span.set("seriatim.outcome", || traced::outcome_label(&decisions));
-            if let Some((batch, applied_at)) = self.applied {
+            if let Some((batch, applied_at)) = self.applied_batch {
                 pending.span.set("seriatim.batch", || saturating::to_i64(batch));
                 pending.span.past_until_now("response", applied_at);
             }
@@ -501,7 +530,7 @@ impl BundleDecisions {
     }
 }
 
-const fn rejection(outcome: &RecordedOutcome) -> Option<&Rejection> {
+const fn rejection_reason(outcome: &RecordedOutcome) -> Option<&Rejection> {
     match outcome {
         RecordedOutcome::Rejected(reason) => Some(reason),
         RecordedOutcome::Committed { .. } => None,
@@ -529,12 +558,12 @@ mod tests {
     }
 
     /// Measures how many bundles may be in flight, given the number that the validators can process concurrently.
-    async fn in_flight_limit(options: &GatewayOptions, at_once: usize) -> usize {
-        let in_flight = Arc::new(InFlight::default());
-        let capacity = || PoolCapacity { concurrent: at_once, idle: at_once };
+    async fn in_flight_limit(options: &GatewayOptions, validator_concurrency: usize) -> usize {
+        let in_flight = Arc::new(InFlightBundles::default());
+        let capacity = || PoolCapacity { total_slots: validator_concurrency, idle_slots: validator_concurrency };
         let mut permits = Vec::new();
         let mut waiting = loop {
-            let mut next = Box::pin(in_flight.acquire(options, Window::default(), capacity));
+            let mut next = Box::pin(in_flight.acquire(options, InFlightWindow::default(), capacity));
             match poll!(&mut next) {
                 Poll::Ready((_, permit)) => permits.push(permit),
                 Poll::Pending => break next,

@@ -16,52 +16,52 @@ const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Tracks a node's bundle deliveries to the leader. Clones share the same state.
 #[derive(Debug, Clone, Default)]
-pub struct Deliveries(Arc<Mutex<DeliveryState>>);
+pub struct DeliveryTracker(Arc<Mutex<DeliveryState>>);
 
 #[derive(Debug, Default)]
 struct DeliveryState {
     last_id: u64,
     /// The time since which each undelivered bundle has been waiting, and its size in bytes.
-    undelivered: BTreeMap<u64, (Instant, usize)>,
+    undelivered_bundles: BTreeMap<u64, (Instant, usize)>,
     /// The start and end times of the most recent delivery, if it timed out.
-    last_expired_wait: Option<(Instant, Instant)>,
+    last_timed_out_delivery: Option<(Instant, Instant)>,
     /// The bundles that this leader has proposed but not committed promptly, as
     /// `(digest, term, upper bound on the Raft log index)`.
-    pending: Vec<(BundleDigest, u64, u64)>,
+    uncommitted_bundles: Vec<(BundleDigest, u64, u64)>,
 }
 
-impl Deliveries {
+impl DeliveryTracker {
     /// Counts a bundle as undelivered until the returned guard is dropped.
-    pub(super) fn begin(&self, bytes: usize) -> Delivery<'_> {
+    pub(super) fn begin(&self, bytes: usize) -> DeliveryGuard<'_> {
         let mut state = self.state();
-        let retried = state.last_expired_wait.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
+        let retried_delivery = state.last_timed_out_delivery.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
         state.last_id += 1;
         let id = state.last_id;
-        state.undelivered.insert(id, (retried.map_or_else(Instant::now, |(since, _)| since), bytes));
-        Delivery { deliveries: self, id, has_expired: false }
+        state.undelivered_bundles.insert(id, (retried_delivery.map_or_else(Instant::now, |(since, _)| since), bytes));
+        DeliveryGuard { tracker: self, id, has_expired: false }
     }
 
     /// Returns the longest waiting time among the undelivered bundles, and their total size.
-    pub(crate) fn undelivered(&self) -> (Duration, usize) {
+    pub(crate) fn backlog_age_and_bytes(&self) -> (Duration, usize) {
         let add = |(longest, total_bytes): (Duration, usize), (since, bytes): &(Instant, usize)| {
             (longest.max(since.elapsed()), total_bytes + bytes)
         };
-        self.state().undelivered.values().fold((Duration::ZERO, 0), add)
+        self.state().undelivered_bundles.values().fold((Duration::ZERO, 0), add)
     }
 
     /// Records that this leader has proposed a bundle but not yet applied it. Returns the last Raft log index.
     pub(super) fn record_pending(&self, bundle: BundleDigest, status: &Status) -> u64 {
-        let index = status.last_log.unwrap_or_default();
-        self.state().pending.push((bundle, status.term, index));
+        let index = status.last_log_index.unwrap_or_default();
+        self.state().uncommitted_bundles.push((bundle, status.term, index));
         index
     }
 
     /// Returns an upper bound on the bundle's Raft log index if this leader has already recorded it as proposed but
     /// uncommitted.
-    pub(super) fn pending(&self, bundle: BundleDigest, status: &Status) -> Option<u64> {
-        let (mut state, committed) = (self.state(), status.committed.map(|id| id.index));
-        state.pending.retain(|(_, term, index)| *term == status.term && committed < Some(*index));
-        state.pending.iter().find(|(pending, ..)| *pending == bundle).map(|(.., index)| *index)
+    pub(super) fn pending_log_index(&self, bundle: BundleDigest, status: &Status) -> Option<u64> {
+        let (mut state, committed) = (self.state(), status.last_committed.map(|id| id.index));
+        state.uncommitted_bundles.retain(|(_, term, index)| *term == status.term && committed < Some(*index));
+        state.uncommitted_bundles.iter().find(|(pending, ..)| *pending == bundle).map(|(.., index)| *index)
     }
 
     fn state(&self) -> MutexGuard<'_, DeliveryState> {
@@ -70,23 +70,23 @@ impl Deliveries {
 }
 
 /// A guard that marks a bundle as not yet delivered to the leader, until it is dropped.
-pub(super) struct Delivery<'a> {
-    deliveries: &'a Deliveries,
+pub(super) struct DeliveryGuard<'a> {
+    tracker: &'a DeliveryTracker,
     id: u64,
     has_expired: bool,
 }
 
-impl Delivery<'_> {
+impl DeliveryGuard<'_> {
     /// Records that the bundle reached its deadline without being delivered.
     pub(super) fn expire(mut self) {
         self.has_expired = true;
     }
 }
 
-impl Drop for Delivery<'_> {
+impl Drop for DeliveryGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.deliveries.state();
-        let waited = state.undelivered.remove(&self.id);
-        state.last_expired_wait = waited.filter(|_| self.has_expired).map(|(since, _)| (since, Instant::now()));
+        let mut state = self.tracker.state();
+        let delivery = state.undelivered_bundles.remove(&self.id);
+        state.last_timed_out_delivery = delivery.filter(|_| self.has_expired).map(|(since, _)| (since, Instant::now()));
     }
 }

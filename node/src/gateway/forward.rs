@@ -19,11 +19,11 @@ use seams::saturating;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
 use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
-use state::{ArchiveConfirmation, HoldUpdate, LedgerState};
+use state::{ArchiveConfirmation, LedgerState, RestoreHoldUpdate};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::delivery::Delivery;
+use super::delivery::DeliveryGuard;
 use super::{Gateway, GatewayDependencies, GatewayInner};
 use crate::network::slowest_link_transfer_time;
 
@@ -32,7 +32,7 @@ const ENCODING_VERSION: u8 = 1;
 /// How long the leader waits for the result of a request other than a bundle.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a membership change waits for earlier entries to be applied.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request for the leader to append an entry to the log.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -44,22 +44,22 @@ pub enum ForwardRequest {
     /// A prover's attestation.
     Attest(Vec<u8>),
     /// A change to the restrictions on parties after a restore from a backup.
-    Hold(HoldUpdate),
+    UpdateRestoreHold(RestoreHoldUpdate),
     /// A confirmation of how much of the log the archive has stored.
-    Archive(ArchiveConfirmation),
+    ConfirmArchive(ArchiveConfirmation),
 }
 
 /// The leader's response.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ForwardResponse {
     /// The entry was committed. Holds `true` if it changed the state.
-    Ordered(bool),
+    Committed(bool),
     /// The called node is not the leader. Holds the leader's address, if known.
     NotLeader(Option<String>),
     /// The leader is overloaded. The value is the retry delay in milliseconds.
     Overloaded(u64),
     /// The entry may have been committed, or may be committed later.
-    Unknown(String),
+    OutcomeUnknown(String),
     /// The leader refused to append the entry.
     Refused(String),
     /// The leader has appended the bundle at or before the given Raft log index, but has not applied it yet. A gateway
@@ -82,7 +82,7 @@ impl ForwardRequest {
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),
-            Self::Configure(_) | Self::Hold(_) | Self::Archive(_) => 0,
+            Self::Configure(_) | Self::UpdateRestoreHold(_) | Self::ConfirmArchive(_) => 0,
             Self::Attest(attestation) => attestation.len(),
         };
         encode(self, content_bytes)
@@ -111,17 +111,17 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
     }
     let time_limit =
         if matches!(request, ForwardRequest::Bundle(_)) { gateway.0.options.forward_timeout } else { RESULT_TIMEOUT };
-    Ok(encode(&propose_once(dependencies, request, time_limit).await, 0))
+    Ok(encode(&propose_unless_pending(dependencies, request, time_limit).await, 0))
 }
 
 /// Proposes a request to Raft, unless it is a bundle that is already pending on this leader. For a bundle, responds
 /// within half of `time_limit`.
-async fn propose_once(
+async fn propose_unless_pending(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     time_limit: Duration,
 ) -> ForwardResponse {
-    let GatewayDependencies { sequencer, deliveries, .. } = dependencies;
+    let GatewayDependencies { sequencer, delivery_tracker: deliveries, .. } = dependencies;
     let certificate =
         if let ForwardRequest::Bundle(certified) = &request { certified.certificates.first() } else { None };
     let Some(bundle) =
@@ -129,14 +129,14 @@ async fn propose_once(
     else {
         return propose(dependencies, request, Instant::now() + time_limit).await;
     };
-    let (statuses, deadline) = (sequencer.watch(), Instant::now() + time_limit / 2);
+    let (statuses, deadline) = (sequencer.watch_status(), Instant::now() + time_limit / 2);
     let term = statuses.borrow().term;
-    if let Some(index) = deliveries.pending(bundle, &statuses.borrow()) {
+    if let Some(index) = deliveries.pending_log_index(bundle, &statuses.borrow()) {
         return ForwardResponse::Pending(index);
     }
     let response = propose(dependencies, request, deadline).await;
     let status = statuses.borrow();
-    if matches!(response, ForwardResponse::Unknown(_)) && status.term == term && Instant::now() >= deadline {
+    if matches!(response, ForwardResponse::OutcomeUnknown(_)) && status.term == term && Instant::now() >= deadline {
         return ForwardResponse::Pending(deliveries.record_pending(bundle, &status));
     }
     response
@@ -145,26 +145,26 @@ async fn propose_once(
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardResponse {
     let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
     let signed = if let ForwardRequest::Configure(change) = &request {
-        DecodedChange::decode_with_newest_protocol(change).signed()
+        DecodedChange::decode_with_newest_protocol(change).into_signed_change()
     } else {
         None
     };
-    let locking = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
-    let _settings_guard = match OptionFuture::from(locking).await {
+    let lock_future = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
+    let _settings_guard = match OptionFuture::from(lock_future).await {
         Some(Err(_elapsed)) => return ForwardResponse::Overloaded(0),
         guard => guard,
     };
-    if signed.is_some_and(|signed| misstates_members(&signed, &sequencer.status().members))
+    if signed.is_some_and(|signed| has_membership_mismatch(&signed, &sequencer.status().members))
         && dependencies.state.governed_settings().is_none()
     {
         return ForwardResponse::Refused(
             "the membership has changed since the governors' appointment was prepared".to_owned(),
         );
     }
-    if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.obstacle()) {
+    if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.block_reason()) {
         return ForwardResponse::Refused(obstacle.to_string());
     }
-    if matches!(&request, ForwardRequest::Bundle(certified) if has_held_signer(&dependencies.state, certified)) {
+    if matches!(&request, ForwardRequest::Bundle(certified) if has_blocked_signer(&dependencies.state, certified)) {
         return ForwardResponse::Refused(
             "the bundle ignores the restore hold: upgrade the node that sent it".to_owned(),
         );
@@ -175,44 +175,44 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         Ok(None) => return ForwardResponse::NotLeader(None),
         Err(leap) => return ForwardResponse::Refused(leap.to_string()),
     };
-    let stamped = |payload| Bytes::from(LogEntry { log_time, payload }.encode());
+    let encode_entry = |payload| Bytes::from(LogEntry { log_time, payload }.encode());
     let entry = match request {
-        ForwardRequest::Bundle(bundle) => stamped(LogPayload::Bundle(bundle)),
-        ForwardRequest::Configure(change) => stamped(LogPayload::Configure(change)),
-        ForwardRequest::Attest(attestation) => stamped(LogPayload::Attest(attestation)),
-        ForwardRequest::Hold(update) => update.encode(),
-        ForwardRequest::Archive(confirmation) => confirmation.encode(),
+        ForwardRequest::Bundle(bundle) => encode_entry(LogPayload::Bundle(bundle)),
+        ForwardRequest::Configure(change) => encode_entry(LogPayload::Configure(change)),
+        ForwardRequest::Attest(attestation) => encode_entry(LogPayload::Attest(attestation)),
+        ForwardRequest::UpdateRestoreHold(update) => update.encode(),
+        ForwardRequest::ConfirmArchive(confirmation) => confirmation.encode(),
     };
     // The `commit` span lasts until the leader has applied the entry.
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
     commit.set("seriatim.node", || saturating::to_i64(sequencer.id()));
     match sequencer.propose(entry, deadline).await {
-        Ok(committed) => ForwardResponse::Ordered(committed.response.first() == Some(&1)),
+        Ok(committed) => ForwardResponse::Committed(committed.response.first() == Some(&1)),
         Err(ProposeFault::NotLeader { leader }) => {
             ForwardResponse::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
         }
         Err(ProposeFault::Overloaded { retry_after }) => ForwardResponse::Overloaded(saturating::millis(retry_after)),
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardResponse::Refused(fault.to_string()),
-        Err(ProposeFault::Unknown(reason)) => ForwardResponse::Unknown(reason),
+        Err(ProposeFault::Unknown(reason)) => ForwardResponse::OutcomeUnknown(reason),
     }
 }
 
 /// Whether any signer in the bundle is blocked after a restore. The leader checks this again because the forwarding
 /// gateway may run an older release that does not. Older nodes can join if the backup predates protocol 11.
-fn has_held_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
+fn has_blocked_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
     let Some(hold) = state.restore_hold() else { return false };
     let Ok(bytes) = bundle::unpack(&certified.bundle, state.limits()) else { return false };
     let Ok(parts) = BundleParts::read(&bytes, state.limits()) else { return false };
     let mut members =
         parts.members().iter().filter_map(|range| ReceivedTransaction::decode(bytes.get(range.clone())?).ok());
-    members.any(|received| received.transaction().body.signers.iter().any(|party| hold.blocks(party)))
+    members.any(|received| received.transaction().body.signers.iter().any(|party| hold.blocks_party(party)))
 }
 
 /// Whether a change appoints the first governors with a voter list that is not exactly the current membership.
-pub(crate) fn misstates_members(signed: &SignedChange, members: &Members) -> bool {
+pub(crate) fn has_membership_mismatch(signed: &SignedChange, members: &Members) -> bool {
     let before = &signed.change.before;
     !before.has_governors()
-        && (members.changing || !members.learners.is_empty() || !members.voters.keys().eq(before.voters.keys()))
+        && (members.is_joint || !members.learners.is_empty() || !members.voters.keys().eq(before.voters.keys()))
 }
 
 /// Locks out governor-signed changes on the leader, then commits a no-op entry to wait until all earlier proposals are
@@ -224,7 +224,7 @@ pub(crate) async fn lock_settings(
     let guard = dependencies.settings_lock.lock().await;
     let no_op = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
     let barrier = LogEntry { log_time: LogTime::ZERO, payload: no_op }.encode();
-    match dependencies.sequencer.propose(barrier.into(), Instant::now() + BARRIER_TIMEOUT).await {
+    match dependencies.sequencer.propose(barrier.into(), Instant::now() + APPLY_BARRIER_TIMEOUT).await {
         Ok(barrier) => Ok((guard, barrier.id)),
         Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
         // Return a retryable error, because the no-op barrier entry changed nothing.
@@ -240,9 +240,9 @@ async fn try_deliver(
     request: &ForwardRequest,
     timeout: Duration,
 ) -> Option<ForwardResponse> {
-    let leader = dependencies.sequencer.watch().borrow().leader.clone()?;
+    let leader = dependencies.sequencer.watch_status().borrow().leader.clone()?;
     if leader.id == dependencies.sequencer.id() {
-        return Some(propose_once(dependencies, request.clone(), timeout).await);
+        return Some(propose_unless_pending(dependencies, request.clone(), timeout).await);
     }
     call_leader(&*dependencies.transport, &leader, request, timeout).await
 }
@@ -273,10 +273,11 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
     let (bytes, request, mut delivery) = (bundle.bundle.len(), ForwardRequest::Bundle(bundle), None);
     let forwarding = async {
         loop {
-            delivery.get_or_insert_with(|| dependencies.deliveries.begin(bytes));
+            delivery.get_or_insert_with(|| dependencies.delivery_tracker.begin(bytes));
             let round = async {
                 let response = try_deliver(dependencies, &request, options.forward_timeout).await;
-                if !matches!(response, Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None) {
+                if !matches!(response, Some(ForwardResponse::NotLeader(_) | ForwardResponse::OutcomeUnknown(_)) | None)
+                {
                     delivery = None;
                 }
                 wait_before_retry(gateway, response).await;
@@ -287,13 +288,13 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
                 () = round => {}
                 // Pause briefly after a leader change, because a new leader accepts writes only after its first
                 // heartbeats.
-                () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.retry_pause / 4).await,
+                () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.retry_delay / 4).await,
             }
-            counters.repeated_forwards.fetch_add(1, Ordering::Relaxed);
+            counters.forward_retry_count.fetch_add(1, Ordering::Relaxed);
         }
     };
     let _elapsed = timeout_at(deadline, forwarding).await;
-    delivery.into_iter().for_each(Delivery::expire);
+    delivery.into_iter().for_each(DeliveryGuard::expire);
 }
 
 /// Waits before a bundle is resent to the same leader. The delay depends on the leader's last response.
@@ -307,10 +308,10 @@ async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>)
     };
     match response {
         Some(ForwardResponse::Pending(index)) => wait_past_index(Some(index)).await,
-        Some(ForwardResponse::Ordered(_)) => {
+        Some(ForwardResponse::Committed(_)) => {
             // Wait long enough for a heartbeat to report the commit.
             sleep(options.forward_timeout / 2).await;
-            wait_past_index(sequencer.status().cluster_committed).await;
+            wait_past_index(sequencer.status().leader_commit_index).await;
         }
         Some(ForwardResponse::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
         Some(ForwardResponse::Refused(why)) => {
@@ -318,7 +319,9 @@ async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>)
             // Retry slowly, because only a leader with different limits would accept the bundle.
             sleep(options.forward_timeout).await;
         }
-        Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None => sleep(options.retry_pause).await,
+        Some(ForwardResponse::NotLeader(_) | ForwardResponse::OutcomeUnknown(_)) | None => {
+            sleep(options.retry_delay).await
+        }
     }
 }
 
@@ -347,7 +350,7 @@ pub enum ConfigureFault {
 ///
 /// # Errors
 /// Fails if the change has no effect, or is not confirmed by the deadline.
-pub(crate) async fn configure(
+pub(crate) async fn commit_configuration_change(
     dependencies: &GatewayDependencies,
     change: ConfigurationChange,
     deadline: Instant,
@@ -359,7 +362,7 @@ pub(crate) async fn configure(
 ///
 /// # Errors
 /// Fails if the attestation is not stored, or unconfirmed by the deadline.
-pub(crate) async fn attest(
+pub(crate) async fn commit_attestation(
     dependencies: &GatewayDependencies,
     attestation: Vec<u8>,
     deadline: Instant,
@@ -368,7 +371,7 @@ pub(crate) async fn attest(
 }
 
 /// Commits a log entry that does not produce a batch.
-pub(crate) async fn commit_update(
+pub(crate) async fn commit_non_batch_entry(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     deadline: Instant,
@@ -393,8 +396,8 @@ async fn commit_with_retries(
             () = wait_for_leader_change(&dependencies.sequencer) => None,
         };
         match response {
-            Some(ForwardResponse::Ordered(true)) => return Ok(()),
-            Some(ForwardResponse::Ordered(false)) => return Err(ConfigureFault::NoEffect),
+            Some(ForwardResponse::Committed(true)) => return Ok(()),
+            Some(ForwardResponse::Committed(false)) => return Err(ConfigureFault::NoEffect),
             Some(_) | None => sleep(Duration::from_millis(50)).await,
         }
     }

@@ -8,18 +8,19 @@ use std::time::Duration;
 use seams::saturating;
 
 /// The maximum time that a small bundle waits for more submissions.
-pub(super) const PAUSE_MAX: Duration = Duration::from_millis(25);
+pub(super) const BUNDLE_WAIT_MAX: Duration = Duration::from_millis(25);
 /// The lower bound on how long a small bundle may wait for the previous bundle to complete. This is enough on a local
 /// network.
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(5);
+pub(super) const BUNDLE_WAIT_MIN: Duration = Duration::from_millis(5);
 /// How long a small bundle waits for the previous bundle's clients to submit again.
-pub(super) const LINGER: Duration = Duration::from_millis(1);
+pub(super) const NEXT_SUBMISSION_WAIT: Duration = Duration::from_millis(1);
 const _: () = assert!(
-    LINGER.as_micros() <= PAUSE_MIN.as_micros() && PAUSE_MIN.as_micros() <= PAUSE_MAX.as_micros(),
+    NEXT_SUBMISSION_WAIT.as_micros() <= BUNDLE_WAIT_MIN.as_micros()
+        && BUNDLE_WAIT_MIN.as_micros() <= BUNDLE_WAIT_MAX.as_micros(),
     "no wait of a bundle is longer than PAUSE_MAX"
 );
 /// The smoothing factor of the moving average of latency. Each new sample has a weight of one eighth.
-const AVERAGE_DIVISOR: u64 = 8;
+const MOVING_AVERAGE_DIVISOR: u64 = 8;
 /// Controls how fast the recorded minimum latency drifts upwards, so that it adapts to a slower network or disk. Each
 /// bundle raises the minimum by `1 / MINIMUM_DECAY_DIVISOR` of its value.
 const MINIMUM_DECAY_DIVISOR: u64 = 16_384;
@@ -27,41 +28,44 @@ const MINIMUM_DECAY_DIVISOR: u64 = 16_384;
 /// Estimates how long a small bundle should wait for more submissions. It infers load from the ratio of average to
 /// minimum commit latency, because a slow disk or network raises both values.
 #[derive(Debug, Default)]
-pub(super) struct BundleLinger {
-    average_micros: AtomicU64,
-    minimum_micros: AtomicU64,
+pub(super) struct LingerEstimator {
+    average_latency_micros: AtomicU64,
+    minimum_latency_micros: AtomicU64,
 }
 
-impl BundleLinger {
+impl LingerEstimator {
     /// Records the time from a bundle's certification until this node began to apply it.
     pub(super) fn record(&self, latency: Duration) {
         let latency = saturating::micros(latency).max(1);
         // Concurrent updates may lose a sample, which is harmless.
-        let minimum = match self.minimum_micros.load(Ordering::Relaxed) {
+        let minimum = match self.minimum_latency_micros.load(Ordering::Relaxed) {
             0 => latency,
             before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_DECAY_DIVISOR))),
         };
-        let average = match self.average_micros.load(Ordering::Relaxed) {
+        let average = match self.average_latency_micros.load(Ordering::Relaxed) {
             0 => latency,
-            before => before.saturating_mul(AVERAGE_DIVISOR - 1).saturating_add(latency).div_euclid(AVERAGE_DIVISOR),
+            before => before
+                .saturating_mul(MOVING_AVERAGE_DIVISOR - 1)
+                .saturating_add(latency)
+                .div_euclid(MOVING_AVERAGE_DIVISOR),
         };
-        self.minimum_micros.store(minimum, Ordering::Relaxed);
-        self.average_micros.store(average, Ordering::Relaxed);
+        self.minimum_latency_micros.store(minimum, Ordering::Relaxed);
+        self.average_latency_micros.store(average, Ordering::Relaxed);
     }
 
     /// Clears the recorded latencies, so that a longer path to the quorum is not mistaken for load.
     pub(super) fn reset(&self) {
-        self.minimum_micros.store(0, Ordering::Relaxed);
-        self.average_micros.store(0, Ordering::Relaxed);
+        self.minimum_latency_micros.store(0, Ordering::Relaxed);
+        self.average_latency_micros.store(0, Ordering::Relaxed);
     }
 
     /// Returns how long a small bundle may wait, measured from when the previous bundle was sent. The time grows with
     /// load, but not with slow disks or distant nodes.
-    pub(super) fn pause(&self) -> Duration {
-        let average = self.average_micros.load(Ordering::Relaxed);
-        let minimum = self.minimum_micros.load(Ordering::Relaxed).max(1);
+    pub(super) fn linger_time(&self) -> Duration {
+        let average = self.average_latency_micros.load(Ordering::Relaxed);
+        let minimum = self.minimum_latency_micros.load(Ordering::Relaxed).max(1);
         let excess = average.saturating_sub(minimum);
-        Duration::from_micros(average.saturating_mul(excess).div_euclid(minimum)).min(PAUSE_MAX)
+        Duration::from_micros(average.saturating_mul(excess).div_euclid(minimum)).min(BUNDLE_WAIT_MAX)
     }
 }
 
@@ -69,35 +73,35 @@ impl BundleLinger {
 mod tests {
     use super::*;
 
-    fn pause_after(latencies: impl IntoIterator<Item = u64>) -> Duration {
-        let linger = BundleLinger::default();
+    fn linger_time_after(latencies: impl IntoIterator<Item = u64>) -> Duration {
+        let linger = LingerEstimator::default();
         latencies.into_iter().for_each(|millis| linger.record(Duration::from_millis(millis)));
-        linger.pause()
+        linger.linger_time()
     }
 
     /// Returns the wait time for small bundles after the commit latency has risen from 1 ms to `millis`.
-    fn pause_under_load(millis: u64) -> Duration {
-        pause_after([vec![1; 10], vec![millis; 100]].concat())
+    fn linger_time_under_load(millis: u64) -> Duration {
+        linger_time_after([vec![1; 10], vec![millis; 100]].concat())
     }
 
     #[test]
-    fn the_pause_grows_with_the_load_up_to_its_limit() {
-        let [idle, light, busy, stuck] = [1, 3, 5, 10_000].map(pause_under_load);
-        assert_eq!([pause_after([]), idle, stuck], [Duration::ZERO, Duration::ZERO, PAUSE_MAX]);
+    fn the_linger_time_grows_with_the_load_up_to_its_limit() {
+        let [idle, light, busy, stuck] = [1, 3, 5, 10_000].map(linger_time_under_load);
+        assert_eq!([linger_time_after([]), idle, stuck], [Duration::ZERO, Duration::ZERO, BUNDLE_WAIT_MAX]);
         assert!(light > Duration::from_millis(4) && busy > light * 2, "{light:?} {busy:?}");
     }
 
     #[test]
-    fn a_high_but_steady_latency_keeps_the_pause_short() {
+    fn a_high_but_steady_latency_keeps_the_linger_time_short() {
         let latencies = |millis: u64| [millis, millis + millis / 5].repeat(100);
         for millis in [5, 20, 100] {
-            assert!(pause_after(latencies(millis)) < Duration::from_millis(millis) / 4, "{millis} ms");
+            assert!(linger_time_after(latencies(millis)) < Duration::from_millis(millis) / 4, "{millis} ms");
         }
     }
 
     #[test]
     fn one_slow_bundle_does_not_delay_the_next_ones() {
-        let after_a_slow_one = pause_after([vec![1; 100], vec![10]].concat());
+        let after_a_slow_one = linger_time_after([vec![1; 100], vec![10]].concat());
         assert!(after_a_slow_one < Duration::from_millis(3), "{after_a_slow_one:?}");
     }
 }

@@ -32,10 +32,10 @@ pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
     if !seams::traces::are_on() {
         return Span::default();
     }
-    let mut sampled = submissions.iter().filter(|pending| pending.span.is_sampled()).peekable();
-    let Some(first) = sampled.peek().map(|pending| pending.span.parent()) else { return Span::default() };
+    let mut sampled_submissions = submissions.iter().filter(|pending| pending.span.is_sampled()).peekable();
+    let Some(first) = sampled_submissions.peek().map(|pending| pending.span.parent()) else { return Span::default() };
     let (bundle, closed) = (Span::child("bundle", SpanKind::Internal, &first), Instant::now());
-    for pending in sampled {
+    for pending in sampled_submissions {
         bundle.link(&pending.span.parent());
         pending.span.link(&bundle.parent());
         pending.span.past("queueing", pending.admitted_at, closed);
@@ -45,24 +45,24 @@ pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
 }
 
 /// Records when enough provers have attested a batch, if its trace is sampled.
-pub(super) fn await_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
-    if !bundle.is_sampled() || gateway.0.dependencies.state.proof_status().required == 0 {
+pub(super) fn trace_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
+    if !bundle.is_sampled() || gateway.0.dependencies.state.proof_status().required_prover_count == 0 {
         return;
     }
-    let Ok(permit) = Arc::clone(&gateway.0.awaited_attestations).try_acquire_owned() else { return };
+    let Ok(permit) = Arc::clone(&gateway.0.attestation_trace_permits).try_acquire_owned() else { return };
     let span = Span::child("attestation", SpanKind::Internal, &bundle.parent());
     let gateway = gateway.clone();
     drop(seams::tasks::spawn(async move {
         span.set("seriatim.batch", || saturating::to_i64(batch));
-        let attested = timeout(ATTESTATION_TIMEOUT, wait_until_attested(&gateway, batch)).await == Ok(true);
-        span.set("seriatim.attested", || attested);
+        let is_attested = timeout(ATTESTATION_TIMEOUT, wait_until_attested(&gateway, batch)).await == Ok(true);
+        span.set("seriatim.attested", || is_attested);
         drop(permit);
     }));
 }
 
 /// Returns true once the batch is attested, false if the node stops.
 async fn wait_until_attested(gateway: &Gateway, batch: u64) -> bool {
-    let mut attestations = gateway.0.dependencies.attestations.clone();
+    let mut attestations = gateway.0.dependencies.attestation_count.clone();
     while gateway.0.dependencies.state.proof_status().attested_batch < batch {
         if attestations.changed().await.is_err() {
             return false;

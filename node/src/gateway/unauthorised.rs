@@ -20,34 +20,36 @@ use proto::{Problem, ProblemKind};
 use state::{LedgerState, StateFault};
 
 /// A transaction in a refused submission.
-struct RefusedMember<'a> {
+struct RefusedTransaction<'a> {
     bytes: &'a [u8],
-    received: ReceivedTransaction,
+    transaction: ReceivedTransaction,
     result: &'a MemberResult,
     refusal: &'a PolicyRefusal,
 }
 
 /// Returns the decision for each refused transaction in an applied bundle, with its index. May read the disk.
-pub(super) fn decisions(
+pub(super) fn refusal_decisions(
     state: &LedgerState,
     bundle: &[u8],
     layout: &BundleLayout,
     results: &[MemberResult],
     refusals: &BTreeMap<usize, PolicyRefusal>,
 ) -> Result<Vec<(usize, Decision)>, StateFault> {
-    let refused = |member: usize| {
+    let refused_transaction_at = |member: usize| {
         let (refusal, result) = (refusals.get(&member)?, results.get(member)?);
         let bytes = bundle.get(layout.members().get(member)?.clone())?;
-        Some(RefusedMember { bytes, received: ReceivedTransaction::decode(bytes).ok()?, result, refusal })
+        Some(RefusedTransaction { bytes, transaction: ReceivedTransaction::decode(bytes).ok()?, result, refusal })
     };
     let mut decisions = Vec::new();
     for submission in layout.submissions() {
         // Skip submissions that were not refused. A refusal always covers all transactions of a submission.
-        let Some(members) = submission.members.clone().map(refused).collect::<Option<Vec<_>>>() else { continue };
+        let Some(members) = submission.members.clone().map(refused_transaction_at).collect::<Option<Vec<_>>>() else {
+            continue;
+        };
         let is_final = is_refusal_final(state, &members)?;
         for (index, member) in submission.members.clone().zip(&members) {
-            let rejected = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
-            decisions.push((index, if is_final { rejected } else { member.outcome_or_unknown(state)? }));
+            let rejection = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
+            decisions.push((index, if is_final { rejection } else { member.outcome_or_unknown(state)? }));
         }
     }
     Ok(decisions)
@@ -55,21 +57,21 @@ pub(super) fn decisions(
 
 /// Whether an unauthorised submission can be reported as permanently rejected. This requires that one party signed
 /// every transaction alone, with keys that it has since replaced, and that none of the transactions is in the log.
-fn is_refusal_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
-    let Some(party) = members.iter().find_map(RefusedMember::retired_signer) else { return Ok(false) };
+fn is_refusal_final(state: &LedgerState, members: &[RefusedTransaction<'_>]) -> Result<bool, StateFault> {
+    let Some(party) = members.iter().find_map(RefusedTransaction::signer_with_retired_keys) else { return Ok(false) };
     for member in members {
         // Do not report a final rejection if the transaction has, or may have had, an outcome. A duplicate signed with
         // the new keys may be in the same batch, and a result other than `Rejected` means that an outcome may have been
         // pruned.
-        if *member.result != MemberResult::Rejected || state.transaction(&member.received.id())?.is_some() {
+        if *member.result != MemberResult::Rejected || state.transaction(&member.transaction.id())?.is_some() {
             return Ok(false);
         }
-        if is_injected(InjectedBug::UnauthorisedIsFinal) {
+        if is_injected(InjectedBug::RetiredKeyRejectionReportedAsFinal) {
             continue;
         }
-        if member.retired_signer() != Some(party)
-            || member.received.transaction().body.signers != [party]
-            || (state.is_private() && !member.was_once_authorised(state, party)?)
+        if member.signer_with_retired_keys() != Some(party)
+            || member.transaction.transaction().body.signers != [party]
+            || (state.is_private() && !member.satisfies_earlier_policy(state, party)?)
         {
             return Ok(false);
         }
@@ -77,16 +79,16 @@ fn is_refusal_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Resul
     Ok(true)
 }
 
-impl RefusedMember<'_> {
-    fn retired_signer(&self) -> Option<Party> {
-        let PolicyRefusal::Signer { party, fault: AuthorizationFault::Retired } = self.refusal else { return None };
+impl RefusedTransaction<'_> {
+    fn signer_with_retired_keys(&self) -> Option<Party> {
+        let PolicyRefusal::Signer { party, fault: AuthorizationFault::RetiredKeys } = self.refusal else { return None };
         Some(*party)
     }
 
     /// Whether the sole signer's keys satisfy the earlier policy version that the transaction refers to. Validators
     /// have already verified the signatures.
-    fn was_once_authorised(&self, state: &LedgerState, party: Party) -> Result<bool, StateFault> {
-        let Some(authorization) = self.received.authorizations().next() else { return Ok(false) };
+    fn satisfies_earlier_policy(&self, state: &LedgerState, party: Party) -> Result<bool, StateFault> {
+        let Some(authorization) = self.transaction.authorizations().next() else { return Ok(false) };
         let Authorization::Policy { id, .. } = &*authorization else { return Ok(true) };
         let revisions = state.policies(&[party])?.0.into_iter().flatten().next().map_or(0, |it| it.revision);
         // Find the policy version by binary search over the party's policy changes. Its index cannot be computed,
@@ -108,12 +110,12 @@ impl RefusedMember<'_> {
 
     /// Returns the transaction's recorded outcome if the sender may see it, and otherwise an unknown outcome.
     fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
-        let recorded = state.transaction(&self.received.id())?.filter(|(batch, position)| {
+        let recorded_transaction = state.transaction(&self.transaction.id())?.filter(|(batch, position)| {
             !state.is_private()
                 || is_injected(InjectedBug::UnauthorisedDuplicateDisclosed)
                 || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
         });
-        let outcome = recorded.and_then(|(batch, position)| {
+        let outcome = recorded_transaction.and_then(|(batch, position)| {
             Some(Decision::Sequenced { record: batch.records.get(position)?.clone(), batch: batch.head.batch })
         });
         Ok(

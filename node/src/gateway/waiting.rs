@@ -9,7 +9,7 @@ use state::AppliedEntry;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::state_machine::Observer;
+use crate::state_machine::ApplyObserver;
 
 /// The capacity of a bundle's result channel. A bundle can have several results, because each attempt with outdated
 /// validator certificates is reported as skipped before the bundle is finally applied.
@@ -38,43 +38,43 @@ impl BundleWaiters {
     pub(super) fn register(
         self: &Arc<Self>,
         bundle: BundleDigest,
-    ) -> (WaitingGuard, mpsc::Receiver<Arc<AppliedBundle>>) {
+    ) -> (BundleWaiterGuard, mpsc::Receiver<Arc<AppliedBundle>>) {
         let (sender, receiver) = mpsc::channel(RESULT_CHANNEL_CAPACITY);
         self.bundles.lock().entry(bundle).or_default().push(sender.clone());
-        (WaitingGuard { waiting: Arc::clone(self), bundle, sender }, receiver)
+        (BundleWaiterGuard { waiters: Arc::clone(self), bundle, sender }, receiver)
     }
 }
 
 /// Ends the registration of a bundle when dropped.
 #[derive(Debug)]
-pub(super) struct WaitingGuard {
-    waiting: Arc<BundleWaiters>,
+pub(super) struct BundleWaiterGuard {
+    waiters: Arc<BundleWaiters>,
     bundle: BundleDigest,
     sender: mpsc::Sender<Arc<AppliedBundle>>,
 }
 
-impl Drop for WaitingGuard {
+impl Drop for BundleWaiterGuard {
     fn drop(&mut self) {
-        let mut bundles = self.waiting.bundles.lock();
+        let mut bundles = self.waiters.bundles.lock();
         let senders = bundles.get_mut(&self.bundle).expect("a bundle is registered until its last guard is dropped");
-        let registered = senders.len();
+        let previous_waiter_count = senders.len();
         senders.retain(|sender| !sender.same_channel(&self.sender));
-        assert_eq!(senders.len() + 1, registered, "a guard ends its own registration and no other");
+        assert_eq!(senders.len() + 1, previous_waiter_count, "a guard ends its own registration and no other");
         if senders.is_empty() {
             bundles.remove(&self.bundle);
         }
     }
 }
 
-impl Observer for BundleWaiters {
-    fn applied(&self, _index: u64, entry: &AppliedEntry, started_at: Instant) {
-        let Some(bundle) = entry.bundle else { return };
+impl ApplyObserver for BundleWaiters {
+    fn on_applied(&self, _index: u64, entry: &AppliedEntry, started_at: Instant) {
+        let Some(bundle) = entry.bundle_digest else { return };
         let bundles = self.bundles.lock();
         let Some(senders) = bundles.get(&bundle) else { return };
-        let decided = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
+        let applied_bundle = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
         for sender in senders {
             // Ignore a send error, because a full channel already contains the bundle's result.
-            drop(sender.try_send(Arc::clone(&decided)));
+            drop(sender.try_send(Arc::clone(&applied_bundle)));
         }
     }
 }

@@ -39,7 +39,7 @@ impl Interceptor for LedgerIdentityInterceptor {
 }
 
 /// How many calls this process has refused because they were for another ledger.
-pub(crate) fn misaddressed_calls() -> u64 {
+pub(crate) fn misaddressed_call_count() -> u64 {
     REFUSED_CALLS.count.get()
 }
 

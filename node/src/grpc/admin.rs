@@ -16,9 +16,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::api::admin::{CHANGE_TIMEOUT, ChangeResult, MemberChange};
+use crate::api::admin::{CHANGE_TIMEOUT, MemberChange, MemberChangeResult};
 use crate::api::governance::Submitter;
-use crate::api::{Api, ENVELOPE_KEY, MemberAdminClient};
+use crate::api::{Api, ENVELOPE_METADATA_KEY, MemberAdminClient};
 
 /// Marks a request that a node has forwarded, so that it is not forwarded again.
 const FORWARDED_METADATA_KEY: &str = "seriatim-forwarded";
@@ -47,18 +47,18 @@ impl AdminService {
         change: MemberChange,
         forward: impl FnOnce(MemberAdminClient, Request<T>) -> ForwardedCall + Send,
     ) -> AdminReply {
-        self.check_addressee(&request)?;
-        let forwarded = request.metadata().contains_key(FORWARDED_METADATA_KEY);
+        self.check_target_node(&request)?;
+        let is_forwarded = request.metadata().contains_key(FORWARDED_METADATA_KEY);
         // Allow a second forward if the request removes this node, because a leader steps down first and its successor
         // performs the removal.
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
         match self.api.change_members(&change).await? {
-            ChangeResult::Applied(message) => reply(message),
-            ChangeResult::Redirect(leader) if forwarded && !removes_this_node => {
+            MemberChangeResult::Applied(message) => reply(message),
+            MemberChangeResult::Redirect(leader) if is_forwarded && !removes_this_node => {
                 let message = format!("leadership has moved to node {}", leader.id);
                 Err(Problem::new(ProblemKind::NoLeader, message).into())
             }
-            ChangeResult::Redirect(leader) => {
+            MemberChangeResult::Redirect(leader) => {
                 let client = self.api.member_admin_client(leader.id).await?;
                 let mut request = Request::new(request.into_inner());
                 request.metadata_mut().insert(FORWARDED_METADATA_KEY, MetadataValue::from_static("1"));
@@ -70,10 +70,10 @@ impl AdminService {
 
     /// Refuses a request that a peer intended for a different node. Requests from operators do not specify a target
     /// node, and are not checked.
-    fn check_addressee<T>(&self, request: &Request<T>) -> Result<(), Problem> {
-        let Some(sealed) = request.metadata().get_bin(ENVELOPE_KEY) else { return Ok(()) };
-        let admitted = self.api.replica()?.peers().admit_envelope(sealed.to_bytes().unwrap_or_default());
-        admitted.map_err(|reason| Problem::new(ProblemKind::Unreachable, reason))
+    fn check_target_node<T>(&self, request: &Request<T>) -> Result<(), Problem> {
+        let Some(sealed) = request.metadata().get_bin(ENVELOPE_METADATA_KEY) else { return Ok(()) };
+        let check_result = self.api.replica()?.peers().admit_envelope(sealed.to_bytes().unwrap_or_default());
+        check_result.map_err(|reason| Problem::new(ProblemKind::Unreachable, reason))
     }
 }
 
@@ -81,14 +81,14 @@ fn reply(message: String) -> AdminReply {
     Ok(Response::new(wire::AdminResponse { message }))
 }
 
-fn invalid_field(fault: ConversionFault) -> Status {
+fn invalid_field_status(fault: ConversionFault) -> Status {
     Problem::from(fault).into()
 }
 
 /// Parses the node id and address of a new member.
 fn parse_member(wire: Option<&wire::Member>) -> Result<(u64, Address), Status> {
     let member = wire.ok_or_else(|| Problem::bad_request("member", "missing"))?;
-    let member = Member::try_from(member).map_err(invalid_field)?;
+    let member = Member::try_from(member).map_err(invalid_field_status)?;
     if member.node == 0 || member.address.is_empty() {
         return Err(Problem::bad_request("member", "needs a node id above 0 and an address (host:port)").into());
     }
@@ -100,7 +100,7 @@ impl Admin for AdminService {
     type BackupStream = BoxStream<'static, Result<wire::BackupPart, Status>>;
 
     async fn get_status(&self, request: Request<wire::GetStatusRequest>) -> Result<Response<wire::NodeStatus>, Status> {
-        self.check_addressee(&request)?;
+        self.check_target_node(&request)?;
         Ok(Response::new(self.api.node_status().await?))
     }
 
@@ -112,7 +112,7 @@ impl Admin for AdminService {
     }
 
     async fn report_backup(&self, request: Request<wire::BackupReport>) -> AdminReply {
-        self.api.report_backup(request.into_inner())?;
+        self.api.record_backup_report(request.into_inner())?;
         reply("the report is recorded".to_owned())
     }
 
@@ -158,7 +158,7 @@ impl Admin for AdminService {
     }
 
     async fn snapshot(&self, _request: Request<wire::GetStatusRequest>) -> AdminReply {
-        reply(self.api.snapshot().await?)
+        reply(self.api.trigger_snapshot().await?)
     }
 
     async fn scrub(&self, request: Request<wire::ScrubRequest>) -> Result<Response<wire::ScrubResponse>, Status> {
@@ -167,8 +167,8 @@ impl Admin for AdminService {
 
     async fn configure_validators(&self, request: Request<wire::ConfigureValidatorsRequest>) -> AdminReply {
         let request = request.into_inner();
-        let add = convert::parties("add", &request.add).map_err(invalid_field)?;
-        let remove = convert::parties("remove", &request.remove).map_err(invalid_field)?;
+        let add = convert::parties("add", &request.add).map_err(invalid_field_status)?;
+        let remove = convert::parties("remove", &request.remove).map_err(invalid_field_status)?;
         let required = u16::try_from(request.required)
             .map_err(|_too_many| Problem::bad_request("required", "is larger than any validator set"))?;
         let required = Some(required).filter(|required| *required > 0);
@@ -177,8 +177,8 @@ impl Admin for AdminService {
 
     async fn configure_provers(&self, request: Request<wire::ConfigureProversRequest>) -> AdminReply {
         let request = request.into_inner();
-        let add = convert::parties("add", &request.add).map_err(invalid_field)?;
-        let remove = convert::parties("remove", &request.remove).map_err(invalid_field)?;
+        let add = convert::parties("add", &request.add).map_err(invalid_field_status)?;
+        let remove = convert::parties("remove", &request.remove).map_err(invalid_field_status)?;
         let required = u16::try_from(request.required)
             .map_err(|_too_many| Problem::bad_request("required", "is larger than any set of provers"))?;
         reply(self.api.configure_provers(add, remove, Some(required).filter(|required| *required > 0)).await?)
@@ -189,8 +189,8 @@ impl Admin for AdminService {
     }
 
     async fn appoint_governors(&self, request: Request<wire::SubmitChangeRequest>) -> AdminReply {
-        let signed = convert::canonical("change", &request.get_ref().change).map_err(invalid_field)?;
-        reply(self.api.submit_change(&signed, Submitter::Operator).await?)
+        let signed = convert::decode_canonical("change", &request.get_ref().change).map_err(invalid_field_status)?;
+        reply(self.api.submit_signed_change(&signed, Submitter::Operator).await?)
     }
 
     async fn keep_history(&self, request: Request<wire::KeepHistoryRequest>) -> AdminReply {
@@ -226,18 +226,18 @@ impl Admin for AdminService {
 
     async fn reapply(&self, request: Request<wire::ReapplyRequest>) -> Result<Response<wire::ReapplyResponse>, Status> {
         let changes: Result<_, _> =
-            request.get_ref().changes.iter().map(|bytes| convert::canonical("changes", bytes)).collect();
-        Ok(Response::new(self.api.reapply(changes.map_err(invalid_field)?).await?))
+            request.get_ref().changes.iter().map(|bytes| convert::decode_canonical("changes", bytes)).collect();
+        Ok(Response::new(self.api.reapply_policy_changes(changes.map_err(invalid_field_status)?).await?))
     }
 
     async fn resume(&self, request: Request<wire::ResumeRequest>) -> AdminReply {
-        let unblock = convert::parties("unblock", &request.get_ref().unblock).map_err(invalid_field)?;
-        reply(self.api.resume(unblock).await?)
+        let unblock = convert::parties("unblock", &request.get_ref().unblock).map_err(invalid_field_status)?;
+        reply(self.api.resume_after_restore(unblock).await?)
     }
 
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.api.await_formation().await?;
-        let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;
+        let parts = self.api.stream_backup(request.into_inner().known.into_iter().collect())?;
         Ok(Response::new(ReceiverStream::new(parts).map_err(Status::from).boxed()))
     }
 }

@@ -30,18 +30,24 @@ pub(super) struct LedgerService {
 }
 
 impl LedgerService {
-    async fn events<T: 'static>(
+    async fn stream_events<T: 'static>(
         &self,
         request: Request<wire::WatchEventsRequest>,
         content: UpdateContent,
         to_wire: fn(FilteredUpdate) -> T,
     ) -> Result<Response<BoxStream<'static, Result<T, Status>>>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let wire::WatchEventsRequest { from_batch, parties, with_unattributed, .. } = request.into_inner();
-        let parties = convert::parties("parties", &parties).map_err(invalid_field)?.into_iter().collect();
-        let watch =
-            UpdateFilter { from_batch, parties, content, with_unattributed, with_records: false, with_progress: true };
-        let updates = ReceiverStream::new(self.api.watch(&reader, watch).await?);
+        let parties = convert::parties("parties", &parties).map_err(invalid_field_status)?.into_iter().collect();
+        let watch = UpdateFilter {
+            from_batch,
+            parties,
+            content,
+            with_unattributed_refunds: with_unattributed,
+            with_records: false,
+            with_progress: true,
+        };
+        let updates = ReceiverStream::new(self.api.watch_updates(&reader, watch).await?);
         Ok(Response::new(updates.map(move |update| Ok(to_wire(update?))).boxed()))
     }
 
@@ -50,7 +56,7 @@ impl LedgerService {
     }
 
     /// Authenticates the sender of a request from its connection and read credentials.
-    fn reader<'a, T>(
+    fn authenticate_reader<'a, T>(
         &'a self,
         request: &Request<T>,
         credentials: &'a [Bytes],
@@ -60,7 +66,7 @@ impl LedgerService {
 
     /// Spawns a task that submits a stream of requests. Each item of the returned stream holds the results that were
     /// ready at that time.
-    fn pipeline<T: Send + 'static>(
+    fn spawn_submit_stream<T: Send + 'static>(
         &self,
         method: &'static str,
         requests: Request<Streaming<T>>,
@@ -73,22 +79,23 @@ impl LedgerService {
         let arrival = Arrival::with_headers(requests.metadata().as_ref(), Call::Grpc(method));
         let requests = requests.into_inner().map(move |message| message.map(&request));
         self.api.spawn(
-            Stage::Admission.poll(async move { api.pipeline(client.as_ref(), requests, sender, arrival).await }),
+            Stage::Admission
+                .poll(async move { api.serve_submit_stream(client.as_ref(), requests, sender, arrival).await }),
         );
         ReceiverStream::new(results)
     }
 }
 
 /// The error for an invalid field of a request.
-fn invalid_field(fault: ConversionFault) -> Status {
+fn invalid_field_status(fault: ConversionFault) -> Status {
     Problem::from(fault).into()
 }
 
-fn consistency(wire: Option<&wire::Consistency>) -> Result<Consistency, Status> {
-    Consistency::of(wire).map_err(invalid_field)
+fn parse_consistency(wire: Option<&wire::Consistency>) -> Result<Consistency, Status> {
+    Consistency::of(wire).map_err(invalid_field_status)
 }
 
-fn hash_bytes(hash: &Hash) -> Bytes {
+fn hash_to_bytes(hash: &Hash) -> Bytes {
     Bytes::copy_from_slice(hash.as_bytes())
 }
 
@@ -112,7 +119,7 @@ impl Ledger for LedgerService {
         request: Request<Streaming<wire::Submission>>,
     ) -> Result<Response<Self::SubmitStreamStream>, Status> {
         let single = |submission| wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
-        let results = self.pipeline("seriatim.v1.Ledger/SubmitStream", request, single);
+        let results = self.spawn_submit_stream("seriatim.v1.Ledger/SubmitStream", request, single);
         let flatten_results = |group: Vec<SubmissionResult>| {
             stream::iter(group.into_iter().map(|result| Ok(wire::SubmissionResult::from(&result))))
         };
@@ -123,7 +130,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<Streaming<wire::SubmitRequest>>,
     ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
-        let results = self.pipeline("seriatim.v1.Ledger/SubmitBatches", request, |request| request);
+        let results = self.spawn_submit_stream("seriatim.v1.Ledger/SubmitBatches", request, |request| request);
         let api = self.api.clone();
         Ok(Response::new(results.map(move |group| Ok(api.submit_response(&group))).boxed()))
     }
@@ -132,10 +139,10 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetTransactionRequest>,
     ) -> Result<Response<wire::TransactionStatus>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
-        let id = convert::identifier("transaction", &request.transaction).map_err(invalid_field)?;
-        let consistency = consistency(request.consistency.as_ref())?;
+        let id = convert::identifier("transaction", &request.transaction).map_err(invalid_field_status)?;
+        let consistency = parse_consistency(request.consistency.as_ref())?;
         let status = self.api.transaction(&reader, id, consistency, request.with_body).await?;
         Ok(Response::new((&status).into()))
     }
@@ -144,8 +151,8 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetReceiptRequest>,
     ) -> Result<Response<wire::GetReceiptResponse>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
-        let id = convert::identifier("transaction", &request.into_inner().transaction).map_err(invalid_field)?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
+        let id = convert::identifier("transaction", &request.into_inner().transaction).map_err(invalid_field_status)?;
         let receipt = self.api.receipt(&reader, id).await?;
         Ok(Response::new(wire::GetReceiptResponse { receipt: canonical_bytes(&receipt).into() }))
     }
@@ -154,7 +161,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetHeadRequest>,
     ) -> Result<Response<wire::GetHeadResponse>, Status> {
-        let head = self.api.head(consistency(request.into_inner().consistency.as_ref())?).await?;
+        let head = self.api.head(parse_consistency(request.into_inner().consistency.as_ref())?).await?;
         Ok(Response::new(wire::GetHeadResponse { signed_head: canonical_bytes(&head).into() }))
     }
 
@@ -166,9 +173,9 @@ impl Ledger for LedgerService {
         let (old, new) = (Sequence::new(request.old_size), Sequence::new(request.new_size));
         let found = self.api.consistency_proof(old, new).await?;
         Ok(Response::new(wire::GetConsistencyResponse {
-            proof: found.proof.iter().map(hash_bytes).collect(),
-            old_root: hash_bytes(&found.old_root),
-            new_root: hash_bytes(&found.new_root),
+            proof: found.proof.iter().map(hash_to_bytes).collect(),
+            old_root: hash_to_bytes(&found.old_root),
+            new_root: hash_to_bytes(&found.new_root),
         }))
     }
 
@@ -176,10 +183,10 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::ListHoldingsRequest>,
     ) -> Result<Response<wire::ListHoldingsResponse>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
-        let owner = convert::identifier("owner", &request.owner).map_err(invalid_field)?;
-        let consistency = consistency(request.consistency.as_ref())?;
+        let owner = convert::identifier("owner", &request.owner).map_err(invalid_field_status)?;
+        let consistency = parse_consistency(request.consistency.as_ref())?;
         let page = self.api.holdings(&reader, owner, request.after, request.limit, consistency).await?;
         Ok(Response::new((&page).into()))
     }
@@ -188,17 +195,17 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::ListProposalsRequest>,
     ) -> Result<Response<wire::ListProposalsResponse>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
-        let consistency = consistency(request.consistency.as_ref())?;
+        let consistency = parse_consistency(request.consistency.as_ref())?;
         if !request.terms.is_empty() {
-            let terms = convert::identifier("terms", &request.terms).map_err(invalid_field)?;
+            let terms = convert::identifier("terms", &request.terms).map_err(invalid_field_status)?;
             return Ok(Response::new((&self.api.proposal(&reader, terms, consistency).await?).into()));
         }
-        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
+        let party = convert::identifier("party", &request.party).map_err(invalid_field_status)?;
         let after = match request.after.as_ref() {
             [] => None,
-            bytes => Some(convert::identifier("after", bytes).map_err(invalid_field)?),
+            bytes => Some(convert::identifier("after", bytes).map_err(invalid_field_status)?),
         };
         let page = self.api.proposals(&reader, party, after, request.limit, consistency).await?;
         Ok(Response::new((&page).into()))
@@ -208,18 +215,18 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchUpdatesRequest>,
     ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
-        let parties = convert::parties("parties", &request.parties).map_err(invalid_field)?;
+        let parties = convert::parties("parties", &request.parties).map_err(invalid_field_status)?;
         let watch = UpdateFilter {
             from_batch: request.from_batch,
             parties: parties.into_iter().collect(),
             content: UpdateContent::Outputs,
-            with_unattributed: false,
+            with_unattributed_refunds: false,
             with_records: request.with_records,
             with_progress: request.with_progress,
         };
-        let updates = self.api.watch(&reader, watch).await?;
+        let updates = self.api.watch_updates(&reader, watch).await?;
         let to_wire = |filtered: Result<FilteredUpdate, Problem>| match filtered {
             Ok(FilteredUpdate { update, events, .. }) => {
                 Ok(wire::Update { referenced: events.iter().map(convert::event_to_wire).collect(), ..(&update).into() })
@@ -233,7 +240,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchEventsStream>, Status> {
-        self.events(request, UpdateContent::Events, |it| {
+        self.stream_events(request, UpdateContent::Events, |it| {
             (&BatchEvents { head: it.update.head, events: it.events }).into()
         })
         .await
@@ -243,7 +250,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchChangesStream>, Status> {
-        self.events(request, UpdateContent::Changes, |it| {
+        self.stream_events(request, UpdateContent::Changes, |it| {
             (&convert::BatchChanges { head: it.update.head, events: it.changes }).into()
         })
         .await
@@ -253,7 +260,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetBalancesRequest>,
     ) -> Result<Response<wire::Balances>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         Ok(Response::new(self.api.balances(&reader, request.get_ref()).await?))
     }
 
@@ -268,7 +275,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::GetReferencesRequest>,
     ) -> Result<Response<wire::ReferenceStatuses>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         Ok(Response::new(self.api.reference_statuses(&reader, &request.get_ref().references).await?))
     }
 
@@ -276,12 +283,14 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::FindReferenceRequest>,
     ) -> Result<Response<wire::FindReferenceResponse>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
-        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
-        let reference = convert::parse_field("reference", &request.reference).map_err(invalid_field)?;
-        let found =
-            self.api.event_by_reference(&reader, party, reference, consistency(request.consistency.as_ref())?).await?;
+        let party = convert::identifier("party", &request.party).map_err(invalid_field_status)?;
+        let reference = convert::parse_field("reference", &request.reference).map_err(invalid_field_status)?;
+        let found = self
+            .api
+            .event_by_reference(&reader, party, reference, parse_consistency(request.consistency.as_ref())?)
+            .await?;
         let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
         Ok(Response::new(wire::FindReferenceResponse { found }))
     }
@@ -291,7 +300,7 @@ impl Ledger for LedgerService {
         request: Request<wire::GetGovernanceRequest>,
     ) -> Result<Response<wire::GetGovernanceResponse>, Status> {
         let wire::GetGovernanceRequest { first_change, consistency: freshness } = request.into_inner();
-        let (status, changes) = self.api.governance(first_change, consistency(freshness.as_ref())?).await?;
+        let (status, changes) = self.api.governance(first_change, parse_consistency(freshness.as_ref())?).await?;
         let changes = changes.iter().map(|change| canonical_bytes(change).into()).collect();
         Ok(Response::new(wire::GetGovernanceResponse { status: canonical_bytes(&status).into(), changes }))
     }
@@ -300,9 +309,9 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::SubmitChangeRequest>,
     ) -> Result<Response<wire::AdminResponse>, Status> {
-        let signed = convert::canonical("change", &request.get_ref().change).map_err(invalid_field)?;
+        let signed = convert::decode_canonical("change", &request.get_ref().change).map_err(invalid_field_status)?;
         Ok(Response::new(wire::AdminResponse {
-            message: self.api.submit_change(&signed, Submitter::AnyClient).await?,
+            message: self.api.submit_signed_change(&signed, Submitter::AnyClient).await?,
         }))
     }
 
@@ -310,20 +319,23 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::FindReferenceRequest>,
     ) -> Result<Response<wire::ReferenceStatus>, Status> {
-        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
         let wire::FindReferenceRequest { party, reference, consistency: freshness, terms, .. } = request.into_inner();
         if !terms.is_empty() {
-            let terms = convert::identifier("terms", &terms).map_err(invalid_field)?;
+            let terms = convert::identifier("terms", &terms).map_err(invalid_field_status)?;
             return Ok(Response::new(
-                (&self.api.proposal_reference(&reader, terms, consistency(freshness.as_ref())?).await?).into(),
+                (&self.api.proposal_reference(&reader, terms, parse_consistency(freshness.as_ref())?).await?).into(),
             ));
         }
         let party_reference =
             || Ok((convert::identifier("party", &party)?, convert::parse_field("reference", &reference)?));
-        let party_reference =
-            (!party.is_empty() || !reference.is_empty()).then(party_reference).transpose().map_err(invalid_field)?;
+        let party_reference = (!party.is_empty() || !reference.is_empty())
+            .then(party_reference)
+            .transpose()
+            .map_err(invalid_field_status)?;
         Ok(Response::new(
-            (&self.api.reference_status(&reader, party_reference, consistency(freshness.as_ref())?).await?).into(),
+            (&self.api.reference_status(&reader, party_reference, parse_consistency(freshness.as_ref())?).await?)
+                .into(),
         ))
     }
 
@@ -332,8 +344,10 @@ impl Ledger for LedgerService {
         request: Request<wire::GetAssetRequest>,
     ) -> Result<Response<wire::GetAssetResponse>, Status> {
         let request = request.into_inner();
-        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field)?;
-        Ok(Response::new(self.api.description(asset, consistency(request.consistency.as_ref())?).await?.into()))
+        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field_status)?;
+        Ok(Response::new(
+            self.api.asset_description(asset, parse_consistency(request.consistency.as_ref())?).await?.into(),
+        ))
     }
 
     async fn get_signed_description(
@@ -341,8 +355,8 @@ impl Ledger for LedgerService {
         request: Request<wire::GetAssetRequest>,
     ) -> Result<Response<wire::GetSignedDescriptionResponse>, Status> {
         let request = request.into_inner();
-        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field)?;
-        let signed = self.api.signed_description(asset, consistency(request.consistency.as_ref())?).await?;
+        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field_status)?;
+        let signed = self.api.signed_description(asset, parse_consistency(request.consistency.as_ref())?).await?;
         let description = signed.as_ref().map(canonical_bytes).unwrap_or_default().into();
         Ok(Response::new(wire::GetSignedDescriptionResponse { description }))
     }
@@ -352,9 +366,9 @@ impl Ledger for LedgerService {
         request: Request<wire::GetAssetRequest>,
     ) -> Result<Response<wire::AssetStatus>, Status> {
         let request = request.into_inner();
-        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field)?;
+        let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field_status)?;
         Ok(Response::new(
-            self.api.asset_status(asset, consistency(request.consistency.as_ref())?).await?.into(),
+            self.api.asset_status(asset, parse_consistency(request.consistency.as_ref())?).await?.into(),
         ))
     }
 
@@ -363,8 +377,9 @@ impl Ledger for LedgerService {
         request: Request<wire::GetPoliciesRequest>,
     ) -> Result<Response<wire::GetPoliciesResponse>, Status> {
         let request = request.into_inner();
-        let parties = convert::parties("parties", &request.parties).map_err(invalid_field)?;
-        let (states, head, clock) = self.api.policies(parties, consistency(request.consistency.as_ref())?).await?;
+        let parties = convert::parties("parties", &request.parties).map_err(invalid_field_status)?;
+        let (states, head, clock) =
+            self.api.policies(parties, parse_consistency(request.consistency.as_ref())?).await?;
         Ok(Response::new(wire::GetPoliciesResponse {
             states: states
                 .iter()
@@ -380,8 +395,8 @@ impl Ledger for LedgerService {
         request: Request<wire::ListPolicyChangesRequest>,
     ) -> Result<Response<wire::ListPolicyChangesResponse>, Status> {
         let request = request.into_inner();
-        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
-        let consistency = consistency(request.consistency.as_ref())?;
+        let party = convert::identifier("party", &request.party).map_err(invalid_field_status)?;
+        let consistency = parse_consistency(request.consistency.as_ref())?;
         let (records, more) = self.api.policy_changes(party, request.after_revision, consistency).await?;
         let records = records.iter().map(|record| canonical_bytes(record).into()).collect();
         Ok(Response::new(wire::ListPolicyChangesResponse { records, more }))
@@ -392,7 +407,7 @@ impl Ledger for LedgerService {
         request: Request<wire::GetPolicyStatementRequest>,
     ) -> Result<Response<wire::GetPolicyStatementResponse>, Status> {
         let request = request.into_inner();
-        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
+        let party = convert::identifier("party", &request.party).map_err(invalid_field_status)?;
         let signed = self.api.policy_statement(party, Sequence::new(request.sequence)).await?;
         let statement = signed.as_ref().map(canonical_bytes).unwrap_or_default().into();
         Ok(Response::new(wire::GetPolicyStatementResponse { statement }))
@@ -409,6 +424,6 @@ impl Ledger for LedgerService {
         &self,
         _request: Request<wire::GetClusterRequest>,
     ) -> Result<Response<wire::ClusterInfo>, Status> {
-        Ok(Response::new(self.api.cluster()?))
+        Ok(Response::new(self.api.cluster_info()?))
     }
 }

@@ -95,7 +95,7 @@ impl Proofs for ProofsService {
         request: Request<wire::GetProofStatusRequest>,
     ) -> Result<Response<wire::Coverage>, Status> {
         let consistency = parse_consistency(request.get_ref().consistency.as_ref())?;
-        Ok(Response::new((&self.api.coverage(consistency).await?).into()))
+        Ok(Response::new((&self.api.proof_coverage(consistency).await?).into()))
     }
 
     async fn get_subtrees(
@@ -104,7 +104,7 @@ impl Proofs for ProofsService {
     ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
         let subtrees =
             request.get_ref().subtrees.iter().map(|it| Subtree { height: it.height, index: it.index }).collect();
-        let roots = self.api.subtrees(&Reader::from_peer(request_peer(request.extensions())), subtrees).await?;
+        let roots = self.api.subtree_roots(&Reader::from_peer(request_peer(request.extensions())), subtrees).await?;
         let roots =
             roots.iter().map(|root| root.map(|root| Bytes::copy_from_slice(root.as_bytes())).unwrap_or_default());
         Ok(Response::new(wire::GetSubtreesResponse { roots: roots.collect() }))
@@ -115,10 +115,10 @@ impl Proofs for ProofsService {
         request: Request<wire::ProverReport>,
     ) -> Result<Response<wire::AdminResponse>, Status> {
         let peer = request_peer(request.extensions());
-        if !matches!(peer, Peer::Plain | Peer::Known(Role::Prover)) {
+        if !matches!(peer, Peer::Plain | Peer::WithRole(Role::Prover)) {
             return Err(access_denied(peer, "reporting a prover's health", "a prover").into());
         }
-        self.api.report_prover(request.into_inner())?;
+        self.api.record_prover_report(request.into_inner())?;
         Ok(Response::new(wire::AdminResponse::default()))
     }
 

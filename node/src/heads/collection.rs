@@ -22,14 +22,14 @@ const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// Tracks the responses to one signature request that was sent to all other members.
 pub(super) struct SignatureCollection<'a> {
-    heads: &'a HeadExchange,
+    head_exchange: &'a HeadExchange,
     members: &'a Members,
     calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
     /// The members that have not responded yet, and that are waited for until the grace period ends.
     awaited_members: BTreeSet<NodeId>,
     signers: Vec<NodeId>,
     /// The end of the grace period, which starts when a majority has signed.
-    grace_end: Option<Instant>,
+    grace_deadline: Option<Instant>,
 }
 
 impl<'a> SignatureCollection<'a> {
@@ -41,16 +41,16 @@ impl<'a> SignatureCollection<'a> {
             calls.push(call.map(move |response| (node, response.ok())).boxed());
             awaited_members.insert(node);
         }
-        Self { heads, members, calls, awaited_members, signers: vec![local_id], grace_end: None }
+        Self { head_exchange: heads, members, calls, awaited_members, signers: vec![local_id], grace_deadline: None }
     }
 
     /// Returns the next member that has responded or failed. Returns `None` once the grace period has ended or no
     /// awaited member is left.
     pub(super) async fn next_within_grace_period(&mut self) -> Option<(NodeId, Option<Bytes>)> {
-        let Some(grace_end) = self.grace_end else { return self.next().await };
+        let Some(grace_end) = self.grace_deadline else { return self.next().await };
         self.awaited_members.first()?;
         timeout_at(grace_end, self.next()).await.unwrap_or_else(|_elapsed| {
-            self.heads.overdue_members.lock().extend(&self.awaited_members);
+            self.head_exchange.overdue_members.lock().extend(&self.awaited_members);
             None
         })
     }
@@ -59,8 +59,8 @@ impl<'a> SignatureCollection<'a> {
     pub(super) async fn next(&mut self) -> Option<(NodeId, Option<Bytes>)> {
         let (node, response) = self.calls.next().await?;
         self.awaited_members.remove(&node);
-        if response.is_some() && self.grace_end.is_none_or(|end| Instant::now() < end) {
-            self.heads.overdue_members.lock().remove(&node);
+        if response.is_some() && self.grace_deadline.is_none_or(|end| Instant::now() < end) {
+            self.head_exchange.overdue_members.lock().remove(&node);
         }
         Some((node, response))
     }
@@ -72,14 +72,15 @@ impl<'a> SignatureCollection<'a> {
         let voters = &self.members.voters;
         let has_majority = self.signers.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2
             && self.signers.len() > self.members.all().count() / 2;
-        if !has_majority || self.grace_end.is_some() || is_injected(InjectedBug::ReceiptWaitsForAll) {
+        if !has_majority || self.grace_deadline.is_some() || is_injected(InjectedBug::ReceiptWaitsForAll) {
             return;
         }
-        let (round_trips, overdue) = (self.heads.round_trips.by_member(), self.heads.overdue_members.lock());
+        let (round_trips, overdue) =
+            (self.head_exchange.round_trips.by_member(), self.head_exchange.overdue_members.lock());
         let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
         let is_further =
             |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + SAME_REGION_RTT_MAX);
         self.awaited_members.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
-        self.grace_end = Some(Instant::now() + GRACE_PERIOD);
+        self.grace_deadline = Some(Instant::now() + GRACE_PERIOD);
     }
 }

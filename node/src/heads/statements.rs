@@ -19,7 +19,7 @@ use seams::sync::Mutex;
 use state::LedgerState;
 use tokio::time::{Instant, timeout};
 
-use super::{CATCH_UP_TIMEOUT, HeadExchange, IDLE_INTERVAL, SignatureCollection};
+use super::{CATCH_UP_TIMEOUT, HeadExchange, IDLE_EXCHANGE_INTERVAL, SignatureCollection};
 
 /// The number of co-signed statements at which their cache is cleared. The limit is needed because any client can
 /// create new asset descriptions and signing policies.
@@ -35,10 +35,10 @@ pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
 
     fn subject(&self) -> Self::Subject;
     /// The last log position that a replica must have applied to confirm the statement.
-    fn last_position(&self) -> Sequence;
+    fn required_log_position(&self) -> Sequence;
     fn is_confirmed_by(&self, state: &LedgerState) -> bool;
-    fn signature(&self, key: &SigningKey) -> HeadSignature;
-    fn has_signature(&self, signature: &HeadSignature) -> bool;
+    fn sign_with(&self, key: &SigningKey) -> HeadSignature;
+    fn is_valid_signature(&self, signature: &HeadSignature) -> bool;
 }
 
 impl Statement for FirstDescription {
@@ -49,20 +49,20 @@ impl Statement for FirstDescription {
         self.description.asset
     }
 
-    fn last_position(&self) -> Sequence {
+    fn required_log_position(&self) -> Sequence {
         self.sequence
     }
 
     fn is_confirmed_by(&self, state: &LedgerState) -> bool {
-        let found = state.asset(&self.description.asset).ok().and_then(|record| record.description);
-        found.is_some_and(|found| first_description(state, found) == *self)
+        let found = state.asset_record(&self.description.asset).ok().and_then(|record| record.description);
+        found.is_some_and(|found| asset_description_statement(state, found) == *self)
     }
 
-    fn signature(&self, key: &SigningKey) -> HeadSignature {
+    fn sign_with(&self, key: &SigningKey) -> HeadSignature {
         self.sign(key)
     }
 
-    fn has_signature(&self, signature: &HeadSignature) -> bool {
+    fn is_valid_signature(&self, signature: &HeadSignature) -> bool {
         self.is_signed(signature)
     }
 }
@@ -75,25 +75,28 @@ impl Statement for PolicyStatement {
         self.id
     }
 
-    fn last_position(&self) -> Sequence {
+    fn required_log_position(&self) -> Sequence {
         Sequence::new(self.until.get().saturating_sub(1))
     }
 
     fn is_confirmed_by(&self, state: &LedgerState) -> bool {
-        let found = state.policy_at(&self.party, self.last_position()).ok().flatten();
+        let found = state.policy_at(&self.party, self.required_log_position()).ok().flatten();
         found.is_some_and(|(policy, _)| Self::new(state.identity(), self.party, &policy, self.until) == *self)
     }
 
-    fn signature(&self, key: &SigningKey) -> HeadSignature {
+    fn sign_with(&self, key: &SigningKey) -> HeadSignature {
         self.sign(key)
     }
 
-    fn has_signature(&self, signature: &HeadSignature) -> bool {
+    fn is_valid_signature(&self, signature: &HeadSignature) -> bool {
         self.is_signed(signature)
     }
 }
 
-fn first_description(state: &LedgerState, (sequence, description): (Sequence, AssetDescription)) -> FirstDescription {
+fn asset_description_statement(
+    state: &LedgerState,
+    (sequence, description): (Sequence, AssetDescription),
+) -> FirstDescription {
     FirstDescription::new(state.identity().cluster, state.identity().group, sequence, description)
 }
 
@@ -109,23 +112,24 @@ type StatementCache<S> = Mutex<BTreeMap<<S as Statement>::Subject, CosignedState
 /// Caches the latest majority-signed statement for each asset and each signing policy.
 #[derive(Debug, Default)]
 pub(super) struct StatementCaches {
-    descriptions: StatementCache<FirstDescription>,
+    asset_descriptions: StatementCache<FirstDescription>,
     policies: StatementCache<PolicyStatement>,
 }
 
 impl HeadExchange {
     /// Collects the members' signatures on the first description that the issuer published for an asset.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
-        let first = first_description(&self.state, found);
-        let collected = self.co_sign(&self.statements.descriptions, first, |_| true).await;
-        SignedDescription::new(collected.statement, collected.signatures)
+        let statement = asset_description_statement(&self.state, found);
+        let cosigned_statement = self.co_sign(&self.statement_caches.asset_descriptions, statement, |_| true).await;
+        SignedDescription::new(cosigned_statement.statement, cosigned_statement.signatures)
     }
 
     /// Collects the members' signatures for a policy statement, or returns a cached statement that also covers
     /// `sequence`.
     pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
-        let collected = self.co_sign(&self.statements.policies, statement, |cached| cached.covers(sequence)).await;
-        SignedPolicyStatement::new(collected.statement, collected.signatures)
+        let cosigned_statement =
+            self.co_sign(&self.statement_caches.policies, statement, |cached| cached.covers(sequence)).await;
+        SignedPolicyStatement::new(cosigned_statement.statement, cosigned_statement.signatures)
     }
 
     /// Collects signatures from every member that confirms the statement promptly, unless a cached statement can be
@@ -141,39 +145,41 @@ impl HeadExchange {
         if let Some(cached) = cached {
             let has_signed = |node| cached.signatures.iter().any(|it| keys.get(&node) == Some(&it.node));
             let is_complete = status.members.all().all(|(node, _)| node == status.id || has_signed(node));
-            if is_complete || cached.collected_at.elapsed() < IDLE_INTERVAL {
+            if is_complete || cached.collected_at.elapsed() < IDLE_EXCHANGE_INTERVAL {
                 return cached;
             }
         }
         let request = Bytes::from([S::TAG, &canonical_bytes(&statement)].concat());
         let mut collection = SignatureCollection::begin(self, &status.members, &request);
-        let mut signatures = vec![statement.signature(&self.key)];
+        let mut signatures = vec![statement.sign_with(&self.key)];
         while let Some((node, response)) = collection.next_within_grace_period().await {
             let signature = response.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
-            let signature = signature.filter(|it| keys.get(&node) == Some(&it.node) && statement.has_signature(it));
+            let signature =
+                signature.filter(|it| keys.get(&node) == Some(&it.node) && statement.is_valid_signature(it));
             signatures.extend(signature.inspect(|_| collection.record_signer(node)));
         }
-        let collected = CosignedStatement { statement, signatures, collected_at: Instant::now() };
-        if collected.signatures.len() > status.members.all().count() / 2 {
+        let cosigned_statement = CosignedStatement { statement, signatures, collected_at: Instant::now() };
+        if cosigned_statement.signatures.len() > status.members.all().count() / 2 {
             let mut cache = cache.lock();
             if cache.len() >= CACHED_STATEMENTS_MAX {
                 cache.clear();
             }
-            cache.insert(collected.statement.subject(), collected.clone());
+            cache.insert(cosigned_statement.statement.subject(), cosigned_statement.clone());
         }
-        collected
+        cosigned_statement
     }
 
     /// Co-signs a peer's statement about an asset description or signing policy, if this replica's state confirms it.
     pub(super) async fn serve_statement<S: Statement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
-        let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
-        let statement = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
-        let (mut newest, last) = (self.newest_head.clone(), statement.last_position());
+        let refusal_error =
+            |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
+        let statement = S::try_from_slice(body).ok().ok_or_else(|| refusal_error("the statement cannot be decoded"))?;
+        let (mut newest, last) = (self.newest_head.clone(), statement.required_log_position());
         // Wait for this replica to catch up. If the wait times out, the check below refuses the request.
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.size > last)).await);
         if !statement.is_confirmed_by(&self.state) {
-            return Err(refused("this node's ledger does not confirm the statement"));
+            return Err(refusal_error("this node's ledger does not confirm the statement"));
         }
-        Ok(canonical_bytes(&statement.signature(&self.key)).into())
+        Ok(canonical_bytes(&statement.sign_with(&self.key)).into())
     }
 }

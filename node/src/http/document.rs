@@ -47,7 +47,7 @@ use super::{governance, policies, proofs, reads, submit, updates};
     ),
     components(schemas(ConsistencyText))
 )]
-pub(super) struct NodeDocument;
+pub(super) struct NodeOpenApi;
 
 struct ReadCredentialScheme;
 

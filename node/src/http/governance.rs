@@ -4,25 +4,25 @@ use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use json::governance::{GovernanceView, SignedChangesView, SubmittedChangeView};
 use proto::{Problem, convert};
-use rest::{QueryParameters, json_body};
+use rest::{QueryParameters, parse_json_body};
 use seams::saturating;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
-use super::{JsonResult, respond};
+use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
+use super::{JsonResult, json_response};
 use crate::api::Api;
 use crate::api::governance::Submitter;
 use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// Get the ledger's settings: governors, voters, validators, provers and retention
-#[utoipa::path(get, path = "/v1/governance", tag = "governance", params(FreshnessQuery),
+#[utoipa::path(get, path = "/v1/governance", tag = "governance", params(ConsistencyLevelQuery),
     responses((status = 200, description = "The settings", body = GovernanceView)))]
 pub(super) async fn governance(
     State(api): State<Api>,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
-    respond(GovernanceView::from(&api.governance(None, parse_consistency(query.consistency)?).await?.0))
+    json_response(GovernanceView::from(&api.governance(None, parse_consistency(query.consistency)?).await?.0))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -46,7 +46,7 @@ pub(super) async fn signed_changes(
     let (status, changes) = api.governance(Some(first), parse_consistency(query.consistency)?).await?;
     let next = first.saturating_add(saturating::to_u64(changes.len()));
     let changes = changes.iter().map(Into::into).collect();
-    respond(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
+    json_response(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
 }
 
 /// A configuration change that the required number of governors have signed.
@@ -64,11 +64,11 @@ struct ChangeBody {
 #[utoipa::path(post, path = "/v1/governance/changes", tag = "governance", request_body = ChangeBody,
     responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
 pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {
-    let metered = Body::new(api.message_limits().meter_single_message(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
-    let ChangeBody { change } = json_body(&body)?;
+    let metered_body = Body::new(api.message_limits().meter_single_message(body));
+    let body = to_bytes(metered_body, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
+    let ChangeBody { change } = parse_json_body(&body)?;
     let bytes = hex::decode(change.split_whitespace().collect::<String>())
         .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;
-    let signed = convert::canonical("change", &bytes).map_err(Problem::from)?;
-    respond(SubmittedChangeView { done: api.submit_change(&signed, Submitter::AnyClient).await? })
+    let signed = convert::decode_canonical("change", &bytes).map_err(Problem::from)?;
+    json_response(SubmittedChangeView { done: api.submit_signed_change(&signed, Submitter::AnyClient).await? })
 }

@@ -6,23 +6,23 @@ use rest::{PathParameter, QueryParameters, parse_field};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
-use super::{JsonResult, respond};
+use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
+use super::{JsonResult, json_response};
 use crate::api::Api;
 
 /// Get a party's signing policy and any pending recovery
 ///
 /// `policy` is absent if the party still signs with its founding key. Policies are public, also on a private ledger.
-#[utoipa::path(get, path = "/v1/policies/{party}", tag = "ledger", params(("party" = String, Path), FreshnessQuery),
+#[utoipa::path(get, path = "/v1/policies/{party}", tag = "ledger", params(("party" = String, Path), ConsistencyLevelQuery),
     responses((status = 200, description = "The party's policy status", body = PolicyStatusView)))]
 pub(super) async fn policy(
     State(api): State<Api>,
     PathParameter(party): PathParameter,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let party = parse_field("party", &party)?;
     let (mut states, head, clock) = api.policies(vec![party], parse_consistency(query.consistency)?).await?;
-    respond(PolicyStatusView::new(&party, states.pop().flatten().as_deref(), &head, clock.elapsed_ms))
+    json_response(PolicyStatusView::new(&party, states.pop().flatten().as_deref(), &head, clock.elapsed_ms))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -46,5 +46,5 @@ pub(super) async fn policy_changes(
 ) -> JsonResult {
     let (party, consistency) = (parse_field("party", &party)?, parse_consistency(query.consistency)?);
     let (records, has_more) = api.policy_changes(party, query.after, consistency).await?;
-    respond(PolicyChangesView::new(&records, has_more))
+    json_response(PolicyChangesView::new(&records, has_more))
 }

@@ -15,19 +15,19 @@ use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
-use super::{JsonResult, respond};
+use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
+use super::{JsonResult, json_response};
 use crate::api::{Api, Reader};
 
 /// Get the ledger's proof progress
-#[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(FreshnessQuery),
+#[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(ConsistencyLevelQuery),
     responses((status = 200, description = "The status", body = ProofStatusView)))]
 pub(super) async fn proof_status(
     State(api): State<Api>,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let status = api.proof_status(parse_consistency(query.consistency)?).await?;
-    respond(ProofStatusView::new(&status, &api.replica()?.state().coverage()))
+    json_response(ProofStatusView::new(&status, &api.replica()?.state().coverage()))
 }
 
 fn parse_number(field: &'static str, text: &str) -> Result<u64, Problem> {
@@ -43,20 +43,20 @@ pub(super) async fn evidence(
     PathParameter(batch): PathParameter,
 ) -> JsonResult {
     let batch = parse_number("batch", &batch)?;
-    respond(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
+    json_response(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
 }
 
 /// Get the attestations for a batch
-#[utoipa::path(get, path = "/v1/attestations/{batch}", tag = "proofs", params(("batch" = u64, Path), FreshnessQuery),
+#[utoipa::path(get, path = "/v1/attestations/{batch}", tag = "proofs", params(("batch" = u64, Path), ConsistencyLevelQuery),
     responses((status = 200, description = "The attestations", body = BatchAttestationsView)))]
 pub(super) async fn attestations_of(
     State(api): State<Api>,
     PathParameter(batch): PathParameter,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let found = api.batch_attestations(parse_number("batch", &batch)?, parse_consistency(query.consistency)?).await?;
     let views = found.iter().map(|(number, attestation)| AttestationView::new(*number, attestation));
-    respond(BatchAttestationsView { attestations: views.collect() })
+    json_response(BatchAttestationsView { attestations: views.collect() })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -79,7 +79,10 @@ pub(super) async fn attestations(
 ) -> JsonResult {
     let level = parse_consistency(query.consistency)?;
     let (found, next) = api.attestations(query.from, query.limit, level).await?;
-    respond(AttestationsView { attestations: found.into_iter().map(attestation_view).collect::<Result<_, _>>()?, next })
+    json_response(AttestationsView {
+        attestations: found.into_iter().map(attestation_view).collect::<Result<_, _>>()?,
+        next,
+    })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -15,7 +15,7 @@ pub(super) struct ConsistencyText(String);
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct FreshnessQuery {
+pub(super) struct ConsistencyLevelQuery {
     pub(super) consistency: Option<ConsistencyText>,
 }
 

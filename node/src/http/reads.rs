@@ -18,27 +18,27 @@ use rest::{PathParameter, QueryParameters, parse_field};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
-use super::{JsonResult, respond};
+use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
+use super::{JsonResult, json_response};
 use crate::api::{Api, Reader};
 
 /// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
-const DESCRIPTIONS_MAX: usize = 64;
+const ASSET_DESCRIPTIONS_MAX: usize = 64;
 /// The maximum number of signing policies for which node signatures are collected concurrently for one receipt.
-const CONCURRENT_STATEMENTS_MAX: usize = 16;
+const CONCURRENT_POLICY_STATEMENTS_MAX: usize = 16;
 
 /// Get this node's role, progress and disk usage
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
     responses((status = 200, description = "The status", body = NodeStatusView)))]
 pub(super) async fn status(State(api): State<Api>) -> JsonResult {
-    respond(NodeStatusView::from(&api.node_status().await?))
+    json_response(NodeStatusView::from(&api.node_status().await?))
 }
 
 /// Get the ledger's name, limits, members and log time
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
     responses((status = 200, description = "The cluster", body = ClusterView)))]
 pub(super) async fn cluster(State(api): State<Api>) -> JsonResult {
-    respond(ClusterView::from(&api.cluster()?))
+    json_response(ClusterView::from(&api.cluster_info()?))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -68,7 +68,7 @@ pub(super) async fn transaction(
     if status.sequenced.is_none() {
         return Err(api.transaction_not_found(&transaction).into());
     }
-    respond(TransactionView::from(&status))
+    json_response(TransactionView::from(&status))
 }
 
 /// Get a receipt that proves a transaction's outcome
@@ -81,10 +81,11 @@ pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParamete
     let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
     let policies = policy_statements(&api, received.as_ref(), receipt.record.sequence).await?;
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
-    let requests = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
+    let requests =
+        assets.into_iter().take(ASSET_DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
     let descriptions: Vec<_> = try_join_all(requests).await?.into_iter().flatten().collect();
     let view = ReceiptView::from(&receipt).with_transaction(&receipt, status.body.as_deref());
-    respond(view.with_descriptions(&descriptions).with_policies(&policies))
+    json_response(view.with_descriptions(&descriptions).with_policies(&policies))
 }
 
 /// Collects a signed policy statement for each party that signed the transaction under a signing policy.
@@ -99,7 +100,7 @@ async fn policy_statements(
         .map(|(party, _)| *party)
         .collect();
     let requests = stream::iter(parties).map(|party| api.policy_statement(party, sequence));
-    let statements: Vec<_> = requests.buffered(CONCURRENT_STATEMENTS_MAX).try_collect().await?;
+    let statements: Vec<_> = requests.buffered(CONCURRENT_POLICY_STATEMENTS_MAX).try_collect().await?;
     Ok(statements.into_iter().flatten().collect())
 }
 
@@ -129,7 +130,7 @@ pub(super) async fn holdings(
     let consistency = parse_consistency(query.consistency)?;
     let page =
         api.holdings(&reader, parse_field("party", &party)?, Bytes::from(after), query.limit, consistency).await?;
-    respond(HoldingsView::from(&page))
+    json_response(HoldingsView::from(&page))
 }
 
 /// List the open proposals that involve a party
@@ -145,18 +146,18 @@ pub(super) async fn proposals(
     let after = after.map(|after| parse_field("after", after)).transpose()?;
     let consistency = parse_consistency(query.consistency)?;
     let page = api.proposals(&reader, parse_field("party", &party)?, after, query.limit, consistency).await?;
-    respond(ProposalsView::new(&page, api.log_time()?))
+    json_response(ProposalsView::new(&page, api.log_time()?))
 }
 
 /// Get the status of terms, with their legs if they are open or settled
 #[utoipa::path(get, path = "/v1/terms/{id}", tag = "ledger",
-    params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), FreshnessQuery),
+    params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), ConsistencyLevelQuery),
     responses((status = 200, description = "The status", body = TermsStatusView)))]
 pub(super) async fn terms(
     State(api): State<Api>,
     reader: Reader,
     PathParameter(id): PathParameter,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let terms_id = parse_field("id", &id)?;
     let found = api.proposal(&reader, terms_id, parse_consistency(query.consistency)?).await?;
@@ -171,7 +172,7 @@ pub(super) async fn terms(
         }
         None => None,
     };
-    respond(TermsStatusView::new(&terms_id, &found, proposal.as_ref(), now))
+    json_response(TermsStatusView::new(&terms_id, &found, proposal.as_ref(), now))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -195,58 +196,58 @@ pub(super) async fn reference(
     let (party, reference) = (parse_field("party", &party)?, parse_field("reference", &query.reference)?);
     let status = api.reference_status(&reader, Some((party, reference)), parse_consistency(query.consistency)?).await?;
     let (event, _) = status.found.as_ref().ok_or_else(|| Api::reference_not_found(query.reference, &status))?;
-    respond(EventView::from(event))
+    json_response(EventView::from(event))
 }
 
 /// Get the issuer's description of an asset
 #[utoipa::path(get, path = "/v1/assets/{asset}", tag = "ledger",
-    params(("asset" = String, Path, description = "SYMBOL@ISSUER"), FreshnessQuery),
+    params(("asset" = String, Path, description = "SYMBOL@ISSUER"), ConsistencyLevelQuery),
     responses((status = 200, description = "The description", body = AssetDescriptionView)))]
 pub(super) async fn asset(
     State(api): State<Api>,
     PathParameter(text): PathParameter,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let (symbol, issuer) =
         text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "must be SYMBOL@ISSUER"))?;
     let asset = AssetType { symbol: parse_field("asset", symbol)?, issuer: parse_field("asset", issuer)? };
     let found = api.asset_status(asset, parse_consistency(query.consistency)?).await?;
-    respond(AssetDescriptionView::from_status(&found).ok_or_else(|| Problem::not_found("description of", text))?)
+    json_response(AssetDescriptionView::from_status(&found).ok_or_else(|| Problem::not_found("description of", text))?)
 }
 
 /// Get the latest head with its signatures
 ///
 /// Without a consistency level, returns the latest head whose signing round is complete.
-#[utoipa::path(get, path = "/v1/heads/latest", tag = "ledger", params(FreshnessQuery),
+#[utoipa::path(get, path = "/v1/heads/latest", tag = "ledger", params(ConsistencyLevelQuery),
     responses((status = 200, description = "The head", body = SignedHeadView)))]
 pub(super) async fn latest_head(
     State(api): State<Api>,
-    QueryParameters(query): QueryParameters<FreshnessQuery>,
+    QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
     let level = if query.consistency.is_none() { Consistency::Local } else { parse_consistency(query.consistency)? };
-    respond(SignedHeadView::from(&api.head(level).await?))
+    json_response(SignedHeadView::from(&api.head(level).await?))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SizesQuery {
+pub(super) struct LogSizesQuery {
     old: u64,
     new: u64,
 }
 
 /// Get a proof that the log of size `new` extends the log of size `old`
-#[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(SizesQuery),
+#[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(LogSizesQuery),
     responses((status = 200, description = "The proof", body = ConsistencyView)))]
 pub(super) async fn consistency_proof(
     State(api): State<Api>,
-    QueryParameters(SizesQuery { old, new }): QueryParameters<SizesQuery>,
+    QueryParameters(LogSizesQuery { old, new }): QueryParameters<LogSizesQuery>,
 ) -> JsonResult {
     if old > new {
         return Err(Problem::bad_request("old", "is larger than new").into());
     }
     let found = api.consistency_proof(Sequence::new(old), Sequence::new(new)).await?;
-    respond(ConsistencyView {
+    json_response(ConsistencyView {
         old: LogSizeView { size: old, log_root: found.old_root.to_string() },
         new: LogSizeView { size: new, log_root: found.new_root.to_string() },
         proof: found.proof.iter().map(ToString::to_string).collect(),

@@ -18,14 +18,14 @@ use json::outcomes::{OutcomeView, SubmitResponseView};
 use ledger::{RecordedOutcome, Rejection};
 use proto::convert::{Answer, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
-use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, Transient, json_body, null_as_default};
+use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, TransientResponse, null_as_default, parse_json_body};
 use seams::traces::{Arrival, Call};
 use serde::Deserialize;
 use service::connections::Caller;
 use tls::Peer;
 use utoipa::ToSchema;
 
-use super::{JsonResult, respond};
+use super::{JsonResult, json_response};
 use crate::api::{Api, RateLimitKey};
 use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
@@ -95,9 +95,9 @@ async fn handle_request(
     body: Body,
     arrival: &Arrival,
 ) -> Result<Response, HttpFailure> {
-    let metered = Body::new(api.message_limits().meter_single_message(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
-    let request: SubmitBody = json_body(&body)?;
+    let metered_body = Body::new(api.message_limits().meter_single_message(body));
+    let body = to_bytes(metered_body, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
+    let request: SubmitBody = parse_json_body(&body)?;
     if request.submissions.len() > SUBMISSIONS_MAX {
         let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
@@ -105,7 +105,7 @@ async fn handle_request(
     let key_use = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
     let mut response = submit_and_respond(api, client, request, arrival).await.into_response();
     if let Some(key_use) = key_use {
-        api.idempotency_keys().mark_repeat(&key_use, &mut response);
+        api.idempotency_keys().mark_if_replayed(&key_use, &mut response);
     }
     Ok(response)
 }
@@ -122,7 +122,7 @@ async fn submit_and_respond(
             let submissions = vec![decode_submission("transactions", 0, &request.transactions)?];
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
             let result = results.into_iter().next().expect("as many results as submissions");
-            Ok(single_response(result)?.into_response())
+            Ok(single_submission_response(result)?.into_response())
         }
         (true, false) => {
             let decode = |(position, item): (usize, &SubmissionBody)| {
@@ -130,11 +130,11 @@ async fn submit_and_respond(
             };
             let submissions = request.submissions.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            let view = respond(SubmitResponseView {
+            let view = json_response(SubmitResponseView {
                 outcomes: Vec::new(),
                 results: results.iter().map(Into::into).collect(),
             })?;
-            Ok((results.iter().any(is_transient).then_some(Extension(Transient)), view).into_response())
+            Ok((results.iter().any(is_transient).then_some(Extension(TransientResponse)), view).into_response())
         }
         (true, true) | (false, false) => {
             Err(Problem::bad_request("body", "must contain exactly one of \"transactions\" and \"submissions\"").into())
@@ -166,14 +166,14 @@ fn decode_hex_or_base64(text: &str) -> Option<Bytes> {
 }
 
 /// The response to a request with a single submission.
-fn single_response(result: SubmissionResult) -> JsonResult {
+fn single_submission_response(result: SubmissionResult) -> JsonResult {
     let responses = result.answers?;
     let outcomes: Vec<OutcomeView> = responses.iter().map(Into::into).collect();
-    let unknown = responses.iter().find_map(|response| match &response.decision {
+    let unknown_outcome_problem = responses.iter().find_map(|response| match &response.decision {
         Decision::Unknown(problem) => Some(problem.clone()),
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
-    if let Some(problem) = unknown {
+    if let Some(problem) = unknown_outcome_problem {
         // Report the outcome as unknown, because an HTTP status such as 403 would imply that the transaction can no
         // longer commit.
         return Err(problem.with_unknown_outcome().into());
@@ -182,7 +182,7 @@ fn single_response(result: SubmissionResult) -> JsonResult {
         Some(reason) => {
             Err(HttpFailure::from(ProblemDetails { outcomes: Some(json::to_value(outcomes)), ..reason.into() }))
         }
-        None => respond(SubmitResponseView { outcomes, results: Vec::new() }),
+        None => json_response(SubmitResponseView { outcomes, results: Vec::new() }),
     }
 }
 

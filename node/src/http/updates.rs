@@ -21,7 +21,7 @@ use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
 use crate::api::{Api, Reader};
 
 /// The header with which browsers resume a stream.
-const LAST_EVENT_ID: &str = "last-event-id";
+const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 /// The response header that identifies the cluster incarnation to which the event ids belong.
 const INCARNATION_HEADER: &str = "seriatim-incarnation";
 
@@ -59,29 +59,29 @@ pub(super) async fn updates(
 ) -> Result<Response, HttpFailure> {
     let parties = query.party.split(',').filter(|party| !party.is_empty());
     let parties = parties.map(|party| parse_field("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
-    let resume_from = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok()))
-    {
-        None => None,
-        Some(Some(last)) => Some(last.saturating_add(1)),
-        Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID, "is not a batch number").into()),
-    };
+    let resume_from =
+        match headers.get(LAST_EVENT_ID_HEADER).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok())) {
+            None => None,
+            Some(Some(last)) => Some(last.saturating_add(1)),
+            Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID_HEADER, "is not a batch number").into()),
+        };
     let incarnation = api.incarnation().map(|current| hex::encode(current.as_bytes()));
-    query.incarnation.iter().try_for_each(|expected| expect_incarnation(incarnation.as_deref(), expected))?;
+    query.incarnation.iter().try_for_each(|expected| check_incarnation(incarnation.as_deref(), expected))?;
     let watch = UpdateFilter {
         from_batch: resume_from.unwrap_or(query.from),
         parties,
         content: UpdateContent::Outputs,
-        with_unattributed: false,
+        with_unattributed_refunds: false,
         with_records: query.records,
         with_progress: query.progress,
     };
-    let updates = ReceiverStream::new(api.watch(&reader, watch).await?);
+    let updates = ReceiverStream::new(api.watch_updates(&reader, watch).await?);
     let events =
         Sse::new(updates.map(|update| Ok::<_, Infallible>(update_event(update)))).keep_alive(KeepAlive::default());
     Ok((AppendHeaders(incarnation.map(|current| (INCARNATION_HEADER, current))), events).into_response())
 }
 
-fn expect_incarnation(current: Option<&str>, expected: &str) -> Result<(), Problem> {
+fn check_incarnation(current: Option<&str>, expected: &str) -> Result<(), Problem> {
     match current {
         _ if <[u8; 16] as hex::FromHex>::from_hex(expected).is_err() => {
             Err(Problem::bad_request("incarnation", "must be 32 hexadecimal digits"))

@@ -13,11 +13,11 @@ use storage::{
     SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
 };
 
-use super::Integrity;
+use super::IntegrityTracker;
 
 /// The maximum number of partly read files whose running hash a snapshot tracks. The limit exceeds the number of peers
 /// and backups that read concurrently.
-const READERS_MAX: usize = 8;
+const PARTIAL_HASHES_MAX: usize = 8;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
@@ -25,11 +25,11 @@ type Rows = Vec<(Bytes, Bytes)>;
 #[derive(Debug)]
 pub(super) struct MonitoredStore<T> {
     pub(super) inner: T,
-    pub(super) integrity: Integrity,
+    pub(super) integrity: IntegrityTracker,
 }
 
 impl<T> MonitoredStore<T> {
-    fn report_corruption<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
+    fn report_if_corrupt<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
         if is_injected(InjectedBug::CorruptReadUnreported) {
             return outcome;
         }
@@ -46,27 +46,27 @@ impl<T> MonitoredStore<T> {
 
 impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        self.report_corruption(self.inner.get(table, key))
+        self.report_if_corrupt(self.inner.get(table, key))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
-        self.report_corruption(self.inner.get_many(table, keys))
+        self.report_if_corrupt(self.inner.get_many(table, keys))
     }
 
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
-        self.report_corruption(self.inner.scan(table, prefix, from, limit))
+        self.report_if_corrupt(self.inner.scan(table, prefix, from, limit))
     }
 
     fn write(&self, options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.report_corruption(self.inner.write(options, emit))
+        self.report_if_corrupt(self.inner.write(options, emit))
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
-        self.report_corruption(self.inner.sync())
+        self.report_if_corrupt(self.inner.sync())
     }
 
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.report_corruption(self.inner.expire(table, expiry))
+        self.report_if_corrupt(self.inner.expire(table, expiry))
     }
 
     /// Takes a snapshot. A corrupt file is reported but does not fail the call, because Raft needs a snapshot to
@@ -76,8 +76,9 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         label: Bytes,
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
-        let snapshot = self.report_corruption(self.inner.checkpoint(label, on_taken))?;
-        if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT) {
+        let snapshot = self.report_if_corrupt(self.inner.checkpoint(label, on_taken))?;
+        if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT_FILE_HASH)
+        {
             let detail = "it failed verification when a snapshot was taken";
             self.integrity
                 .report_fault(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
@@ -93,9 +94,9 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.inner.begin_restore(manifest)
     }
 
-    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         Ok(Box::new(MonitoredStore {
-            inner: self.report_corruption(self.inner.detach(content))?,
+            inner: self.report_if_corrupt(self.inner.create_detached_tables(content))?,
             integrity: self.integrity.clone(),
         }))
     }
@@ -105,7 +106,7 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     }
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
-        self.report_corruption(self.inner.scrub_items())
+        self.report_if_corrupt(self.inner.scrub_items())
     }
 
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
@@ -132,15 +133,15 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
 /// Reports corruption in tables that were detached from the store, because they share their files with the store.
 impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
-        self.report_corruption(self.inner.scan(table, prefix, from, limit))
+        self.report_if_corrupt(self.inner.scan(table, prefix, from, limit))
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.report_corruption(self.inner.write(emit))
+        self.report_if_corrupt(self.inner.write(emit))
     }
 
     fn prepare(&self) -> Result<(), StorageFault> {
-        self.report_corruption(self.inner.prepare())
+        self.report_if_corrupt(self.inner.prepare())
     }
 
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
@@ -153,7 +154,7 @@ impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
 #[derive(Debug)]
 struct VerifyingSnapshot {
     inner: Arc<dyn SnapshotSource>,
-    integrity: Integrity,
+    integrity: IntegrityTracker,
     partial_hashes: Mutex<VecDeque<(String, Hasher)>>,
 }
 
@@ -162,22 +163,23 @@ impl VerifyingSnapshot {
         let piece = self.inner.read(file, offset, length)?;
         let Some(entry) = self.manifest().file(file) else { return Ok(piece) };
         let mut partial_hashes = self.partial_hashes.lock();
-        let earlier = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
-        let earlier = earlier.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
+        let resumed_hash = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
+        let resumed_hash = resumed_hash.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
         let mut is_intact = !piece.is_empty() || offset >= entry.length();
         // Hash a file only if it is read from the start. If a transfer resumes in the middle of a file, only the
         // receiver can verify that file.
-        if let Some(mut hasher) = earlier.or_else(|| (offset == 0).then(Hasher::new)) {
+        if let Some(mut hasher) = resumed_hash.or_else(|| (offset == 0).then(Hasher::new)) {
             if hasher.update(&piece).count() >= entry.length() {
                 is_intact &= hasher.finalize() == entry.hash();
             } else {
                 partial_hashes.push_front((file.to_owned(), hasher));
-                partial_hashes.truncate(READERS_MAX);
+                partial_hashes.truncate(PARTIAL_HASHES_MAX);
             }
         }
         let path = self.directory().unwrap_or(Path::new("")).join(file);
-        let changed = || StorageFault::corruption(&path, "a snapshot file", "its hash differs from the manifest");
-        is_intact.then_some(piece).ok_or_else(changed)
+        let hash_mismatch_fault =
+            || StorageFault::corruption(&path, "a snapshot file", "its hash differs from the manifest");
+        is_intact.then_some(piece).ok_or_else(hash_mismatch_fault)
     }
 }
 

@@ -11,10 +11,10 @@ use seams::Compute;
 use storage::{DataKind, KvVolume, StorageFault};
 use tokio::sync::watch;
 
-use super::Integrity;
+use super::IntegrityTracker;
 use crate::peers::{AppliedCluster, StoredCluster};
 
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 /// The maximum number of repairs in 24 hours, after which the disk must be replaced. Repairs are limited because each
 /// makes the peers send a full copy of the ledger.
 pub(super) const REPAIRS_PER_DAY_MAX: usize = 10;
@@ -23,13 +23,13 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct IntegrityRecord {
     /// The first unresolved report of corruption in the tables.
-    pub(super) tables_finding: Option<String>,
+    pub(super) table_corruption: Option<String>,
     /// The first unresolved report of corruption in the log.
-    pub(super) log_finding: Option<String>,
-    pub(super) history: DiskHistory,
+    pub(super) log_corruption: Option<String>,
+    pub(super) disk_history: DiskHistory,
     /// The number of scrubs that have run to completion.
-    pub(super) last_scrub_pass: u64,
-    pub(super) last_scrub_pass_ms: Option<u64>,
+    pub(super) completed_scrub_count: u64,
+    pub(super) last_scrub_end_unix_ms: Option<u64>,
     /// The last item that the current scrub has verified, from which the scrub resumes after a restart.
     pub(super) scrub_cursor: Option<String>,
     /// A copy of the cluster's members and signed settings, so that a node with unreadable tables still knows which
@@ -40,11 +40,11 @@ pub(super) struct IntegrityRecord {
 /// The corruption incidents and repairs since an operator last cleared the disk warning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct DiskHistory {
-    pub(super) incidents: u64,
-    pub(super) last_finding: String,
-    pub(super) repairs: u64,
+    pub(super) incident_count: u64,
+    pub(super) last_corruption_report: String,
+    pub(super) repair_count: u64,
     /// The completion times of the repairs in the last 24 hours, in Unix milliseconds.
-    recent_repairs_ms: Vec<u64>,
+    recent_repair_times_ms: Vec<u64>,
 }
 
 impl IntegrityRecord {
@@ -59,14 +59,15 @@ impl IntegrityRecord {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let content = canonical_bytes(&(VERSION, self));
+        let content = canonical_bytes(&(FORMAT_VERSION, self));
         [blake3::hash(&content).as_bytes(), content.as_slice()].concat()
     }
 
     fn decode(stored: &[u8]) -> Result<Option<Self>, StorageFault> {
-        let verified = stored.split_first_chunk::<32>().filter(|(hash, content)| blake3::hash(content) == **hash);
-        let Some((_, content)) = verified else { return Ok(None) };
-        let record = content.strip_prefix(&[VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
+        let checksummed_content =
+            stored.split_first_chunk::<32>().filter(|(hash, content)| blake3::hash(content) == **hash);
+        let Some((_, content)) = checksummed_content else { return Ok(None) };
+        let record = content.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
         record.map(Some).ok_or_else(|| StorageFault::UnknownFormat {
             location: crate::data_dir::INTEGRITY_FILE.into(),
             found: "a newer version".to_owned(),
@@ -76,18 +77,18 @@ impl IntegrityRecord {
 
     /// Returns the field that holds the unresolved corruption report for `kind`. Returns `None` for snapshots, because
     /// a corrupt snapshot is discarded immediately.
-    pub(super) const fn unresolved_finding_mut(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
+    pub(super) const fn unresolved_corruption_mut(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
         match kind {
-            DataKind::Tables => Some(&mut self.tables_finding),
-            DataKind::Log => Some(&mut self.log_finding),
+            DataKind::Tables => Some(&mut self.table_corruption),
+            DataKind::Log => Some(&mut self.log_corruption),
             DataKind::Snapshot => None,
         }
     }
 
     /// Records a corruption report. Returns `false` if an earlier unresolved report already covers the same data.
-    pub(super) fn add_finding(&mut self, kind: DataKind, finding: String) -> bool {
-        let has_corrupt_tables = self.tables_finding.is_some();
-        match self.unresolved_finding_mut(kind) {
+    pub(super) fn add_corruption_report(&mut self, kind: DataKind, finding: String) -> bool {
+        let has_corrupt_tables = self.table_corruption.is_some();
+        match self.unresolved_corruption_mut(kind) {
             Some(Some(_)) => return false,
             Some(unresolved) => *unresolved = Some(finding.clone()),
             None if has_corrupt_tables => return false,
@@ -98,31 +99,32 @@ impl IntegrityRecord {
     }
 
     pub(super) fn add_incident(&mut self, finding: String) {
-        self.history.incidents += 1;
-        self.history.last_finding = finding;
+        self.disk_history.incident_count += 1;
+        self.disk_history.last_corruption_report = finding;
     }
 
     pub(super) fn add_repair(&mut self, now_ms: u64) {
-        let history = &mut self.history;
+        let history = &mut self.disk_history;
         // Record the repaired corruption in the disk's incident history again, because an operator may have cleared
         // that history since the corruption was found.
-        history.last_finding = self.tables_finding.take().unwrap_or_default();
-        history.repairs += 1;
-        history.incidents = history.incidents.max(history.repairs);
-        history.recent_repairs_ms.retain(|at| at.abs_diff(now_ms) < DAY_MS);
-        history.recent_repairs_ms.push(now_ms);
+        history.last_corruption_report = self.table_corruption.take().unwrap_or_default();
+        history.repair_count += 1;
+        history.incident_count = history.incident_count.max(history.repair_count);
+        history.recent_repair_times_ms.retain(|at| at.abs_diff(now_ms) < DAY_MS);
+        history.recent_repair_times_ms.push(now_ms);
         self.scrub_cursor = None;
     }
 
     pub(super) fn has_too_many_repairs(&self, now_ms: u64) -> bool {
-        self.history.recent_repairs_ms.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS).count() >= REPAIRS_PER_DAY_MAX
+        self.disk_history.recent_repair_times_ms.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS).count()
+            >= REPAIRS_PER_DAY_MAX
     }
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Saves the cluster's members and settings in the integrity record whenever they change. Runs until the replica
     /// stops.
-    pub(crate) async fn record_cluster(
+    pub(crate) async fn persist_cluster_changes(
         self,
         mut applied: watch::Receiver<Arc<AppliedCluster>>,
         compute: Arc<dyn Compute>,
@@ -130,12 +132,12 @@ impl Integrity {
         // Save only when the epoch, membership or incarnation changes, because the other cluster data changes several
         // times a second.
         let version = |it: &AppliedCluster| (it.governance.head.epoch, it.membership_index, it.incarnation().is_some());
-        let mut stored = self.stored_cluster().as_ref().map(version);
+        let mut stored_version = self.stored_cluster().as_ref().map(version);
         loop {
             let cluster = applied.borrow_and_update().clone();
             // Save only newer versions, because after a crash the applied state can be older than the integrity record.
-            if stored < Some(version(&cluster)) {
-                stored = Some(version(&cluster));
+            if stored_version < Some(version(&cluster)) {
+                stored_version = Some(version(&cluster));
                 self.state().record.cluster = Some(cluster.to_stored());
                 self.offload(&*compute, Self::save_or_warn).await;
             }
@@ -159,9 +161,9 @@ mod tests {
 
     #[test]
     fn the_record_matches_its_golden_bytes_and_detects_every_flipped_bit() {
-        let mut record = IntegrityRecord { last_scrub_pass: 2, ..IntegrityRecord::default() };
-        assert!(record.add_finding(DataKind::Tables, "a".to_owned()));
-        assert!(!record.add_finding(DataKind::Tables, "b".to_owned()));
+        let mut record = IntegrityRecord { completed_scrub_count: 2, ..IntegrityRecord::default() };
+        assert!(record.add_corruption_report(DataKind::Tables, "a".to_owned()));
+        assert!(!record.add_corruption_report(DataKind::Tables, "b".to_owned()));
         let stored = record.encode();
         let golden = "01 010100000061 00 0100000000000000 0100000061 0000000000000000 00000000 0200000000000000 000000";
         assert_eq!(hex::encode(&stored[32..]), golden.replace(' ', ""));

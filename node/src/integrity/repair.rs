@@ -18,7 +18,7 @@ use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Limits;
 use seams::{BoxFuture, CallError, Compute, Entropy, Method, Transport, offload};
-use sequencer::{Applied, LogExtent, Members, align_log};
+use sequencer::{AppliedPosition, LogExtent, Members, align_log};
 use state::{LedgerState, StateFault};
 use storage::{DataKind, KvStore, LogEngine, SnapshotSource, StorageFault};
 use tokio::sync::watch;
@@ -26,19 +26,19 @@ use tokio::time::{Instant, sleep};
 
 use super::monitor::MonitoredStore;
 use super::record::REPAIRS_PER_DAY_MAX;
-use super::survey::{Survey, SurveyRequest};
-use super::{Integrity, RepairMode};
+use super::survey::{PeerReports, RepairPeerRequest};
+use super::{IntegrityTracker, RepairMode};
 use crate::peer_request::PeerRequest;
 use crate::peers::{AppliedCluster, Peers};
 use crate::replica_options::ReplicaOptions;
-use crate::state_transfer::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
+use crate::state_transfer::{DownloadableState, FetchFault, FetchParameters, FetchProgress, StateFetcher};
 use crate::stop_reason::ReplicaFault;
 
-pub(super) const NO_SOURCE_MESSAGE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
+pub(super) const NO_HEALTHY_PEER_MESSAGE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
      or add them to --members. If none is left, keep the data directory and restore a backup \
      (docs/runbooks/backup-and-restore.md)";
 /// The delay between attempts to fetch new tables.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often a repairing node renews the lease that makes other nodes postpone their planned repairs.
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a repair tries to fetch tables from peers before it rebuilds them from the local log and snapshots. Peers
@@ -51,7 +51,7 @@ const COPY_CHUNK_BYTES: usize = 1 << 20;
 
 /// The components that [`open_state`] needs to open and, if necessary, repair a replica's tables.
 pub(crate) struct RepairDependencies {
-    pub(crate) integrity: Integrity,
+    pub(crate) integrity: IntegrityTracker,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: Arc<dyn LogEngine>,
@@ -64,16 +64,16 @@ pub(crate) async fn open_state(
     dependencies: &RepairDependencies,
 ) -> Result<(Arc<dyn KvStore>, LedgerState), ReplicaFault> {
     let RepairDependencies { integrity, compute, log, .. } = dependencies;
-    let is_repaired = Box::pin(repair_if_due(options, dependencies)).await?;
+    let is_repaired = Box::pin(run_pending_repair(options, dependencies)).await?;
     let identity = options.identity;
-    let opened = integrity.offload(&**compute, move |integrity| {
+    let open_result = integrity.offload(&**compute, move |integrity| {
         let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report_fault(DataKind::Tables, fault))?;
         let kv: Arc<dyn KvStore> = Arc::new(MonitoredStore { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
-        let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
+        let open_result = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
         // Report inconsistent signing policies as table corruption, because the store's checksums cannot detect a
         // missing row.
-        if let Err(StateFault::PoliciesCorrupt(detail)) = &opened {
+        if let Err(StateFault::PoliciesCorrupt(detail)) = &open_result {
             let fault = StorageFault::corruption(
                 crate::data_dir::LEDGER_DIRECTORY.as_ref(),
                 "the table of signing policies",
@@ -81,18 +81,21 @@ pub(crate) async fn open_state(
             );
             integrity.report_fault(DataKind::Tables, &fault);
         }
-        opened.map(|state| (kv, state))
+        open_result.map(|state| (kv, state))
     });
-    let (kv, state) = opened.await?;
-    let position = state.position().and_then(|position| Applied::decode(&position));
-    let may_be_replaced = integrity.has_corrupt_tables() || integrity.state().was_record_lost;
+    let (kv, state) = open_result.await?;
+    let position = state.position().and_then(|position| AppliedPosition::decode(&position));
+    let may_be_replaced = integrity.has_corrupt_tables() || integrity.state().was_record_corrupt;
     if let Some(position) = position.as_ref().filter(|_| may_be_replaced) {
-        align_log(&**log, position.last).await?;
+        align_log(&**log, position.last_entry).await?;
     }
     // Check that the state covers all purged log entries. The newest snapshot counts too, because Raft restores it if
     // it is ahead of the tables.
     let snapshot_end = state.newest_snapshot()?.map_or(0, |snapshot| snapshot_end_index(&*snapshot));
-    let (end, begin) = (snapshot_end.max(position.map_or(0, |it| it.last.index + 1)), LogExtent::read(&**log)?.begin);
+    let (end, begin) = (
+        snapshot_end.max(position.map_or(0, |it| it.last_entry.index + 1)),
+        LogExtent::read(&**log)?.begin_index,
+    );
     if end < begin {
         let detail = format!("its tables cover {end} log entries, but {begin} were purged from the log");
         let fault = StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), "the ledger", detail);
@@ -100,18 +103,18 @@ pub(crate) async fn open_state(
         return Err(StateFault::Storage(fault).into());
     }
     if is_repaired {
-        integrity.offload(&**compute, Integrity::finish_repair).await;
+        integrity.offload(&**compute, IntegrityTracker::finish_repair).await;
     }
     Ok((kv, state))
 }
 
 /// The index after the last log entry in a snapshot.
 fn snapshot_end_index(snapshot: &dyn SnapshotSource) -> u64 {
-    Applied::decode(snapshot.manifest().label()).map_or(0, |position| position.last.index + 1)
+    AppliedPosition::decode(snapshot.manifest().label()).map_or(0, |position| position.last_entry.index + 1)
 }
 
 /// Runs the pending repair, if any. Returns whether the tables were replaced.
-async fn repair_if_due(options: &ReplicaOptions, dependencies: &RepairDependencies) -> Result<bool, ReplicaFault> {
+async fn run_pending_repair(options: &ReplicaOptions, dependencies: &RepairDependencies) -> Result<bool, ReplicaFault> {
     let integrity = &dependencies.integrity;
     // Cancel the repair if a scrub cleared the corruption report while the replica was stopping.
     if !integrity.has_corrupt_tables() {
@@ -124,24 +127,24 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &RepairDependenci
     let on_restart = is_small_cluster.then_some(RepairMode::Planned);
     let Some(mode) = integrity.pending_repair().or(on_restart) else { return Ok(false) };
     integrity.0.pending_repair.send_replace(Some(mode));
-    integrity.set_activity("It is looking for a source to repair them from".to_owned());
+    integrity.set_repair_activity("It is looking for a source to repair them from".to_owned());
     tracing::warn!(?mode, "repairing the tables; this node does not vote until that is finished");
     let outcome = async {
-        integrity.require_repairable().map_err(ReplicaFault::Unrepaired)?;
-        let repair = Repair::begin(options, dependencies, mode).await?;
+        integrity.require_repairable().map_err(ReplicaFault::Unrepairable)?;
+        let repair = TableRepair::begin(options, dependencies, mode).await?;
         repair.run(mode == RepairMode::Planned && !is_small_cluster).await
     };
     match outcome.await {
         Ok(()) => Ok(true),
-        Err(fault @ (ReplicaFault::Unrepaired(_) | ReplicaFault::State(_))) if mode == RepairMode::Planned => {
+        Err(fault @ (ReplicaFault::Unrepairable(_) | ReplicaFault::State(_))) if mode == RepairMode::Planned => {
             tracing::warn!(%fault, "the repair was abandoned; continuing with the old tables");
-            integrity.set_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
-            integrity.state().abandoned_repairs += 1;
+            integrity.set_repair_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
+            integrity.state().abandoned_repair_count += 1;
             Ok(false)
         }
-        Err(ReplicaFault::Unrepaired(reason)) => {
-            let finding = integrity.state().record.tables_finding.clone().unwrap_or_default();
-            Err(ReplicaFault::Unrepaired(format!("the tables cannot be repaired: {finding}. {reason}")))
+        Err(ReplicaFault::Unrepairable(reason)) => {
+            let finding = integrity.state().record.table_corruption.clone().unwrap_or_default();
+            Err(ReplicaFault::Unrepairable(format!("the tables cannot be repaired: {finding}. {reason}")))
         }
         Err(fault) => Err(fault),
     }
@@ -153,50 +156,50 @@ struct StagedTables {
     end_index: u64,
 }
 
-struct Repair<'a> {
+struct TableRepair<'a> {
     options: &'a ReplicaOptions,
     dependencies: &'a RepairDependencies,
     mode: RepairMode,
     peers: Peers,
-    fetcher: Fetcher,
+    fetcher: StateFetcher,
     /// The first index in this node's Raft log. The replacement tables must include every earlier entry.
-    log_begin: u64,
+    first_log_index: u64,
 }
 
-impl<'a> Repair<'a> {
+impl<'a> TableRepair<'a> {
     async fn begin(
         options: &'a ReplicaOptions,
         dependencies: &'a RepairDependencies,
         mode: RepairMode,
     ) -> Result<Self, ReplicaFault> {
         let RepairDependencies { integrity, transport, entropy, log, compute } = dependencies;
-        integrity.offload(&**compute, Integrity::save).await.map_err(StateFault::Storage)?;
+        integrity.offload(&**compute, IntegrityTracker::save).await.map_err(StateFault::Storage)?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&options.identity));
         let applied_end = if is_injected(InjectedBug::RepairHidesRollback) { u64::MAX } else { 0 };
         let peers =
             options.start_peers(transport, entropy, log, watch::channel(Arc::new(cluster)).1, applied_end).await?;
-        let log_begin = LogExtent::read(&**log)?.begin;
+        let log_begin = LogExtent::read(&**log)?.begin_index;
         let log_begin = if is_injected(InjectedBug::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
         integrity.state().repair_peers = Some(peers.clone());
-        let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(compute));
-        Ok(Self { options, dependencies, mode, peers, fetcher, log_begin })
+        let fetcher = StateFetcher::new(options, peers.clone(), Arc::clone(compute));
+        Ok(Self { options, dependencies, mode, peers, fetcher, first_log_index: log_begin })
     }
 
     async fn run(self, needs_quorum: bool) -> Result<(), ReplicaFault> {
         let (integrity, mut exclusion) = (&self.dependencies.integrity, self.peers.watch_exit_reason());
         let (has_source, needs_lease) = watch::channel(self.mode == RepairMode::Planned);
-        // Cancelling `stage_tables` is safe, because only the partly built replacement tables are lost.
-        let staged = tokio::select! {
-            staged = self.stage_tables(&has_source) => staged?,
-            () = self.renew_lease(needs_lease, needs_quorum) => {
-                return Err(ReplicaFault::Unrepaired("the other voters lost their quorum".to_owned()));
+        // Cancelling `stage_replacement_tables` is safe, because only the partly built replacement tables are lost.
+        let staged_tables = tokio::select! {
+            staged_tables = self.stage_replacement_tables(&has_source) => staged_tables?,
+            () = self.renew_repair_lease(needs_lease, needs_quorum) => {
+                return Err(ReplicaFault::Unrepairable("the other voters lost their quorum".to_owned()));
             }
             reason = exclusion.wait_for(Option::is_some).map(|reason| reason.ok().and_then(|it| it.clone())) => {
                 return Err(ReplicaFault::Excluded(reason.unwrap_or_default()));
             }
         };
         assert!(
-            staged.end_index >= self.log_begin,
+            staged_tables.end_index >= self.first_log_index,
             "the old tables stay until the log can continue their replacement"
         );
         assert!(
@@ -204,94 +207,100 @@ impl<'a> Repair<'a> {
             "the finding outlasts the promotion, so that a restart aligns the log"
         );
         self.peers.close().await.map_err(ReplicaFault::Excluded)?;
-        let promoted = integrity.offload(&*self.dependencies.compute, |it| it.0.volume.promote_staged()).await;
-        Ok(promoted.map_err(StateFault::Storage)?)
+        let promote_result =
+            integrity.offload(&*self.dependencies.compute, |it| it.0.volume.promote_staged_store()).await;
+        Ok(promote_result.map_err(StateFault::Storage)?)
     }
 
     /// Renews the lease that makes other nodes postpone their planned repairs, for as long as `needs_lease` is true.
     /// Returns only if `needs_quorum` is set and the other voters have lost their quorum.
-    async fn renew_lease(&self, needs_lease: watch::Receiver<bool>, needs_quorum: bool) {
+    async fn renew_repair_lease(&self, needs_lease: watch::Receiver<bool>, needs_quorum: bool) {
         let mut last_quorum = Instant::now();
         while !needs_quorum || last_quorum.elapsed() < PLANNED_REPAIR_WAIT_MAX {
-            let request = if *needs_lease.borrow() { SurveyRequest::Acquire } else { SurveyRequest::Release };
-            let survey = Survey::conduct(&self.peers, request(self.peers.id())).await;
+            let request =
+                if *needs_lease.borrow() { RepairPeerRequest::AcquireLease } else { RepairPeerRequest::ReleaseLease };
+            let survey = PeerReports::collect(&self.peers, request(self.peers.id())).await;
             if survey.reports().any(|(_, report)| report.is_leader && report.has_leader) {
                 last_quorum = Instant::now();
             }
-            if let Some(progress) = self.fetcher.take_activity() {
-                self.dependencies.integrity.set_activity(format!("The node needs a snapshot from a peer: {progress}"));
+            if let Some(progress) = self.fetcher.take_status_message() {
+                self.dependencies
+                    .integrity
+                    .set_repair_activity(format!("The node needs a snapshot from a peer: {progress}"));
             }
             sleep(LEASE_RENEWAL_INTERVAL).await;
         }
     }
 
-    async fn stage_tables(&self, has_source: &watch::Sender<bool>) -> Result<StagedTables, ReplicaFault> {
+    async fn stage_replacement_tables(&self, has_source: &watch::Sender<bool>) -> Result<StagedTables, ReplicaFault> {
         let (integrity, has_peers) = (&self.dependencies.integrity, !self.peers.known_addresses().is_empty());
         let (mut progress, mut waiting_since, mut has_tried_local) = (FetchProgress::default(), Instant::now(), false);
         loop {
             self.peers.find_members().await;
-            let survey = Survey::conduct(&self.peers, SurveyRequest::Report).await;
-            has_source.send_replace(self.mode == RepairMode::Planned || survey.sources(self.log_begin).count() > 0);
+            let survey = PeerReports::collect(&self.peers, RepairPeerRequest::GetReport).await;
+            has_source.send_replace(
+                self.mode == RepairMode::Planned || survey.repair_sources(self.first_log_index).count() > 0,
+            );
             let obstacle = match self.stage_from_peers(&survey, &mut progress).await {
                 Ok(staged) => return Ok(staged),
                 Err(FetchFault::Disk(fault)) => return Err(fault.into()),
                 Err(FetchFault::Unavailable(obstacle)) => obstacle,
             };
-            if progress.take_is_hashing() {
+            if progress.take_hashing_flag() {
                 waiting_since = Instant::now();
             }
-            let waited = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
-            if waited >= LOCAL_FALLBACK_DELAY
+            let wait_duration = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
+            if wait_duration >= LOCAL_FALLBACK_DELAY
                 && !std::mem::replace(&mut has_tried_local, true)
                 && let Some(staged) = self.stage_from_local_disk().await?
             {
                 return Ok(staged);
             }
-            if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_REPAIR_WAIT_MAX) {
-                return Err(ReplicaFault::Unrepaired(obstacle));
+            if !has_peers || (self.mode == RepairMode::Planned && wait_duration >= PLANNED_REPAIR_WAIT_MAX) {
+                return Err(ReplicaFault::Unrepairable(obstacle));
             }
             // Wait before reporting that no healthy peer is reachable, because peers need some time to confirm this
             // node's restart.
-            if waited >= LOCAL_FALLBACK_DELAY || obstacle != NO_SOURCE_MESSAGE {
-                integrity.set_activity(obstacle);
+            if wait_duration >= LOCAL_FALLBACK_DELAY || obstacle != NO_HEALTHY_PEER_MESSAGE {
+                integrity.set_repair_activity(obstacle);
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     async fn stage_from_peers(
         &self,
-        survey: &Survey,
+        survey: &PeerReports,
         progress: &mut FetchProgress,
     ) -> Result<StagedTables, FetchFault> {
-        let located = locate_source_state(&self.fetcher, survey, self.log_begin, progress)
+        let source_state = locate_source_state(&self.fetcher, survey, self.first_log_index, progress)
             .await
             .map_err(FetchFault::Unavailable)?;
-        let state = Arc::new(self.empty_state().await.map_err(FetchFault::Disk)?);
-        let (position, import) = self.fetcher.download(&located, &state).await?;
+        let state = Arc::new(self.stage_empty_state().await.map_err(FetchFault::Disk)?);
+        let (position, import) = self.fetcher.download(&source_state, &state).await?;
         // Finish the import, which also verifies the unspent outputs against the head.
         offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
-        tracing::info!(index = position.last.index, sources = ?located.sources(), "fetched new tables");
-        Ok(StagedTables { end_index: position.last.index + 1 })
+        tracing::info!(index = position.last_entry.index, sources = ?source_state.sources(), "fetched new tables");
+        Ok(StagedTables { end_index: position.last_entry.index + 1 })
     }
 
     /// Builds the replacement tables from the local log or a local snapshot. Returns `None` if neither is usable.
     async fn stage_from_local_disk(&self) -> Result<Option<StagedTables>, StateFault> {
         let RepairDependencies { integrity, compute, .. } = self.dependencies;
-        if self.log_begin == 0 {
+        if self.first_log_index == 0 {
             tracing::info!("rebuilding the tables from this node's complete log");
-            return self.empty_state().await.map(|_| Some(StagedTables { end_index: 0 }));
+            return self.stage_empty_state().await.map(|_| Some(StagedTables { end_index: 0 }));
         }
         let mut snapshots = integrity.offload(&**compute, |it| it.0.volume.checkpoints()).await;
-        snapshots.retain(|snapshot| snapshot_end_index(&**snapshot) >= self.log_begin);
+        snapshots.retain(|snapshot| snapshot_end_index(&**snapshot) >= self.first_log_index);
         for snapshot in snapshots {
-            let (state, end) = (self.empty_state().await?, snapshot_end_index(&*snapshot));
-            let restored = offload(&**compute, move || {
+            let (state, end) = (self.stage_empty_state().await?, snapshot_end_index(&*snapshot));
+            let restore_job = offload(&**compute, move || {
                 let mut sink = state.begin_restore(snapshot.manifest().clone())?;
                 snapshot.copy_to(&mut *sink, COPY_CHUNK_BYTES)?;
                 Ok::<_, StateFault>(state.finish_restore(sink)?.as_ref() == Some(snapshot.manifest().label()))
             });
-            match restored.await {
+            match restore_job.await {
                 Ok(true) => {
                     tracing::info!("rebuilding the tables from one of this node's snapshots");
                     return Ok(Some(StagedTables { end_index: end }));
@@ -303,18 +312,19 @@ impl<'a> Repair<'a> {
         Ok(None)
     }
 
-    async fn empty_state(&self) -> Result<LedgerState, StateFault> {
+    async fn stage_empty_state(&self) -> Result<LedgerState, StateFault> {
         let ReplicaOptions { identity, protocol_newest, .. } = *self.options;
-        let open = move |integrity: &Integrity| {
-            LedgerState::open(integrity.0.volume.stage()?, identity, Limits::V1)?.with_protocol_newest(protocol_newest)
+        let open = move |integrity: &IntegrityTracker| {
+            LedgerState::open(integrity.0.volume.create_staged_store()?, identity, Limits::V1)?
+                .with_newest_supported_protocol(protocol_newest)
         };
         self.dependencies.integrity.offload(&*self.dependencies.compute, open).await
     }
 }
 
-impl Drop for Repair<'_> {
+impl Drop for TableRepair<'_> {
     fn drop(&mut self) {
-        self.peers.stop_admitting();
+        self.peers.stop_admitting_messages();
         self.dependencies.integrity.state().repair_peers = None;
     }
 }
@@ -322,39 +332,40 @@ impl Drop for Repair<'_> {
 /// Chooses a peer to supply replacement tables, and asks it to export its state. On a governed ledger, the state must
 /// also be co-signed. On failure, returns a message with the cause and its remedy.
 pub(super) async fn locate_source_state(
-    fetcher: &Fetcher,
-    survey: &Survey,
+    fetcher: &StateFetcher,
+    survey: &PeerReports,
     log_begin: u64,
     progress: &mut FetchProgress,
-) -> Result<LocatedState, String> {
+) -> Result<DownloadableState, String> {
     let is_governed = (fetcher.is_ledger_governed() || survey.reports().any(|(_, report)| report.has_governors))
         && !is_injected(InjectedBug::RepairFromOneMember);
     // On a governed ledger, prefer the leader, because only it can make all members export the same state for
     // co-signing. Otherwise prefer a follower, which has spare capacity.
-    let mut sources: Vec<_> = survey.sources(log_begin).collect();
+    let mut sources: Vec<_> = survey.repair_sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
-    let attempt = if is_governed { 0 } else { progress.failed_attempts() };
-    let &(supplier, report) = sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_SOURCE_MESSAGE)?;
+    let attempt = if is_governed { 0 } else { progress.failed_attempt_count() };
+    let &(supplier, report) =
+        sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_HEALTHY_PEER_MESSAGE)?;
     let voters = survey.0.iter().map(|(node, (address, _))| (*node, address.clone())).collect();
-    let goal = FetchGoal {
+    let goal = FetchParameters {
         supplier,
-        is_leader: report.is_leader,
+        is_supplier_leader: report.is_leader,
         index_min: log_begin.saturating_sub(1),
         members: Members { voters, ..Members::default() },
         is_repair: true,
     };
-    let located = match is_governed {
-        true => fetcher.locate_cosigned(&goal, progress).await,
-        false => fetcher.locate_at_supplier(&goal, progress).await,
+    let source_state = match is_governed {
+        true => fetcher.locate_cosigned_state(&goal, progress).await,
+        false => fetcher.locate_state_on_supplier(&goal, progress).await,
     };
-    located.map_err(|obstacle| format!("The node needs a snapshot from a peer: {obstacle}"))
+    source_state.map_err(|obstacle| format!("The node needs a snapshot from a peer: {obstacle}"))
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Fails, with advice for the operator, if the log is also corrupt or the tables have been repaired too often.
     pub(super) fn require_repairable(&self) -> Result<(), String> {
         let record = &self.state().record;
-        let cause = if record.log_finding.is_some() && self.pending_repair() != Some(RepairMode::Forced) {
+        let cause = if record.log_corruption.is_some() && self.pending_repair() != Some(RepairMode::Forced) {
             "Its log is corrupt too".to_owned()
         } else if record.has_too_many_repairs(self.0.clock.unix_millis()) {
             format!("It has already been repaired {REPAIRS_PER_DAY_MAX} times within a day")
@@ -368,7 +379,7 @@ impl Integrity {
         {
             let mut state = self.state();
             state.record.add_repair(self.0.clock.unix_millis());
-            (state.abandoned_repairs, state.repair_activity) = (0, None);
+            (state.abandoned_repair_count, state.repair_activity) = (0, None);
         }
         self.save_or_warn();
         tracing::warn!("the tables are repaired, and the corrupt files are in ledger/quarantine; check the disk");
@@ -376,7 +387,7 @@ impl Integrity {
 
     /// Clears the pending repair. Called only once the new replica serves requests, so that no probe fails after a
     /// repair.
-    pub(crate) fn replica_started(&self) {
+    pub(crate) fn clear_pending_repair(&self) {
         self.0.pending_repair.send_replace(None);
     }
 

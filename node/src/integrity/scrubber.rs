@@ -11,14 +11,14 @@ use seams::{Compute, offload};
 use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Integrity;
+use super::IntegrityTracker;
 use crate::replica_options::ScrubOptions;
 
 /// After a scrub pass, the scrubber pauses for this multiple of the pass's duration. A small ledger is therefore
 /// checked often, with the same small share of disk bandwidth as a large ledger.
-const PAUSE_FACTOR: u32 = 20;
+const SCRUB_PAUSE_FACTOR: u32 = 20;
 /// The shortest pause between scrub passes. It also delays the first pass, so that a starting node can catch up.
-const PAUSE_MIN: Duration = Duration::from_secs(30);
+const SCRUB_PAUSE_MIN: Duration = Duration::from_secs(30);
 /// How often the scrub cursor is saved to disk.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -30,22 +30,22 @@ pub(super) struct ScrubProgress {
     pub(super) error: Option<String>,
     /// Whether a full scrub was requested. The request cancels any running scrub, which may already be past the corrupt
     /// item.
-    is_requested: bool,
+    is_full_scrub_requested: bool,
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Requests a full scrub of the stored data, and returns the sequence number that this scrub will have.
     pub fn request_scrub(&self) -> u64 {
         let mut state = self.state();
-        state.scrub = ScrubProgress { is_requested: true, ..ScrubProgress::default() };
+        state.scrub_progress = ScrubProgress { is_full_scrub_requested: true, ..ScrubProgress::default() };
         self.0.scrub_requested.notify_one();
-        state.record.last_scrub_pass + 1
+        state.record.completed_scrub_count + 1
     }
 }
 
 pub(crate) struct Scrubber {
     pub(crate) options: ScrubOptions,
-    pub(crate) integrity: Integrity,
+    pub(crate) integrity: IntegrityTracker,
     pub(crate) log: Arc<dyn LogEngine>,
     pub(crate) kv: Arc<dyn KvStore>,
     pub(crate) compute: Arc<dyn Compute>,
@@ -57,13 +57,13 @@ impl Scrubber {
         let (mut pass_duration, requested) = (Duration::ZERO, &self.integrity.0.scrub_requested);
         loop {
             match self.options.interval {
-                Some(interval) => drop(timeout(pause_after(pass_duration, interval), requested.notified()).await),
+                Some(interval) => drop(timeout(pause_after_scrub(pass_duration, interval), requested.notified()).await),
                 None => requested.notified().await,
             }
             let began = Instant::now();
             if let Err(fault) = self.run_scrub_pass().await {
                 tracing::warn!(%fault, "a scrub pass could not be completed");
-                self.integrity.state().scrub.error = Some(fault.to_string());
+                self.integrity.state().scrub_progress.error = Some(fault.to_string());
             }
             pass_duration = began.elapsed();
         }
@@ -72,58 +72,60 @@ impl Scrubber {
     async fn run_scrub_pass(&self) -> Result<(), StorageFault> {
         let (cursor, reports_before) = {
             let mut state = self.integrity.state();
-            if std::mem::take(&mut state.scrub.is_requested) {
+            if std::mem::take(&mut state.scrub_progress.is_full_scrub_requested) {
                 state.record.scrub_cursor = None;
                 self.integrity.0.scrub_requested.notified().now_or_never();
             }
-            (state.record.scrub_cursor.clone(), state.report_counts.clone())
+            (state.record.scrub_cursor.clone(), state.corruption_report_counts.clone())
         };
         self.integrity.verify_startup_files(&*self.compute).await;
         let mut saved_at = Instant::now();
-        for item in self.items_after(cursor.as_ref()).await? {
+        for item in self.list_remaining_items(cursor.as_ref()).await? {
             let name = item.name.clone();
-            self.verify(item).await?;
-            if self.is_superseded() {
+            self.verify_item(item).await?;
+            if self.is_new_scrub_requested() {
                 return Ok(());
             }
             self.integrity.state().record.scrub_cursor = Some(name);
             if saved_at.elapsed() >= CURSOR_SAVE_INTERVAL {
                 saved_at = Instant::now();
-                self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
+                self.integrity.offload(&*self.compute, IntegrityTracker::save_or_warn).await;
             }
         }
         {
             let state = &mut *self.integrity.state();
-            if state.scrub.is_requested {
+            if state.scrub_progress.is_full_scrub_requested {
                 return Ok(());
             }
             for kind in [DataKind::Log, DataKind::Tables] {
-                let is_clean = cursor.is_none() && state.report_counts.get(&kind) == reports_before.get(&kind);
+                let is_clean =
+                    cursor.is_none() && state.corruption_report_counts.get(&kind) == reports_before.get(&kind);
                 // Clear the recorded corruption after a clean full scrub, because a log purge, a compaction or a
                 // snapshot from the leader may have removed the corrupt file.
                 if is_clean
                     && !self.integrity.is_repairing()
-                    && state.record.unresolved_finding_mut(kind).and_then(Option::take).is_some()
+                    && state.record.unresolved_corruption_mut(kind).and_then(Option::take).is_some()
                 {
                     tracing::info!(?kind, "a complete scrub pass no longer finds the corruption");
                 }
             }
-            state.record.last_scrub_pass += 1;
-            (state.record.last_scrub_pass_ms, state.record.scrub_cursor) =
+            state.record.completed_scrub_count += 1;
+            (state.record.last_scrub_end_unix_ms, state.record.scrub_cursor) =
                 (Some(self.integrity.0.clock.unix_millis()), None);
-            (state.scrub.scrubbed_bytes, state.scrub.error) = (state.scrub.total_bytes, None);
+            (state.scrub_progress.scrubbed_bytes, state.scrub_progress.error) =
+                (state.scrub_progress.total_bytes, None);
         }
-        self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
+        self.integrity.offload(&*self.compute, IntegrityTracker::save_or_warn).await;
         Ok(())
     }
 
-    async fn items_after(&self, cursor: Option<&String>) -> Result<Vec<ScrubItem>, StorageFault> {
+    async fn list_remaining_items(&self, cursor: Option<&String>) -> Result<Vec<ScrubItem>, StorageFault> {
         let kv = Arc::clone(&self.kv);
         let mut items = offload(&*self.compute, move || kv.scrub_items()).await?;
         items.extend(self.log.scrub_items());
         items.sort_by(|one, other| one.name.cmp(&other.name));
-        let bytes = |items: &[ScrubItem]| items.iter().map(|item| item.bytes).sum::<u64>();
-        let progress = &mut self.integrity.state().scrub;
+        let bytes = |items: &[ScrubItem]| items.iter().map(|item| item.size_bytes).sum::<u64>();
+        let progress = &mut self.integrity.state().scrub_progress;
         progress.total_bytes = bytes(&items);
         items.retain(|item| Some(&item.name) > cursor);
         progress.scrubbed_bytes = progress.total_bytes - bytes(&items);
@@ -132,23 +134,24 @@ impl Scrubber {
 
     /// Verifies an item at the configured rate. Corruption is reported as a finding, and the rest of the item is
     /// skipped. Any other read failure is returned as an error.
-    async fn verify(&self, mut item: ScrubItem) -> Result<(), StorageFault> {
-        while !self.is_superseded() {
+    async fn verify_item(&self, mut item: ScrubItem) -> Result<(), StorageFault> {
+        while !self.is_new_scrub_requested() {
             let began = Instant::now();
-            let stepped = self.integrity.offload(&*self.compute, move |integrity| {
-                let step = Priority::Background.run(&mut item.step);
+            let step_result = self.integrity.offload(&*self.compute, move |integrity| {
+                let step = Priority::Background.run(&mut item.verify_next_chunk);
                 if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(InjectedBug::ScrubFindingIgnored)) {
                     integrity.report_fault(item.kind, fault);
                 }
                 step.map(|step| (item, step))
             });
             let step;
-            (item, step) = match stepped.await {
+            (item, step) = match step_result.await {
                 Err(fault) if fault.is_corruption() => break,
-                stepped => stepped?,
+                step_result => step_result?,
             };
-            self.integrity.state().scrub.scrubbed_bytes += step.bytes;
-            sleep_until(began + Duration::from_micros(step.bytes * 1_000_000 / self.options.bytes_per_second)).await;
+            self.integrity.state().scrub_progress.scrubbed_bytes += step.bytes_read;
+            sleep_until(began + Duration::from_micros(step.bytes_read * 1_000_000 / self.options.bytes_per_second))
+                .await;
             if step.is_last {
                 break;
             }
@@ -156,13 +159,13 @@ impl Scrubber {
         Ok(())
     }
 
-    fn is_superseded(&self) -> bool {
-        self.integrity.state().scrub.is_requested
+    fn is_new_scrub_requested(&self) -> bool {
+        self.integrity.state().scrub_progress.is_full_scrub_requested
     }
 }
 
-fn pause_after(pass_duration: Duration, interval: Duration) -> Duration {
-    (pass_duration * PAUSE_FACTOR).max(PAUSE_MIN).min(interval.saturating_sub(pass_duration))
+fn pause_after_scrub(pass_duration: Duration, interval: Duration) -> Duration {
+    (pass_duration * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN).min(interval.saturating_sub(pass_duration))
 }
 
 #[cfg(test)]
@@ -174,7 +177,7 @@ mod tests {
         // Each row lists the scrub duration, the scrub interval and the expected pause, in seconds.
         for row in [[0, 86_400, 30], [60, 86_400, 1_200], [7_200, 86_400, 79_200], [90_000, 86_400, 0], [1, 5, 4]] {
             let [pass_duration, interval, pause] = row.map(Duration::from_secs);
-            assert_eq!(pause_after(pass_duration, interval), pause, "{row:?}");
+            assert_eq!(pause_after_scrub(pass_duration, interval), pause, "{row:?}");
         }
     }
 }

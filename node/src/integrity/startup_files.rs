@@ -12,7 +12,7 @@ use ledger::signature::SigningKey;
 use seams::Compute;
 use storage::SegmentLog;
 
-use super::Integrity;
+use super::IntegrityTracker;
 
 /// The interval at which faulty startup files are checked again, so that a restored file is noticed without waiting for
 /// the next scrub.
@@ -29,7 +29,7 @@ pub(crate) struct StartupFiles {
 }
 
 impl StartupFiles {
-    fn verify_key(&self) -> Option<String> {
+    fn key_file_problem(&self) -> Option<String> {
         let path = self.key_file.as_ref()?;
         let cause = match tls::read_seed(path) {
             Ok(seed) if SigningKey::from_seed(seed).party() == self.public_key => return None,
@@ -41,7 +41,7 @@ impl StartupFiles {
     }
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Includes the startup files in every scrub, and spawns a task that clears the warning about a faulty file once
     /// the file is restored.
     pub(crate) fn watch_startup_files(&self, files: StartupFiles, compute: Arc<dyn Compute>) {
@@ -63,7 +63,7 @@ impl Integrity {
             let tables = integrity.state().tables.as_ref().and_then(Weak::upgrade);
             let mut findings = tables.map(|tables| tables.verify_startup_files()).unwrap_or_default();
             findings.extend(files.log.upgrade().iter().flat_map(|log| log.verify_startup_files()));
-            findings.extend(files.verify_key());
+            findings.extend(files.key_file_problem());
             let identity = files.tls.map(|files| tls::Identity::serving(files, tls::Role::Node(integrity.0.node)));
             findings.extend(identity.and_then(Result::err).map(|fault| fault.to_string()));
             integrity.state().startup_findings = findings;

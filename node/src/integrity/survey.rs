@@ -17,12 +17,12 @@ use sequencer::{NodeId, RaftRole, Sequencer};
 use state::Incarnation;
 use tokio::time::Instant;
 
-use super::Integrity;
+use super::IntegrityTracker;
 use crate::heads::HeadExchange;
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 
-pub(crate) const SURVEY_PREFIX: MessagePrefix = MessagePrefix(b"\xffrepair\xff\x01");
+pub(crate) const REPAIR_REQUEST_PREFIX: MessagePrefix = MessagePrefix(b"\xffrepair\xff\x01");
 /// How long a peer may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The duration of the repair lease. It is long enough for a replica to stop and begin its repair, which renews the
@@ -31,11 +31,11 @@ const LEASE_DURATION: Duration = Duration::from_secs(8);
 
 /// A request from a node with corrupt tables. The response is always a [`PeerReport`].
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(crate) enum SurveyRequest {
-    Report,
+pub(crate) enum RepairPeerRequest {
+    GetReport,
     /// Acquires or renews the repair lease for the given node. The leader also retains log entries for that node.
-    Acquire(NodeId),
-    Release(NodeId),
+    AcquireLease(NodeId),
+    ReleaseLease(NodeId),
 }
 
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
@@ -48,27 +48,31 @@ pub(super) struct PeerReport {
     /// no dispute with other nodes about its ledger.
     pub(super) can_supply_tables: bool,
     /// Whether the peer has unresolved corruption. A leader of release 0.3.0 uses this field to choose its successor.
-    has_findings: bool,
+    has_corruption: bool,
     pub(super) has_governors: bool,
     /// The index after the last entry that the peer has applied.
-    pub(super) applied_end: u64,
+    pub(super) applied_end_index: u64,
     incarnation: Option<Incarnation>,
-    keys: BTreeMap<NodeId, Party>,
+    keys_by_node: BTreeMap<NodeId, Party>,
     addresses: Vec<(NodeId, String)>,
 }
 
 impl PeerReport {
     /// Whether the reporting peer belongs to the same cluster incarnation. Until the cluster has an incarnation, the
     /// registered node keys are compared instead.
-    fn shares_history(&self, reporter: NodeId, peers: &Peers) -> bool {
-        match (peers.incarnation().zip(self.incarnation), self.keys.get(&peers.id())) {
+    fn is_from_same_cluster(&self, reporter: NodeId, peers: &Peers) -> bool {
+        match (peers.incarnation().zip(self.incarnation), self.keys_by_node.get(&peers.id())) {
             (Some((local, other)), _) => local == other,
             (None, Some(key)) => *key == peers.key(),
             // This node may have failed after joining but before registering its key, so check its membership and the
             // reporting peer's key instead.
             (None, None) => {
                 self.addresses.iter().any(|(member, _)| *member == peers.id())
-                    && peers.applied().keys.get(&reporter).is_some_and(|key| self.keys.get(&reporter) == Some(key))
+                    && peers
+                        .applied_cluster()
+                        .keys
+                        .get(&reporter)
+                        .is_some_and(|key| self.keys_by_node.get(&reporter) == Some(key))
             }
         }
     }
@@ -76,36 +80,44 @@ impl PeerReport {
 
 /// The status reports collected for a repair from the peers that belong to this node's cluster.
 #[derive(Debug, Default)]
-pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
+pub(super) struct PeerReports(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
 
-impl Survey {
+impl PeerReports {
     /// Sends the request to the known members, and then to any further members that their reports list.
-    pub(super) async fn conduct(peers: &Peers, request: SurveyRequest) -> Self {
+    pub(super) async fn collect(peers: &Peers, request: RepairPeerRequest) -> Self {
         let (mut survey, known) = (Self::default(), peers.known_addresses());
         survey.query_members(peers, request, &known).await;
-        let listed = survey.reports().flat_map(|(_, report)| &report.addresses);
-        let unknown = listed.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
-        let unknown =
-            unknown.map(|(node, address)| (*node, Address::new(address))).filter(|it| !known.contains(it)).collect();
-        survey.query_members(peers, request, &unknown).await;
+        let reported_members = survey.reports().flat_map(|(_, report)| &report.addresses);
+        let unqueried_members =
+            reported_members.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
+        let unqueried_members = unqueried_members
+            .map(|(node, address)| (*node, Address::new(address)))
+            .filter(|it| !known.contains(it))
+            .collect();
+        survey.query_members(peers, request, &unqueried_members).await;
         survey
     }
 
-    async fn query_members(&mut self, peers: &Peers, request: SurveyRequest, members: &BTreeSet<(NodeId, Address)>) {
+    async fn query_members(
+        &mut self,
+        peers: &Peers,
+        request: RepairPeerRequest,
+        members: &BTreeSet<(NodeId, Address)>,
+    ) {
         let mut calls = Vec::new();
         for (node, address) in members {
             calls.push(peers.call_node(
                 *node,
                 address,
                 Method::Status,
-                SURVEY_PREFIX.encode(&request),
+                REPAIR_REQUEST_PREFIX.encode(&request),
                 RESPONSE_TIMEOUT,
             ));
         }
         let responses = join_all(calls).await;
         for ((node, address), response) in members.iter().zip(responses) {
-            let report = response.ok().and_then(|response| SURVEY_PREFIX.decode::<PeerReport>(&response));
-            if let Some(report) = report.filter(|report| report.shares_history(*node, peers)) {
+            let report = response.ok().and_then(|response| REPAIR_REQUEST_PREFIX.decode::<PeerReport>(&response));
+            if let Some(report) = report.filter(|report| report.is_from_same_cluster(*node, peers)) {
                 self.0.insert(*node, (address.clone(), report));
             }
         }
@@ -116,22 +128,24 @@ impl Survey {
     }
 
     /// Returns the healthy voters that have applied every entry before `log_begin`, and so can supply tables.
-    pub(super) fn sources(&self, log_begin: u64) -> impl Iterator<Item = (NodeId, &PeerReport)> {
-        self.reports().filter(move |(_, report)| report.can_supply_tables && report.applied_end >= log_begin)
+    pub(super) fn repair_sources(&self, log_begin: u64) -> impl Iterator<Item = (NodeId, &PeerReport)> {
+        self.reports().filter(move |(_, report)| report.can_supply_tables && report.applied_end_index >= log_begin)
     }
 }
 
-impl Integrity {
+impl IntegrityTracker {
     /// Acquires, renews or releases the repair lease as requested, and returns the node that holds the lease
     /// afterwards.
-    pub(super) fn update_lease(&self, request: SurveyRequest) -> Option<NodeId> {
+    pub(super) fn update_lease(&self, request: RepairPeerRequest) -> Option<NodeId> {
         let lease = &mut self.state().repair_lease;
         lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_injected(InjectedBug::RepairsOverlap));
         let is_free_for = |node| lease.is_none_or(|(holder, _)| holder == node);
         match request {
-            SurveyRequest::Acquire(node) if is_free_for(node) => *lease = Some((node, Instant::now() + LEASE_DURATION)),
-            SurveyRequest::Release(node) if is_free_for(node) => *lease = None,
-            SurveyRequest::Report | SurveyRequest::Acquire(_) | SurveyRequest::Release(_) => {}
+            RepairPeerRequest::AcquireLease(node) if is_free_for(node) => {
+                *lease = Some((node, Instant::now() + LEASE_DURATION))
+            }
+            RepairPeerRequest::ReleaseLease(node) if is_free_for(node) => *lease = None,
+            RepairPeerRequest::GetReport | RepairPeerRequest::AcquireLease(_) | RepairPeerRequest::ReleaseLease(_) => {}
         }
         lease.map(|(holder, _)| holder)
     }
@@ -139,33 +153,33 @@ impl Integrity {
 
 /// Responds with a [`PeerReport`] to a peer that needs a repair. `ledger_bytes` measures the ledger's size on disk, and
 /// is awaited only if this node must retain log entries for that peer.
-pub(crate) async fn respond_to_survey(
-    integrity: &Integrity,
+pub(crate) async fn respond_to_repair_request(
+    integrity: &IntegrityTracker,
     sequencer: &Sequencer,
     peers: &Peers,
     heads: &HeadExchange,
     ledger_bytes: impl Future<Output = u64>,
-    request: SurveyRequest,
+    request: RepairPeerRequest,
 ) -> Bytes {
-    let (status, applied) = (sequencer.status(), peers.applied());
-    if let (SurveyRequest::Acquire(node), RaftRole::Leader) = (request, status.role) {
+    let (status, applied) = (sequencer.status(), peers.applied_cluster());
+    if let (RepairPeerRequest::AcquireLease(node), RaftRole::Leader) = (request, status.role) {
         sequencer.retain_log_for(node, 0, ledger_bytes.await);
     }
     let addresses = status.members.all().filter_map(|(node, _)| Some((node, peers.address_of(node)?.to_string())));
-    let is_running = sequencer.fatal().borrow().is_none() && !integrity.is_repairing();
-    SURVEY_PREFIX.encode(&PeerReport {
+    let is_running = sequencer.watch_fatal_fault().borrow().is_none() && !integrity.is_repairing();
+    REPAIR_REQUEST_PREFIX.encode(&PeerReport {
         lease_holder: integrity.update_lease(request),
         has_leader: is_running && sequencer.has_active_leader(),
         is_leader: status.role == RaftRole::Leader,
         can_supply_tables: is_running
             && status.members.voters.contains_key(&status.id)
             && !integrity.has_corrupt_tables()
-            && heads.difference().is_none_or(|difference| !difference.is_undecided),
-        has_findings: integrity.has_findings(),
+            && heads.last_divergence().is_none_or(|difference| !difference.is_disputed),
+        has_corruption: integrity.has_corruption(),
         has_governors: applied.governance.settings.has_governors(),
-        applied_end: status.applied.map_or(0, |id| id.index + 1),
+        applied_end_index: status.last_applied.map_or(0, |id| id.index + 1),
         incarnation: peers.incarnation(),
-        keys: applied.keys.clone(),
+        keys_by_node: applied.keys.clone(),
         addresses: addresses.collect(),
     })
 }

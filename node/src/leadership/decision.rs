@@ -29,13 +29,13 @@ const MINORITY_TIMEOUT_FACTOR: u32 = 4;
 /// The number of times that the stall timeout doubles for each former leader that stepped down but can replicate test
 /// data normally. A stall that recurs under a new leader probably affects all nodes, so another leader change would not
 /// help.
-const SHARED_FAULT_DOUBLINGS: u32 = 6;
+const RECURRING_STALL_TIMEOUT_DOUBLINGS: u32 = 6;
 
 /// The age and size of a backlog of undelivered bundles or uncommitted log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct PendingWork {
     /// How long the oldest pending bundle or log entry has waited.
-    pub(super) time: Duration,
+    pub(super) age: Duration,
     /// The number of bytes that must be transferred to complete the oldest pending bundle or log entry.
     pub(super) bytes: u32,
 }
@@ -44,11 +44,11 @@ pub(super) struct PendingWork {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FollowerObservation {
     /// The bundles that the voter could not deliver to the leader.
-    pub(super) undelivered: PendingWork,
+    pub(super) undelivered_bundles: PendingWork,
     /// For how long the voter has failed to connect to the leader.
     pub(super) disconnected_for: Duration,
     /// The index of the last log entry that the voter has stored.
-    pub(super) replicated: Option<u64>,
+    pub(super) replicated_index: Option<u64>,
     /// Whether the voter needs a snapshot. Such a voter is missing committed entries, and cannot win an election.
     pub(super) needs_snapshot: bool,
     /// Whether the voter is missing committed entries, and is receiving them or a snapshot.
@@ -57,16 +57,16 @@ pub(super) struct FollowerObservation {
 
 /// The parameters of a replication trial, in which each voter must store `bytes` on its peers within `time_limit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TrialPlan {
+pub(super) struct ReplicationTrialPlan {
     pub(super) bytes: u32,
     pub(super) time_limit: Duration,
 }
 
 /// One voter's result in a replication trial, which tests whether the voter can store data on its peers in time.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct TrialResult {
+pub(super) struct ReplicationTrialResult {
     /// The voters that acknowledged this voter's test data within the time limit, including the voter itself.
-    pub(super) stored_by: BTreeSet<NodeId>,
+    pub(super) acknowledging_voters: BTreeSet<NodeId>,
     /// Whether the voter has stepped down as leader, and has not recovered since.
     pub(super) is_demoted: bool,
     /// Whether the voter has corrupt data.
@@ -75,15 +75,15 @@ pub(super) struct TrialResult {
 
 /// The result of each responding voter in a replication trial, in which the voters send each other test data.
 #[derive(Debug, Clone, Default)]
-pub(super) struct TrialResults(pub(super) BTreeMap<NodeId, TrialResult>);
+pub(super) struct ReplicationTrialResults(pub(super) BTreeMap<NodeId, ReplicationTrialResult>);
 
-impl TrialResults {
+impl ReplicationTrialResults {
     /// Returns the number of voters, including `node` itself, with which `node` exchanged test data in both directions.
     /// For a voter that reported no result, only the direction from `node` is checked.
     pub(super) fn reachable_voter_count(&self, node: NodeId) -> usize {
-        let reaches_node = |peer: &&NodeId| self.0.get(peer).is_none_or(|it| it.stored_by.contains(&node));
-        let result = self.0.get(&node).filter(|it| it.stored_by.contains(&node));
-        result.map_or(0, |it| it.stored_by.iter().filter(reaches_node).count())
+        let reaches_node = |peer: &&NodeId| self.0.get(peer).is_none_or(|it| it.acknowledging_voters.contains(&node));
+        let result = self.0.get(&node).filter(|it| it.acknowledging_voters.contains(&node));
+        result.map_or(0, |it| it.acknowledging_voters.iter().filter(reaches_node).count())
     }
 }
 
@@ -96,31 +96,31 @@ pub(super) struct LeaderObservations {
     /// How long a bundle or log entry may stay pending before the leader is considered stalled.
     pub(super) stall_timeout: Duration,
     /// The age and size of the oldest pending work on the leader itself.
-    pub(super) leader_wait: PendingWork,
+    pub(super) leader_pending_work: PendingWork,
     /// Whether the network is congested: work is waiting, but the links are still transferring data at a useful rate.
     pub(super) is_congested: bool,
     /// The time since the last commit.
-    pub(super) since_last_commit: Duration,
+    pub(super) time_since_last_commit: Duration,
     /// The observed state of each other voter that responds to the leader.
     pub(super) followers: BTreeMap<NodeId, FollowerObservation>,
     /// The results of the replication trial (an exchange of test data between the voters) that has just finished, if
     /// any.
-    pub(super) trial: Option<TrialResults>,
+    pub(super) trial_results: Option<ReplicationTrialResults>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaderAction {
     KeepLeading,
-    RunTrial(TrialPlan),
+    RunReplicationTrial(ReplicationTrialPlan),
     HandOver(NodeId),
 }
 
-pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
-    if observed.awaits_catch_up() {
+pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderAction {
+    if observed.is_quorum_catching_up() {
         return LeaderAction::KeepLeading;
     }
-    let (quorum_wait, longest) = (observed.quorum_wait(), observed.longest_wait());
-    let Some(trial) = &observed.trial else {
+    let (quorum_wait, longest) = (observed.quorum_delay(), observed.oldest_pending_work());
+    let Some(trial) = &observed.trial_results else {
         // On congested links, extend the timeout so that the data in flight can arrive. Testing the voters' replication
         // speed now would take bandwidth from that data.
         let stall_timeout = if observed.is_congested {
@@ -129,50 +129,52 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             observed.stall_timeout
         };
         let is_stalled =
-            longest.time >= stall_timeout && observed.voter_count > 1 && !is_injected(InjectedBug::StalledLeaderStays);
-        let standstill = if observed.is_congested { Duration::ZERO } else { observed.since_last_commit };
+            longest.age >= stall_timeout && observed.voter_count > 1 && !is_injected(InjectedBug::StalledLeaderStays);
+        let standstill = if observed.is_congested { Duration::ZERO } else { observed.time_since_last_commit };
         return if is_stalled {
-            LeaderAction::RunTrial(plan_trial(longest, standstill, observed.stall_timeout))
+            LeaderAction::RunReplicationTrial(plan_trial(longest, standstill, observed.stall_timeout))
         } else {
             LeaderAction::KeepLeading
         };
     };
-    let is_unchecked = is_injected(InjectedBug::SharedFaultDeposesLeader);
-    let passed = |node: NodeId| trial.reachable_voter_count(node) * 2 > observed.voter_count || is_unchecked;
+    let is_unchecked = is_injected(InjectedBug::LeaderStepsDownWithoutBetterCandidate);
+    let has_passed_trial = |node: NodeId| trial.reachable_voter_count(node) * 2 > observed.voter_count || is_unchecked;
     let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.needs_snapshot);
-    let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node) && can_win(node));
+    let eligible_successors =
+        || trial.0.iter().filter(|(node, _)| **node != observed.leader && has_passed_trial(**node) && can_win(node));
     let rank = |node: NodeId| observed.preferred_leaders.iter().position(|it| *it == node).unwrap_or(usize::MAX);
-    let Some((&successor, result)) = others().min_by_key(|&(&node, result)| {
-        let replicated = observed.followers.get(&node).and_then(|it| it.replicated);
+    let Some((&successor, result)) = eligible_successors().min_by_key(|&(&node, result)| {
+        let replicated_index = observed.followers.get(&node).and_then(|it| it.replicated_index);
         (
             result.is_demoted,
             result.is_corrupt,
             Reverse(trial.reachable_voter_count(node)),
             rank(node),
-            Reverse(replicated),
+            Reverse(replicated_index),
         )
     }) else {
         return LeaderAction::KeepLeading;
     };
-    let is_due = if passed(observed.leader) && !is_unchecked {
+    let is_due = if has_passed_trial(observed.leader) && !is_unchecked {
         // Ignore delays at followers that reach fewer voters than the leader does, because those followers are
         // themselves at fault.
         let is_healthy =
             |node: NodeId| trial.reachable_voter_count(node) >= trial.reachable_voter_count(observed.leader);
-        let waits = observed.followers.iter().filter(|(node, _)| is_healthy(**node)).map(|(_, it)| it.undelivered.time);
-        let minority = waits.max().unwrap_or_default().min(observed.since_last_commit);
-        let demoted = others().filter(|(_, result)| result.is_demoted);
-        let stall_timeout =
-            demoted.fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
+        let waits =
+            observed.followers.iter().filter(|(node, _)| is_healthy(**node)).map(|(_, it)| it.undelivered_bundles.age);
+        let minority = waits.max().unwrap_or_default().min(observed.time_since_last_commit);
+        let demoted_successors = eligible_successors().filter(|(_, result)| result.is_demoted);
+        let stall_timeout = demoted_successors
+            .fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << RECURRING_STALL_TIMEOUT_DOUBLINGS));
         quorum_wait.max(minority / MINORITY_TIMEOUT_FACTOR) >= stall_timeout
-    } else if result.is_demoted && !observed.leader_wait.time.is_zero() && !is_unchecked {
+    } else if result.is_demoted && !observed.leader_pending_work.age.is_zero() && !is_unchecked {
         // Wait longer before handing over to a voter that has already failed as leader. The current leader may have
         // been slow to replicate the test data only because of its own backlog.
-        longest.time >= observed.stall_timeout * SUCCESSOR_SPEED_UP_MIN
+        longest.age >= observed.stall_timeout * SUCCESSOR_SPEED_UP_MIN
     } else {
         // Hand over if the delay is still at least half the stall timeout, because a slow leader's delay fluctuates. A
         // temporary stall of all nodes would have ended by now.
-        longest.time >= observed.stall_timeout / 2
+        longest.age >= observed.stall_timeout / 2
     };
     if is_due { LeaderAction::HandOver(successor) } else { LeaderAction::KeepLeading }
 }
@@ -180,34 +182,35 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
 impl LeaderObservations {
     /// Whether every majority includes a voter that is catching up. Another leader would have to wait for that voter too, and
     /// would restart its snapshot transfer.
-    fn awaits_catch_up(&self) -> bool {
+    fn is_quorum_catching_up(&self) -> bool {
         let ready = self.followers.values().filter(|it| !it.is_catching_up).count();
         ready < self.followers.len() && (ready + 1) * 2 <= self.voter_count
     }
 
     /// Returns the longest delay within the fastest majority of voters that includes the leader.
-    fn quorum_wait(&self) -> Duration {
+    fn quorum_delay(&self) -> Duration {
         let mut waits: Vec<_> =
-            self.followers.values().map(|it| it.undelivered.time.max(it.disconnected_for)).collect();
+            self.followers.values().map(|it| it.undelivered_bundles.age.max(it.disconnected_for)).collect();
         waits.sort_unstable();
-        waits.into_iter().take(self.voter_count / 2).fold(self.leader_wait.time, Duration::max)
+        waits.into_iter().take(self.voter_count / 2).fold(self.leader_pending_work.age, Duration::max)
     }
 
-    pub(super) fn longest_wait(&self) -> PendingWork {
-        let longest = self.followers.values().map(|it| it.undelivered).fold(self.leader_wait, PendingWork::max);
-        PendingWork { time: longest.time.max(self.quorum_wait()), ..longest }
+    pub(super) fn oldest_pending_work(&self) -> PendingWork {
+        let longest =
+            self.followers.values().map(|it| it.undelivered_bundles).fold(self.leader_pending_work, PendingWork::max);
+        PendingWork { age: longest.age.max(self.quorum_delay()), ..longest }
     }
 }
 
 /// Chooses the payload size and time limit of a replication trial. `standstill` is the time since the last commit, or
 /// zero while data is being transferred.
-fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) -> TrialPlan {
+fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) -> ReplicationTrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
-    let share = wait.time * bytes.max(1) / wait.bytes.max(1);
+    let share = wait.age * bytes.max(1) / wait.bytes.max(1);
     // If the leader has transferred nothing, there is no throughput for a successor to beat. Allow a longer time limit
     // in that case, up to about the transfer time on the slowest supported link.
     let transfer = (share.min(standstill) / 2).min(slowest_link_transfer_time(bytes) * 5 / 4);
-    TrialPlan {
+    ReplicationTrialPlan {
         bytes,
         time_limit: (share / SUCCESSOR_SPEED_UP_MIN)
             .max(transfer)
@@ -219,7 +222,7 @@ fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) 
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use super::LeaderAction::{HandOver, KeepLeading, RunTrial};
+    use super::LeaderAction::{HandOver, KeepLeading, RunReplicationTrial};
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -236,10 +239,14 @@ mod tests {
             let time = SECOND * word.trim_end_matches('~').parse().unwrap();
             let (time, disconnected_for) =
                 if word.ends_with('~') { (Duration::ZERO, time) } else { (time, Duration::ZERO) };
-            FollowerObservation { undelivered: PendingWork { time, bytes: 0 }, disconnected_for, ..Default::default() }
+            FollowerObservation {
+                undelivered_bundles: PendingWork { age: time, bytes: 0 },
+                disconnected_for,
+                ..Default::default()
+            }
         };
-        let result = |word: &str| TrialResult {
-            stored_by: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
+        let result = |word: &str| ReplicationTrialResult {
+            acknowledging_voters: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
             is_demoted: word.contains('!'),
             is_corrupt: false,
         };
@@ -249,18 +256,19 @@ mod tests {
             voter_count: waits.split(' ').count(),
             preferred_leaders: vec![1, 3],
             stall_timeout: SECOND * 2,
-            leader_wait: followers.remove(&1).unwrap().undelivered,
-            since_last_commit: Duration::MAX,
+            leader_pending_work: followers.remove(&1).unwrap().undelivered_bundles,
+            time_since_last_commit: Duration::MAX,
             is_congested: false,
             followers,
-            trial: (!trial.is_empty())
-                .then(|| TrialResults(words(trial).iter().map(|(node, word)| (*node, result(word))).collect())),
+            trial_results: (!trial.is_empty()).then(|| {
+                ReplicationTrialResults(words(trial).iter().map(|(node, word)| (*node, result(word))).collect())
+            }),
         }
     }
 
     #[test]
     fn a_leader_hands_over_only_to_a_voter_that_would_do_better() {
-        let trial = RunTrial(TrialPlan { bytes: 0, time_limit: SECOND });
+        let trial = RunReplicationTrial(ReplicationTrialPlan { bytes: 0, time_limit: SECOND });
         for (situation, waits, results, expected) in [
             ("idle", "0 0 0", "", KeepLeading),
             ("busy", "1 1 1", "", KeepLeading),
@@ -289,11 +297,11 @@ mod tests {
             ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", HandOver(3)),
             ("they are better than no commits", "8 0 0", "1 23! 23!", HandOver(3)),
         ] {
-            assert_eq!(decide(&parse_observations(waits, results)), expected, "{situation}");
+            assert_eq!(decide_leader_action(&parse_observations(waits, results)), expected, "{situation}");
         }
         let committing =
-            LeaderObservations { since_last_commit: SECOND, ..parse_observations("0 99 0", "123 123 123") };
-        assert_eq!(decide(&committing), KeepLeading);
+            LeaderObservations { time_since_last_commit: SECOND, ..parse_observations("0 99 0", "123 123 123") };
+        assert_eq!(decide_leader_action(&committing), KeepLeading);
     }
 
     #[test]
@@ -309,35 +317,38 @@ mod tests {
             observed
                 .followers
                 .insert(3, FollowerObservation { needs_snapshot: true, is_catching_up, ..Default::default() });
-            assert_eq!(decide(&observed), expected, "{waits}, {is_catching_up}");
+            assert_eq!(decide_leader_action(&observed), expected, "{waits}, {is_catching_up}");
         }
     }
 
     #[test]
     fn congestion_extends_the_stall_timeout_by_the_transfer_time() {
         let stays = [9, 10].map(|seconds| {
-            let leader_wait = PendingWork { time: SECOND * seconds, bytes: 160_000 };
-            decide(&LeaderObservations { is_congested: true, leader_wait, ..parse_observations("0 0 0", "") })
-                == KeepLeading
+            let leader_wait = PendingWork { age: SECOND * seconds, bytes: 160_000 };
+            decide_leader_action(&LeaderObservations {
+                is_congested: true,
+                leader_pending_work: leader_wait,
+                ..parse_observations("0 0 0", "")
+            }) == KeepLeading
         });
         assert_eq!(stays, [true, false]);
     }
 
     #[test]
-    fn a_trial_requires_four_times_the_rate_of_the_leader() {
+    fn a_replication_trial_requires_four_times_the_leaders_throughput() {
         for (seconds, bytes, expected) in
             [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
         {
-            let plan = plan_trial(PendingWork { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
+            let plan = plan_trial(PendingWork { age: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
             assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
         }
     }
 
     #[test]
-    fn time_without_commits_extends_a_trial_only_for_its_data_transfer() {
+    fn a_commit_stall_extends_the_trial_time_limit_only_for_data_transfer() {
         for (bytes, expected) in [(0, 2_000), (128_000, 2_500), (640_000, 4_000)] {
             assert_eq!(
-                plan_trial(PendingWork { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(),
+                plan_trial(PendingWork { age: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(),
                 expected
             );
         }

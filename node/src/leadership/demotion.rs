@@ -10,7 +10,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::decision::TrialPlan;
+use super::decision::ReplicationTrialPlan;
 use super::{Leadership, trial};
 
 /// The delay before a demoted node first checks whether it has recovered. The delay quadruples with each further
@@ -25,16 +25,16 @@ const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 /// Tracks whether this node is demoted, meaning that it avoids leading after it failed as the leader. While demoted, it
 /// stores the size and time limit of the replication test that the node must pass to recover.
 #[derive(Debug, Default)]
-pub(crate) struct Demotion(watch::Sender<Option<TrialPlan>>);
+pub(crate) struct Demotion(watch::Sender<Option<ReplicationTrialPlan>>);
 
 impl Demotion {
     pub(super) fn is_active(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    pub(super) fn set(&self, leadership: &Leadership, plan: Option<TrialPlan>) {
+    pub(super) fn set(&self, leadership: &Leadership, plan: Option<ReplicationTrialPlan>) {
         let plan = plan.filter(|_| !is_injected(InjectedBug::FailedLeaderReturns));
-        leadership.sequencer.set_last_resort(plan.is_some());
+        leadership.sequencer.set_last_resort_candidate(plan.is_some());
         self.0.send_replace(plan);
     }
 
@@ -49,7 +49,7 @@ impl Demotion {
 
     /// Checks periodically whether this node has recovered after failing as the leader, and then allows it to lead
     /// again. Never returns.
-    pub(super) async fn recover(&self, leadership: &Leadership) {
+    pub(super) async fn run_recovery_checks(&self, leadership: &Leadership) {
         let (mut plans, mut wait, mut recovered_at) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
             if recovered_at.elapsed() > BACKOFF_RESET_PERIOD {
@@ -70,7 +70,7 @@ impl Demotion {
         let status = leadership.sequencer.status();
         // Stay demoted until the current leader has committed an entry in its term. Until then, that leader may have
         // the same fault as this node.
-        let has_leader = leadership.sequencer.has_active_leader() && status.committed?.term == status.term;
+        let has_leader = leadership.sequencer.has_active_leader() && status.last_committed?.term == status.term;
         Some(has_leader && results.reachable_voter_count(status.id) * 2 > status.members.voters.len())
     }
 }

@@ -28,9 +28,9 @@ impl TransferHistory {
     }
 
     /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.
-    pub(super) async fn record(&self, leadership: &Leadership) {
+    pub(super) async fn record_transfers(&self, leadership: &Leadership) {
         let (mut targets, mut leader_changes) =
-            (leadership.sequencer.watch_transfers(), leadership.sequencer.watch_leadership());
+            (leadership.sequencer.watch_leadership_transfers(), leadership.sequencer.watch_leadership());
         while targets.changed().await.is_ok() {
             let Some(node) = *targets.borrow_and_update() else { continue };
             // Record the transfer as failed until it succeeds, so that a new leader does not immediately repeat it.

@@ -9,8 +9,8 @@ use injected_bugs::{InjectedBug, is_injected};
 use sequencer::{MemberFault, NodeId, RaftRole, Status};
 use tokio::time::{Instant, sleep};
 
-use super::decision::TrialPlan;
-use super::successor::{Fitness, assess_fitness};
+use super::decision::ReplicationTrialPlan;
+use super::successor::{SuccessorFitness, assess_fitness};
 use super::{HandoverReason, Leadership, hand_over, stall_timeout, trial};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,24 +19,24 @@ const CONSECUTIVE_CHECKS_MIN: u32 = 5;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The time without a leadership transfer after which the required number of health checks is reset.
 const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
-/// After this number of consecutive slow responses, a preferred voter is probed only once in every `SLOW_VOTER_CHECKS`
-/// checks, because each probe writes to its disk.
-const SLOW_VOTER_CHECKS: u32 = 20;
+/// After this number of consecutive slow responses, a preferred voter is probed only once in every
+/// `SLOW_VOTER_BACKOFF_CHECK_COUNT` checks, because each probe writes to its disk.
+const SLOW_VOTER_BACKOFF_CHECK_COUNT: u32 = 20;
 /// The size of the test data that a preferred leader must replicate before it takes over, in bytes. It is larger than
 /// any packet, and takes half a second on the slowest supported link.
-const TRIAL_BYTES: u32 = 32_000;
+const TRIAL_PAYLOAD_BYTES: u32 = 32_000;
 
 /// Tracks how many consecutive health checks of each preferred voter had the same result.
 #[derive(Debug, Default)]
-struct Streaks {
-    voters: BTreeMap<NodeId, VoterStreaks>,
+struct PreferredVoterHealth {
+    voters: BTreeMap<NodeId, ConsecutiveCheckCounts>,
 }
 
 #[derive(Debug, Default)]
-struct VoterStreaks {
-    healthy_checks: u32,
-    slow_checks: u32,
-    declined_checks: u32,
+struct ConsecutiveCheckCounts {
+    healthy_count: u32,
+    slow_count: u32,
+    declined_count: u32,
 }
 
 fn update_streak(streak: &mut u32, continues: bool) -> u32 {
@@ -46,39 +46,49 @@ fn update_streak(streak: &mut u32, continues: bool) -> u32 {
 
 /// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
 pub(super) async fn run(leadership: &Leadership) {
-    let (mut streaks, mut doublings, mut handed_over_at) = (Streaks::default(), 0, Instant::now());
+    let (mut streaks, mut doublings, mut handed_over_at) = (PreferredVoterHealth::default(), 0, Instant::now());
     loop {
         let before = leadership.sequencer.status();
         sleep(CHECK_INTERVAL).await;
         if handed_over_at.elapsed() > BACKOFF_RESET_PERIOD {
             doublings = 0;
         }
-        let Some(reason) = streaks.check(leadership, &before, doublings).await else { continue };
+        let Some(reason) = streaks.check_preferred_voters(leadership, &before, doublings).await else { continue };
         match hand_over(leadership, reason).await {
             Err(MemberFault::Refused(_)) => continue,
             Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
             Ok(()) => {}
         }
         (streaks, doublings, handed_over_at) =
-            (Streaks::default(), BACKOFF_DOUBLINGS_MAX.min(doublings + 1), Instant::now());
+            (PreferredVoterHealth::default(), BACKOFF_DOUBLINGS_MAX.min(doublings + 1), Instant::now());
     }
 }
 
-impl Streaks {
+impl PreferredVoterHealth {
     /// Checks the preferred voters, and returns the reason for a leadership transfer if one of them is ready to lead.
     /// `before` is the Raft status from one check interval ago.
-    async fn check(&mut self, leadership: &Leadership, before: &Status, doublings: u32) -> Option<HandoverReason> {
+    async fn check_preferred_voters(
+        &mut self,
+        leadership: &Leadership,
+        before: &Status,
+        doublings: u32,
+    ) -> Option<HandoverReason> {
         let now = leadership.sequencer.status();
-        if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
+        if now.role != RaftRole::Leader || !now.members.is_committed || now.members.is_joint {
             *self = Self::default();
             return None;
         }
-        let committed = before.committed.map(|id| id.index);
-        let required =
-            if is_injected(InjectedBug::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
+        let committed = before.last_committed.map(|id| id.index);
+        let required_check_count = if is_injected(InjectedBug::PreferredLeaderReturnsImmediately) {
+            1
+        } else {
+            CONSECUTIVE_CHECKS_MIN << doublings
+        };
         for &node in leadership.preferred_leaders.iter().take_while(|node| **node != now.id) {
-            if self.voters.entry(node).or_default().check(leadership, node, committed).await >= required {
-                if passes_trial(leadership, node).await {
+            if self.voters.entry(node).or_default().check_voter(leadership, node, committed).await
+                >= required_check_count
+            {
+                if passes_replication_trial(leadership, node).await {
                     return Some(HandoverReason::Preference(node));
                 }
                 tracing::warn!(
@@ -94,36 +104,41 @@ impl Streaks {
 /// Tests whether `node` can exchange data with a majority. Its acceptance of a leadership offer is not enough, because
 /// the offer is a small message and a restarted node has no record of failing as leader. A voter on release 0.4.0
 /// cannot run the test, and is assumed to pass.
-async fn passes_trial(leadership: &Leadership, node: NodeId) -> bool {
+async fn passes_replication_trial(leadership: &Leadership, node: NodeId) -> bool {
     if is_injected(InjectedBug::FailedLeaderReturns) {
         return true;
     }
-    let results = trial::run(leadership, TrialPlan { bytes: TRIAL_BYTES, time_limit: stall_timeout(leadership) }).await;
+    let results = trial::run(
+        leadership,
+        ReplicationTrialPlan { bytes: TRIAL_PAYLOAD_BYTES, time_limit: stall_timeout(leadership) },
+    )
+    .await;
     !results.0.contains_key(&node)
         || results.reachable_voter_count(node) * 2 > leadership.sequencer.status().members.voters.len()
 }
 
-impl VoterStreaks {
+impl ConsecutiveCheckCounts {
     /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
-    async fn check(&mut self, leadership: &Leadership, node: NodeId, committed: Option<u64>) -> u32 {
-        let is_due = self.slow_checks < SLOW_VOTER_CHECKS || self.slow_checks.is_multiple_of(SLOW_VOTER_CHECKS);
+    async fn check_voter(&mut self, leadership: &Leadership, node: NodeId, committed: Option<u64>) -> u32 {
+        let is_due = self.slow_count < SLOW_VOTER_BACKOFF_CHECK_COUNT
+            || self.slow_count.is_multiple_of(SLOW_VOTER_BACKOFF_CHECK_COUNT);
         let fitness = if is_due {
             assess_fitness(leadership, node, HandoverReason::Preference(node)).await
         } else {
-            Fitness::Slow
+            SuccessorFitness::Slow
         };
-        if update_streak(&mut self.slow_checks, fitness == Fitness::Slow) == CONSECUTIVE_CHECKS_MIN {
+        if update_streak(&mut self.slow_count, fitness == SuccessorFitness::Slow) == CONSECUTIVE_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }
-        if update_streak(&mut self.declined_checks, fitness == Fitness::Declining) == 1 {
+        if update_streak(&mut self.declined_count, fitness == SuccessorFitness::Declining) == 1 {
             tracing::warn!(
                 "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
                 leadership.preferred_leaders
             );
         }
         update_streak(
-            &mut self.healthy_checks,
-            matches!(fitness, Fitness::Healthy { applied } if Some(applied) >= committed),
+            &mut self.healthy_count,
+            matches!(fitness, SuccessorFitness::Healthy { applied } if Some(applied) >= committed),
         )
     }
 }

@@ -16,7 +16,7 @@ use sequencer::NodeId;
 use tokio::time::timeout;
 
 use super::Leadership;
-use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
+use super::decision::{ReplicationTrialPlan, ReplicationTrialResult, ReplicationTrialResults, TRIAL_BYTES_MAX};
 use crate::message_prefix::MessagePrefix;
 
 /// The prefix of a [`ProgressRequest`] and of its response.
@@ -29,15 +29,15 @@ const OVERHEAD_BYTES: usize = 512;
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum ProgressRequest {
-    /// Asks for a [`WaitReport`].
-    Waits { leader: NodeId },
+    /// Asks for a [`DelayReport`].
+    ReportDelays { leader: NodeId },
     /// Asks the voter to replicate test data to the other voters, and to respond with its [`ReplicationTrialResult`].
-    Trial { bytes: u32, time_limit_ms: u32 },
+    RunReplicationTrial { bytes: u32, time_limit_ms: u32 },
 }
 
 /// A voter's report of bundles that it could not deliver to the leader, and of how long it has been disconnected.
 #[derive(Debug, Clone, Copy, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct WaitReport {
+pub(super) struct DelayReport {
     pub(super) undelivered_ms: u32,
     pub(super) undelivered_bytes: u32,
     pub(super) disconnected_ms: u32,
@@ -45,29 +45,31 @@ pub(super) struct WaitReport {
     pub(super) is_sending: bool,
 }
 
-impl WaitReport {
+impl DelayReport {
     pub(super) fn measure(leadership: &Leadership, leader: NodeId) -> Self {
-        let (time, bytes) = leadership.deliveries.undelivered();
+        let (time, bytes) = leadership.deliveries.backlog_age_and_bytes();
         Self {
-            undelivered_ms: millis(time),
+            undelivered_ms: saturating_millis(time),
             undelivered_bytes: saturating::to_u32(bytes),
-            disconnected_ms: millis(leadership.connectivity.unreachable_for(leader)),
+            disconnected_ms: saturating_millis(leadership.connectivity.unreachable_duration(leader)),
             is_sending: leadership.link_activity.is_active(),
         }
     }
 
     pub(super) async fn fetch(leadership: &Leadership, node: NodeId, time_limit: Duration) -> Option<Self> {
-        let request = PROGRESS_PREFIX.encode(&ProgressRequest::Waits { leader: leadership.sequencer.id() });
-        Some(PROGRESS_PREFIX.decode(&call(leadership, node, request, time_limit).await?).unwrap_or_default())
+        let request = PROGRESS_PREFIX.encode(&ProgressRequest::ReportDelays { leader: leadership.sequencer.id() });
+        Some(PROGRESS_PREFIX.decode(&call_peer(leadership, node, request, time_limit).await?).unwrap_or_default())
     }
 }
 
 /// Responds to a progress request. The response to an unknown request is empty.
 pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request: Option<ProgressRequest>) -> Bytes {
     match request {
-        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::measure(leadership, leader)),
-        Some(ProgressRequest::Trial { bytes, time_limit_ms }) => {
-            let plan = TrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
+        Some(ProgressRequest::ReportDelays { leader }) => {
+            PROGRESS_PREFIX.encode(&DelayReport::measure(leadership, leader))
+        }
+        Some(ProgressRequest::RunReplicationTrial { bytes, time_limit_ms }) => {
+            let plan = ReplicationTrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
             PROGRESS_PREFIX.encode(&run_local_trial(leadership, plan).await)
         }
         None => Bytes::new(),
@@ -75,24 +77,24 @@ pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request
 }
 
 /// Makes all responsive voters replicate test data to each other concurrently, and collects their results.
-pub(super) async fn run(leadership: &Leadership, plan: TrialPlan) -> TrialResults {
-    let (sequencer, time_limit_ms) = (&leadership.sequencer, millis(plan.time_limit));
-    let request = PROGRESS_PREFIX.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
+pub(super) async fn run(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResults {
+    let (sequencer, time_limit_ms) = (&leadership.sequencer, saturating_millis(plan.time_limit));
+    let request = PROGRESS_PREFIX.encode(&ProgressRequest::RunReplicationTrial { bytes: plan.bytes, time_limit_ms });
     // Allow extra time for collecting the results, because this node's own links may be slow.
-    let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
+    let time_limit = plan.time_limit * 3 + sequencer.options().vote_timeout();
     let request_result = async |node: NodeId| {
         if node == leadership.sequencer.id() {
             return Some((node, run_local_trial(leadership, plan).await));
         }
-        let response = call(leadership, node, request.clone(), time_limit).await?;
+        let response = call_peer(leadership, node, request.clone(), time_limit).await?;
         Some((node, PROGRESS_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
-    let responding = members.voters.keys().copied().filter(|node| !sequencer.is_unresponsive(*node));
-    TrialResults(join_all(responding.map(request_result)).await.into_iter().flatten().collect())
+    let responsive_voters = members.voters.keys().copied().filter(|node| !sequencer.is_unresponsive(*node));
+    ReplicationTrialResults(join_all(responsive_voters.map(request_result)).await.into_iter().flatten().collect())
 }
 
-async fn run_local_trial(leadership: &Leadership, plan: TrialPlan) -> TrialResult {
+async fn run_local_trial(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResult {
     let mut data = TRIAL_DATA_PREFIX.0.to_vec();
     data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
     let data = Bytes::from(data);
@@ -100,21 +102,21 @@ async fn run_local_trial(leadership: &Leadership, plan: TrialPlan) -> TrialResul
         if node == leadership.sequencer.id() {
             return timeout(plan.time_limit, leadership.sequencer.sync_committed_position()).await.ok().map(|()| node);
         }
-        let send = |request| call(leadership, node, request, plan.time_limit);
+        let send = |request| call_peer(leadership, node, request, plan.time_limit);
         // Also send an empty request, to test the separate connection that carries heartbeats.
         let (stored, received) = join(send(data.clone()), send(Bytes::new())).await;
         stored.and(received).map(|_| node)
     };
     let members = leadership.sequencer.status().members;
-    TrialResult {
-        stored_by: join_all(members.voters.keys().copied().map(store)).await.into_iter().flatten().collect(),
+    ReplicationTrialResult {
+        acknowledging_voters: join_all(members.voters.keys().copied().map(store)).await.into_iter().flatten().collect(),
         is_demoted: leadership.demotion.is_active(),
-        is_corrupt: (leadership.has_findings)() || leadership.heads.difference().is_some(),
+        is_corrupt: (leadership.has_corruption)() || leadership.head_exchange.last_divergence().is_some(),
     }
 }
 
 /// Calls a peer with a fixed time limit, which transfer progress does not extend.
-async fn call(leadership: &Leadership, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
+async fn call_peer(leadership: &Leadership, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
     let address = leadership.peers.address_of(node)?;
     timeout(time_limit, leadership.peers.call_node(node, &address, Method::Status, request, time_limit))
         .await
@@ -122,6 +124,6 @@ async fn call(leadership: &Leadership, node: NodeId, request: Bytes, time_limit:
         .ok()
 }
 
-fn millis(time: Duration) -> u32 {
+fn saturating_millis(time: Duration) -> u32 {
     saturating::to_u32(time.as_millis())
 }

@@ -31,7 +31,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum size of a call that carries log entries over the control connection, which heartbeats also use. A call
 /// of this size fits into one packet on any network path.
-const CONTROL_BYTES_MAX: usize = 1_024;
+const CONTROL_CALL_BYTES_MAX: usize = 1_024;
 /// The ping timeout on replication connections, where a ping can wait for seconds behind data on a slow link. Progress
 /// reports normally make pings unnecessary.
 const REPLICATION_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -58,7 +58,7 @@ impl TrafficClass {
     #[must_use]
     pub fn for_call(method: Method, body: &Bytes) -> Self {
         let request = PeerRequest::decode(method, body);
-        if request.carries_entries() && body.len() > CONTROL_BYTES_MAX {
+        if request.carries_entries() && body.len() > CONTROL_CALL_BYTES_MAX {
             Self::Replication
         } else {
             request.traffic_class()
@@ -69,7 +69,7 @@ impl TrafficClass {
 type OpenConnection = (Channel, Dialler, TransferProgress);
 /// The key of a pooled connection: the address, the node id expected in the server's certificate, and the traffic
 /// class.
-type Target = (Address, Option<u64>, TrafficClass);
+type ConnectionKey = (Address, Option<u64>, TrafficClass);
 type ConnectAttempt = Shared<BoxFuture<'static, Result<OpenConnection, String>>>;
 
 /// A pool of gRPC connections to other processes. Clones share the pool.
@@ -83,18 +83,18 @@ pub struct Channels {
 #[derive(Debug, Default)]
 struct ConnectAttempts {
     started_count: u64,
-    by_target: BTreeMap<Target, (u64, ConnectAttempt)>,
+    by_target: BTreeMap<ConnectionKey, (u64, ConnectAttempt)>,
 }
 
 /// A connection, with a serial number that distinguishes it from other connections to the same target.
 #[derive(Debug, Clone)]
-pub(crate) struct NumberedChannel {
+pub(crate) struct PooledChannel {
     pub(crate) channel: Channel,
     /// The time of the connection's last transfer progress. All calls on the connection share it, because one call can
     /// be queued behind another's data.
     pub(crate) progress: TransferProgress,
     dialler: Dialler,
-    target: Target,
+    target: ConnectionKey,
     attempt_number: u64,
 }
 
@@ -114,14 +114,14 @@ impl Channels {
     ///
     /// # Errors
     /// If no connection can be established, in which case nothing was sent.
-    pub(crate) async fn get(
+    pub(crate) async fn get_or_connect(
         &self,
         address: &Address,
         expected: ExpectedRole,
         class: TrafficClass,
-    ) -> Result<NumberedChannel, CallError> {
+    ) -> Result<PooledChannel, CallError> {
         let target = (address.clone(), expected.node_id(), class);
-        let (number, attempt) = self.attempt(&target);
+        let (number, attempt) = self.get_or_start_attempt(&target);
         let (channel, dialler, progress) = match attempt.await {
             Ok(connected) => connected,
             Err(reason) => {
@@ -129,7 +129,7 @@ impl Channels {
                 return Err(CallError::Unreachable(reason));
             }
         };
-        let connection = NumberedChannel { channel, progress, dialler, target, attempt_number: number };
+        let connection = PooledChannel { channel, progress, dialler, target, attempt_number: number };
         match connection.dialler.tls().map(Connector::server_role) {
             Some(found) if !expected.accepts(found) => {
                 self.discard(&connection);
@@ -141,24 +141,23 @@ impl Channels {
 
     /// Removes a failed connection from the pool. The next call reconnects, even if other calls are still using the old
     /// connection.
-    pub(crate) fn discard(&self, connection: &NumberedChannel) {
+    pub(crate) fn discard(&self, connection: &PooledChannel) {
         connection.dialler.demote_address();
         self.remove_attempt(&connection.target, connection.attempt_number);
     }
 
     /// Drops the connection if `response` came from an unexpected node. Without TLS, this is the only way to detect
     /// that a member's IP address now belongs to another process.
-    pub(crate) fn check_responder(&self, connection: &NumberedChannel, response: &Bytes) {
+    pub(crate) fn discard_if_wrong_responder(&self, connection: &PooledChannel, response: &Bytes) {
         let (_, expected, _) = connection.target;
         if expected.is_some_and(|node| is_from_other_node(node, response)) {
             self.discard(connection);
         }
     }
 
-    fn attempt(&self, target: &Target) -> (u64, ConnectAttempt) {
+    fn get_or_start_attempt(&self, target: &ConnectionKey) -> (u64, ConnectAttempt) {
         let mut attempts = self.attempts.lock();
-        let is_outdated =
-            |attempt: &ConnectAttempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_outdated());
+        let is_outdated = |attempt: &ConnectAttempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_address_outdated());
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
         }
@@ -168,7 +167,7 @@ impl Channels {
         attempt
     }
 
-    fn remove_attempt(&self, target: &Target, number: u64) {
+    fn remove_attempt(&self, target: &ConnectionKey, number: u64) {
         let mut attempts = self.attempts.lock();
         if attempts.by_target.get(target).is_some_and(|(current, _)| *current == number) {
             attempts.by_target.remove(target);
@@ -185,8 +184,8 @@ fn wrong_role_error(address: &Address, expected: ExpectedRole, found: Option<Rol
     }
 }
 
-async fn connect(identity: Option<Identity>, (address, node, class): Target) -> Result<OpenConnection, String> {
-    let expectation = move || node.map_or(ExpectedServerRole::Server, ExpectedServerRole::Node);
+async fn connect(identity: Option<Identity>, (address, node, class): ConnectionKey) -> Result<OpenConnection, String> {
+    let expectation = move || node.map_or(ExpectedServerRole::ClusterServer, ExpectedServerRole::Node);
     let connector = identity.map(|identity| Connector::within_cluster(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);

@@ -73,7 +73,7 @@ impl TransferProgress {
     ///
     /// # Errors
     /// Returns [`CallError::Timeout`] if the transfer makes no progress for `time_limit`.
-    pub async fn wait<T>(
+    pub async fn wait_with_idle_timeout<T>(
         &self,
         mut began: Instant,
         time_limit: Duration,
@@ -84,11 +84,11 @@ impl TransferProgress {
             if let Ok(response) = timeout_at(began + time_limit, &mut call).await {
                 return Ok(response);
             }
-            began = self.latest().filter(|moved| *moved > began).ok_or(CallError::Timeout)?;
+            began = self.last_progress_at().filter(|moved| *moved > began).ok_or(CallError::Timeout)?;
         }
     }
 
-    fn latest(&self) -> Option<Instant> {
+    fn last_progress_at(&self) -> Option<Instant> {
         *self.0.lock()
     }
 }
@@ -101,7 +101,7 @@ pub(super) async fn watch_progress_reports(
     on_progress: impl Fn(),
 ) -> Infallible {
     // The connection owns the request stream, so use a drop guard to end that stream when this future is dropped.
-    let (_following, dropped) = oneshot::channel::<()>();
+    let (_drop_guard, dropped) = oneshot::channel::<()>();
     let requests = ticks(CALLER_KEEP_ALIVE_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
     if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
         while let Ok(Some(report)) = reports.get_mut().message().await {
@@ -119,13 +119,16 @@ pub(super) fn report_stream(
     caller: Caller,
     mut requests: Streaming<ConnectionProgress>,
 ) -> BoxStream<'static, Result<ConnectionProgress, Status>> {
-    let ended = async move { while let Ok(Some(_)) = requests.message().await {} };
-    received_bytes(caller).map(|bytes| Ok(ConnectionProgress { bytes })).take_until(ended).boxed()
+    let requests_closed = async move { while let Ok(Some(_)) = requests.message().await {} };
+    received_bytes_per_interval(caller)
+        .map(|bytes| Ok(ConnectionProgress { bytes }))
+        .take_until(requests_closed)
+        .boxed()
 }
 
 /// Calls `on_progress` whenever data has arrived from a caller.
 pub(super) async fn watch_received_data(caller: Option<Caller>, on_progress: impl Fn()) -> Infallible {
-    let mut arrivals = pin!(stream::iter(caller).flat_map(received_bytes));
+    let mut arrivals = pin!(stream::iter(caller).flat_map(received_bytes_per_interval));
     while let Some(bytes) = arrivals.next().await {
         if bytes >= PROGRESS_BYTES_MIN {
             on_progress();
@@ -145,11 +148,11 @@ pub(crate) async fn next_message(stream: &mut Duplex) -> Option<Result<Bytes, Ca
 }
 
 /// Returns a stream that yields the number of bytes received from `caller` during each [`REPORT_INTERVAL`].
-fn received_bytes(caller: Caller) -> impl Stream<Item = u64> {
-    let mut counted = caller.received_bytes();
+fn received_bytes_per_interval(caller: Caller) -> impl Stream<Item = u64> {
+    let mut previous_total = caller.received_bytes();
     ticks(REPORT_INTERVAL).map(move |()| {
-        let received = caller.received_bytes();
-        saturating::to_u64(received.wrapping_sub(std::mem::replace(&mut counted, received)))
+        let current_total = caller.received_bytes();
+        saturating::to_u64(current_total.wrapping_sub(std::mem::replace(&mut previous_total, current_total)))
     })
 }
 

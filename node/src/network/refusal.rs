@@ -7,11 +7,11 @@ use seams::saturating;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, ConnectError, Status};
 
-const CODE_KEY: &str = "seriatim-refused";
-const RETRY_KEY: &str = "seriatim-retry-ms";
+const REFUSAL_CODE_METADATA_KEY: &str = "seriatim-refused";
+const RETRY_AFTER_METADATA_KEY: &str = "seriatim-retry-ms";
 /// The [`CallError::Refused`] code for a method that the server does not support.
-pub(super) const NOT_SERVED: u16 = 1_000;
-const TOO_LARGE: u16 = 1_001;
+pub(super) const UNSUPPORTED_METHOD_CODE: u16 = 1_000;
+const MESSAGE_TOO_LARGE_CODE: u16 = 1_001;
 
 /// The status that the server returns for an error.
 pub(super) fn to_status(error: CallError) -> Status {
@@ -19,9 +19,9 @@ pub(super) fn to_status(error: CallError) -> Status {
         CallError::Refused { code, message, retry_after } => {
             let mut status = Status::failed_precondition(message);
             let metadata = status.metadata_mut();
-            metadata.insert(CODE_KEY, MetadataValue::from(code));
+            metadata.insert(REFUSAL_CODE_METADATA_KEY, MetadataValue::from(code));
             if let Some(pause) = retry_after {
-                metadata.insert(RETRY_KEY, MetadataValue::from(saturating::millis(pause)));
+                metadata.insert(RETRY_AFTER_METADATA_KEY, MetadataValue::from(saturating::millis(pause)));
             }
             status
         }
@@ -33,8 +33,8 @@ pub(super) fn to_status(error: CallError) -> Status {
 /// Converts a gRPC status to a [`CallError`]. The error leaves open whether the server ran the call, unless the status
 /// proves that it did not.
 pub(super) fn from_status(status: &Status) -> CallError {
-    if let Some(code) = metadata_number(status.metadata(), CODE_KEY) {
-        let retry_after = metadata_number(status.metadata(), RETRY_KEY).map(Duration::from_millis);
+    if let Some(code) = metadata_number(status.metadata(), REFUSAL_CODE_METADATA_KEY) {
+        let retry_after = metadata_number(status.metadata(), RETRY_AFTER_METADATA_KEY).map(Duration::from_millis);
         let code = saturating::to_u16(code);
         return CallError::Refused { code, message: status.message().to_owned(), retry_after };
     }
@@ -44,9 +44,9 @@ pub(super) fn from_status(status: &Status) -> CallError {
     let refused = |code| CallError::Refused { code, message: status.message().to_owned(), retry_after: None };
     match status.code() {
         Code::DeadlineExceeded => CallError::Timeout,
-        Code::Unimplemented => refused(NOT_SERVED),
+        Code::Unimplemented => refused(UNSUPPORTED_METHOD_CODE),
         // tonic returns `OutOfRange` when a message exceeds its size limit.
-        Code::OutOfRange => refused(TOO_LARGE),
+        Code::OutOfRange => refused(MESSAGE_TOO_LARGE_CODE),
         Code::Ok
         | Code::Cancelled
         | Code::Unknown

@@ -52,10 +52,10 @@ fn refusal_status(problem: Problem) -> Status {
 }
 
 fn decode_method(message: &InternalMessage) -> Result<Method, Status> {
-    let known = u8::try_from(message.method).ok().and_then(Method::from_number);
-    known.ok_or_else(|| {
+    let known_method = u8::try_from(message.method).ok().and_then(Method::from_number);
+    known_method.ok_or_else(|| {
         refusal::to_status(CallError::Refused {
-            code: refusal::NOT_SERVED,
+            code: refusal::UNSUPPORTED_METHOD_CODE,
             message: format!("this version does not support method {}", message.method),
             retry_after: None,
         })
@@ -73,12 +73,12 @@ impl Internal for InternalServer {
         let message = request.into_inner();
         let method = decode_method(&message)?;
         authorise(peer, method, &message.body).map_err(refusal_status)?;
-        let span = super::span(method, SpanKind::Server, &trace);
-        let handled = {
+        let span = super::call_span(method, SpanKind::Server, &trace);
+        let pending_response = {
             let _within = span.parent().enter();
             self.service.handle(method, message.body)
         };
-        let body = span.parent().carry(handled).await.map_err(refusal::to_status)?;
+        let body = span.parent().carry(pending_response).await.map_err(refusal::to_status)?;
         Ok(Response::new(InternalMessage { method: message.method, body }))
     }
 
@@ -117,32 +117,32 @@ async fn serve_stream(
 ) {
     let Ok(Some(first)) = requests.message().await else { return };
     let number = first.method;
-    let permitted = decode_method(&first)
+    let authorised_method = decode_method(&first)
         .and_then(|method| authorise(peer, method, &first.body).map_err(refusal_status).map(|()| method));
-    let method = match permitted {
+    let method = match authorised_method {
         Ok(method) => method,
         Err(status) => return drop(responses.send(Err(status)).await),
     };
     let (user, Wire { mut outgoing, incoming }) = duplex(STREAM_BUFFER_MESSAGES);
     service.accept(method, user);
-    let sending = async {
+    let forward_responses = async {
         while let Some(body) = outgoing.recv().await {
             if responses.send(Ok(InternalMessage { method: number, body })).await.is_err() {
                 return;
             }
         }
     };
-    tokio::pin!(sending);
+    tokio::pin!(forward_responses);
     // The service ends the stream by dropping its sender. Further requests then have no reader and are dropped. A
     // client that has sent all its requests still gets the remaining responses.
     tokio::select! {
-        () = &mut sending => {}
-        () = receive(peer, caller, method, first, requests, incoming) => sending.await,
+        () = &mut forward_responses => {}
+        () = forward_requests(peer, caller, method, first, requests, incoming) => forward_responses.await,
     }
 }
 
 /// Passes the client's messages to the service until either side ends the stream.
-async fn receive(
+async fn forward_requests(
     peer: Peer,
     caller: Option<Caller>,
     method: Method,
@@ -167,8 +167,8 @@ async fn receive(
             Ok(None) => return,
             Err(status) => Err(refusal::from_status(&status)),
         };
-        let ended = item.is_err();
-        if incoming.send(item).await.is_err() || ended {
+        let is_error = item.is_err();
+        if incoming.send(item).await.is_err() || is_error {
             return;
         }
         has_completed.store(true, Ordering::Relaxed);

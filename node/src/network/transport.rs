@@ -17,7 +17,7 @@ use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
-use super::channels::{Channels, NumberedChannel, TrafficClass, connect_timeout_message};
+use super::channels::{Channels, PooledChannel, TrafficClass, connect_timeout_message};
 use super::progress::watch_progress_reports;
 use super::{LinkActivity, MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
@@ -27,7 +27,7 @@ use crate::peer_request::PeerRequest;
 pub(super) const STREAM_BUFFER_MESSAGES: usize = 16;
 /// The maximum size of a call that is sent without progress reports. This size takes a quarter of a second on the
 /// slowest supported link.
-const UNREPORTED_BYTES_MAX: usize = 16 * 1024;
+const SMALL_CALL_BYTES_MAX: usize = 16 * 1024;
 /// How long the server may take to accept a stream on an existing connection.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -58,29 +58,38 @@ impl GrpcTransport {
             // Open the replication connection early, so that its handshake does not delay the first entry from a new
             // leader or the first bundle sent to that leader.
             let (channels, to) = (self.channels.clone(), to.clone());
-            drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
+            drop(seams::tasks::spawn(
+                async move { channels.get_or_connect(&to, role, TrafficClass::Replication).await },
+            ));
         }
         let class = TrafficClass::for_call(method, &body);
-        let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
+        let connection = match timeout_at(deadline, self.channels.get_or_connect(&to, role, class)).await {
             Ok(connected) => connected?,
             Err(_) => return Err(CallError::Unreachable(connect_timeout_message(&to, time_limit))),
         };
-        let is_large = class == TrafficClass::Bulk || body.len() > UNREPORTED_BYTES_MAX;
-        let mut request = Request::new(message(method, body));
+        let is_large = class == TrafficClass::Bulk || body.len() > SMALL_CALL_BYTES_MAX;
+        let mut request = Request::new(new_internal_message(method, body));
         trace.name_in(request.metadata_mut().as_mut());
         let response = if class == TrafficClass::Control {
-            timeout_at(deadline, client(connection.channel.clone()).call(request))
+            timeout_at(deadline, new_internal_client(connection.channel.clone()).call(request))
                 .await
                 .map_err(|_elapsed| CallError::Timeout)
         } else if is_large {
             let call = Box::pin(call_with_progress(&connection, self.channels.activity.clone(), request));
-            connection.progress.wait(began, time_limit, call).await
+            connection.progress.wait_with_idle_timeout(began, time_limit, call).await
         } else {
-            connection.progress.wait(began, time_limit, client(connection.channel.clone()).call(request)).await
+            connection
+                .progress
+                .wait_with_idle_timeout(
+                    began,
+                    time_limit,
+                    new_internal_client(connection.channel.clone()).call(request),
+                )
+                .await
         };
         match response {
             Ok(Ok(reply)) => {
-                self.channels.check_responder(&connection, &reply.get_ref().body);
+                self.channels.discard_if_wrong_responder(&connection, &reply.get_ref().body);
                 Ok(reply.into_inner().body)
             }
             Ok(Err(status)) => Err(self.handle_failure(&connection, &status)),
@@ -88,8 +97,8 @@ impl GrpcTransport {
         }
     }
 
-    async fn stream(self, to: Address, role: ExpectedRole, method: Method) -> Result<Duplex, CallError> {
-        let connection = self.channels.get(&to, role, TrafficClass::Replication).await?;
+    async fn open_stream(self, to: Address, role: ExpectedRole, method: Method) -> Result<Duplex, CallError> {
+        let connection = self.channels.get_or_connect(&to, role, TrafficClass::Replication).await?;
         let (user, wire) = duplex(STREAM_BUFFER_MESSAGES);
         let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
         let reports = watch_progress_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
@@ -109,12 +118,12 @@ impl GrpcTransport {
     }
 
     /// Relays a stream's messages until either side closes it.
-    async fn relay_stream(self, connection: NumberedChannel, method: Method, wire: Wire) {
+    async fn relay_stream(self, connection: PooledChannel, method: Method, wire: Wire) {
         let Wire { outgoing, incoming } = wire;
-        let requests = ReceiverStream::new(outgoing).map(move |body| message(method, body));
-        let mut client = client(connection.channel.clone());
-        let opened = timeout(OPEN_TIMEOUT, client.stream(requests)).await;
-        let failure = match opened {
+        let requests = ReceiverStream::new(outgoing).map(move |body| new_internal_message(method, body));
+        let mut client = new_internal_client(connection.channel.clone());
+        let open_result = timeout(OPEN_TIMEOUT, client.stream(requests)).await;
+        let failure = match open_result {
             Ok(Ok(responses)) => {
                 let mut responses: Streaming<InternalMessage> = responses.into_inner();
                 loop {
@@ -126,7 +135,7 @@ impl GrpcTransport {
                     };
                     match response {
                         Ok(Some(response)) => {
-                            self.channels.check_responder(&connection, &response.body);
+                            self.channels.discard_if_wrong_responder(&connection, &response.body);
                             if incoming.send(Ok(response.body)).await.is_err() {
                                 return;
                             }
@@ -149,7 +158,7 @@ impl GrpcTransport {
     }
 
     /// Converts a failed call's status to an error, and drops the connection unless the status came from the server.
-    fn handle_failure(&self, connection: &NumberedChannel, status: &Status) -> CallError {
+    fn handle_failure(&self, connection: &PooledChannel, status: &Status) -> CallError {
         let error = refusal::from_status(status);
         if matches!(error, CallError::Unreachable(_) | CallError::Lost(_)) {
             self.channels.discard(connection);
@@ -160,7 +169,7 @@ impl GrpcTransport {
 
 /// Makes a call, and records the progress of its request and its response.
 async fn call_with_progress(
-    connection: &NumberedChannel,
+    connection: &PooledChannel,
     activity: LinkActivity,
     request: Request<InternalMessage>,
 ) -> Result<Response<InternalMessage>, Status> {
@@ -171,8 +180,9 @@ async fn call_with_progress(
             frame
         }))
     };
-    let mut client =
-        client(connection.channel.clone().map_response(|response: http::Response<Body>| response.map(observe)));
+    let mut client = new_internal_client(
+        connection.channel.clone().map_response(|response: http::Response<Body>| response.map(observe)),
+    );
     tokio::select! {
         biased;
         never = watch_progress_reports(connection.channel.clone(), activity, || connection.progress.record()) => match never {},
@@ -180,13 +190,13 @@ async fn call_with_progress(
     }
 }
 
-fn client<T: GrpcService<Body, ResponseBody = Body>>(channel: T) -> InternalClient<T> {
+fn new_internal_client<T: GrpcService<Body, ResponseBody = Body>>(channel: T) -> InternalClient<T> {
     InternalClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn message(method: Method, body: Bytes) -> InternalMessage {
+fn new_internal_message(method: Method, body: Bytes) -> InternalMessage {
     InternalMessage { method: u32::from(method.number()), body }
 }
 
@@ -201,7 +211,7 @@ const fn error_type(error: &CallError) -> &'static str {
 }
 
 impl GrpcTransport {
-    fn call_role(
+    fn call_with_expected_role(
         &self,
         to: &Address,
         role: ExpectedRole,
@@ -209,7 +219,7 @@ impl GrpcTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let span = super::span(method, SpanKind::Client, &Parent::current());
+        let span = super::call_span(method, SpanKind::Client, &Parent::current());
         let (transport, to) = (self.clone(), to.clone());
         async move {
             span.name_server(to.as_str());
@@ -231,7 +241,7 @@ impl Transport for GrpcTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_role(to, ExpectedRole::for_method(method), method, body, timeout)
+        self.call_with_expected_role(to, ExpectedRole::for_method(method), method, body, timeout)
     }
 
     fn call_node(
@@ -242,14 +252,14 @@ impl Transport for GrpcTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_role(address, ExpectedRole::Member(node), method, body, timeout)
+        self.call_with_expected_role(address, ExpectedRole::SpecificNode(node), method, body, timeout)
     }
 
     fn open_node(&self, node: u64, address: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.clone().stream(address.clone(), ExpectedRole::Member(node), method).boxed()
+        self.clone().open_stream(address.clone(), ExpectedRole::SpecificNode(node), method).boxed()
     }
 
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.clone().stream(to.clone(), ExpectedRole::for_method(method), method).boxed()
+        self.clone().open_stream(to.clone(), ExpectedRole::for_method(method), method).boxed()
     }
 }

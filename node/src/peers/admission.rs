@@ -21,37 +21,40 @@ impl Peers {
     /// refused, that envelope contains the reason.
     pub(super) fn admit_request(&self, method: Method, request: &Envelope) -> Envelope {
         let mut state = self.state();
-        let admitted = self.admit(&mut state, request, None).and_then(|()| {
+        let admission = self.admit_message(&mut state, request, None).and_then(|()| {
             // A sender with neither an incarnation nor a registered key cannot be identified. It may be a founding
             // member that has not learned the incarnation yet, or an unknown peer that is forming its own cluster.
-            let is_anonymous = request.incarnation.is_none() && !self.applied().keys.contains_key(&request.from);
-            let may_ask = request.is_newcomer && method == Method::Status;
-            if is_anonymous && !may_ask && self.incarnation_in(&state).is_some() {
-                return Err(PeerRefusal::Unconfirmed);
+            let is_anonymous =
+                request.incarnation.is_none() && !self.applied_cluster().keys.contains_key(&request.from);
+            let may_ask = request.is_empty_node && method == Method::Status;
+            if is_anonymous && !may_ask && self.incarnation_from_state(&state).is_some() {
+                return Err(PeerRefusal::SenderUnconfirmed);
             }
             let is_forming = request.incarnation.is_none() && request.to_key.is_none();
             self.check_empty_log_vote(method, Some(request.from).filter(|_| is_forming))?;
-            self.gate_first_election(&mut state, method, request.from)
+            self.enforce_first_election_delay(&mut state, method, request.from)
         });
-        if admitted.is_ok() {
+        if admission.is_ok() {
             self.assert_admissible(&state, request);
-            state.record_exchange(method, request);
+            state.record_raft_exchange(method, request);
         }
-        let refusal = admitted.err();
-        let mut response = Envelope { refusal, ..self.envelope(&state, request.from) };
-        if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::Superseded(exclusion)) = refusal {
-            response.excluded_process = Some((request.disk.start.nonce, exclusion));
+        let refusal = admission.err();
+        let mut response = Envelope { refusal, ..self.build_envelope(&state, request.from) };
+        if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::SenderRestarted(exclusion)) = refusal {
+            response.excluded_process = Some((request.disk_lineage.current_start.nonce, exclusion));
         }
         // Do not count or log refusals of the probes that this process sends to its own addresses.
-        if let Some(refusal) = refusal.filter(|_| request.disk.start != self.0.disk.start) {
-            self.0.refusals.record(refusal, Some((request.from, &request.address)));
+        if let Some(refusal) =
+            refusal.filter(|_| request.disk_lineage.current_start != self.0.disk_lineage.current_start)
+        {
+            self.0.refusal_log.record(refusal, Some((request.from, &request.address)));
         }
         response
     }
 
     /// Asserts the invariants of every request that reaches Raft.
     fn assert_admissible(&self, state: &PeersState, request: &Envelope) {
-        assert!(state.record.excluded.is_none(), "an excluded node admits nothing");
+        assert!(state.record.exclusion.is_none(), "an excluded node admits nothing");
         assert!(
             request.cluster == self.0.dependencies.identity.cluster || is_injected(InjectedBug::ClusterUnchecked),
             "no request of another ledger is admitted"
@@ -69,71 +72,82 @@ impl Peers {
         address: &Address,
         response: &Envelope,
     ) -> Result<(), PeerRefusal> {
-        let admitted = self.admit(&mut self.state(), response, Some((node, address)));
-        admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, Some((response.from, address.as_str()))))
+        let admission = self.admit_message(&mut self.state(), response, Some((node, address)));
+        admission.inspect_err(|refusal| self.0.refusal_log.record(*refusal, Some((response.from, address.as_str()))))
     }
 
     /// Checks a request that has no envelope (identity header). These requests come from older binaries, and are
     /// accepted only until the cluster has an incarnation.
     pub(super) fn admit_without_envelope(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
-        let (mut state, sender) = (self.state(), sequencer::sender(method, message));
-        let admitted = if state.is_excluded_or_closed() {
-            Err(PeerRefusal::Ended)
-        } else if self.incarnation_in(&state).is_some() {
+        let (mut state, sender) = (self.state(), sequencer::message_sender(method, message));
+        let admission = if state.is_excluded_or_closed() {
+            Err(PeerRefusal::ReceiverStopped)
+        } else if self.incarnation_from_state(&state).is_some() {
             Err(PeerRefusal::NoEnvelope)
-        } else if sender.is_some_and(|sender| self.applied().has_removed(sender)) {
+        } else if sender.is_some_and(|sender| self.applied_cluster().has_removed(sender)) {
             // Refuse a removed node. After a restore, this includes every node of the old cluster.
             Err(PeerRefusal::Excluded(Exclusion::Removed))
         } else {
             self.check_empty_log_vote(method, sender)
         };
-        let admitted =
-            admitted.and_then(|()| sender.map_or(Ok(()), |it| self.gate_first_election(&mut state, method, it)));
-        admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, sender.map(|sender| (sender, "unknown"))))
+        let admission = admission
+            .and_then(|()| sender.map_or(Ok(()), |it| self.enforce_first_election_delay(&mut state, method, it)));
+        admission.inspect_err(|refusal| self.0.refusal_log.record(*refusal, sender.map(|sender| (sender, "unknown"))))
     }
 
     /// Refuses vote requests until the first election after startup may begin. An append request from a leader can end
     /// that delay.
-    fn gate_first_election(&self, state: &mut PeersState, method: Method, sender: NodeId) -> Result<(), PeerRefusal> {
+    fn enforce_first_election_delay(
+        &self,
+        state: &mut PeersState,
+        method: Method,
+        sender: NodeId,
+    ) -> Result<(), PeerRefusal> {
         if method == Method::RaftAppend {
             state.first_election.record_append(sender);
         }
-        let is_early = method == Method::RaftVote && !self.admits_candidate(state, sender);
+        let is_early = method == Method::RaftVote && !self.may_vote_for(state, sender);
         if is_early { Err(PeerRefusal::AwaitingVoters) } else { Ok(()) }
     }
 
     /// Refuses a vote request while this node's log is empty, unless the cluster is being formed. Such a vote could
     /// elect a node that is missing committed entries. `founder` is the sender, if it may be forming a cluster.
     fn check_empty_log_vote(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
-        if method != Method::RaftVote || self.status().last_log.is_some() || is_injected(InjectedBug::EmptyNodeVotes) {
+        if method != Method::RaftVote
+            || self.status().last_log_index.is_some()
+            || is_injected(InjectedBug::EmptyNodeVotes)
+        {
             return Ok(());
         }
-        let listed = &self.0.options.configured_members;
+        let configured_members = &self.0.options.configured_members;
         // If `--members` is empty, accept any founding node, because `admin init` supplies the member list.
-        let are_listed =
-            |founder| listed.is_empty() || (listed.contains_key(&founder) && listed.contains_key(&self.id()));
+        let are_listed = |founder| {
+            configured_members.is_empty()
+                || (configured_members.contains_key(&founder) && configured_members.contains_key(&self.id()))
+        };
         if founder.is_some_and(are_listed) { Ok(()) } else { Err(PeerRefusal::EmptyLog) }
     }
 
     /// Runs the checks common to requests and responses. For a response, `callee` is the node and address to which the
     /// request was sent.
-    fn admit(
+    fn admit_message(
         &self,
         state: &mut PeersState,
         envelope: &Envelope,
         callee: Option<(NodeId, &Address)>,
     ) -> Result<(), PeerRefusal> {
         if state.is_excluded_or_closed() {
-            return Err(PeerRefusal::Ended);
+            return Err(PeerRefusal::ReceiverStopped);
         }
-        let applied = self.applied();
-        let has_same_incarnation = envelope.incarnation.is_some() && envelope.incarnation == self.incarnation_in(state);
+        let applied = self.applied_cluster();
+        let has_same_incarnation =
+            envelope.incarnation.is_some() && envelope.incarnation == self.incarnation_from_state(state);
         if let Err(refusal) = self.check_identities(state, &applied, envelope, callee.map(|(node, _)| node)) {
             // Record the sender's address even from a misaddressed message, so that members that have swapped addresses
             // can find each other.
             let is_of_this_cluster = has_same_incarnation
                 || applied.keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
-            if matches!(refusal, PeerRefusal::OtherNode { .. }) && is_of_this_cluster {
+            if matches!(refusal, PeerRefusal::WrongNode { .. }) && is_of_this_cluster {
                 let peer = state.peers.entry(envelope.from).or_default();
                 peer.address_hints.insert(envelope.from, Address::new(&envelope.address));
             }
@@ -145,23 +159,25 @@ impl Peers {
         let peer = state.peers.entry(envelope.from).or_default();
         self.check_disk(peer, &applied, envelope)?;
         peer.is_older_binary = false;
-        let is_confirmed = self.confirm_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
+        let is_confirmed = self.confirm_sender_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
         // Check that the sender knows this node's incarnation or key, because a cluster that is still forming may
         // mistake a node of another cluster with the same name for its own member.
         let knows_this_node =
             has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
         // A node with an empty log adopts the sender's incarnation only if the sender made the call or knows this
         // node's key. A response alone does not show that this node belongs to the sender's cluster.
-        let belongs = || match self.log_end() {
+        let is_in_senders_cluster = || match self.log_end() {
             0 => knows_this_node || callee.is_none(),
-            _ => self.shares_history(state, envelope),
+            _ => self.is_from_same_cluster(state, envelope),
         };
-        if state.record.incarnation.is_none() && envelope.incarnation.is_some() && belongs() {
+        if state.record.incarnation.is_none() && envelope.incarnation.is_some() && is_in_senders_cluster() {
             state.record.incarnation = applied.incarnation().or(envelope.incarnation);
-            self.save(&state.record);
+            self.save_record(&state.record);
         }
         match envelope.excluded_process {
-            Some((nonce, claim)) if is_confirmed && knows_this_node && nonce == self.0.disk.start.nonce => {
+            Some((nonce, claim))
+                if is_confirmed && knows_this_node && nonce == self.0.disk_lineage.current_start.nonce =>
+            {
                 self.handle_exclusion_claim(state, envelope, claim)
             }
             Some(_) | None => Ok(()),
@@ -170,12 +186,12 @@ impl Peers {
 
     /// Whether the sender belongs to this node's cluster. The incarnations are compared if both are known. Otherwise
     /// the sender must be a known voter and present its registered key.
-    pub(super) fn shares_history(&self, state: &PeersState, envelope: &Envelope) -> bool {
-        match self.incarnation_in(state).zip(envelope.incarnation) {
+    pub(super) fn is_from_same_cluster(&self, state: &PeersState, envelope: &Envelope) -> bool {
+        match self.incarnation_from_state(state).zip(envelope.incarnation) {
             Some((local, other)) => local == other,
             None => {
                 self.other_voters().contains(&envelope.from)
-                    && self.applied().keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key)
+                    && self.applied_cluster().keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key)
             }
         }
     }
@@ -187,10 +203,10 @@ impl Peers {
         envelope: &Envelope,
         claim: Exclusion,
     ) -> Result<(), PeerRefusal> {
-        let shares_history = self.shares_history(state, envelope);
-        if (shares_history && claim != Exclusion::Removed) || is_injected(InjectedBug::RemovalOnOneClaim) {
+        let shares_history = self.is_from_same_cluster(state, envelope);
+        if (shares_history && claim != Exclusion::Removed) || is_injected(InjectedBug::SinglePeerRemovalClaimAccepted) {
             self.exclude_self(state, claim);
-            return Err(PeerRefusal::Ended);
+            return Err(PeerRefusal::ReceiverStopped);
         }
         if state.peers.entry(envelope.from).or_default().exclusion_claim.replace((claim, Instant::now())).is_none() {
             tracing::warn!("{}", claim.unconfirmed_claim_warning(envelope.from, self.id()));
@@ -212,7 +228,7 @@ impl Peers {
         if envelope.cluster != self.0.dependencies.identity.cluster && checks_cluster {
             return Err(PeerRefusal::OtherLedger);
         }
-        let incarnations = self.incarnation_in(state).zip(envelope.incarnation);
+        let incarnations = self.incarnation_from_state(state).zip(envelope.incarnation);
         if incarnations.is_some_and(|(local, other)| local != other) && checks_cluster {
             return Err(PeerRefusal::OtherIncarnation);
         }
@@ -220,14 +236,14 @@ impl Peers {
             incarnations.is_none() && known.is_some_and(|known| known != key) && checks_cluster
         };
         if is_other_key(applied.keys.get(&envelope.from).map(Fingerprint::from), envelope.from_key) {
-            return Err(PeerRefusal::OtherKey);
+            return Err(PeerRefusal::KeyMismatch);
         }
         let (expected, found) = callee.map_or((envelope.to, self.id()), |callee| (callee, envelope.from));
         if (expected != found || envelope.to != self.id()) && !is_injected(InjectedBug::AddresseeUnchecked) {
-            return Err(PeerRefusal::OtherNode { wanted: expected, found });
+            return Err(PeerRefusal::WrongNode { expected, found });
         }
         if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.key)) {
-            return Err(PeerRefusal::OtherKey);
+            return Err(PeerRefusal::KeyMismatch);
         }
         Ok(())
     }
@@ -240,43 +256,55 @@ impl Peers {
         applied: &AppliedCluster,
         envelope: &Envelope,
     ) -> Result<(), PeerRefusal> {
-        let disk = &envelope.disk;
-        if let Some((_, exclusion)) = peer.excluded_process.filter(|(nonce, _)| *nonce == disk.start.nonce) {
+        let disk = &envelope.disk_lineage;
+        if let Some((_, exclusion)) = peer.excluded_process.filter(|(nonce, _)| *nonce == disk.current_start.nonce) {
             return Err(PeerRefusal::Excluded(exclusion));
         }
-        let registered = applied.registered_disk(envelope.from);
+        let registered_disk = applied.registered_disk(envelope.from);
         // The replicated disk registry overrides this process's own observation of which copy of a disk is current.
-        let is_overruled = |seen: &DiskRecord| {
-            registered.is_some_and(|it| it.start != seen.start && it.start.number >= seen.start.number)
+        let is_overruled = |observed_disk: &DiskRecord| {
+            registered_disk.is_some_and(|it| {
+                it.latest_start != observed_disk.latest_start
+                    && it.latest_start.number >= observed_disk.latest_start.number
+            })
         };
-        let seen = peer.accepted_disk.as_ref().and_then(|(seen, log_end)| {
-            let unrecorded_end =
-                if seen.start == disk.start { 0 } else { acknowledged_log_end(&self.status(), envelope) };
-            let record = DiskRecord { start: seen.start, log_end: unrecorded_end.max(*log_end) };
+        let observed_disk = peer.accepted_disk.as_ref().and_then(|(observed_disk, log_end)| {
+            let unrecorded_end = if observed_disk.current_start == disk.current_start {
+                0
+            } else {
+                acknowledged_log_end(&self.status(), envelope)
+            };
+            let record =
+                DiskRecord { latest_start: observed_disk.current_start, log_end: unrecorded_end.max(*log_end) };
             // Detect whether the peer's previous process ran on an outdated clone of the sender's disk. In that case,
             // refuse the sender only if the clone has exchanged votes or entries with this process.
-            let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
-                && seen.log_end < disk.log_end
-                && !seen.earlier_starts.contains(&disk.start)
+            let was_stale = matches!(record.check_not_rolled_back(disk), Err(StaleDisk::MissingProcessStart(_)))
+                && observed_disk.log_end < disk.log_end
+                && !observed_disk.earlier_starts.contains(&disk.current_start)
                 && !is_injected(InjectedBug::OriginalDiskRejected);
-            if was_stale { Some(DiskRecord { start: peer.last_participating_start?, ..record }) } else { Some(record) }
+            if was_stale {
+                Some(DiskRecord { latest_start: peer.last_raft_participant?, ..record })
+            } else {
+                Some(record)
+            }
         });
-        let mut records = registered.into_iter().chain(seen.filter(|seen| !is_overruled(seen)));
-        let Some(stale) = records.find_map(|record| record.check(disk).err()) else { return Ok(()) };
+        let mut records =
+            registered_disk.into_iter().chain(observed_disk.filter(|observed_disk| !is_overruled(observed_disk)));
+        let Some(stale) = records.find_map(|record| record.check_not_rolled_back(disk).err()) else { return Ok(()) };
         Err(peer.refuse_stale_disk(envelope, stale))
     }
 
     /// Checks that the sender is the one process that may use its node id. Returns `Ok(false)` if the sender cannot be
     /// called back for confirmation, but its messages are accepted anyway.
-    fn confirm_process(
+    fn confirm_sender_process(
         &self,
         peer: &mut PeerState,
         applied: &AppliedCluster,
         envelope: &Envelope,
         responding_address: Option<&Address>,
     ) -> Result<bool, PeerRefusal> {
-        let (node, start) = (envelope.from, envelope.disk.start);
-        let is_seen = peer.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.start == start);
+        let (node, start) = (envelope.from, envelope.disk_lineage.current_start);
+        let is_seen = peer.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.current_start == start);
         if is_seen && responding_address.is_none() && peer.responding_address.is_some() {
             return Ok(true);
         }
@@ -288,12 +316,13 @@ impl Peers {
         }
         let is_accepted = is_seen
             || responding_address.is_some()
-            || applied.registered_start(node) == Some(start)
-            || is_injected(InjectedBug::SecondCopyUnchecked);
+            || applied.registered_process_start(node) == Some(start)
+            || is_injected(InjectedBug::DuplicateProcessAccepted);
         if is_accepted && !is_seen {
-            let log_end = peer.accepted_disk.as_ref().map_or(0, |(_, log_end)| envelope.disk.log_end.min(*log_end));
+            let log_end =
+                peer.accepted_disk.as_ref().map_or(0, |(_, log_end)| envelope.disk_lineage.log_end.min(*log_end));
             (peer.accepted_disk, peer.responding_address, peer.excluded_process) =
-                (Some((envelope.disk.clone(), log_end)), None, None);
+                (Some((envelope.disk_lineage.clone(), log_end)), None, None);
             peer.advertised_address = Some(Address::new(&envelope.address));
             self.0.member_started.notify_one();
         }
@@ -301,22 +330,23 @@ impl Peers {
             Some(address) if peer.responding_address.as_ref() != Some(address) => {
                 peer.responding_address = Some(address.clone())
             }
-            None => self.start_search(node, peer, Address::new(&envelope.address), Some(start)),
+            None => self.start_address_search(node, peer, Address::new(&envelope.address), Some(start)),
             Some(_) => {}
         }
         match is_accepted {
             true => Ok(true),
-            false if peer.unreachable_nonce == Some(start.nonce) => Ok(false),
-            false => Err(PeerRefusal::Unconfirmed),
+            false if peer.unreachable_process_nonce == Some(start.nonce) => Ok(false),
+            false => Err(PeerRefusal::SenderUnconfirmed),
         }
     }
 }
 
 impl PeersState {
     /// Records which of the peer's processes last exchanged Raft votes, entries or snapshots with this node.
-    pub(super) fn record_exchange(&mut self, method: Method, envelope: &Envelope) {
+    pub(super) fn record_raft_exchange(&mut self, method: Method, envelope: &Envelope) {
         if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
-            self.peers.entry(envelope.from).or_default().last_participating_start = Some(envelope.disk.start);
+            self.peers.entry(envelope.from).or_default().last_raft_participant =
+                Some(envelope.disk_lineage.current_start);
         }
     }
 }
@@ -325,10 +355,14 @@ impl PeerState {
     fn refuse_stale_disk(&mut self, envelope: &Envelope, stale: StaleDisk) -> PeerRefusal {
         // Refuse a delayed message from an earlier process on the same disk without a warning, because that is normal
         // after a restart.
-        if self.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk.start)) {
-            return PeerRefusal::Superseded(Exclusion::StaleDisk(stale));
+        if self
+            .accepted_disk
+            .as_ref()
+            .is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk_lineage.current_start))
+        {
+            return PeerRefusal::SenderRestarted(Exclusion::StaleDisk(stale));
         }
-        self.excluded_process = Some((envelope.disk.start.nonce, Exclusion::StaleDisk(stale)));
+        self.excluded_process = Some((envelope.disk_lineage.current_start.nonce, Exclusion::StaleDisk(stale)));
         PeerRefusal::Excluded(Exclusion::StaleDisk(stale))
     }
 }
@@ -337,8 +371,10 @@ impl PeerState {
 /// not the leader. If the sender has cast a newer vote, only committed entries count, because it may have truncated the
 /// rest.
 fn acknowledged_log_end(status: &Status, envelope: &Envelope) -> u64 {
-    let matched = status.replicated.get(&envelope.from).copied().flatten().filter(|_| status.role == RaftRole::Leader);
-    let committed = status.committed.map(|id| id.index);
-    let retained = if envelope.vote <= (status.term, status.id) { matched } else { matched.min(committed) };
-    retained.map_or(0, |index| index + 1)
+    let match_index =
+        status.match_index_by_node.get(&envelope.from).copied().flatten().filter(|_| status.role == RaftRole::Leader);
+    let committed = status.last_committed.map(|id| id.index);
+    let last_required_index =
+        if envelope.vote_at_start <= (status.term, status.id) { match_index } else { match_index.min(committed) };
+    last_required_index.map_or(0, |index| index + 1)
 }

@@ -20,7 +20,7 @@ use super::Peers;
 /// The interval between checks of the members' advertised addresses. A check sends messages only if an advertised
 /// address differs from the address in use.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const UNREACHABLE_AFTER_CHECKS: u32 = 3;
+const SELF_PROBE_RETRIES: u32 = 3;
 
 impl Peers {
     /// Periodically switches members to their advertised addresses. Never returns.
@@ -28,10 +28,11 @@ impl Peers {
         loop {
             sleep(CHECK_INTERVAL).await;
             let status = self.status();
-            let others: Vec<_> = status.members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
-            join_all(others.iter().map(|node| self.update_peer_address(*node))).await;
+            let other_members: Vec<_> =
+                status.members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
+            join_all(other_members.iter().map(|node| self.update_peer_address(*node))).await;
             if status.role == RaftRole::Leader {
-                self.update_own_address(&others).await;
+                self.update_own_address(&other_members).await;
             }
         }
     }
@@ -39,35 +40,36 @@ impl Peers {
     /// Returns a warning if this node's configured address differs from its address in the Raft membership.
     pub(super) fn address_warning(&self) -> Option<String> {
         let (node, advertised) = (self.id(), &self.0.options.address);
-        let known =
+        let membership_address =
             self.membership_address(node).filter(|it| it != advertised && self.0.options.is_address_configured)?;
         Some(format!(
-            "node {node} advertises {advertised}, but the cluster still lists it at {known}. The change takes effect once the \
+            "node {node} advertises {advertised}, but the cluster still lists it at {membership_address}. The change takes effect once the \
              other nodes reach it at {advertised}. If this warning persists, check --advertise, --members, DNS and firewalls"
         ))
     }
 
     async fn update_peer_address(&self, node: NodeId) {
-        let advertised = || {
+        let read_advertised_address = || {
             let state = self.state();
             let peer = state.peers.get(&node)?;
-            Some((peer.accepted_disk.as_ref()?.0.start, peer.advertised_address.clone()?))
+            Some((peer.accepted_disk.as_ref()?.0.current_start, peer.advertised_address.clone()?))
         };
-        let Some((old, (start, new))) = self.address_of(node).zip(advertised()) else { return };
+        let Some((old, (start, new))) = self.address_of(node).zip(read_advertised_address()) else { return };
         if old == new {
             return;
         }
-        let is_requested = || self.state().peers.get(&node).is_some_and(|peer| peer.move_requested_by == Some(start));
+        let is_requested =
+            || self.state().peers.get(&node).is_some_and(|peer| peer.address_change_requested_by == Some(start));
         if !is_requested() && self.probe(node, &old).await && !is_requested() {
             return;
         }
         // Probe the old address again before switching, because the first probe may have failed only while the process
         // was paused.
-        if self.process_at(node, &new).await == Some(start)
+        if self.identify_process_at(node, &new).await == Some(start)
             && (is_requested() || !self.probe(node, &old).await)
-            && advertised().is_some_and(|(current, _)| current == start)
+            && read_advertised_address().is_some_and(|(current, _)| current == start)
         {
-            self.move_to(node, new);
+            self.switch_address(node, new);
         }
     }
 
@@ -92,14 +94,14 @@ impl Peers {
             // may be unable to probe its own new address.
             || (others.is_empty() && self.is_unreachable_at(&old).await)
         {
-            self.move_to(node, new.clone());
+            self.switch_address(node, new.clone());
         }
     }
 
     /// Whether this process fails several probes at its old address. One failure proves nothing, because a server does
     /// not respond while it starts or stops.
     async fn is_unreachable_at(&self, old: &Address) -> bool {
-        for _ in 0..UNREACHABLE_AFTER_CHECKS {
+        for _ in 0..SELF_PROBE_RETRIES {
             if self.is_self_reachable_at(old).await {
                 return false;
             }
@@ -108,7 +110,7 @@ impl Peers {
         !self.is_self_reachable_at(old).await
     }
 
-    fn move_to(&self, node: NodeId, address: Address) {
+    fn switch_address(&self, node: NodeId, address: Address) {
         if let Some(known) = self.membership_address(node) {
             self.record_address_change(node, known, address);
         }

@@ -10,7 +10,7 @@ use ledger::commitments::Commitments;
 use ledger::entry::Configuration;
 use ledger::governance::{GovernanceStatus, GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
-use sequencer::{Applied, Members, NodeId};
+use sequencer::{AppliedPosition, Members, NodeId};
 use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, NodeStart, Registry};
 
 use super::refusal::Exclusion;
@@ -25,21 +25,21 @@ pub struct AppliedCluster {
     /// The key of every node that has ever been a member.
     pub keys: BTreeMap<NodeId, Party>,
     /// The cluster's incarnation and the members' registered disks, from protocol 6 on.
-    pub registry: Option<Registry>,
+    pub disk_registry: Option<Registry>,
     /// The index of the log entry that set the members.
     pub membership_index: Option<u64>,
     /// The ledger's governance status, including the settings that need the governors' signatures on a governed ledger.
     pub governance: GovernanceStatus,
-    position: Option<Vec<u8>>,
+    encoded_applied_position: Option<Vec<u8>>,
 }
 
 /// The on-disk form of an [`AppliedCluster`].
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct StoredCluster {
     protocol: u8,
-    position: Option<Vec<u8>>,
+    encoded_applied_position: Option<Vec<u8>>,
     keys: BTreeMap<NodeId, Party>,
-    registry: Option<Registry>,
+    disk_registry: Option<Registry>,
     governance: GovernanceStatus,
 }
 
@@ -49,10 +49,10 @@ impl AppliedCluster {
     pub(crate) fn from_state(state: &LedgerState) -> Option<Self> {
         Self::from_stored(StoredCluster {
             protocol: state.protocol().number(),
-            position: state.position().map(Vec::from),
+            encoded_applied_position: state.position().map(Vec::from),
             keys: state.configuration().nodes,
-            registry: state.registry(),
-            governance: state.governance([]),
+            disk_registry: state.registry(),
+            governance: state.governance_status([]),
         })
     }
 
@@ -63,20 +63,21 @@ impl AppliedCluster {
         let governance = GovernanceStatus::new(head, settings, [0; 16], 0);
         Self::from_stored(StoredCluster {
             protocol: Protocol::FIRST.number(),
-            position: None,
+            encoded_applied_position: None,
             keys: BTreeMap::new(),
-            registry: None,
+            disk_registry: None,
             governance,
         })
         .expect("there is no position to decode")
     }
 
     pub(crate) fn from_stored(stored: StoredCluster) -> Option<Self> {
-        let StoredCluster { protocol, position, keys, registry, governance } = stored;
+        let StoredCluster { protocol, encoded_applied_position: position, keys, disk_registry: registry, governance } =
+            stored;
         let (members, membership_index) = match &position {
             Some(position) => {
-                let applied = Applied::decode(&position.clone().into())?;
-                (applied.members()?, applied.membership_index())
+                let applied_position = AppliedPosition::decode(&position.clone().into())?;
+                (applied_position.members()?, applied_position.membership_index())
             }
             None => (Members::default(), None),
         };
@@ -84,43 +85,49 @@ impl AppliedCluster {
             protocol: Protocol::new(protocol)?,
             members,
             keys,
-            registry,
+            disk_registry: registry,
             membership_index,
             governance,
-            position,
+            encoded_applied_position: position,
         })
     }
 
     pub(crate) fn to_stored(&self) -> StoredCluster {
-        let Self { position, keys, registry, governance, .. } = self.clone();
-        StoredCluster { protocol: self.protocol.number(), position, keys, registry, governance }
+        let Self { encoded_applied_position: position, keys, disk_registry: registry, governance, .. } = self.clone();
+        StoredCluster {
+            protocol: self.protocol.number(),
+            encoded_applied_position: position,
+            keys,
+            disk_registry: registry,
+            governance,
+        }
     }
 
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
-        self.registry.as_ref().map(|registry| registry.incarnation)
+        self.disk_registry.as_ref().map(|registry| registry.incarnation)
     }
 
     pub(crate) fn registered_disk(&self, node: NodeId) -> Option<DiskRecord> {
-        self.registry.as_ref()?.disks.get(&node).copied()
+        self.disk_registry.as_ref()?.disks_by_node.get(&node).copied()
     }
 
-    pub(crate) fn registered_start(&self, node: NodeId) -> Option<NodeStart> {
-        self.registered_disk(node).map(|record| record.start)
+    pub(crate) fn registered_process_start(&self, node: NodeId) -> Option<NodeStart> {
+        self.registered_disk(node).map(|record| record.latest_start)
     }
 
     /// Whether `node` is a former member. Its node id is never reused.
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
         self.keys.contains_key(&node)
             && self.members.address(node).is_none()
-            && !is_injected(InjectedBug::RemovedUnchecked)
+            && !is_injected(InjectedBug::RemovedNodeAccepted)
     }
 
     /// Returns the reason, if any, why a process with this node id and disk must be excluded.
-    pub(crate) fn exclusion(&self, node: NodeId, disk: &DiskLineage) -> Option<Exclusion> {
+    pub(crate) fn exclusion_reason(&self, node: NodeId, disk: &DiskLineage) -> Option<Exclusion> {
         if self.has_removed(node) {
             return Some(Exclusion::Removed);
         }
-        self.registered_disk(node)?.check(disk).err().map(Exclusion::StaleDisk)
+        self.registered_disk(node)?.check_not_rolled_back(disk).err().map(Exclusion::StaleDisk)
     }
 }
 

@@ -20,54 +20,55 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether the data on a joining node's disk is compatible with this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CandidateHistory {
+pub(crate) enum JoiningNodeCompatibility {
     /// The node is empty, or has this cluster's data from an earlier attempt to join.
     Compatible,
     /// The node has data from another cluster, such as a restored backup.
-    Different,
+    OtherCluster,
     /// The node was started with the name of another ledger.
     OtherLedger,
     /// The node is still opening its data directory.
-    Opening,
+    OpeningDisk,
     /// The node does not respond at the given address.
-    Unknown,
+    Unresponsive,
 }
 
 impl Peers {
-    pub(crate) async fn candidate_history(&self, node: NodeId, address: &Address) -> CandidateHistory {
-        let mut found = CandidateHistory::Unknown;
-        let polling = async {
+    pub(crate) async fn check_joining_node(&self, node: NodeId, address: &Address) -> JoiningNodeCompatibility {
+        let mut found = JoiningNodeCompatibility::Unresponsive;
+        let poll_node = async {
             loop {
-                found = self.query_history(node, address).await.unwrap_or(found);
-                if !matches!(found, CandidateHistory::Opening | CandidateHistory::Unknown) {
+                found = self.query_compatibility(node, address).await.unwrap_or(found);
+                if !matches!(found, JoiningNodeCompatibility::OpeningDisk | JoiningNodeCompatibility::Unresponsive) {
                     break;
                 }
                 sleep(RETRY_PAUSE).await;
             }
         };
-        drop(timeout_excluding_lookup(address.as_str(), RESPONSE_TIMEOUT, polling).await);
+        drop(timeout_excluding_lookup(address.as_str(), RESPONSE_TIMEOUT, poll_node).await);
         found
     }
 
-    async fn query_history(&self, node: NodeId, address: &Address) -> Option<CandidateHistory> {
-        let probed = self.call_status(node, address, self.seal(node, &[])).await;
-        if let Some(response) = probed.and_then(|mut message| Envelope::open(&mut message)) {
-            return (response.from == node).then(|| self.classify_history(&response));
+    async fn query_compatibility(&self, node: NodeId, address: &Address) -> Option<JoiningNodeCompatibility> {
+        let probe_response = self.send_status_request(node, address, self.wrap_in_envelope(node, &[])).await;
+        if let Some(response) = probe_response.and_then(|mut message| Envelope::take_from(&mut message)) {
+            return (response.from == node).then(|| self.classify_compatibility(&response));
         }
         // Fall back to a handshake, because a node that is still starting, or that runs an older release, serves no
         // other request.
-        let handshake = Handshake::try_from_slice(&self.call_status(node, address, Bytes::new()).await?).ok()?;
+        let handshake =
+            Handshake::try_from_slice(&self.send_status_request(node, address, Bytes::new()).await?).ok()?;
         (handshake.node == node).then_some(match handshake.stage {
-            _ if handshake.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
-            StartupStage::Fresh | StartupStage::Uninitialized => CandidateHistory::Compatible,
-            StartupStage::Opening => CandidateHistory::Opening,
-            StartupStage::Founded | StartupStage::Member { .. } => CandidateHistory::Different,
+            _ if handshake.cluster != self.0.dependencies.identity.cluster => JoiningNodeCompatibility::OtherLedger,
+            StartupStage::StartedEmpty | StartupStage::Uninitialized => JoiningNodeCompatibility::Compatible,
+            StartupStage::OpeningDisk => JoiningNodeCompatibility::OpeningDisk,
+            StartupStage::AwaitingFirstLeader | StartupStage::Member { .. } => JoiningNodeCompatibility::OtherCluster,
         })
     }
 
-    fn classify_history(&self, response: &Envelope) -> CandidateHistory {
+    fn classify_compatibility(&self, response: &Envelope) -> JoiningNodeCompatibility {
         if response.cluster != self.0.dependencies.identity.cluster {
-            return CandidateHistory::OtherLedger;
+            return JoiningNodeCompatibility::OtherLedger;
         }
         // Knowing this node's key is not enough, because a node restored from a backup also knows the key, but regards
         // this node as removed.
@@ -75,8 +76,8 @@ impl Peers {
             && response.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
         let is_compatible = match response.incarnation {
             Some(_) => response.incarnation == self.incarnation(),
-            None => response.is_newcomer || knows_this_member,
+            None => response.is_empty_node || knows_this_member,
         };
-        if is_compatible { CandidateHistory::Compatible } else { CandidateHistory::Different }
+        if is_compatible { JoiningNodeCompatibility::Compatible } else { JoiningNodeCompatibility::OtherCluster }
     }
 }

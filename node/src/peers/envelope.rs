@@ -30,7 +30,7 @@ pub(super) struct Envelope {
     pub(super) incarnation: Option<Incarnation>,
     /// Whether the sender has neither an incarnation nor a log. Such a node belongs to no cluster yet, and may request
     /// any cluster's status.
-    pub(super) is_newcomer: bool,
+    pub(super) is_empty_node: bool,
     /// The fingerprint of the sender's key. Together with `to_key`, it distinguishes clusters that have no incarnation
     /// yet.
     pub(super) from_key: Fingerprint,
@@ -38,8 +38,8 @@ pub(super) struct Envelope {
     /// The sender's advertised address.
     pub(super) address: String,
     /// The state of the sender's disk when its process started.
-    pub(super) disk: DiskLineage,
-    pub(super) vote: (u64, NodeId),
+    pub(super) disk_lineage: DiskLineage,
+    pub(super) vote_at_start: (u64, NodeId),
     /// Notifies the recipient that a process with its node id is excluded from the cluster. The value is that process's
     /// start nonce and the reason.
     pub(super) excluded_process: Option<(u64, Exclusion)>,
@@ -59,7 +59,7 @@ impl From<&Party> for Fingerprint {
 
 impl Envelope {
     /// Encodes this envelope, followed by `message`.
-    pub(super) fn seal(&self, message: &[u8]) -> Bytes {
+    pub(super) fn wrap(&self, message: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(ENVELOPE_BYTES_ESTIMATE + message.len());
         bytes.extend_from_slice(&ENVELOPE_PREFIX);
         append_canonical_bytes(&mut bytes, self);
@@ -68,7 +68,7 @@ impl Envelope {
     }
 
     /// Removes and returns a message's envelope. Returns `None` if there is no envelope that this binary can decode.
-    pub(super) fn open(message: &mut Bytes) -> Option<Self> {
+    pub(super) fn take_from(message: &mut Bytes) -> Option<Self> {
         let mut rest = message.strip_prefix(&ENVELOPE_PREFIX)?;
         let envelope = Self::deserialize(&mut rest).ok()?;
         message.advance(message.len() - rest.len());
@@ -79,51 +79,51 @@ impl Envelope {
 /// Returns a message without its envelope, if it has one. The result is empty if the envelope contains a refusal.
 #[must_use]
 pub fn strip_envelope(mut message: Bytes) -> Bytes {
-    let is_refusal = Envelope::open(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
+    let is_refusal = Envelope::take_from(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
     if is_refusal { Bytes::new() } else { message }
 }
 
 /// Whether a response's envelope shows that it came from a node other than `node`, or from another cluster.
 pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
-    Envelope::open(&mut response.clone()).is_some_and(|envelope| {
+    Envelope::take_from(&mut response.clone()).is_some_and(|envelope| {
         envelope.from != node
             || matches!(
                 envelope.refusal,
-                Some(PeerRefusal::OtherLedger | PeerRefusal::OtherIncarnation | PeerRefusal::OtherKey)
+                Some(PeerRefusal::OtherLedger | PeerRefusal::OtherIncarnation | PeerRefusal::KeyMismatch)
             )
     })
 }
 
 /// Returns the sender ids that a message claims, in its envelope and in its body.
 pub fn claimed_senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
-    let opened = message
+    let envelope_and_body = message
         .strip_prefix(&ENVELOPE_PREFIX)
         .and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));
-    let (outside, inside) = opened.map_or((None, message), |(envelope, rest)| (Some(envelope.from), rest));
-    outside.into_iter().chain(sequencer::sender(method, inside))
+    let (outside, inside) = envelope_and_body.map_or((None, message), |(envelope, rest)| (Some(envelope.from), rest));
+    outside.into_iter().chain(sequencer::message_sender(method, inside))
 }
 
 impl Peers {
     /// Wraps a message in an envelope from this node to node `to`.
     #[must_use]
-    pub fn seal(&self, to: NodeId, message: &[u8]) -> Bytes {
-        let envelope = self.envelope(&self.state(), to);
-        envelope.seal(message)
+    pub fn wrap_in_envelope(&self, to: NodeId, message: &[u8]) -> Bytes {
+        let envelope = self.build_envelope(&self.state(), to);
+        envelope.wrap(message)
     }
 
-    pub(super) fn envelope(&self, state: &PeersState, to: NodeId) -> Envelope {
-        let (inner, incarnation) = (&self.0, self.incarnation_in(state));
+    pub(super) fn build_envelope(&self, state: &PeersState, to: NodeId) -> Envelope {
+        let (inner, incarnation) = (&self.0, self.incarnation_from_state(state));
         Envelope {
             from: self.id(),
             to,
             cluster: inner.dependencies.identity.cluster,
             incarnation,
-            is_newcomer: incarnation.is_none() && self.log_end() == 0,
+            is_empty_node: incarnation.is_none() && self.log_end() == 0,
             from_key: Fingerprint::from(&inner.dependencies.key),
-            to_key: self.applied().keys.get(&to).map(Fingerprint::from),
+            to_key: self.applied_cluster().keys.get(&to).map(Fingerprint::from),
             address: inner.options.address.as_str().to_owned(),
-            disk: inner.disk.clone(),
-            vote: inner.vote_at_start,
+            disk_lineage: inner.disk_lineage.clone(),
+            vote_at_start: inner.vote_at_start,
             excluded_process: state.peers.get(&to).and_then(|peer| peer.excluded_process),
             refusal: None,
         }

@@ -12,11 +12,11 @@ use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 use super::Exclusion;
 
 /// The format version, stored as the first byte of the record.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 /// The maximum number of process starts in the record. More than two accumulate only while the node finds no leader, or
 /// before protocol 6.
-const STARTS_MAX: usize = 16;
-const _: () = assert!(STARTS_MAX >= 2, "the registered start is stored beside the current one");
+const PROCESS_STARTS_MAX: usize = 16;
+const _: () = assert!(PROCESS_STARTS_MAX >= 2, "the registered start is stored beside the current one");
 
 /// A node's persistent record of its cluster's incarnation, of each time its process started, and of whether it is
 /// excluded from the cluster.
@@ -26,37 +26,39 @@ pub(super) struct NodeRecord {
     pub(super) incarnation: Option<Incarnation>,
     /// The process starts on this disk, oldest first. The list begins at the latest start that the cluster is known to
     /// have registered.
-    pub(super) starts: Vec<NodeStart>,
-    pub(super) excluded: Option<Exclusion>,
+    pub(super) process_starts: Vec<NodeStart>,
+    pub(super) exclusion: Option<Exclusion>,
 }
 
 impl NodeRecord {
     pub(super) fn read(log: &dyn LogEngine) -> Result<Self, StartFault> {
         let Some(bytes) = log.meta(MetaKey::Node)? else { return Ok(Self::default()) };
-        let record = bytes.strip_prefix(&[VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
+        let record = bytes.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
         record.ok_or(StartFault::Encoding("the node's record"))
     }
 
     /// Queues the record for writing, ahead of any later log write. The future completes when the record is durable.
     pub(super) fn write(&self, log: &dyn LogEngine) -> BoxFuture<'static, Result<(), StorageFault>> {
-        log.append(LogBatch::new().put_meta(MetaKey::Node, canonical_bytes(&(VERSION, self))))
+        log.append(LogBatch::new().put_meta(MetaKey::Node, canonical_bytes(&(FORMAT_VERSION, self))))
     }
 
     /// Returns the stored reason why this node is excluded from the cluster, if it is.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
-        self.excluded.filter(|_| !is_injected(InjectedBug::ExclusionNotPersisted))
+        self.exclusion.filter(|_| !is_injected(InjectedBug::ExclusionNotPersisted))
     }
 
     /// Records a new process start, at which the log ends at `log_end`.
     pub(super) fn record_start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
-        self.excluded = self.exclusion();
-        let start =
-            NodeStart { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
+        self.exclusion = self.exclusion();
+        let start = NodeStart {
+            number: self.process_starts.last().map_or(1, |last| last.number + 1),
+            nonce: next_u64(entropy),
+        };
         // Retain the oldest process starts, because they show where a cloned disk diverged from the original.
-        self.starts.truncate(STARTS_MAX - 1);
-        let earlier = self.starts.clone();
-        self.starts.push(start);
-        DiskLineage { earlier_starts: earlier, start, log_end }
+        self.process_starts.truncate(PROCESS_STARTS_MAX - 1);
+        let earlier_starts = self.process_starts.clone();
+        self.process_starts.push(start);
+        DiskLineage { earlier_starts, current_start: start, log_end }
     }
 }
 
@@ -72,19 +74,20 @@ mod tests {
         let mut member = NodeRecord::default();
         member.record_start(&OsEntropy, 0);
         let mut copy = member.clone();
-        let registered = DiskRecord { start: member.record_start(&OsEntropy, 0).start, log_end: 0 };
-        for _ in 0..3 * STARTS_MAX {
-            assert!(registered.check(&copy.record_start(&OsEntropy, 0)).is_err());
-            assert!(registered.check(&member.record_start(&OsEntropy, 0)).is_ok());
+        let registered = DiskRecord { latest_start: member.record_start(&OsEntropy, 0).current_start, log_end: 0 };
+        for _ in 0..3 * PROCESS_STARTS_MAX {
+            assert!(registered.check_not_rolled_back(&copy.record_start(&OsEntropy, 0)).is_err());
+            assert!(registered.check_not_rolled_back(&member.record_start(&OsEntropy, 0)).is_ok());
         }
-        assert_eq!(copy.starts.len(), STARTS_MAX);
+        assert_eq!(copy.process_starts.len(), PROCESS_STARTS_MAX);
     }
 
     #[test]
     fn the_record_matches_its_golden_bytes() {
         let starts = vec![NodeStart { number: 2, nonce: 0xab }];
-        let record = NodeRecord { incarnation: None, starts, excluded: Some(Exclusion::SecondCopy) };
+        let record =
+            NodeRecord { incarnation: None, process_starts: starts, exclusion: Some(Exclusion::DuplicateNodeId) };
         let golden = "01 00 01000000 0200000000000000 ab00000000000000 0102";
-        assert_eq!(hex::encode(canonical_bytes(&(VERSION, record))), golden.replace(' ', ""));
+        assert_eq!(hex::encode(canonical_bytes(&(FORMAT_VERSION, record))), golden.replace(' ', ""));
     }
 }

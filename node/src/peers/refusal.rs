@@ -27,13 +27,13 @@ pub enum Exclusion {
     StaleDisk(StaleDisk),
     /// Another process is running with the same node id.
     #[error("is running on a cloned disk: another process responds with the same node id")]
-    SecondCopy,
+    DuplicateNodeId,
 }
 
 impl Exclusion {
     /// Returns a message that tells the operator why `node` is excluded and how to recover.
     #[must_use]
-    pub fn advice(self, node: NodeId) -> String {
+    pub fn operator_advice(self, node: NodeId) -> String {
         match self {
             Self::Removed => format!(
                 "node {node} {self}. Confirm that with `seriatim admin members` on a running member. If the node is \
@@ -41,7 +41,7 @@ impl Exclusion {
                  DIRECTORY`. Otherwise the machine can join again with a new data directory and a node id that was \
                  never used (`seriatim admin join`)"
             ),
-            Self::StaleDisk(_) | Self::SecondCopy => format!(
+            Self::StaleDisk(_) | Self::DuplicateNodeId => format!(
                 "node {node} {self}. It must not vote, or acknowledged transactions could be lost. Start the node on \
                  the disk that it last used. If that disk is lost, or is refused because a clone has joined the \
                  cluster in the meantime, remove the node (`seriatim admin remove {node}`) and add one with a new \
@@ -72,19 +72,19 @@ pub(super) enum PeerRefusal {
          stop the nodes of the cluster that is not in use"
     )]
     OtherIncarnation,
-    #[error("node {found} is at the address where node {wanted} was expected")]
-    OtherNode { wanted: NodeId, found: NodeId },
+    #[error("node {found} is at the address where node {expected} was expected")]
+    WrongNode { expected: NodeId, found: NodeId },
     #[error(
         "a node's key differs from the key registered for its id: the node has the wrong key file, has lost its disk, \
          or belongs to another ledger with the same name"
     )]
-    OtherKey,
+    KeyMismatch,
     #[error("the sender {0}")]
     Excluded(Exclusion),
     #[error("the sender has restarted since it sent the message")]
-    Superseded(Exclusion),
+    SenderRestarted(Exclusion),
     #[error("the sender's identity is not confirmed yet")]
-    Unconfirmed,
+    SenderUnconfirmed,
     #[error("a node with an empty log votes only to form a cluster with the members that it was started with")]
     EmptyLog,
     #[error("the message has no envelope: the sender is older than protocol 6, or is not a node")]
@@ -92,12 +92,12 @@ pub(super) enum PeerRefusal {
     #[error("this node has just started, and is waiting for the other voters before it takes part in an election")]
     AwaitingVoters,
     #[error("the receiver no longer participates in the cluster")]
-    Ended,
+    ReceiverStopped,
 }
 
 impl PeerRefusal {
     /// The values of the `reason` label of the peer refusal metric.
-    const REASONS: [&'static str; 8] = [
+    const METRIC_LABELS: [&'static str; 8] = [
         "other_ledger",
         "other_incarnation",
         "other_node",
@@ -110,17 +110,19 @@ impl PeerRefusal {
 
     /// Returns the metric label, or `None` for refusals that are normal after a restart.
     const fn metric_label(self) -> Option<&'static str> {
-        let [ledger, incarnation, node, key, removed, disk, empty, envelope] = Self::REASONS;
+        let [ledger, incarnation, node, key, removed, disk, empty, envelope] = Self::METRIC_LABELS;
         Some(match self {
             Self::OtherLedger => ledger,
             Self::OtherIncarnation => incarnation,
-            Self::OtherNode { .. } => node,
-            Self::OtherKey => key,
+            Self::WrongNode { .. } => node,
+            Self::KeyMismatch => key,
             Self::Excluded(Exclusion::Removed) => removed,
-            Self::Excluded(Exclusion::StaleDisk(_) | Exclusion::SecondCopy) => disk,
+            Self::Excluded(Exclusion::StaleDisk(_) | Exclusion::DuplicateNodeId) => disk,
             Self::EmptyLog => empty,
             Self::NoEnvelope => envelope,
-            Self::Superseded(_) | Self::Unconfirmed | Self::AwaitingVoters | Self::Ended => return None,
+            Self::SenderRestarted(_) | Self::SenderUnconfirmed | Self::AwaitingVoters | Self::ReceiverStopped => {
+                return None;
+            }
         })
     }
 }
@@ -152,6 +154,6 @@ impl RefusalLog {
 
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
         let reasons = self.0.lock();
-        PeerRefusal::REASONS.map(|reason| (reason, reasons.get(reason).map_or(0, |(count, _)| *count))).into()
+        PeerRefusal::METRIC_LABELS.map(|reason| (reason, reasons.get(reason).map_or(0, |(count, _)| *count))).into()
     }
 }

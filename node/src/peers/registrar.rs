@@ -24,22 +24,22 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Peers {
     /// Watches the applied cluster state, and excludes this node if it was removed or its disk is stale. Also prunes
     /// old process starts from the node record. Never returns.
-    pub(super) async fn follow_registry(self, sequencer: Sequencer) {
-        let mut changes = self.0.dependencies.applied.clone();
+    pub(super) async fn watch_disk_registry(self, sequencer: Sequencer) {
+        let mut changes = self.0.dependencies.applied_cluster.clone();
         loop {
-            let applied = changes.borrow_and_update().clone();
+            let cluster = changes.borrow_and_update().clone();
             {
                 let mut state = self.state();
                 let mut record = state.record.clone();
-                record.incarnation = record.incarnation.or(applied.incarnation());
-                if applied.registered_start(self.id()) == Some(self.0.disk.start) {
-                    record.starts = vec![self.0.disk.start];
+                record.incarnation = record.incarnation.or(cluster.incarnation());
+                if cluster.registered_process_start(self.id()) == Some(self.0.disk_lineage.current_start) {
+                    record.process_starts = vec![self.0.disk_lineage.current_start];
                 }
                 if record != state.record {
-                    self.save(&record);
+                    self.save_record(&record);
                     state.record = record;
                 }
-                if let Some(exclusion) = applied.exclusion(self.id(), &self.0.disk) {
+                if let Some(exclusion) = cluster.exclusion_reason(self.id(), &self.0.disk_lineage) {
                     self.exclude_self(&mut state, exclusion);
                 }
             }
@@ -54,8 +54,8 @@ impl Peers {
 
     /// While this node leads, records the members' restarts in the log immediately, and their progress periodically.
     /// Never returns.
-    pub(super) async fn register_members(self, sequencer: Sequencer, heads: watch::Receiver<Head>) {
-        let (mut applied, mut leadership) = (self.0.dependencies.applied.clone(), sequencer.watch_leadership());
+    pub(super) async fn register_member_disks(self, sequencer: Sequencer, heads: watch::Receiver<Head>) {
+        let (mut applied, mut leadership) = (self.0.dependencies.applied_cluster.clone(), sequencer.watch_leadership());
         // Track the newest batch and the log index just after it. Members' progress beyond that index triggers no disk
         // registry update, because each update is itself a log entry and would trigger the next.
         let (mut batch, mut batch_end) = (None, 0);
@@ -68,17 +68,18 @@ impl Peers {
             let disks = self.record_progress(&sequencer.status());
             let cluster = applied.borrow_and_update().clone();
             let is_due = Instant::now() >= progress_due;
-            let needs_update =
-                |(node, (disk, log_end)): (&NodeId, &(DiskLineage, u64))| match cluster.registered_disk(*node) {
-                    None => true,
-                    Some(record) if record.start != disk.start => record.check(disk).is_ok(),
-                    Some(record) => is_due && record.log_end < batch_end.min(*log_end),
-                };
+            let needs_update = |(node, (disk, log_end)): (&NodeId, &(DiskLineage, u64))| match cluster
+                .registered_disk(*node)
+            {
+                None => true,
+                Some(record) if record.latest_start != disk.current_start => record.check_not_rolled_back(disk).is_ok(),
+                Some(record) => is_due && record.log_end < batch_end.min(*log_end),
+            };
             if cluster.protocol >= Protocol::REGISTRY && disks.iter().any(needs_update) {
                 progress_due = Instant::now() + PROGRESS_INTERVAL_MIN;
                 let incarnation =
                     self.incarnation().unwrap_or_else(|| Incarnation::random(&*self.0.dependencies.entropy));
-                let update = RegistryUpdate { incarnation, disks }.encode();
+                let update = RegistryUpdate { incarnation, disks_by_node: disks }.encode();
                 if let Err(fault) = sequencer.propose(update, Instant::now() + UPDATE_TIMEOUT).await {
                     tracing::debug!(%fault, "the registry is not updated yet");
                 }
@@ -95,10 +96,11 @@ impl Peers {
     /// Records which committed entries the members have acknowledged. Returns each member's disk and acknowledged log
     /// end, including this node's.
     fn record_progress(&self, status: &Status) -> BTreeMap<NodeId, (DiskLineage, u64)> {
-        let end = |stored: Option<u64>| stored.min(status.committed.map(|id| id.index)).map_or(0, |index| index + 1);
-        let mut disks = BTreeMap::from([(self.id(), (self.0.disk.clone(), end(status.synced)))]);
+        let end =
+            |stored: Option<u64>| stored.min(status.last_committed.map(|id| id.index)).map_or(0, |index| index + 1);
+        let mut disks = BTreeMap::from([(self.id(), (self.0.disk_lineage.clone(), end(status.synced_index)))]);
         let mut state = self.state();
-        for (node, matched) in &status.replicated {
+        for (node, matched) in &status.match_index_by_node {
             if let Some((disk, log_end)) = state.peers.get_mut(node).and_then(|peer| peer.accepted_disk.as_mut()) {
                 *log_end = end(*matched).max(*log_end);
                 disks.insert(*node, (disk.clone(), *log_end));

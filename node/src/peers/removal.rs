@@ -29,7 +29,7 @@ const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
 struct RemovalEvidence {
     /// The log index of the latest membership entry that the responding node has applied.
     membership_index: Option<u64>,
-    changes: Vec<SignedChange>,
+    signed_changes: Vec<SignedChange>,
 }
 
 impl Peers {
@@ -37,8 +37,9 @@ impl Peers {
     /// so it blocks.
     pub(crate) fn removal_evidence(&self, state: &LedgerState, first_change: Option<u64>) -> Bytes {
         let changes = first_change.and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
-        let membership_index = self.applied().membership_index;
-        REMOVAL_INQUIRY_PREFIX.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
+        let membership_index = self.applied_cluster().membership_index;
+        REMOVAL_INQUIRY_PREFIX
+            .encode(&RemovalEvidence { membership_index, signed_changes: changes.unwrap_or_default() })
     }
 
     /// Asks the other voters in the background whether this node was removed, unless an inquiry is already running.
@@ -49,7 +50,7 @@ impl Peers {
         let peers = self.clone();
         drop(self.0.tasks.spawn(async move {
             let voters = peers.other_voters();
-            let confirmations = join_all(voters.iter().map(|voter| peers.confirms_removal(*voter))).await;
+            let confirmations = join_all(voters.iter().map(|voter| peers.confirm_removal_with(*voter))).await;
             if confirmations.into_iter().flatten().count() * 2 > voters.len() {
                 peers.exclude_self(&mut peers.state(), Exclusion::Removed);
             }
@@ -58,22 +59,26 @@ impl Peers {
         }));
     }
 
-    async fn confirms_removal(&self, voter: NodeId) -> Option<()> {
-        let (applied, address) = (self.applied(), self.address_of(voter)?);
+    async fn confirm_removal_with(&self, voter: NodeId) -> Option<()> {
+        let (applied, address) = (self.applied_cluster(), self.address_of(voter)?);
         let mut signed = applied.governance.clone();
         loop {
             let mut message = self
-                .call_status(voter, &address, self.seal(voter, &REMOVAL_INQUIRY_PREFIX.encode(&(signed.changes + 1))))
+                .send_status_request(
+                    voter,
+                    &address,
+                    self.wrap_in_envelope(voter, &REMOVAL_INQUIRY_PREFIX.encode(&(signed.changes + 1))),
+                )
                 .await?;
-            let response = Envelope::open(&mut message)?;
+            let response = Envelope::take_from(&mut message)?;
             self.admit_response(voter, &address, &response).ok()?;
             let evidence: RemovalEvidence = REMOVAL_INQUIRY_PREFIX.decode(&message)?;
             let is_credible = response.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
                 && evidence.membership_index > applied.membership_index
-                && self.shares_history(&self.state(), &response);
+                && self.is_from_same_cluster(&self.state(), &response);
             is_credible.then_some(())?;
             let known_changes = signed.changes;
-            signed = apply_signed_changes(signed, &evidence.changes);
+            signed = apply_signed_changes(signed, &evidence.signed_changes);
             if !signed.settings.has_governors() || !signed.settings.voters.contains_key(&self.id()) {
                 return Some(());
             }

@@ -25,19 +25,19 @@ use crate::handshake::Handshake;
 /// takes up to a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Pause between two rounds of probes while a member is missing.
-const ROUND_PAUSE: Duration = Duration::from_millis(500);
+const PROBE_ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between rounds of probes while the first election is waiting for a voter.
-const FIRST_ELECTION_PAUSE: Duration = Duration::from_millis(50);
+const FIRST_ELECTION_PROBE_PAUSE: Duration = Duration::from_millis(50);
 /// The delay after which a node without a leader checks, once, that it is reachable at its advertised address.
 const SELF_PROBE_DELAY: Duration = Duration::from_secs(2);
 /// The interval between rounds of probes in a healthy cluster.
-const FULL_ROUND_INTERVAL: Duration = Duration::from_secs(30);
+const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the leader waits for a new address to be committed.
 const ADDRESS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handshake request in which a node advertises its address, as used by binaries older than protocol 6.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
-struct Introduction {
+struct AddressAnnouncement {
     node: NodeId,
     cluster: ClusterId,
     address: String,
@@ -51,7 +51,7 @@ struct ProbeResponse {
     log_end: u64,
     /// The members' addresses as the responding node knows them, so that two nodes that have both moved can find each
     /// other. The node lists itself at the address that it wants in the membership.
-    members: Vec<(NodeId, String)>,
+    member_addresses: Vec<(NodeId, String)>,
 }
 
 impl Peers {
@@ -66,24 +66,32 @@ impl Peers {
         canonical_bytes(&ProbeResponse {
             http_address: self.0.options.http_address.clone(),
             log_end: self.log_end(),
-            members: found.collect(),
+            member_addresses: found.collect(),
         })
         .into()
     }
 
     /// Handles an address announcement from a peer on an older release, by probing that peer at the announced address.
-    pub(crate) fn handle_introduction(&self, message: &[u8]) {
-        let Ok(Introduction { node, cluster, address }) = Introduction::try_from_slice(message) else { return };
+    pub(crate) fn handle_address_announcement(&self, message: &[u8]) {
+        let Ok(AddressAnnouncement { node, cluster, address }) = AddressAnnouncement::try_from_slice(message) else {
+            return;
+        };
         let is_elsewhere = self.address_of(node).is_some_and(|known| known.as_str() != address);
         if is_elsewhere && cluster == self.0.dependencies.identity.cluster && self.incarnation().is_none() {
-            self.start_search(node, self.state().peers.entry(node).or_default(), Address::new(address), None);
+            self.start_address_search(node, self.state().peers.entry(node).or_default(), Address::new(address), None);
         }
     }
 
     /// Starts probing the possible addresses of `node` in the background, including the `claimed` address. `start`
     /// identifies the process that claims to be this member, if known.
-    pub(super) fn start_search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<NodeStart>) {
-        if std::mem::replace(&mut peer.is_searching, true) {
+    pub(super) fn start_address_search(
+        &self,
+        node: NodeId,
+        peer: &mut PeerState,
+        claimed: Address,
+        start: Option<NodeStart>,
+    ) {
+        if std::mem::replace(&mut peer.is_searching_for_address, true) {
             return;
         }
         let peers = self.clone();
@@ -93,9 +101,10 @@ impl Peers {
                 peers.resolve_identity_claim(node, start, is_found);
             }
             if !is_found {
-                sleep(ROUND_PAUSE).await;
+                sleep(PROBE_ROUND_PAUSE).await;
             }
-            let was_searching = std::mem::take(&mut peers.state().peers.entry(node).or_default().is_searching);
+            let was_searching =
+                std::mem::take(&mut peers.state().peers.entry(node).or_default().is_searching_for_address);
             assert!(was_searching, "one search for a member runs at a time");
         }));
     }
@@ -107,9 +116,9 @@ impl Peers {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
         match &peer.accepted_disk {
-            _ if !is_found => peer.unreachable_nonce = Some(start.nonce),
-            Some((seen, _)) if seen.start != start && !seen.earlier_starts.contains(&start) => {
-                peer.excluded_process = Some((start.nonce, Exclusion::SecondCopy));
+            _ if !is_found => peer.unreachable_process_nonce = Some(start.nonce),
+            Some((seen, _)) if seen.current_start != start && !seen.earlier_starts.contains(&start) => {
+                peer.excluded_process = Some((start.nonce, Exclusion::DuplicateNodeId));
             }
             Some(_) | None => {}
         }
@@ -117,9 +126,9 @@ impl Peers {
 
     /// Searches for every other member once. Used while this node's sequencer is not running.
     pub(crate) async fn find_members(&self) {
-        let mut others: Vec<NodeId> = self.applied().members.all().map(|(node, _)| node).collect();
-        others.retain(|node| *node != self.id());
-        join_all(others.into_iter().map(|node| self.find_member(node, None))).await;
+        let mut other_members: Vec<NodeId> = self.applied_cluster().members.all().map(|(node, _)| node).collect();
+        other_members.retain(|node| *node != self.id());
+        join_all(other_members.into_iter().map(|node| self.find_member(node, None))).await;
     }
 
     /// Probes a member at its current address, and then at every other candidate address. Returns whether the member
@@ -129,41 +138,46 @@ impl Peers {
         if self.probe(node, &current).await {
             return true;
         }
-        let mut tried = vec![current];
+        let mut tried_addresses = vec![current];
         let (responding_address, hints) = {
             let mut state = self.state();
             let peer = state.peers.entry(node).or_default();
             (peer.responding_address.clone(), std::mem::take(&mut peer.address_hints))
         };
-        let listed = self.0.options.configured_members.get(&node).cloned();
-        for address in
-            [claimed, responding_address, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
+        let configured_address = self.0.options.configured_members.get(&node).cloned();
+        for address in [claimed, responding_address, Some(known.clone()), configured_address]
+            .into_iter()
+            .flatten()
+            .chain(hints.into_values())
         {
-            if !tried.contains(&address) && self.probe(node, &address).await {
+            if !tried_addresses.contains(&address) && self.probe(node, &address).await {
                 // Probe the old address again before switching, because the member may have started just after the
                 // first probe.
-                if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried[0])).await != Ok(true) {
+                if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried_addresses[0])).await != Ok(true) {
                     self.record_address_change(node, known, address);
                 }
                 return true;
             }
-            tried.push(address);
+            tried_addresses.push(address);
         }
         false
     }
 
     /// Records a member's new address, which overrides its address in the Raft membership until the leader commits the
     /// change.
-    pub(super) fn record_address_change(&self, node: NodeId, known: Address, address: Address) {
-        tracing::info!(node, %address, was = %known, "a member has a new address");
-        self.state().peers.entry(node).or_default().address_change = (address != known).then_some((known, address));
+    pub(super) fn record_address_change(&self, node: NodeId, membership_address: Address, address: Address) {
+        tracing::info!(node, %address, was = %membership_address, "a member has a new address");
+        self.state().peers.entry(node).or_default().address_change =
+            (address != membership_address).then_some((membership_address, address));
         self.0.member_moved.notify_one();
     }
 
     /// Returns whether `node` responds at address `at`.
     pub(super) async fn probe(&self, node: NodeId, at: &Address) -> bool {
-        let Some(mut message) = self.call_status(node, at, self.seal(node, &[])).await else { return false };
-        let http_address = match Envelope::open(&mut message) {
+        let Some(mut message) = self.send_status_request(node, at, self.wrap_in_envelope(node, &[])).await else {
+            return false;
+        };
+        let http_address = match Envelope::take_from(&mut message) {
             Some(response) if self.admit_response(node, at, &response).is_err() => return false,
             // Treat a refusal as a successful probe: the peer is reachable, but has not confirmed this node's identity
             // yet.
@@ -171,9 +185,10 @@ impl Peers {
             Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|response| {
                 let mut state = self.state();
                 state.first_election.record_response(node, Some(response.log_end));
-                let requests_move = response.members.contains(&(node, envelope.address));
-                state.peers.entry(node).or_default().move_requested_by = requests_move.then_some(envelope.disk.start);
-                for (member, address) in response.members {
+                let requests_move = response.member_addresses.contains(&(node, envelope.address));
+                state.peers.entry(node).or_default().address_change_requested_by =
+                    requests_move.then_some(envelope.disk_lineage.current_start);
+                for (member, address) in response.member_addresses {
                     state.peers.entry(member).or_default().address_hints.insert(node, Address::new(address));
                 }
                 response.http_address
@@ -190,7 +205,7 @@ impl Peers {
         true
     }
 
-    pub(super) async fn call_status(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
+    pub(super) async fn send_status_request(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
         let transport = &self.0.dependencies.transport;
         loop {
             let started = Instant::now();
@@ -201,7 +216,7 @@ impl Peers {
             if was_resolving
                 || matches!(response, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
             {
-                self.state().first_election.record_opening();
+                self.state().first_election.extend_deadline();
             }
             if !was_resolving {
                 return response.ok();
@@ -215,25 +230,27 @@ impl Peers {
         let handshake = Handshake::try_from_slice(response).ok();
         let handshake =
             handshake.filter(|it| (it.node, it.cluster) == (node, cluster) && self.record_older_binary(node))?;
-        let introduction = Introduction { node: self.id(), cluster, address: self.0.options.address.to_string() };
-        self.call_status(node, at, canonical_bytes(&introduction).into()).await;
+        let introduction =
+            AddressAnnouncement { node: self.id(), cluster, address: self.0.options.address.to_string() };
+        self.send_status_request(node, at, canonical_bytes(&introduction).into()).await;
         Some(handshake)
     }
 
     /// Whether this process is itself reachable at address `at`.
     pub(super) async fn is_self_reachable_at(&self, at: &Address) -> bool {
         // Address the probe to the unused node id 0, so that the receiver responds without checking the sender.
-        let response = self.call_status(self.id(), at, self.seal(0, &[])).await;
+        let response = self.send_status_request(self.id(), at, self.wrap_in_envelope(0, &[])).await;
         response
-            .and_then(|mut response| Envelope::open(&mut response))
-            .is_some_and(|it| it.disk.start == self.0.disk.start)
+            .and_then(|mut response| Envelope::take_from(&mut response))
+            .is_some_and(|it| it.disk_lineage.current_start == self.0.disk_lineage.current_start)
     }
 
     /// Identifies the process that responds as `node` at an address. Unlike a probe, this does not accept the process
     /// as the member.
-    pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<NodeStart> {
-        let response = Envelope::open(&mut self.call_status(node, at, self.seal(node, &[])).await?)?;
-        (response.from == node).then_some(response.disk.start)
+    pub(super) async fn identify_process_at(&self, node: NodeId, at: &Address) -> Option<NodeStart> {
+        let response =
+            Envelope::take_from(&mut self.send_status_request(node, at, self.wrap_in_envelope(node, &[])).await?)?;
+        (response.from == node).then_some(response.disk_lineage.current_start)
     }
 
     /// Probes the members, frequently while a member is missing or there is no leader, so that a removed node soon
@@ -246,11 +263,14 @@ impl Peers {
             let is_full = Instant::now() >= next_full_round;
             let has_leader = sequencer.has_active_leader();
             let members = sequencer.status().members;
-            let is_missing = |node| self.state().peers.get(&node).is_none_or(PeerState::is_missing);
-            let others: Vec<NodeId> = members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
-            if is_full || !has_leader || others.iter().any(|node| is_missing(*node) || sequencer.is_unresponsive(*node))
+            let is_missing = |node| self.state().peers.get(&node).is_none_or(PeerState::needs_probe);
+            let other_members: Vec<NodeId> =
+                members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
+            if is_full
+                || !has_leader
+                || other_members.iter().any(|node| is_missing(*node) || sequencer.is_unresponsive(*node))
             {
-                join_all(others.iter().map(|node| self.find_member(*node, None))).await;
+                join_all(other_members.iter().map(|node| self.find_member(*node, None))).await;
             }
             if !has_leader {
                 // Also probe the nodes in `--members`, because this node's membership may be empty or out of date.
@@ -264,14 +284,14 @@ impl Peers {
                 tracing::warn!(%address, "the other nodes cannot reach this node at this address: correct --advertise or --members");
             }
             if is_full {
-                next_full_round = Instant::now() + FULL_ROUND_INTERVAL;
+                next_full_round = Instant::now() + HEALTHY_PROBE_INTERVAL;
             }
             self.commit_address_changes(&sequencer).await;
             let voters = self.other_voters();
             let pause = if self.state().first_election.is_waiting_for(voters.into_iter()) {
-                FIRST_ELECTION_PAUSE
+                FIRST_ELECTION_PROBE_PAUSE
             } else {
-                ROUND_PAUSE
+                PROBE_ROUND_PAUSE
             };
             drop(timeout(pause, self.0.member_moved.notified()).await);
         }
@@ -281,14 +301,14 @@ impl Peers {
     async fn commit_address_changes(&self, sequencer: &Sequencer) {
         let status = sequencer.status();
         for (node, known) in status.members.all() {
-            let moved = {
+            let new_address = {
                 let mut state = self.state();
                 let peer = state.peers.entry(node).or_default();
-                peer.address_change.take_if(|(from, _)| from != known && status.members.committed);
+                peer.address_change.take_if(|(from, _)| from != known && status.members.is_committed);
                 peer.new_address_for(known)
             };
-            let Some(address) = moved.filter(|_| status.role == RaftRole::Leader) else { continue };
-            let written = timeout(ADDRESS_CHANGE_TIMEOUT, sequencer.move_member(node, address.clone())).await;
+            let Some(address) = new_address.filter(|_| status.role == RaftRole::Leader) else { continue };
+            let written = timeout(ADDRESS_CHANGE_TIMEOUT, sequencer.set_member_address(node, address.clone())).await;
             if !matches!(written, Ok(Ok(()))) {
                 tracing::debug!(node, %address, ?written, "the new address is not in the membership yet");
             }
@@ -297,7 +317,7 @@ impl Peers {
 }
 
 impl PeerState {
-    fn is_missing(&self) -> bool {
+    fn needs_probe(&self) -> bool {
         self.http_address.is_none() || (self.responding_address.is_none() && !self.is_older_binary)
     }
 }

@@ -39,7 +39,7 @@ impl Peers {
     where
         F: Future<Output = Result<Bytes, CallError>>,
     {
-        let Some(request) = Envelope::open(&mut message) else {
+        let Some(request) = Envelope::take_from(&mut message) else {
             self.admit_without_envelope(method, &message)?;
             return serve(kind, message).await;
         };
@@ -48,29 +48,29 @@ impl Peers {
             && matches!(kind, PeerRequest::RemovalInquiry(_));
         let message =
             if response.refusal.is_none() || wants_evidence { serve(kind, message).await? } else { Bytes::new() };
-        Ok(response.seal(&message))
+        Ok(response.wrap(&message))
     }
 
     /// Checks the envelope (identity header) at the start of an incoming stream, and responds to it. Returns the rest
     /// of the stream if the sender is accepted.
-    pub(crate) async fn accept(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
+    pub(crate) async fn accept_stream(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
         let mut first = next_message(&mut stream).await?.ok()?;
-        let Some(request) = Envelope::open(&mut first) else {
+        let Some(request) = Envelope::take_from(&mut first) else {
             self.admit_without_envelope(method, &first).ok()?;
             return Some(self.prepend(first, stream));
         };
         let response = self.admit_request(method, &request);
-        stream.outgoing.send(response.seal(&[])).await.ok()?;
+        stream.outgoing.send(response.wrap(&[])).await.ok()?;
         response.refusal.is_none().then_some(stream)
     }
 
     /// Checks a standalone envelope (sender and recipient header) that accompanies a request outside the node-to-node
-    /// protocol. The sender creates it by calling [`Self::seal`] with an empty message.
+    /// protocol. The sender creates it by calling [`Self::wrap_in_envelope`] with an empty message.
     ///
     /// # Errors
     /// Returns the reason for the refusal if the envelope is missing or fails a check.
     pub fn admit_envelope(&self, mut sealed: Bytes) -> Result<(), String> {
-        let refusal = match Envelope::open(&mut sealed) {
+        let refusal = match Envelope::take_from(&mut sealed) {
             Some(request) => self.admit_request(Method::Status, &request).refusal,
             None => Some(PeerRefusal::NoEnvelope),
         };
@@ -79,7 +79,7 @@ impl Peers {
 
     /// Whether a message between nodes starts with an envelope, the header that identifies sender and recipient.
     pub(crate) fn has_envelope(message: &Bytes) -> bool {
-        Envelope::open(&mut message.clone()).is_some()
+        Envelope::take_from(&mut message.clone()).is_some()
     }
 
     /// Returns a stream that yields `first`, followed by the remaining messages of `stream`.
@@ -103,10 +103,10 @@ impl Peers {
         if method == Method::RaftAppend {
             state.first_election.stop_waiting();
         }
-        if method == Method::RaftVote && !self.admits_candidate(&state, self.id()) {
+        if method == Method::RaftVote && !self.may_vote_for(&state, self.id()) {
             return Err(PeerRefusal::AwaitingVoters.into());
         }
-        let envelope = self.envelope(&state, node);
+        let envelope = self.build_envelope(&state, node);
         let peer = state.peers.entry(node).or_default();
         if !peer.is_older_binary || envelope.incarnation.is_some() {
             return Ok(RequestFraming::WithEnvelope(Box::new(envelope)));
@@ -121,25 +121,25 @@ impl Peers {
     /// incarnation, and therefore no longer accepts older binaries.
     pub(super) fn record_older_binary(&self, node: NodeId) -> bool {
         let mut state = self.state();
-        let may_be_member = self.incarnation_in(&state).is_none();
+        let may_be_member = self.incarnation_from_state(&state).is_none();
         state.peers.entry(node).or_default().is_older_binary = may_be_member;
         may_be_member
     }
 
     /// Checks a response's envelope (identity header), and returns the message without it.
-    fn open_response(
+    fn unwrap_response(
         &self,
         node: NodeId,
         address: &Address,
         method: Method,
         mut message: Bytes,
     ) -> Result<Bytes, CallError> {
-        let Some(response) = Envelope::open(&mut message) else {
+        let Some(response) = Envelope::take_from(&mut message) else {
             return Err(CallError::Lost(format!("{address}: {}", PeerRefusal::NoEnvelope)));
         };
         match (self.admit_response(node, address, &response), response.refusal) {
             (Ok(()), None) => {
-                self.state().record_exchange(method, &response);
+                self.state().record_raft_exchange(method, &response);
                 Ok(message)
             }
             (Ok(()), Some(refusal)) | (Err(refusal), Some(_)) => Err(refusal.into()),
@@ -147,7 +147,7 @@ impl Peers {
         }
     }
 
-    async fn call_at(
+    async fn call_node_at(
         self,
         node: NodeId,
         address: Address,
@@ -159,29 +159,29 @@ impl Peers {
         let RequestFraming::WithEnvelope(envelope) = self.request_framing(node, method)? else {
             return transport.call_node(node, &address, method, body, timeout).await;
         };
-        match transport.call_node(node, &address, method, envelope.seal(&body), timeout).await {
+        match transport.call_node(node, &address, method, envelope.wrap(&body), timeout).await {
             Err(CallError::Refused { code, .. }) if ENVELOPE_UNSUPPORTED_CODES.contains(&code) => {
                 // Start probing the peer, because only a handshake can show whether the older binary at that address is
                 // the expected node.
-                self.start_search(node, self.state().peers.entry(node).or_default(), address.clone(), None);
+                self.start_address_search(node, self.state().peers.entry(node).or_default(), address.clone(), None);
                 Err(CallError::Unreachable(format!(
                     "{address} cannot read the message: its binary is older than protocol 6"
                 )))
             }
-            response => self.open_response(node, &address, method, response?),
+            response => self.unwrap_response(node, &address, method, response?),
         }
     }
 
-    async fn open_at(self, node: NodeId, address: Address, method: Method) -> Result<Duplex, CallError> {
+    async fn open_stream_at(self, node: NodeId, address: Address, method: Method) -> Result<Duplex, CallError> {
         let framing = self.request_framing(node, method)?;
         let mut stream = self.0.dependencies.transport.open_node(node, &address, method).await?;
         let RequestFraming::WithEnvelope(envelope) = framing else { return Ok(stream) };
         let open_error =
             |reason: &str| CallError::Unreachable(format!("{address} did not accept the stream: {reason}"));
-        stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| open_error("the stream has ended"))?;
+        stream.outgoing.send(envelope.wrap(&[])).await.map_err(|_closed| open_error("the stream has ended"))?;
         let response = next_message(&mut stream).await.ok_or_else(|| open_error("the stream has ended"))?;
         response
-            .and_then(|response| self.open_response(node, &address, method, response))
+            .and_then(|response| self.unwrap_response(node, &address, method, response))
             .map_err(|reason| open_error(&reason.to_string()))?;
         Ok(stream)
     }
@@ -198,7 +198,8 @@ impl Transport for Peers {
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         assert_eq!(method, Method::Validate, "nodes are called by node id");
         let identity = &self.0.dependencies.identity;
-        let body = if self.incarnation().is_some() { ValidateRequest::for_ledger(identity, &body) } else { body };
+        let body =
+            if self.incarnation().is_some() { ValidateRequest::with_ledger_prefix(identity, &body) } else { body };
         self.0.dependencies.transport.call(to, method, body, timeout)
     }
 
@@ -215,11 +216,11 @@ impl Transport for Peers {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let address = self.address_of(node).unwrap_or_else(|| address.clone());
-        self.clone().call_at(node, address, method, body, timeout).boxed()
+        self.clone().call_node_at(node, address, method, body, timeout).boxed()
     }
 
     fn open_node(&self, node: u64, address: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
         let address = self.address_of(node).unwrap_or_else(|| address.clone());
-        self.clone().open_at(node, address, method).boxed()
+        self.clone().open_stream_at(node, address, method).boxed()
     }
 }

@@ -12,7 +12,7 @@ use storage::{KvVolume, LogOptions, SegmentLog};
 
 use super::record::NodeRecord;
 use super::{AppliedCluster, Exclusion};
-use crate::data_dir::{LOG_DIRECTORY, data_owner, volume};
+use crate::data_dir::{LOG_DIRECTORY, ledger_volume, read_data_dir_owner};
 
 /// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to clear.
 ///
@@ -20,8 +20,8 @@ use crate::data_dir::{LOG_DIRECTORY, data_owner, volume};
 /// Fails if the node is running or its own ledger confirms the removal. Also fails if the node was excluded for a
 /// rolled-back or cloned disk, because another copy of that disk may have voted.
 pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
-    let (cluster, node) = data_owner(data_dir)?;
-    let volume = volume(data_dir, &cluster, node);
+    let (cluster, node) = read_data_dir_owner(data_dir)?;
+    let volume = ledger_volume(data_dir, &cluster, node);
     let log = SegmentLog::open(&data_dir.join(LOG_DIRECTORY), &volume.identity, LogOptions::default())?;
     let identity = LedgerIdentity { cluster: ClusterId::of_name(&cluster), group: 0 };
     let state = LedgerState::open(volume.open()?, identity, Limits::V1)?;
@@ -32,11 +32,11 @@ pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
         );
     }
     let mut record = NodeRecord::read(&log)?;
-    match record.excluded.take() {
+    match record.exclusion.take() {
         None => Ok((node, false)),
         Some(Exclusion::Removed) => Ok(futures::executor::block_on(record.write(&log)).map(|()| (node, true))?),
-        Some(copy @ (Exclusion::StaleDisk(_) | Exclusion::SecondCopy)) => {
-            bail!("only a removal can be undone, but {}", copy.advice(node))
+        Some(copy @ (Exclusion::StaleDisk(_) | Exclusion::DuplicateNodeId)) => {
+            bail!("only a removal can be undone, but {}", copy.operator_advice(node))
         }
     }
 }

@@ -30,33 +30,41 @@ impl Replica {
     async fn dispatch(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, CallError> {
         match request {
             PeerRequest::Sequencer(method) => {
-                self.0.state_transfer.admit(method, &body).await?;
+                self.0.state_transfer.admit_raft_call(method, &body).await?;
                 let response = self.sequencer().handle(method, body).await?;
-                Ok(if clocks::carries_time(method) { self.clocks().append_time(&response) } else { response })
+                Ok(if clocks::response_includes_time(method) { self.clocks().append_time(&response) } else { response })
             }
-            PeerRequest::Forward => Stage::Replication.poll(gateway::serve_forward(self.gateway(), &body)).await,
-            PeerRequest::ExchangeHead => self.0.heads.serve(&body).await,
+            PeerRequest::ForwardBundle => Stage::Replication.poll(gateway::serve_forward(self.gateway(), &body)).await,
+            PeerRequest::ExchangeHead => self.0.head_exchange.serve(&body).await,
             PeerRequest::Validate => self.0.validator_service.validate(body).await,
-            PeerRequest::AnnounceValidator => match self.pool().handle_announcement(&body) {
+            PeerRequest::AnnounceValidator => match self.validator_pool().handle_announcement(&body) {
                 Ok(reception) => Ok(reception.encode()),
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
             PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API answers greetings".to_owned())),
-            PeerRequest::Governed => Ok(self.0.state_transfer.governed_response()),
-            PeerRequest::Lineage => Ok(restore_guard::lineage_response(self.peers())),
+            PeerRequest::GovernanceQuery => Ok(self.0.state_transfer.governance_query_response()),
+            PeerRequest::LineageQuery => Ok(restore_guard::lineage_response(self.peers())),
             PeerRequest::Probe => Ok(self.peers().probe_response()),
             PeerRequest::Connectivity(request) => Ok(self.connectivity().respond(request).await),
             PeerRequest::StateTransfer(request) => Ok(self.0.state_transfer.respond(request).await),
-            PeerRequest::RepairSurvey(request) => {
-                let ReplicaInner { integrity, peers, heads, .. } = &*self.0;
-                let ledger_bytes = async { self.disk_usage().await.map_or(0, |usage| usage.ledger) };
-                Ok(integrity::respond_to_survey(integrity, self.sequencer(), peers, heads, ledger_bytes, request).await)
+            PeerRequest::Repair(request) => {
+                let ReplicaInner { integrity, peers, head_exchange: heads, .. } = &*self.0;
+                let ledger_bytes = async { self.disk_usage().await.map_or(0, |usage| usage.ledger_bytes) };
+                Ok(integrity::respond_to_repair_request(
+                    integrity,
+                    self.sequencer(),
+                    peers,
+                    heads,
+                    ledger_bytes,
+                    request,
+                )
+                .await)
             }
             PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self.leadership(), list).await),
             PeerRequest::Progress(request) => {
                 Ok(Box::pin(leadership::respond_to_progress_request(self.leadership(), request)).await)
             }
-            PeerRequest::TrialData => {
+            PeerRequest::ReplicationTrialData => {
                 self.sequencer().sync_committed_position().await;
                 Ok(Bytes::new())
             }
@@ -77,7 +85,7 @@ impl Service for Replica {
     fn accept(&self, method: Method, duplex: Duplex) {
         let replica = self.clone();
         drop(self.0.tasks.spawn(async move {
-            if let Some(admitted) = replica.0.peers.accept(method, duplex).await
+            if let Some(admitted) = replica.0.peers.accept_stream(method, duplex).await
                 && let Some(admitted) = replica.0.state_transfer.admit_stream(admitted).await
             {
                 Stage::Replication.measure(|| replica.0.dependencies.sequencer.accept(method, admitted));

@@ -28,12 +28,12 @@ pub enum Freshness {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FreshnessFault {
     /// The requested number of transactions was not applied in time.
-    #[error("this node has applied {applied} transactions, not {wanted}")]
+    #[error("this node has applied {applied} transactions, not {required}")]
     Behind {
         /// The number of transactions that this replica has applied.
         applied: Sequence,
         /// The number of transactions that the read has to reflect.
-        wanted: Sequence,
+        required: Sequence,
     },
     /// The leader could not confirm the read.
     #[error(transparent)]
@@ -51,11 +51,11 @@ impl Replica {
             Freshness::AtLeast(_) if is_injected(InjectedBug::ReadWithoutWaiting) => Ok(()),
             Freshness::AtLeast(wanted) => {
                 let mut heads = self.watch_heads();
-                let reached = async { heads.wait_for(|head| head.size >= wanted).await.is_ok() };
-                if timeout(time_limit, reached).await == Ok(true) {
+                let wait_for_head = async { heads.wait_for(|head| head.size >= wanted).await.is_ok() };
+                if timeout(time_limit, wait_for_head).await == Ok(true) {
                     return Ok(());
                 }
-                Err(FreshnessFault::Behind { applied: self.0.dependencies.state.head().size, wanted })
+                Err(FreshnessFault::Behind { applied: self.0.dependencies.state.head().size, required: wanted })
             }
             Freshness::Linearizable => {
                 let sequencer = &self.0.dependencies.sequencer;
@@ -77,7 +77,7 @@ impl Replica {
         let Some(record) = found.and_then(|(batch, position)| batch.records.get(position).cloned()) else {
             return Ok(None);
         };
-        let Some(head) = self.0.heads.await_head_covering(record.sequence.plus(1), time_limit).await else {
+        let Some(head) = self.0.head_exchange.await_head_covering(record.sequence.plus(1), time_limit).await else {
             return Ok(None);
         };
         let state = Arc::clone(self.state());
@@ -86,14 +86,14 @@ impl Replica {
 
     /// Returns a statement, signed by the members, that the policy in `statement` was in force at `sequence`.
     pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
-        self.0.heads.signed_policy(statement, sequence).await
+        self.0.head_exchange.signed_policy(statement, sequence).await
     }
 
     /// Collects the members' signatures over an asset's first committed description and its log position.
-    pub(crate) async fn signed_description(
+    pub(crate) async fn signed_asset_description(
         &self,
         found: (ledger::Sequence, ledger::AssetDescription),
     ) -> ledger::description::SignedDescription {
-        self.0.heads.signed_description(found).await
+        self.0.head_exchange.signed_description(found).await
     }
 }

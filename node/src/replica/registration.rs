@@ -10,23 +10,23 @@ use crate::gateway;
 
 impl Replica {
     /// Registers this node's key with the cluster, once the node is a member.
-    pub(super) async fn register(self) {
+    pub(super) async fn register_key(self) {
         let (node, key, mut reported) = (self.id(), self.0.key.party(), None);
         loop {
-            let registered = self.0.dependencies.state.configuration().nodes.get(&node).copied();
-            if registered == Some(key) {
+            let registered_key = self.0.dependencies.state.configuration().nodes.get(&node).copied();
+            if registered_key == Some(key) {
                 return;
             }
-            if let Some(other) = registered {
+            if let Some(other) = registered_key {
                 tracing::error!(
                     "the key file of node {node} is the wrong one: the cluster has registered key {other}, but the \
                      file holds {key}. Restore the original key file. Until then, this node's signatures are ignored"
                 );
                 return;
             }
-            let admitted = self.state().governed_settings().map(|settings| settings.voters.get(&node).copied());
+            let approved_key = self.state().governed_settings().map(|settings| settings.voters.get(&node).copied());
             let is_member = self.0.dependencies.sequencer.status().members.address(node).is_some();
-            if let Some(Some(signed)) = admitted.filter(|signed| *signed != Some(key))
+            if let Some(Some(signed)) = approved_key.filter(|signed| *signed != Some(key))
                 && reported.replace(signed) != Some(signed)
             {
                 tracing::error!(
@@ -35,10 +35,10 @@ impl Replica {
                      then, the node cannot become a voter"
                 );
             }
-            if is_member && admitted.is_none_or(|admitted| admitted == Some(key)) {
+            if is_member && approved_key.is_none_or(|approved_key| approved_key == Some(key)) {
                 let change = ConfigurationChange::RegisterNode { node, key };
                 let deadline = Instant::now() + Duration::from_secs(2);
-                if let Err(fault) = gateway::configure(&self.0.dependencies, change, deadline).await {
+                if let Err(fault) = gateway::commit_configuration_change(&self.0.dependencies, change, deadline).await {
                     tracing::debug!(%fault, "this node's key is not registered yet");
                 }
             }

@@ -11,18 +11,18 @@ use tokio::sync::watch;
 use validator::{ValidatorPool, ValidatorService};
 
 use super::{Replica, ReplicaFault, ReplicaInner, ReplicaOptions};
-use crate::clocks::{ClockedTransport, Clocks};
+use crate::clocks::{ClockSamplingTransport, ClusterClocks};
 use crate::connectivity::{Connectivity, ConnectivityMonitor};
-use crate::gateway::{BundleWaiters, Deliveries, Gateway, GatewayDependencies};
+use crate::gateway::{BundleWaiters, DeliveryTracker, Gateway, GatewayDependencies};
 use crate::heads::HeadExchange;
-use crate::integrity::{self, Integrity, RepairDependencies, SchedulerDependencies, Scrubber};
+use crate::integrity::{self, IntegrityTracker, RepairDependencies, SchedulerDependencies, Scrubber};
 use crate::leadership::{self, Demotion, Leadership, TransferHistory};
 use crate::network::LinkActivity;
 use crate::peers::AppliedCluster;
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::state_machine::LedgerMachine;
-use crate::state_transfer::{Fetcher, StateTransfer, StateTransferDependencies};
+use crate::state_transfer::{StateFetcher, StateTransfer, StateTransferDependencies};
 use crate::transaction_metrics::TransactionMetrics;
 
 /// A replica's dependencies.
@@ -41,7 +41,7 @@ pub struct ReplicaDependencies {
     /// The storage of the Raft log.
     pub log: Arc<dyn LogEngine>,
     /// The storage volume for the ledger's tables, and the record of any corruption found on it.
-    pub integrity: Integrity,
+    pub integrity: IntegrityTracker,
 }
 
 impl ReplicaDependencies {
@@ -58,20 +58,24 @@ impl Replica {
     /// # Errors
     /// Fails if the replica cannot start from its stored data. The error message describes the remedy.
     #[compiled_once]
-    pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
-        let (kv, state) = integrity::open_state(&options, &supplied.for_repair()).await?;
-        if let (_, percent_built @ ..100) = state.filter_size() {
+    pub async fn start(
+        options: ReplicaOptions,
+        replica_dependencies: ReplicaDependencies,
+    ) -> Result<Self, ReplicaFault> {
+        let (kv, state) = integrity::open_state(&options, &replica_dependencies.for_repair()).await?;
+        if let (_, percent_built @ ..100) = state.filter_bytes_and_percent_built() {
             tracing::info!(
                 percent_built,
                 "the stored history filter is missing, outdated or corrupt: flushes will rebuild it"
             );
         }
-        let state = state.with_flush_size(options.flush_size).with_filter_bytes(options.filter_bytes);
-        let state = Arc::new(state.with_protocol_newest(options.protocol_newest)?);
+        let state =
+            state.with_flush_thresholds(options.flush_thresholds).with_filter_bytes_max(options.history_filter_bytes);
+        let state = Arc::new(state.with_newest_supported_protocol(options.protocol_newest)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
-            supplied.clone();
-        let waiting = Arc::new(BundleWaiters::default());
-        let observer = Arc::clone(&waiting);
+            replica_dependencies.clone();
+        let bundle_waiters = Arc::new(BundleWaiters::default());
+        let observer = Arc::clone(&bundle_waiters);
         let metrics = Arc::new(TransactionMetrics::default());
         let machine = LedgerMachine::new(
             Arc::clone(&state),
@@ -82,19 +86,30 @@ impl Replica {
             options.inline_entry_bytes_max,
         );
         let machine = Arc::new(machine?);
-        let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
-        let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
+        let (heads, attestations, cluster) =
+            (machine.watch_heads(), machine.watch_attestations(), machine.watch_cluster());
+        let applied_end = machine.applied_position()?.map_or(0, |applied| applied.last_entry.index + 1);
         let peers = options.start_peers(&bare_transport, &entropy, &log, cluster.clone(), applied_end).await?;
         let (fetcher, listed) =
-            (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.configured_members);
-        let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
-            options;
+            (StateFetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.configured_members);
+        let ReplicaOptions {
+            identity,
+            key,
+            sequencer,
+            gateway,
+            pool,
+            validation,
+            accepted_clock_date_ms: accepted_day_ms,
+            scrub,
+            ..
+        } = options;
         let connectivity = Connectivity::new(peers.clone());
         let transport: Arc<dyn Transport> = Arc::new(connectivity.clone());
-        let clocks = Arc::new(Clocks::new(clock).with_accepted_day(accepted_day_ms));
-        let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
+        let clocks = Arc::new(ClusterClocks::new(clock).with_confirmed_date(accepted_day_ms));
+        let sampling_transport =
+            ClockSamplingTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
         let sequencer_dependencies = SequencerDependencies {
-            transport: Arc::new(clocked),
+            transport: Arc::new(sampling_transport),
             compute: Arc::clone(&compute),
             entropy: Arc::clone(&entropy),
         };
@@ -102,7 +117,7 @@ impl Replica {
         let sequencer = Stage::Replication
             .poll(Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine))
             .await?;
-        clocks.follow_members(sequencer.watch());
+        clocks.track_membership(sequencer.watch_status());
         peers.spawn_background_tasks(&sequencer, heads.clone());
         let pool = ValidatorPool::new(
             pool,
@@ -115,22 +130,22 @@ impl Replica {
         let dependencies = GatewayDependencies {
             sequencer: sequencer.clone(),
             state: Arc::clone(&state),
-            pool,
+            validator_pool: pool,
             transport: Arc::clone(&transport),
             clocks,
             heads: heads.clone(),
-            attestations: attestations.clone(),
+            attestation_count: attestations.clone(),
             metrics,
             compute: Arc::clone(&compute),
             settings_lock: Arc::default(),
             round_trips: RoundTrips::default(),
-            deliveries: Deliveries::default(),
+            delivery_tracker: DeliveryTracker::default(),
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
-        let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
+        let gateway = Gateway::start(gateway, dependencies.clone(), bundle_waiters);
         let state_transfer = StateTransfer::start(StateTransferDependencies {
             fetcher,
-            has_corrupt_tables: bind_query(integrity.clone(), Integrity::has_corrupt_tables),
+            has_corrupt_tables: bind_integrity_query(integrity.clone(), IntegrityTracker::has_corrupt_tables),
             key: key.clone(),
             sequencer: sequencer.clone(),
             state: Arc::clone(&state),
@@ -142,18 +157,23 @@ impl Replica {
             HeadExchange::start(key.clone(), sequencer, state, peers.clone(), dependencies.round_trips.clone(), heads);
         let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
         let tasks = TaskGroup::current().unwrap_or_default();
-        drop(tasks.spawn(integrity.clone().record_cluster(cluster.clone(), Arc::clone(&compute))));
-        let scrubber =
-            Scrubber { options: scrub, integrity: integrity.clone(), log: supplied.log, kv, compute: supplied.compute };
+        drop(tasks.spawn(integrity.clone().persist_cluster_changes(cluster.clone(), Arc::clone(&compute))));
+        let scrubber = Scrubber {
+            options: scrub,
+            integrity: integrity.clone(),
+            log: replica_dependencies.log,
+            kv,
+            compute: replica_dependencies.compute,
+        };
         drop(tasks.spawn(scrubber.run()));
         let leadership = OpaqueArc::new(Leadership {
             sequencer: dependencies.sequencer.clone(),
             peers: peers.clone(),
             connectivity: connectivity.clone(),
-            heads: Arc::clone(&heads),
-            deliveries: dependencies.deliveries.clone(),
+            head_exchange: Arc::clone(&heads),
+            deliveries: dependencies.delivery_tracker.clone(),
             link_activity,
-            has_findings: bind_query(integrity.clone(), Integrity::has_findings),
+            has_corruption: bind_integrity_query(integrity.clone(), IntegrityTracker::has_corruption),
             preferred_leaders: options.preferred_leaders,
             transfer_history: TransferHistory::default(),
             demotion: Demotion::default(),
@@ -165,9 +185,9 @@ impl Replica {
             peers,
             connectivity,
             gateway,
-            heads,
+            head_exchange: heads,
             state_transfer,
-            attestations,
+            attestation_count: attestations,
             validator_service: service,
             compute,
             key,
@@ -180,7 +200,7 @@ impl Replica {
     }
 
     fn spawn_background_tasks(&self, cluster: watch::Receiver<Arc<AppliedCluster>>, entropy: Arc<dyn Entropy>) {
-        drop(seams::tasks::spawn(self.clone().register()));
+        drop(seams::tasks::spawn(self.clone().register_key()));
         drop(seams::tasks::spawn(self.clone().publish_validator_set(cluster)));
         drop(seams::tasks::spawn(integrity::schedule_repairs(SchedulerDependencies {
             integrity: self.integrity().clone(),
@@ -195,7 +215,7 @@ impl Replica {
             connectivity: self.connectivity().clone(),
             sequencer: self.sequencer().clone(),
             state: Arc::clone(self.state()),
-            pool: self.pool().clone(),
+            pool: self.validator_pool().clone(),
             round_trips: self.round_trips().clone(),
         };
         drop(seams::tasks::spawn(monitor.run()));
@@ -205,7 +225,10 @@ impl Replica {
     /// Reports every change of the validator set to the pool, even when no bundles arrive.
     async fn publish_validator_set(self, mut cluster: watch::Receiver<Arc<AppliedCluster>>) {
         loop {
-            self.0.dependencies.pool.update_validator_set(&self.0.dependencies.state.configuration().validators);
+            self.0
+                .dependencies
+                .validator_pool
+                .update_validator_set(&self.0.dependencies.state.configuration().validators);
             if cluster.changed().await.is_err() {
                 return;
             }
@@ -213,8 +236,11 @@ impl Replica {
     }
 }
 
-/// Wraps an [`Integrity`] query in a closure, for modules that cannot import [`Integrity`] without a circular
-/// dependency.
-fn bind_query(integrity: Integrity, query: fn(&Integrity) -> bool) -> Box<dyn Fn() -> bool + Send + Sync> {
+/// Wraps an [`IntegrityTracker`] query in a closure, for modules that cannot import [`IntegrityTracker`] without a
+/// circular dependency.
+fn bind_integrity_query(
+    integrity: IntegrityTracker,
+    query: fn(&IntegrityTracker) -> bool,
+) -> Box<dyn Fn() -> bool + Send + Sync> {
     Box::new(move || query(&integrity))
 }

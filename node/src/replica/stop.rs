@@ -10,7 +10,8 @@ use crate::leadership::{HandoverReason, SHUTDOWN_HANDOVER_TIMEOUT, hand_over};
 use crate::peers::Exclusion;
 
 impl Replica {
-    /// Waits until the replica cannot continue. Pass the reason to [`crate::integrity::Integrity::restarts_for_repair`].
+    /// Waits until the replica cannot continue. Pass the reason to
+    /// [`crate::integrity::IntegrityTracker::try_schedule_repair`].
     pub async fn wait_for_failure(&self) -> StopReason {
         // All branches are cancel-safe, because they only wait on watch channels.
         tokio::select! {
@@ -18,9 +19,9 @@ impl Replica {
                 Some(_) => StopReason::Excluded(message),
                 None => StopReason::Failed(message),
             },
-            Some(fault) = wait_for_some(self.sequencer().fatal()) => (&fault).into(),
+            Some(fault) = wait_for_some(self.sequencer().watch_fatal_fault()) => (&fault).into(),
             Some(reason) = wait_for_some(self.0.state_transfer.watch_fatal_fault()) => reason,
-            Some(message) = wait_for_some(self.0.heads.watch_divergence()) => StopReason::Diverged(message),
+            Some(message) = wait_for_some(self.0.head_exchange.watch_divergence()) => StopReason::Diverged(message),
             () = self.integrity().wait_for_planned_repair() => StopReason::PlannedRepair,
         }
     }
@@ -61,7 +62,7 @@ mod tests {
     fn a_repair_depends_on_the_fault_type_and_not_its_message() {
         let corrupt = || StorageFault::corruption("ledger".as_ref(), "a file", "wrong checksum");
         let recovery = |fault| ReplicaFault::Start(StartFault::Recovery(fault));
-        let lookup = |fault| StateFault::View(ledger::view::ViewFault(Box::new(StateFault::Storage(fault))));
+        let lookup = |fault| StateFault::LookupFailed(ledger::view::ViewFault(Box::new(StateFault::Storage(fault))));
         for (fault, needs_repair) in [
             (ReplicaFault::State(corrupt().into()), true),
             (ReplicaFault::State(lookup(corrupt())), true),
@@ -69,7 +70,7 @@ mod tests {
             (recovery(FatalFault::Machine(corrupt().into())), true),
             (recovery(FatalFault::Machine(MachineFault::new(corrupt().to_string()))), false),
             (recovery(FatalFault::Log(corrupt())), false),
-            (ReplicaFault::Unrepaired(corrupt().to_string()), false),
+            (ReplicaFault::Unrepairable(corrupt().to_string()), false),
         ] {
             assert_eq!(matches!((&fault).into(), StopReason::CorruptTables(_)), needs_repair, "{fault:?}");
         }

@@ -28,7 +28,7 @@ use crate::replica::Replica;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of polls between warnings about missing members, which amounts to about ten seconds.
-const ROUNDS_PER_WARNING: u32 = 100;
+const POLLS_PER_WARNING: u32 = 100;
 
 /// The cluster that a node is configured for.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ enum JoinDecision {
     /// All founding members, including this node, have responded, and none belongs to a cluster.
     NoCluster,
     /// A cluster exists. `is_registered` says whether this node is registered in it.
-    Cluster { is_registered: bool },
+    ExistingCluster { is_registered: bool },
     /// Too few members gave a conclusive response. The value lists the members whose response is still needed.
     Inconclusive(BTreeSet<u64>),
 }
@@ -57,15 +57,15 @@ impl ConfiguredCluster {
         if self.members.is_empty() {
             return Ok(());
         }
-        match self.decide(transport).await? {
-            JoinDecision::Cluster { is_registered: true } => bail!(
+        match self.poll_for_decision(transport).await? {
+            JoinDecision::ExistingCluster { is_registered: true } => bail!(
                 "node {} is known to the cluster, but its data directory is empty, so its disk was lost. It must not \
                  vote under its old id. Reattach its data directory, or remove the node if it is still a member \
                  (`seriatim admin remove {}`) and add it under an id that was never used (`seriatim admin join`)",
                 self.node,
                 self.node
             ),
-            JoinDecision::Cluster { is_registered: false } | JoinDecision::NoCluster => Ok(()),
+            JoinDecision::ExistingCluster { is_registered: false } | JoinDecision::NoCluster => Ok(()),
             JoinDecision::Inconclusive(_) => {
                 unreachable!("a node with an empty disk waits until the responses are conclusive")
             }
@@ -84,7 +84,7 @@ impl ConfiguredCluster {
         if !replica.sequencer().status().members.voters.is_empty() {
             return Ok(false);
         }
-        match self.decide(transport).await? {
+        match self.poll_for_decision(transport).await? {
             JoinDecision::NoCluster => {
                 tracing::info!(members = %self.members, "forming the cluster");
                 match replica.initialize(self.members.as_map().clone()).await {
@@ -93,34 +93,34 @@ impl ConfiguredCluster {
                     Err(fault) => Err(fault.into()),
                 }
             }
-            JoinDecision::Cluster { .. } | JoinDecision::Inconclusive(_) => Ok(false),
+            JoinDecision::ExistingCluster { .. } | JoinDecision::Inconclusive(_) => Ok(false),
         }
     }
 
     /// Polls the other members until their responses are conclusive.
-    async fn decide(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
+    async fn poll_for_decision(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
         for round in 0_u32.. {
             match self.query_members(transport).await? {
                 JoinDecision::Inconclusive(missing) => {
-                    if round % ROUNDS_PER_WARNING == 5 {
+                    if round % POLLS_PER_WARNING == 5 {
                         tracing::warn!(?missing, "waiting for other members to form the cluster or to join it");
                     }
                     sleep(POLL_INTERVAL).await;
                 }
-                clear @ (JoinDecision::NoCluster | JoinDecision::Cluster { .. }) => return Ok(clear),
+                clear @ (JoinDecision::NoCluster | JoinDecision::ExistingCluster { .. }) => return Ok(clear),
             }
         }
         bail!("gave up waiting for a conclusive response from the other members")
     }
 
     async fn query_members(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
-        let others: Vec<_> = self.members.iter().filter(|(node, _)| *node != self.node).collect();
-        let handshakes = join_all(others.iter().map(|(_, address)| request_handshake(transport, address))).await;
+        let other_members: Vec<_> = self.members.iter().filter(|(node, _)| *node != self.node).collect();
+        let handshakes = join_all(other_members.iter().map(|(_, address)| request_handshake(transport, address))).await;
         let is_listed = self.members.get(self.node).is_some();
-        let mut founded = false;
+        let mut is_cluster_formed = false;
         let mut is_registered = None;
         let mut missing = BTreeSet::new();
-        for ((node, address), handshake) in others.iter().zip(handshakes) {
+        for ((node, address), handshake) in other_members.iter().zip(handshakes) {
             let Ok(Handshake { node: found, cluster: ledger, stage, .. }) = handshake else {
                 missing.insert(*node);
                 continue;
@@ -132,28 +132,28 @@ impl ConfiguredCluster {
             }
             // Accept a response from any existing member, because members may have swapped addresses since `--members`
             // was written.
-            let is_member = matches!(stage, StartupStage::Opening | StartupStage::Member { .. });
+            let is_member = matches!(stage, StartupStage::OpeningDisk | StartupStage::Member { .. });
             if (found != *node && !is_member && is_listed) || ledger != self.cluster {
                 bail!("--members lists node {node} at {address}, but node {found} of ledger {ledger} responded there");
             }
             match stage {
-                StartupStage::Fresh | StartupStage::Uninitialized => {}
-                StartupStage::Founded => founded = true,
-                StartupStage::Member { registered, .. } if registered.contains_key(&self.node) => {
+                StartupStage::StartedEmpty | StartupStage::Uninitialized => {}
+                StartupStage::AwaitingFirstLeader => is_cluster_formed = true,
+                StartupStage::Member { registered_nodes: registered, .. } if registered.contains_key(&self.node) => {
                     is_registered = Some(true)
                 }
-                StartupStage::Member { confirmed: true, .. } => is_registered = is_registered.or(Some(false)),
-                StartupStage::Opening | StartupStage::Member { confirmed: false, .. } => {
+                StartupStage::Member { is_confirmed: true, .. } => is_registered = is_registered.or(Some(false)),
+                StartupStage::OpeningDisk | StartupStage::Member { is_confirmed: false, .. } => {
                     missing.insert(*node);
                 }
             }
         }
         Ok(match is_registered {
-            Some(is_registered) => JoinDecision::Cluster { is_registered },
+            Some(is_registered) => JoinDecision::ExistingCluster { is_registered },
             None if !missing.is_empty() || !is_listed => JoinDecision::Inconclusive(missing),
             // Join a newly formed cluster without confirmation, because the founding node may need this node for its
             // first majority.
-            None if founded => JoinDecision::Cluster { is_registered: false },
+            None if is_cluster_formed => JoinDecision::ExistingCluster { is_registered: false },
             None => JoinDecision::NoCluster,
         })
     }
@@ -199,14 +199,14 @@ mod tests {
         let key = SigningKey::from_seed([1; 32]).party();
         let member = |is_registered: bool, confirmed| {
             let others = std::iter::once((9, key)).chain(is_registered.then_some((joining_node, key)));
-            StartupStage::Member { registered: others.collect(), confirmed }
+            StartupStage::Member { registered_nodes: others.collect(), is_confirmed: confirmed }
         };
         Some(match word {
             "silent" => return None,
-            "fresh" => StartupStage::Fresh,
-            "opening" => StartupStage::Opening,
+            "fresh" => StartupStage::StartedEmpty,
+            "opening" => StartupStage::OpeningDisk,
             "outside" => StartupStage::Uninitialized,
-            "founded" => StartupStage::Founded,
+            "founded" => StartupStage::AwaitingFirstLeader,
             "lags" => member(false, false),
             "sure" => member(false, true),
             "knows" => member(true, false),
@@ -261,8 +261,8 @@ mod tests {
             let configured = ConfiguredCluster { node: joining_node, cluster, members: members.clone() };
             let found = match configured.query_members(&transport).await.unwrap() {
                 JoinDecision::NoCluster => "no cluster",
-                JoinDecision::Cluster { is_registered: true } => "lost its disk",
-                JoinDecision::Cluster { is_registered: false } => "welcome",
+                JoinDecision::ExistingCluster { is_registered: true } => "lost its disk",
+                JoinDecision::ExistingCluster { is_registered: false } => "welcome",
                 JoinDecision::Inconclusive(_) => "unclear",
             };
             assert_eq!(found, expected, "node {joining_node}: {message}");

@@ -27,7 +27,7 @@ impl Listeners {
     }
 
     /// Returns new handles for the same sockets. The ports stay open until all handles are dropped.
-    pub(super) fn duplicate(&self) -> std::io::Result<Self> {
+    pub(super) fn try_clone(&self) -> std::io::Result<Self> {
         let duplicate = |listener: &TcpListener| TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into());
         Ok(Self { grpc: duplicate(&self.grpc)?, http: duplicate(&self.http)? })
     }
@@ -41,9 +41,9 @@ impl Listeners {
         let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_file_limit()), PREFACE_BYTES)
             .with_tls(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
-        let stopped = servers.stop_requested();
+        let stop_signal = servers.stop_requested();
         servers.spawn(grpc, |grpc| async move {
-            if let Err(error) = crate::grpc::serve(grpc, routes, stopped).await {
+            if let Err(error) = crate::grpc::serve(grpc, routes, stop_signal).await {
                 tracing::error!(%error, "the gRPC server stopped");
             }
         });

@@ -15,22 +15,22 @@ use seams::{
 };
 use service::http::Servers;
 use service::load_tls_identity;
-use state::FlushSize;
+use state::FlushThresholds;
 use storage::{LogOptions, SegmentLog};
 use tls::{Identity, Role};
 use tokio::time::{sleep, timeout};
 use validator::{PoolOptions, ServiceOptions};
 
 use super::joining::ConfiguredCluster;
-use super::key::node_key;
+use super::key::load_or_create_node_key;
 use super::listeners::Listeners;
-use super::{Ready, advertised_address};
+use super::{ReadyInfo, advertised_address};
 use crate::api::{Api, NodeInfo};
-use crate::backup::refuse_unfinished;
+use crate::backup::refuse_unfinished_restore;
 use crate::config::NodeConfig;
-use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_identity, volume};
+use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_dir_identity, ledger_volume};
 use crate::gateway::{GatewayOptions, SubmissionDelays};
-use crate::integrity::{Integrity, StartupFiles};
+use crate::integrity::{IntegrityTracker, StartupFiles};
 use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
@@ -49,7 +49,7 @@ const _: () = assert!(
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting node waits for the members' host names to resolve. The timeout allows for two unresponsive DNS
 /// servers.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// The number of heartbeats per election timeout, chosen so that a few lost heartbeats do not start an election.
 const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 10;
 const OPEN_FAILED_MESSAGE: &str = "the node's data cannot be opened";
@@ -57,30 +57,30 @@ const OPEN_FAILED_MESSAGE: &str = "the node's data cannot be opened";
 /// A running node. Stop it with [`RunningNode::stop`]; dropping it leaves its tasks running.
 #[derive(Debug)]
 pub struct RunningNode {
-    host: NodeHost,
-    run: ReplicaRun,
+    resources: NodeResources,
+    runtime: ReplicaRuntime,
     replica: Replica,
 }
 
 /// The node's resources that survive when its replica restarts for a repair. They include the listening sockets, so
 /// that health probes keep working.
 #[derive(Debug)]
-struct NodeHost {
+struct NodeResources {
     config: NodeConfig,
     gateway: GatewayOptions,
     info: NodeInfo,
     key: SigningKey,
-    identity: Option<Identity>,
+    tls_identity: Option<Identity>,
     listeners: Listeners,
-    ready: Ready,
+    ready_info: ReadyInfo,
     compute: Arc<dyn Compute>,
     clock: Arc<dyn Clock>,
-    integrity: Integrity,
+    integrity: IntegrityTracker,
 }
 
 /// The servers and background tasks that are created each time the replica starts.
 #[derive(Debug)]
-struct ReplicaRun {
+struct ReplicaRuntime {
     api: Api,
     servers: Servers,
     tasks: TaskGroup,
@@ -108,27 +108,27 @@ impl RunningNode {
         config: NodeConfig,
         delays: Option<Arc<dyn SubmissionDelays>>,
     ) -> anyhow::Result<Self> {
-        let gateway = GatewayOptions { delays, ..gateway_options(&config) };
+        let gateway = GatewayOptions { artificial_delays: delays, ..gateway_options(&config) };
         // Box this large future, so that it does not inflate every caller's future.
-        Box::pin(async { NodeHost::new(config, gateway).await?.start(None).await }).await
+        Box::pin(async { NodeResources::new(config, gateway).await?.start(None).await }).await
     }
 
     /// Restarts the replica to repair its tables, waiting indefinitely for a peer with intact tables. Call this method
-    /// if [`Integrity::restarts_for_repair`] returns true.
+    /// if [`IntegrityTracker::try_schedule_repair`] returns true.
     ///
     /// # Errors
     /// Fails if the tables cannot be repaired, or for the same reasons as [`Self::start`].
     #[compiled_once]
     pub async fn restart_for_repair(self) -> anyhow::Result<Self> {
         self.drain_and_stop_replica().await;
-        let Self { host, run, replica } = self;
+        let Self { resources: host, runtime: run, replica } = self;
         drop(replica);
         Box::pin(host.start(Some(run))).await
     }
 
     /// The node's addresses and public key.
-    pub const fn ready(&self) -> &Ready {
-        &self.host.ready
+    pub const fn ready_info(&self) -> &ReadyInfo {
+        &self.resources.ready_info
     }
 
     /// The replica that this node runs.
@@ -138,7 +138,7 @@ impl RunningNode {
 
     /// Returns the API that the node's gRPC and HTTP servers expose.
     pub const fn api(&self) -> &Api {
-        &self.run.api
+        &self.runtime.api
     }
 
     /// Waits until the node cannot continue, and returns the reason.
@@ -151,20 +151,20 @@ impl RunningNode {
     #[compiled_once]
     pub async fn stop(self) {
         self.drain_and_stop_replica().await;
-        let Self { host, run, replica } = self;
+        let Self { resources: host, runtime: run, replica } = self;
         drop((host.listeners, replica));
         run.close(&host.integrity).await;
     }
 
     async fn drain_and_stop_replica(&self) {
         let replica = &self.replica;
-        self.run.api.mark_stopping();
-        let drained = async {
+        self.runtime.api.mark_stopping();
+        let wait_until_drained = async {
             while replica.gateway().queued_transactions() > 0 {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, wait_until_drained).await.is_err() {
             tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
         }
         if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
@@ -173,11 +173,11 @@ impl RunningNode {
     }
 }
 
-impl NodeHost {
+impl NodeResources {
     async fn new(config: NodeConfig, gateway: GatewayOptions) -> anyhow::Result<Self> {
-        refuse_unfinished(&config.data_dir)?;
-        let fresh = is_fresh(&config.data_dir)?;
-        let key = node_key(&config)?;
+        refuse_unfinished_restore(&config.data_dir)?;
+        let fresh = is_unused_data_dir(&config.data_dir)?;
+        let key = load_or_create_node_key(&config)?;
         let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.listen)?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
@@ -194,36 +194,47 @@ impl NodeHost {
             is_founding_member: config.initialize
                 && (config.members.is_empty() || config.members.get(config.id).is_some()),
         };
-        let ready = ready(&config, grpc_address, http_address, &address, &key);
+        let ready = build_ready_info(&config, grpc_address, http_address, &address, &key);
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
         tracing::info!(
-            cache_bytes = config.tables.block_cache_bytes,
+            cache_bytes = config.table_options.block_cache_bytes,
             filter_bytes = config.filter_bytes,
-            background_threads = config.tables.background_jobs,
-            write_bytes_per_second = config.tables.write_bytes_per_second,
+            background_threads = config.table_options.background_jobs,
+            write_bytes_per_second = config.table_options.write_bytes_per_second,
             "storage settings"
         );
         let volume = Arc::new(storage::RocksVolume {
-            options: config.tables,
-            ..volume(&config.data_dir, &config.cluster, config.id)
+            options: config.table_options,
+            ..ledger_volume(&config.data_dir, &config.cluster, config.id)
         });
-        let integrity = Integrity::load(config.id, volume, Arc::clone(&clock)).context(OPEN_FAILED_MESSAGE)?;
-        Ok(Self { config, gateway, info, key, identity, listeners, ready, compute, clock, integrity })
+        let integrity = IntegrityTracker::load(config.id, volume, Arc::clone(&clock)).context(OPEN_FAILED_MESSAGE)?;
+        Ok(Self {
+            config,
+            gateway,
+            info,
+            key,
+            tls_identity: identity,
+            listeners,
+            ready_info: ready,
+            compute,
+            clock,
+            integrity,
+        })
     }
 
     /// Starts the replica, and starts it again for a repair if its tables turn out to be corrupt.
-    async fn start(mut self, mut previous: Option<ReplicaRun>) -> anyhow::Result<RunningNode> {
+    async fn start(mut self, mut previous: Option<ReplicaRuntime>) -> anyhow::Result<RunningNode> {
         loop {
             let tasks = TaskGroup::new();
-            let mut run = tasks.scope(async { self.serve(tasks.clone()) }).await?;
+            let mut run = tasks.scope(async { self.start_servers(tasks.clone()) }).await?;
             if let Some(previous) = previous.take() {
                 previous.close(&self.integrity).await;
             }
             let started = Box::pin(tasks.scope(self.join_cluster(&mut run))).await;
             self.info.started_empty = false;
-            let is_repairable = |fault: &ReplicaFault| self.integrity.restarts_for_repair(&fault.into());
+            let is_repairable = |fault: &ReplicaFault| self.integrity.try_schedule_repair(&fault.into());
             match started {
-                Ok(replica) => return Ok(RunningNode { host: self, run, replica }),
+                Ok(replica) => return Ok(RunningNode { resources: self, runtime: run, replica }),
                 Err(fault) if fault.downcast_ref().is_some_and(is_repairable) => previous = Some(run),
                 Err(fault) => {
                     tasks.abort_all();
@@ -233,22 +244,22 @@ impl NodeHost {
         }
     }
 
-    fn serve(&self, tasks: TaskGroup) -> anyhow::Result<ReplicaRun> {
-        let api = Api::new(self.info.clone(), Channels::with_identity(self.identity.clone()), &self.gateway);
-        api.set_integrity(self.integrity.clone());
+    fn start_servers(&self, tasks: TaskGroup) -> anyhow::Result<ReplicaRuntime> {
+        let api = Api::new(self.info.clone(), Channels::with_identity(self.tls_identity.clone()), &self.gateway);
+        api.set_integrity_tracker(self.integrity.clone());
         let (routes, router) = (grpc::node_routes(&api)?, http::node_router(&api));
-        let servers = self.listeners.duplicate()?.serve(routes, router, self.identity.as_ref());
-        Ok(ReplicaRun { api, servers, tasks, log: Weak::new() })
+        let servers = self.listeners.try_clone()?.serve(routes, router, self.tls_identity.as_ref());
+        Ok(ReplicaRuntime { api, servers, tasks, log: Weak::new() })
     }
 
-    async fn join_cluster(&self, run: &mut ReplicaRun) -> anyhow::Result<Replica> {
-        let (config, api) = (&self.config, &run.api);
+    async fn join_cluster(&self, runtime: &mut ReplicaRuntime) -> anyhow::Result<Replica> {
+        let (config, api) = (&self.config, &runtime.api);
         let (transport, cluster) = (GrpcTransport::new(api.channels().clone()), self.info.identity.cluster);
-        let configured = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
+        let configured_cluster = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
         // Resolve the members' host names in advance, because the checks for rolled-back disks and competing restores
         // wait only briefly for responses.
         let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
-        drop(timeout(LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
+        drop(timeout(DNS_LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
         if self.info.started_empty {
             if config.has_initialize_expired {
                 tracing::warn!(
@@ -259,12 +270,12 @@ impl NodeHost {
             if config.members.is_empty() && !config.initialize {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }
-            configured.admit_empty_node(&transport).await?;
+            configured_cluster.admit_empty_node(&transport).await?;
         }
-        let (path, owner) = (config.data_dir.join(LOG_DIRECTORY), data_identity(&config.cluster, config.id));
+        let (path, owner) = (config.data_dir.join(LOG_DIRECTORY), data_dir_identity(&config.cluster, config.id));
         let log = offload(&*self.compute, move || SegmentLog::open(&path, &owner, LogOptions::default())).await;
         let log = Arc::new(log.context(OPEN_FAILED_MESSAGE)?);
-        run.log = Arc::downgrade(&log);
+        runtime.log = Arc::downgrade(&log);
         let dependencies = ReplicaDependencies {
             transport: Arc::new(transport.clone()),
             link_activity: api.channels().activity.clone(),
@@ -285,7 +296,7 @@ impl NodeHost {
         // cluster.
         replica.sequencer().wait_for_stored_members().await;
         let files = StartupFiles {
-            log: run.log.clone(),
+            log: runtime.log.clone(),
             key_file: Some(config.key_file.clone()).filter(|path| path.is_file() || !path.exists()),
             public_key: self.key.party(),
             tls: config.tls.clone(),
@@ -297,33 +308,39 @@ impl NodeHost {
         drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
         drop(seams::tasks::spawn(api.health_monitor().log_changes()));
         if config.initialize {
-            form_in_background(configured, transport, api.clone(), replica.clone(), &self.info.address);
+            spawn_cluster_formation(configured_cluster, transport, api.clone(), replica.clone(), &self.info.address);
         }
         Ok(replica)
     }
 }
 
-impl ReplicaRun {
+impl ReplicaRuntime {
     /// Stops the servers and tasks, and waits until the log and the tables are closed.
-    async fn close(self, integrity: &Integrity) {
+    async fn close(self, integrity: &IntegrityTracker) {
         let Self { api, servers, tasks, log } = self;
         servers.stop();
         tasks.abort_all();
         drop(api);
         servers.drain().await;
-        let closed = async {
+        let wait_until_closed = async {
             while log.strong_count() > 0 || integrity.has_open_tables() {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+        if timeout(CLOSE_TIMEOUT, wait_until_closed).await.is_err() {
             tracing::warn!("stopping while the disks are still in use; nothing that was acknowledged is lost");
         }
     }
 }
 
-fn ready(config: &NodeConfig, grpc: SocketAddr, http: SocketAddr, address: &Address, key: &SigningKey) -> Ready {
-    Ready {
+fn build_ready_info(
+    config: &NodeConfig,
+    grpc: SocketAddr,
+    http: SocketAddr,
+    address: &Address,
+    key: &SigningKey,
+) -> ReadyInfo {
+    ReadyInfo {
         role: "node".to_owned(),
         node: Some(config.id),
         cluster: config.cluster.clone(),
@@ -337,10 +354,10 @@ fn ready(config: &NodeConfig, grpc: SocketAddr, http: SocketAddr, address: &Addr
 
 /// Whether the node has never run in this directory. The log is created before the tables, so tables without a log mean
 /// that the log was lost.
-fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
+fn is_unused_data_dir(data_dir: &Path) -> anyhow::Result<bool> {
     let (log, ledger) = (data_dir.join(LOG_DIRECTORY), data_dir.join(LEDGER_DIRECTORY));
-    let has_log = storage::is_created(&log);
-    if !has_log && storage::is_created(&ledger) {
+    let has_log = storage::is_initialised(&log);
+    if !has_log && storage::is_initialised(&ledger) {
         bail!(
             "{} is missing or empty, although {} holds a ledger: the node's log was lost, or its volume is not \
              mounted. The node must not vote without its log. Reattach the log, or remove the node (`seriatim admin \
@@ -372,16 +389,16 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
         gateway,
         pool: PoolOptions {
             addresses: config.validators.as_slice().to_vec(),
-            local_bytes_max: config.local_validation_bytes,
+            local_validation_bytes_max: config.local_validation_bytes,
             ..PoolOptions::default()
         },
         validation: ServiceOptions::default(),
-        filter_bytes: config.filter_bytes,
-        flush_size: FlushSize { rows: config.flush_rows, ..FlushSize::default() },
-        inline_entry_bytes_max: crate::state_machine::INLINE_BYTES_MAX,
+        history_filter_bytes: config.filter_bytes,
+        flush_thresholds: FlushThresholds { row_count: config.flush_rows, ..FlushThresholds::default() },
+        inline_entry_bytes_max: crate::state_machine::INLINE_ENTRY_BYTES_MAX,
         protocol_newest: config.protocol_newest,
-        accepted_day_ms: config.accepted_day_ms,
-        accepted_state: config.accepted_state,
+        accepted_clock_date_ms: config.confirmed_date_unix_ms,
+        accepted_state_hash: config.accepted_state_hash,
         expects_governors: config.expects_governors,
         scrub: config.scrub,
         preferred_leaders: config.preferred_leaders.clone(),
@@ -407,7 +424,7 @@ fn sequencer_options(config: &NodeConfig) -> sequencer::SequencerOptions {
     if let Some(shortest) = config.election_timeout {
         options.election_timeout_min = shortest;
         options.election_timeout_max = shortest * 16 / 13;
-        options.heartbeat = shortest / HEARTBEATS_PER_ELECTION_TIMEOUT;
+        options.heartbeat_interval = shortest / HEARTBEATS_PER_ELECTION_TIMEOUT;
     }
     if let Some(bytes) = config.log_bytes_max {
         options.log_bytes_max = bytes;
@@ -426,7 +443,7 @@ fn gateway_options(config: &NodeConfig) -> GatewayOptions {
 }
 
 /// Spawns the task that forms the cluster. A node without a member list forms a single-node cluster.
-fn form_in_background(
+fn spawn_cluster_formation(
     configured: ConfiguredCluster,
     transport: GrpcTransport,
     api: Api,

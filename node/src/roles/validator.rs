@@ -12,7 +12,7 @@ use tls::Role;
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::listeners::Listeners;
-use super::{Ready, advertised_address};
+use super::{ReadyInfo, advertised_address};
 use crate::config::ValidatorConfig;
 use crate::network::{Channels, GrpcTransport};
 use crate::{grpc, http};
@@ -21,7 +21,7 @@ use crate::{grpc, http};
 #[derive(Debug)]
 pub struct RunningValidator {
     service: ValidatorService,
-    ready: Ready,
+    ready_info: ReadyInfo,
     servers: Servers,
     tasks: TaskGroup,
 }
@@ -36,10 +36,10 @@ impl RunningValidator {
         let key_file = KeyFile {
             path: &config.key_file,
             accept_lost: config.accept_lost.as_deref(),
-            consequence: "The validator then gets a new key, which you must admit with `seriatim admin add-validator`",
+            loss_consequence: "The validator then gets a new key, which you must admit with `seriatim admin add-validator`",
         };
-        let key = key_file.open(|| key_file.is_recorded())?;
-        key_file.record();
+        let key = key_file.open(|| key_file.is_in_inventory())?;
+        key_file.add_to_inventory();
         let tasks = TaskGroup::new();
         let tls = tasks.scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.listen) }).await?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
@@ -49,7 +49,7 @@ impl RunningValidator {
         let mut options =
             ServiceOptions { wait_per_transaction: config.wait_per_transaction, ..ServiceOptions::default() };
         if let Some(count) = config.concurrent_bundles_max {
-            options.concurrent_max = count;
+            options.concurrent_bundles_max = count;
         }
         let compute = Arc::new(ThreadPool::new(config.compute_threads)?);
         let service = ValidatorService::new(options, identity, Limits::V1, key.clone(), compute);
@@ -73,7 +73,7 @@ impl RunningValidator {
             announce_status,
         };
         drop(tasks.spawn(announcer.run()));
-        let ready = Ready {
+        let ready = ReadyInfo {
             role: "validator".to_owned(),
             node: None,
             cluster: config.cluster,
@@ -83,12 +83,12 @@ impl RunningValidator {
             key: key.party().to_string(),
             pid: std::process::id(),
         };
-        Ok(Self { service, ready, servers, tasks })
+        Ok(Self { service, ready_info: ready, servers, tasks })
     }
 
     /// The validator's addresses and public key.
-    pub const fn ready(&self) -> &Ready {
-        &self.ready
+    pub const fn ready_info(&self) -> &ReadyInfo {
+        &self.ready_info
     }
 
     /// The service that validates bundles.

@@ -14,13 +14,13 @@ use seams::stages::Stage;
 use seams::sync::Mutex;
 use state::{LedgerState, PreparedBundle};
 
-use super::with_threads;
+use super::run_parallel_if_large;
 
 /// The maximum number of entries that are prepared in advance, which also limits the number of workers.
-pub(super) const ENTRIES_MAX: usize = 16;
+pub(super) const LOOKAHEAD_ENTRIES_MAX: usize = 16;
 /// The limit on the total encoded size of the entries that are prepared in advance. Decoded entries take up to twenty
 /// times as much memory.
-const BYTES_MAX: usize = 4 << 20;
+const LOOKAHEAD_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of applied bundles that wait for a worker to free them. The applying thread frees any further
 /// bundles itself.
 const BUNDLES_TO_FREE_MAX: usize = 4;
@@ -30,7 +30,7 @@ pub(super) struct Lookahead {
     compute: Arc<dyn Compute>,
     /// Entries up to this size are prepared inline, which costs less than waking a worker.
     pub(super) inline_bytes_max: usize,
-    upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
+    upcoming_entries: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
     /// Recently applied bundles. The next worker deallocates them, to save time on the applying thread.
     bundles_to_free: Mutex<Vec<DecodedBundle>>,
 }
@@ -38,11 +38,11 @@ pub(super) struct Lookahead {
 struct UpcomingEntry {
     bytes: Bytes,
     /// The result of preparing the entry. The lock is held while the preparation runs.
-    preparation: Mutex<Preparation>,
+    preparation: Mutex<EntryPreparation>,
 }
 
 #[derive(Default)]
-struct Preparation {
+struct EntryPreparation {
     is_done: bool,
     result: Option<PreparedBundle>,
 }
@@ -53,7 +53,7 @@ impl Lookahead {
             state,
             compute,
             inline_bytes_max,
-            upcoming: Mutex::default(),
+            upcoming_entries: Mutex::default(),
             bundles_to_free: Mutex::default(),
         })
     }
@@ -61,11 +61,13 @@ impl Lookahead {
     /// Schedules a log entry for preparation on a worker thread. If the queue is full, entries with a higher index are
     /// evicted to make room.
     pub(super) fn schedule(self: &Arc<Self>, index: u64, bytes: &Bytes) {
-        let mut upcoming = self.upcoming.lock();
+        let mut upcoming = self.upcoming_entries.lock();
         if bytes.len() <= self.inline_bytes_max || upcoming.contains_key(&index) {
             return;
         }
-        while upcoming.len() >= ENTRIES_MAX || upcoming.values().map(|it| it.bytes.len()).sum::<usize>() >= BYTES_MAX {
+        while upcoming.len() >= LOOKAHEAD_ENTRIES_MAX
+            || upcoming.values().map(|it| it.bytes.len()).sum::<usize>() >= LOOKAHEAD_BYTES_MAX
+        {
             let Some(later) = upcoming.last_entry().filter(|last| *last.key() > index) else { return };
             later.remove();
         }
@@ -83,9 +85,9 @@ impl Lookahead {
 
     /// Takes the prepared form of the next entry to apply. Returns `None` if the entry was not scheduled, or a new
     /// leader has replaced it.
-    pub(super) fn take(&self, index: u64, bytes: &Bytes) -> Option<PreparedBundle> {
+    pub(super) fn take_prepared(&self, index: u64, bytes: &Bytes) -> Option<PreparedBundle> {
         let entry = {
-            let mut upcoming = self.upcoming.lock();
+            let mut upcoming = self.upcoming_entries.lock();
             upcoming.retain(|scheduled, _| *scheduled >= index);
             upcoming
                 .remove(&index)
@@ -101,12 +103,15 @@ impl Lookahead {
         }
     }
 
-    fn prepare<'a>(&self, entry: &'a UpcomingEntry) -> MutexGuard<'a, Preparation> {
+    fn prepare<'a>(&self, entry: &'a UpcomingEntry) -> MutexGuard<'a, EntryPreparation> {
         let mut preparation = entry.preparation.lock();
         if !preparation.is_done {
-            let prepare =
-                || with_threads(&*self.compute, entry.bytes.len(), |threads| self.state.prepare(threads, &entry.bytes));
-            *preparation = Preparation { is_done: true, result: Stage::Prepare.measure(prepare) };
+            let prepare = || {
+                run_parallel_if_large(&*self.compute, entry.bytes.len(), |threads| {
+                    self.state.prepare(threads, &entry.bytes)
+                })
+            };
+            *preparation = EntryPreparation { is_done: true, result: Stage::Prepare.measure(prepare) };
         }
         preparation
     }

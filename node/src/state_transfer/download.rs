@@ -9,13 +9,13 @@ use ledger::Hash;
 use seams::priority::Priority;
 use seams::saturating;
 use seams::{Address, offload};
-use sequencer::{Applied, NodeId, TransferWindow};
-use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, part_hash};
+use sequencer::{AppliedPosition, NodeId, TransferWindow};
+use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, hash_state_part};
 use tokio::time::{Instant, sleep};
 
-use super::fetch::{PAUSE_MAX, REPORT_INTERVAL};
-use super::messages::{PIECE_BYTES, StateRequest, StateResponse, TRANSFER_TIMEOUT};
-use super::{Fetcher, LocatedState};
+use super::fetch::{REPORT_INTERVAL, RETRY_PAUSE_MAX};
+use super::messages::{CHUNK_PIECE_BYTES_MAX, StateRequest, StateResponse, TRANSFER_TIMEOUT};
+use super::{DownloadableState, StateFetcher};
 
 /// The number of times that a chunk is requested from each source before the whole download is abandoned.
 const CHUNK_ATTEMPTS_MAX: usize = 10;
@@ -37,29 +37,33 @@ impl From<StateFault> for FetchFault {
     }
 }
 
-impl Fetcher {
+impl StateFetcher {
     /// Downloads the ledger state into new tables, leaving the current tables of `state` unchanged. Returns the new
     /// tables, ready to install, and their applied position.
     pub(crate) async fn download(
         &self,
-        located: &LocatedState,
+        located: &DownloadableState,
         state: &Arc<LedgerState>,
-    ) -> Result<(Applied, StateImport), FetchFault> {
-        let (index, target) = (located.index, Arc::clone(state));
+    ) -> Result<(AppliedPosition, StateImport), FetchFault> {
+        let (index, target) = (located.log_index, Arc::clone(state));
         let import = offload(&*self.compute, move || target.begin_import()).await?;
         let (import, target) = (self.download_parts(located, import).await?, Arc::clone(state));
         let (position, import) =
             offload(&*self.compute, move || target.complete_import(&import).map(|position| (position, import))).await?;
-        let position = Applied::decode(&position).filter(|position| position.last.index == index);
+        let position = AppliedPosition::decode(&position).filter(|position| position.last_entry.index == index);
         let mismatch =
             || FetchFault::Unavailable(format!("the received state does not correspond to log entry {index}"));
         Ok((position.ok_or_else(mismatch)?, import))
     }
 
-    async fn download_parts(&self, located: &LocatedState, mut import: StateImport) -> Result<StateImport, FetchFault> {
-        let (index, mut report_due) = (located.index, Instant::now() + Duration::from_secs(2));
+    async fn download_parts(
+        &self,
+        remote_state: &DownloadableState,
+        mut import: StateImport,
+    ) -> Result<StateImport, FetchFault> {
+        let (index, mut report_due) = (remote_state.log_index, Instant::now() + Duration::from_secs(2));
         for part in StatePart::ALL {
-            let Some((hash, nodes)) = located.plan.get(&part) else {
+            let Some((hash, nodes)) = remote_state.plan.get(&part) else {
                 tracing::warn!(
                     ?part,
                     "an index differs between members, which can happen after an upgrade; rebuilding it from the \
@@ -68,7 +72,7 @@ impl Fetcher {
                 continue;
             };
             let mut sources: Vec<_> =
-                nodes.iter().filter_map(|node| Some((*node, located.addresses.get(node)?.clone()))).collect();
+                nodes.iter().filter_map(|node| Some((*node, remote_state.addresses.get(node)?.clone()))).collect();
             let withheld = || {
                 let reason =
                     format!("nodes {nodes:?} co-signed the state at log entry {index}, but are not sending it");
@@ -76,7 +80,7 @@ impl Fetcher {
             };
             let chunks = self.fetch_chunk_list(&mut sources, index, part, *hash).await.ok_or_else(withheld)?;
             let (mut window, mut requests) =
-                (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
+                (TransferWindow::new(CHUNK_PIECE_BYTES_MAX, TRANSFER_TIMEOUT), FuturesOrdered::new());
             for (done, (number, entry)) in (0..).zip(&chunks).enumerate() {
                 for (number, entry) in (0..).zip(&chunks).skip(done + requests.len()) {
                     let Some(source) = sources.first().filter(|_| window.has_room()).cloned() else { break };
@@ -90,17 +94,18 @@ impl Fetcher {
                     window.record_response(chunk.len(), latency);
                     chunk
                 } else {
-                    (window, requests) = (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
+                    (window, requests) =
+                        (TransferWindow::new(CHUNK_PIECE_BYTES_MAX, TRANSFER_TIMEOUT), FuturesOrdered::new());
                     self.retry_chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?
                 };
                 import = offload(&*self.compute, move || {
-                    Priority::Background.run(|| import.add(part, &chunk)).map(|()| import)
+                    Priority::Background.run(|| import.add_chunk(part, &chunk)).map(|()| import)
                 })
                 .await?;
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());
-                    *self.activity.lock() = Some(format!("fetched {number} of {} chunks so far", chunks.len()));
+                    *self.status_message.lock() = Some(format!("fetched {number} of {} chunks so far", chunks.len()));
                 }
             }
         }
@@ -120,18 +125,18 @@ impl Fetcher {
             let mut responses = FuturesUnordered::new();
             for (position, (node, address)) in sources.iter().cloned().enumerate() {
                 responses.push(async move {
-                    (position, self.send_request(node, &address, StateRequest::Chunks { index, part }).await)
+                    (position, self.send_request(node, &address, StateRequest::ChunkList { index, part }).await)
                 });
             }
             while let Some((position, response)) = responses.next().await {
-                if let Some(StateResponse::Chunks(chunks)) = response
-                    && part_hash(part, &chunks) == hash
+                if let Some(StateResponse::ChunkList(chunks)) = response
+                    && hash_state_part(part, &chunks) == hash
                 {
                     sources.rotate_left(position);
                     return Some(chunks);
                 }
             }
-            sleep(PAUSE_MAX).await;
+            sleep(RETRY_PAUSE_MAX).await;
         }
         None
     }
@@ -151,7 +156,7 @@ impl Fetcher {
                     return Some(chunk);
                 }
             }
-            sleep(PAUSE_MAX).await;
+            sleep(RETRY_PAUSE_MAX).await;
         }
         None
     }
@@ -168,7 +173,7 @@ impl Fetcher {
                 .send_request(*node, address, StateRequest::Chunk { index, part, number, offset: length(&chunk) })
                 .await
             {
-                Some(StateResponse::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
+                Some(StateResponse::ChunkPiece(piece)) if !piece.is_empty() => chunk.extend(piece),
                 Some(_) | None => return None,
             }
         }

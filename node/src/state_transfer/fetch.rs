@@ -19,14 +19,14 @@ use crate::peers::Peers;
 use crate::replica_options::ReplicaOptions;
 
 /// The initial pause between attempts to fetch the ledger state. It doubles after each attempt.
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The maximum pause between attempts to fetch the ledger state.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a fetch attempt waits for the members to hash their state exports, before it searches for co-signers again.
-const HASHING_WAIT: Duration = Duration::from_secs(5);
+const HASHING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a member and the leader to reach the same applied index. They may never do so if the member
 /// also needs a state transfer, or if no entry can commit without this node.
-const GAP_WAIT: Duration = Duration::from_secs(3);
+const INDEX_MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between log messages about a pending or running state transfer.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -34,22 +34,22 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 type FetchPlan = BTreeMap<StatePart, (Hash, Vec<NodeId>)>;
 
 /// Fetches the ledger state from the peers. It needs neither Raft nor readable tables, so table repair also uses it.
-pub(crate) struct Fetcher {
+pub(crate) struct StateFetcher {
     cluster: ClusterId,
-    accepted_state: Option<Hash>,
+    accepted_state_hash: Option<Hash>,
     expects_governors: bool,
     pub(super) peers: Peers,
     pub(super) compute: Arc<dyn Compute>,
     /// A message for the operator that describes the download's progress, or the condition that blocks it.
-    pub(super) activity: Mutex<Option<String>>,
+    pub(super) status_message: Mutex<Option<String>>,
 }
 
 /// The parameters of a state fetch: the node to ask, and how recent the state must be.
-pub(crate) struct FetchGoal {
+pub(crate) struct FetchParameters {
     /// The node that is asked to export the state. This is normally the leader, but may be a follower during a repair.
     /// Parameters named `leader` in this module refer to this node.
     pub(crate) supplier: NodeId,
-    pub(crate) is_leader: bool,
+    pub(crate) is_supplier_leader: bool,
     /// The index of a log entry that the fetched state must include.
     pub(crate) index_min: u64,
     /// Possible addresses of the members. Being listed here does not make a node trusted.
@@ -57,23 +57,23 @@ pub(crate) struct FetchGoal {
     pub(crate) is_repair: bool,
 }
 
-impl FetchGoal {
+impl FetchParameters {
     /// Returns the log index of the offered export, unless it is too old for a repair. In a running replica, Raft
     /// itself rejects a state that is too old.
     const fn usable_export_index(&self, response: &StateResponse) -> Option<u64> {
-        let StateResponse::Copy { index } = *response else { return None };
+        let StateResponse::ExportReady { index } = *response else { return None };
         if self.is_repair && index < self.index_min { None } else { Some(index) }
     }
 }
 
 /// A state that this node trusts, and that is ready to be downloaded.
-pub(crate) struct LocatedState {
-    pub(super) index: u64,
+pub(crate) struct DownloadableState {
+    pub(super) log_index: u64,
     pub(super) plan: FetchPlan,
     pub(super) addresses: BTreeMap<NodeId, Address>,
 }
 
-impl LocatedState {
+impl DownloadableState {
     pub(crate) fn sources(&self) -> &[NodeId] {
         self.plan.get(&StatePart::Ledger).map_or(&[], |(_, nodes)| nodes)
     }
@@ -95,14 +95,14 @@ struct SignaturePoll {
 #[derive(Debug, Default)]
 pub(crate) struct FetchProgress {
     /// The number of attempts to fetch from a single supplier, excluding attempts that only waited for its hashes.
-    attempts: usize,
+    attempt_count: usize,
     is_hashing: bool,
     /// The lowest log index of a state export that this node will accept. It is raised to skip an export that too few
     /// members can co-sign.
     index_min: u64,
     /// The members that cannot co-sign the last state export, because they applied later entries without creating it.
-    members_past_export: BTreeSet<NodeId>,
-    gaps: BTreeMap<NodeId, AppliedIndexGap>,
+    members_that_missed_export: BTreeSet<NodeId>,
+    applied_index_gaps: BTreeMap<NodeId, AppliedIndexGap>,
 }
 
 /// Records that a member and the leader have applied the log up to different indexes, so they cannot co-sign the same
@@ -114,16 +114,16 @@ struct AppliedIndexGap {
     /// Whether the member has applied more entries than the leader. This can happen after an election, because a new
     /// leader learns of its predecessor's last commits only once it commits an entry itself.
     is_ahead: bool,
-    since: Instant,
+    detected_at: Instant,
 }
 
 impl FetchProgress {
-    pub(crate) const fn failed_attempts(&self) -> usize {
-        self.attempts
+    pub(crate) const fn failed_attempt_count(&self) -> usize {
+        self.attempt_count
     }
 
     /// Returns whether the last fetch attempt ended while members were still hashing their state, and resets that flag.
-    pub(crate) fn take_is_hashing(&mut self) -> bool {
+    pub(crate) fn take_hashing_flag(&mut self) -> bool {
         std::mem::take(&mut self.is_hashing)
     }
 
@@ -131,69 +131,78 @@ impl FetchProgress {
     fn record_failed_poll(&mut self, poll: &SignaturePoll, leader: NodeId, index: u64, has_enough_cosigners: bool) {
         self.is_hashing = !poll.hashing_nodes.is_empty();
         if has_enough_cosigners && poll.hashing_nodes.is_empty() {
-            self.members_past_export =
+            self.members_that_missed_export =
                 poll.nodes_without_export.iter().copied().filter(|node| *node != leader).collect();
-            if !self.members_past_export.is_empty() {
+            if !self.members_that_missed_export.is_empty() {
                 self.index_min = index.saturating_add(1);
             }
         }
         for node in &poll.lagging_nodes {
-            self.gaps.entry(*node).or_insert(AppliedIndexGap { index, is_ahead: false, since: Instant::now() });
+            self.applied_index_gaps.entry(*node).or_insert(AppliedIndexGap {
+                index,
+                is_ahead: false,
+                detected_at: Instant::now(),
+            });
         }
     }
 
     /// Records that the leader cannot create a newer export, so that the older export is tried again.
     fn record_no_newer_export(&mut self) {
         let index = std::mem::take(&mut self.index_min);
-        for node in std::mem::take(&mut self.members_past_export) {
-            self.gaps.entry(node).or_insert(AppliedIndexGap { index, is_ahead: true, since: Instant::now() });
+        for node in std::mem::take(&mut self.members_that_missed_export) {
+            self.applied_index_gaps.entry(node).or_insert(AppliedIndexGap {
+                index,
+                is_ahead: true,
+                detected_at: Instant::now(),
+            });
         }
     }
 }
 
-impl Fetcher {
+impl StateFetcher {
     pub(crate) fn new(options: &ReplicaOptions, peers: Peers, compute: Arc<dyn Compute>) -> Self {
-        let ReplicaOptions { identity, accepted_state, expects_governors, .. } = *options;
+        let ReplicaOptions { identity, accepted_state_hash: accepted_state, expects_governors, .. } = *options;
         Self {
             cluster: identity.cluster,
-            accepted_state,
+            accepted_state_hash: accepted_state,
             expects_governors,
             peers,
             compute,
-            activity: Mutex::default(),
+            status_message: Mutex::default(),
         }
     }
 
     /// Whether this node's state or its settings say that the ledger has governors.
     pub(crate) fn is_ledger_governed(&self) -> bool {
         self.expects_governors
-            || self.accepted_state.is_some()
-            || self.peers.applied().governance.settings.has_governors()
+            || self.accepted_state_hash.is_some()
+            || self.peers.applied_cluster().governance.settings.has_governors()
     }
 
     /// Takes the latest message about the download's progress. Returns `None` if there is no new message.
-    pub(crate) fn take_activity(&self) -> Option<String> {
-        self.activity.lock().take()
+    pub(crate) fn take_status_message(&self) -> Option<String> {
+        self.status_message.lock().take()
     }
 
     /// Finds a state that two members have co-signed, or that the operator has accepted. The error explains why no such
     /// state is available yet.
-    pub(crate) async fn locate_cosigned(
+    pub(crate) async fn locate_cosigned_state(
         &self,
-        goal: &FetchGoal,
+        goal: &FetchParameters,
         progress: &mut FetchProgress,
-    ) -> Result<LocatedState, String> {
+    ) -> Result<DownloadableState, String> {
         let (mut cosigners, leader) = (self.find_cosigners(goal).await, goal.supplier);
-        cosigners.out_of_sync = self.stuck_members(&cosigners, leader, progress).await;
+        cosigners.out_of_sync_nodes = self.find_out_of_sync_members(&cosigners, leader, progress).await;
         let has_enough_cosigners = cosigners.available_count() >= COSIGNERS_MIN;
         let index_min = if has_enough_cosigners { goal.index_min.max(progress.index_min) } else { goal.index_min };
         let request = match has_enough_cosigners {
-            true if goal.is_leader => StateRequest::CommonCopy { index_min },
-            false if !goal.is_repair => StateRequest::OwnCopy,
-            true | false => StateRequest::CurrentCopy { index_min },
+            true if goal.is_supplier_leader => StateRequest::ExportOnAllMembers { index_min },
+            false if !goal.is_repair => StateRequest::ExportOfferedSnapshot,
+            true | false => StateRequest::ExportCurrentState { index_min },
         };
-        let supplier = if goal.is_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
-        let Some(address) = cosigners.reachable.get(&leader) else {
+        let supplier =
+            if goal.is_supplier_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
+        let Some(address) = cosigners.reachable_nodes.get(&leader) else {
             return Err(format!(
                 "{supplier} is unreachable or does not report a ledger with governors. Check --members, and \
                  --governed or --accept-state if they are set"
@@ -206,41 +215,47 @@ impl Fetcher {
             }
             return Err(format!("{supplier} has not copied its state. If this persists, transfer leadership"));
         };
-        let decide =
-            |poll: &SignaturePoll| poll.cosigned_plan().or_else(|| poll.accepted_plan(leader, self.accepted_state?));
+        let decide = |poll: &SignaturePoll| {
+            poll.cosigned_plan().or_else(|| poll.operator_accepted_plan(leader, self.accepted_state_hash?))
+        };
         let poll = self.poll_while_hashing(&cosigners, leader, index, &decide).await;
         let Some(plan) = decide(&poll) else {
             progress.record_failed_poll(&poll, leader, index, has_enough_cosigners);
-            return Err(poll.describe_obstacle(&cosigners, goal, index));
+            return Err(poll.describe_blocking_reason(&cosigners, goal, index));
         };
-        Ok(LocatedState { index, plan, addresses: cosigners.reachable })
+        Ok(DownloadableState { log_index: index, plan, addresses: cosigners.reachable_nodes })
     }
 
     /// Finds a downloadable state on `goal.supplier` alone, without co-signers. On a ledger without governors, one
     /// member is trusted, just as for a Raft snapshot.
-    pub(crate) async fn locate_at_supplier(
+    pub(crate) async fn locate_state_on_supplier(
         &self,
-        goal: &FetchGoal,
+        goal: &FetchParameters,
         progress: &mut FetchProgress,
-    ) -> Result<LocatedState, String> {
+    ) -> Result<DownloadableState, String> {
         let (node, index_min) = (goal.supplier, goal.index_min);
         let no_export = || format!("node {node} has not copied its state; see its log for the cause");
-        progress.attempts += 1;
+        progress.attempt_count += 1;
         let address = goal.members.address(node).ok_or_else(no_export)?;
-        let response = self.send_request(node, address, StateRequest::CurrentCopy { index_min }).await;
+        let response = self.send_request(node, address, StateRequest::ExportCurrentState { index_min }).await;
         let index = response.and_then(|response| goal.usable_export_index(&response)).ok_or_else(no_export)?;
-        let reachable = BTreeMap::from([(node, address.clone())]);
-        let cosigners = Cosigners { trusted: BTreeMap::new(), reachable, out_of_sync: BTreeSet::new() };
+        let reachable_nodes = BTreeMap::from([(node, address.clone())]);
+        let cosigners =
+            Cosigners { trusted_nodes: BTreeMap::new(), reachable_nodes, out_of_sync_nodes: BTreeSet::new() };
         let poll = self.poll_while_hashing(&cosigners, node, index, &|poll| poll.leader_plan(node)).await;
         if !poll.hashing_nodes.is_empty() {
-            (progress.attempts, progress.is_hashing) = (progress.attempts - 1, true);
+            (progress.attempt_count, progress.is_hashing) = (progress.attempt_count - 1, true);
             return Err(format!("node {node} is verifying its own copy of the state"));
         }
-        Ok(LocatedState { index, plan: poll.leader_plan(node).ok_or_else(no_export)?, addresses: cosigners.reachable })
+        Ok(DownloadableState {
+            log_index: index,
+            plan: poll.leader_plan(node).ok_or_else(no_export)?,
+            addresses: cosigners.reachable_nodes,
+        })
     }
 
     /// Polls the members for their signed state hashes until `decide` returns a download plan, no member is still
-    /// hashing, or [`HASHING_WAIT`] has elapsed.
+    /// hashing, or [`HASHING_TIMEOUT`] has elapsed.
     async fn poll_while_hashing(
         &self,
         cosigners: &Cosigners,
@@ -248,40 +263,47 @@ impl Fetcher {
         index: u64,
         decide: &(dyn Fn(&SignaturePoll) -> Option<FetchPlan> + Sync),
     ) -> SignaturePoll {
-        let (deadline, mut pause) = (Instant::now() + HASHING_WAIT, PAUSE_MIN);
+        let (deadline, mut pause) = (Instant::now() + HASHING_TIMEOUT, RETRY_PAUSE_MIN);
         loop {
-            let poll = self.poll(cosigners, leader, index).await;
+            let poll = self.poll_signed_hashes(cosigners, leader, index).await;
             if decide(&poll).is_some() || poll.hashing_nodes.is_empty() || Instant::now() >= deadline {
                 return poll;
             }
             sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
         }
     }
 
-    /// Returns the members whose applied index has differed from the leader's for at least [`GAP_WAIT`], and stops
-    /// tracking members that are back in sync.
-    async fn stuck_members(
+    /// Returns the members whose applied index has differed from the leader's for at least [`INDEX_MISMATCH_TIMEOUT`],
+    /// and stops tracking members that are back in sync.
+    async fn find_out_of_sync_members(
         &self,
         cosigners: &Cosigners,
         leader: NodeId,
         progress: &mut FetchProgress,
     ) -> BTreeSet<NodeId> {
-        for (node, gap) in std::mem::take(&mut progress.gaps) {
-            let lagging = if gap.is_ahead { leader } else { node };
-            if let Some(address) = cosigners.reachable.get(&lagging)
+        for (node, gap) in std::mem::take(&mut progress.applied_index_gaps) {
+            let lagging_node = if gap.is_ahead { leader } else { node };
+            if let Some(address) = cosigners.reachable_nodes.get(&lagging_node)
                 && let Some(StateResponse::Behind) =
-                    self.send_request(lagging, address, StateRequest::SignedHashes { index: gap.index }).await
+                    self.send_request(lagging_node, address, StateRequest::SignedHashes { index: gap.index }).await
             {
-                progress.gaps.insert(node, gap);
+                progress.applied_index_gaps.insert(node, gap);
             }
         }
-        progress.gaps.iter().filter(|(_, gap)| gap.since.elapsed() >= GAP_WAIT).map(|(node, _)| *node).collect()
+        progress
+            .applied_index_gaps
+            .iter()
+            .filter(|(_, gap)| gap.detected_at.elapsed() >= INDEX_MISMATCH_TIMEOUT)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
-    async fn poll(&self, cosigners: &Cosigners, leader: NodeId, index: u64) -> SignaturePoll {
-        let polled_members =
-            cosigners.reachable.iter().filter(|(node, _)| **node == leader || cosigners.trusted.contains_key(node));
+    async fn poll_signed_hashes(&self, cosigners: &Cosigners, leader: NodeId, index: u64) -> SignaturePoll {
+        let polled_members = cosigners
+            .reachable_nodes
+            .iter()
+            .filter(|(node, _)| **node == leader || cosigners.trusted_nodes.contains_key(node));
         let request_hashes = async |(node, address): (&NodeId, &Address)| {
             (*node, self.send_request(*node, address, StateRequest::SignedHashes { index }).await)
         };
@@ -299,7 +321,7 @@ impl Fetcher {
                 }
                 Some(StateResponse::Hashing) => drop(poll.hashing_nodes.insert(node)),
                 Some(StateResponse::Behind) => drop(poll.lagging_nodes.insert(node)),
-                Some(StateResponse::Absent) => drop(poll.nodes_without_export.insert(node)),
+                Some(StateResponse::NotFound) => drop(poll.nodes_without_export.insert(node)),
                 Some(_) | None => {}
             }
         }
@@ -309,7 +331,8 @@ impl Fetcher {
 
 impl SignaturePoll {
     fn add(&mut self, node: NodeId, signed_hashes: SignedStateHashes, cosigners: &Cosigners, leader: NodeId) {
-        let is_trusted = cosigners.trusted.get(&node).is_some_and(|key| key.is_none_or(|key| key == signed_hashes.key));
+        let is_trusted =
+            cosigners.trusted_nodes.get(&node).is_some_and(|key| key.is_none_or(|key| key == signed_hashes.key));
         if node == leader {
             self.leader_hashes = Some(signed_hashes.clone());
         }
@@ -321,7 +344,7 @@ impl SignaturePoll {
     /// Returns a download plan if enough members have co-signed the state. Secondary indexes without enough signatures
     /// are omitted from the plan, but only once all members have finished hashing.
     fn cosigned_plan(&self) -> Option<FetchPlan> {
-        let agreed = |part: StatePart| {
+        let cosigned_part = |part: StatePart| {
             let mut nodes: BTreeMap<Hash, Vec<NodeId>> = BTreeMap::new();
             for (node, signed_hashes) in &self.trusted_hashes {
                 signed_hashes
@@ -330,10 +353,10 @@ impl SignaturePoll {
                     .into_iter()
                     .for_each(|hash| nodes.entry(*hash).or_default().push(*node));
             }
-            let most = nodes.into_iter().max_by_key(|(_, nodes)| nodes.len());
-            Some((part, most.filter(|(_, nodes)| nodes.len() >= COSIGNERS_MIN)?))
+            let most_signed_hash = nodes.into_iter().max_by_key(|(_, nodes)| nodes.len());
+            Some((part, most_signed_hash.filter(|(_, nodes)| nodes.len() >= COSIGNERS_MIN)?))
         };
-        let plan: FetchPlan = StatePart::ALL.into_iter().filter_map(agreed).collect();
+        let plan: FetchPlan = StatePart::ALL.into_iter().filter_map(cosigned_part).collect();
         let is_settled =
             |part: &StatePart| plan.contains_key(part) || (part.is_index() && self.hashing_nodes.is_empty());
         StatePart::ALL.iter().all(is_settled).then_some(plan)
@@ -341,7 +364,7 @@ impl SignaturePoll {
 
     /// Returns a plan to download the leader's whole state, if its ledger hash equals the hash that the operator has
     /// accepted.
-    fn accepted_plan(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
+    fn operator_accepted_plan(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
         self.leader_plan(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }
 
@@ -350,7 +373,7 @@ impl SignaturePoll {
         StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader])))).collect()
     }
 
-    fn describe_obstacle(&self, cosigners: &Cosigners, goal: &FetchGoal, index: u64) -> String {
+    fn describe_blocking_reason(&self, cosigners: &Cosigners, goal: &FetchParameters, index: u64) -> String {
         let (leader, origin) = match goal.is_repair {
             true => (goal.supplier, format!("after log entry {index}")),
             false => (
@@ -360,23 +383,24 @@ impl SignaturePoll {
                     .to_owned(),
             ),
         };
-        let (signers, trusted) = (Vec::from_iter(self.trusted_hashes.keys()), Vec::from_iter(cosigners.trusted.keys()));
-        if signers.len() >= COSIGNERS_MIN && self.is_contradictory() {
+        let (signers, trusted) =
+            (Vec::from_iter(self.trusted_hashes.keys()), Vec::from_iter(cosigners.trusted_nodes.keys()));
+        if signers.len() >= COSIGNERS_MIN && self.has_conflicting_hashes() {
             return format!(
                 "nodes {signers:?} signed different states after log entry {index}. One of them is faulty, or its \
                  key is stolen. Start another member to determine which state is correct"
             );
         }
-        let offered =
+        let offered_hash =
             self.leader_hashes.as_ref().and_then(|signed_hashes| signed_hashes.hashes.get(&StatePart::Ledger));
-        let remedy = match Vec::from_iter(&cosigners.out_of_sync) {
+        let remedy = match Vec::from_iter(&cosigners.out_of_sync_nodes) {
             stuck if stuck.is_empty() => "Start another member, or add it to --members".to_owned(),
             stuck => format!(
                 "Nodes {stuck:?} are at a different log entry from the leader: wait if `seriatim admin status` shows \
                  them catching up, or start another member"
             ),
         };
-        match offered {
+        match offered_hash {
             _ if !self.hashing_nodes.is_empty() => {
                 format!("nodes {:?} are still hashing their state", Vec::from_iter(&self.hashing_nodes))
             }
@@ -392,7 +416,7 @@ impl SignaturePoll {
         }
     }
 
-    fn is_contradictory(&self) -> bool {
+    fn has_conflicting_hashes(&self) -> bool {
         Self { trusted_hashes: self.trusted_hashes.clone(), ..Self::default() }.cosigned_plan().is_none()
     }
 }

@@ -25,25 +25,27 @@ const UNGOVERNED_CACHE_DURATION: Duration = Duration::from_secs(5);
 
 impl StateTransfer {
     /// Admits a Raft call, or defers it if it offers a state that must be co-signed first.
-    pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
+    pub(crate) async fn admit_raft_call(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
             // Also refuse the remaining chunks of a snapshot whose transfer began before the ledger had governors.
             if StateOffer::continues_transfer(body)
                 && self.has_governors()
                 && !is_injected(InjectedBug::SnapshotNotCosigned)
             {
-                return Err(StateOffer::deferral());
+                return Err(StateOffer::deferral_error());
             }
             StateOffer::from_snapshot(body)
-        } else if method == Method::RaftAppend && self.is_empty() {
+        } else if method == Method::RaftAppend && self.is_node_empty() {
             StateOffer::from_append(body).and_then(|(offer, has_entries)| has_entries.then_some(offer))
         } else {
             None
         };
         match offer {
-            Some(offer) if self.dependencies.sequencer.needs_offer(&offer) && self.requires_cosigned_state().await => {
+            Some(offer)
+                if self.dependencies.sequencer.needs_offered_state(&offer) && self.requires_cosigned_state().await =>
+            {
                 self.deferred_offer.send_replace(Some(offer));
-                Err(StateOffer::deferral())
+                Err(StateOffer::deferral_error())
             }
             Some(_) | None => Ok(()),
         }
@@ -55,26 +57,26 @@ impl StateTransfer {
             return Some(stream);
         }
         let (offer, _) = StateOffer::from_append(&crate::network::next_message(&mut stream).await?.ok()?)?;
-        if self.dependencies.sequencer.needs_offer(&offer) {
+        if self.dependencies.sequencer.needs_offered_state(&offer) {
             self.deferred_offer.send_replace(Some(offer));
         }
         // Pause before closing the stream, because the leader reopens it immediately.
-        tokio::time::sleep(super::fetch::PAUSE_MIN).await;
+        tokio::time::sleep(super::fetch::RETRY_PAUSE_MIN).await;
         None
     }
 
     /// Whether this node is empty and must wait for a co-signed state. Accepting log entries would bypass that check.
     pub(crate) async fn awaits_first_state(self: &Arc<Self>) -> bool {
-        self.is_empty() && self.requires_cosigned_state().await
+        self.is_node_empty() && self.requires_cosigned_state().await
     }
 
     /// Builds the response to [`GOVERNED_QUERY`].
-    pub(crate) fn governed_response(&self) -> Bytes {
+    pub(crate) fn governance_query_response(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
         STATE_TRANSFER_PREFIX.encode(&if self.has_governors() {
             StateResponse::Governed(cluster)
         } else {
-            StateResponse::Absent
+            StateResponse::NotFound
         })
     }
 
@@ -82,7 +84,7 @@ impl StateTransfer {
         self.dependencies.state.governed_settings().is_some()
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_node_empty(&self) -> bool {
         self.dependencies.peers.log_end() == 0 && self.dependencies.sequencer.watch_applied().borrow().is_none()
     }
 
@@ -90,7 +92,9 @@ impl StateTransfer {
     /// that the ledger has governors.
     async fn requires_cosigned_state(self: &Arc<Self>) -> bool {
         let dependencies = &self.dependencies;
-        if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_injected(InjectedBug::SnapshotNotCosigned) {
+        if dependencies.state.newest_supported_protocol() < Protocol::GOVERNORS
+            || is_injected(InjectedBug::SnapshotNotCosigned)
+        {
             return false;
         }
         if self.has_governors() || self.dependencies.fetcher.is_ledger_governed() {

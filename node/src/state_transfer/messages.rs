@@ -12,13 +12,13 @@ use seams::{Address, Method, Transport};
 use sequencer::NodeId;
 use state::{ChunkList, StateHashes, StatePart};
 
-use super::Fetcher;
+use super::StateFetcher;
 use crate::message_prefix::MessagePrefix;
 
 pub(crate) const STATE_TRANSFER_PREFIX: MessagePrefix = MessagePrefix(b"\xffvouch\xff\x01");
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes of a state chunk that one response carries.
-pub(super) const PIECE_BYTES: usize = 4 << 20;
+pub(super) const CHUNK_PIECE_BYTES_MAX: usize = 4 << 20;
 /// The request that asks whether a node's ledger has governors. It is sent without an envelope (identity header).
 /// Otherwise a fake leader could give an empty node a false cluster identity, and the real members would refuse the
 /// request.
@@ -31,15 +31,15 @@ pub(crate) enum StateRequest {
         first_change: u64,
     },
     /// Asks the leader to have all members export the same state, at log index `index_min` or later.
-    CommonCopy {
+    ExportOnAllMembers {
         index_min: u64,
     },
     /// Asks the leader to export the state in the Raft snapshot that it tried to send.
-    OwnCopy,
+    ExportOfferedSnapshot,
     SignedHashes {
         index: u64,
     },
-    Chunks {
+    ChunkList {
         index: u64,
         part: StatePart,
     },
@@ -50,7 +50,7 @@ pub(crate) enum StateRequest {
         offset: u64,
     },
     /// Asks any member to export its own state, at log index `index_min` or later. The ledger need not have governors.
-    CurrentCopy {
+    ExportCurrentState {
         index_min: u64,
     },
 }
@@ -63,17 +63,17 @@ pub(super) enum StateResponse {
         addresses: Vec<(NodeId, String)>,
         changes: Vec<SignedChange>,
     },
-    Copy {
+    ExportReady {
         index: u64,
     },
     SignedHashes(SignedStateHashes),
     /// The node has not applied the requested log entry yet.
     Behind,
     Hashing,
-    Chunks(ChunkList),
-    Piece(Vec<u8>),
+    ChunkList(ChunkList),
+    ChunkPiece(Vec<u8>),
     /// The node does not have the requested data.
-    Absent,
+    NotFound,
 }
 
 /// The hashes of a member's state after one log entry, signed by that member.
@@ -106,16 +106,16 @@ impl StateRequest {
             Self::Members { .. } | Self::SignedHashes { .. } => crate::handshake::HANDSHAKE_TIMEOUT,
             // This timeout limits the delay caused by a lost call. An export that takes longer continues, and a later
             // call finds it.
-            Self::CommonCopy { .. }
-            | Self::OwnCopy
-            | Self::CurrentCopy { .. }
-            | Self::Chunks { .. }
+            Self::ExportOnAllMembers { .. }
+            | Self::ExportOfferedSnapshot
+            | Self::ExportCurrentState { .. }
+            | Self::ChunkList { .. }
             | Self::Chunk { .. } => TRANSFER_TIMEOUT,
         }
     }
 }
 
-impl Fetcher {
+impl StateFetcher {
     /// Sends a state transfer request. Returns `None` if the call fails or the response cannot be decoded.
     pub(super) async fn send_request(
         &self,

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use seams::offload;
 use seams::priority::Priority;
-use sequencer::{Applied, RaftRole};
+use sequencer::{AppliedPosition, RaftRole};
 use state::{LedgerState, SIGNED_CHANGES_MAX, SNAPSHOT_POINT_ENTRY, StateExport, StateFault, StatePart};
 use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::StateTransfer;
-use super::messages::{PIECE_BYTES, STATE_TRANSFER_PREFIX, SignedStateHashes, StateRequest, StateResponse};
+use super::messages::{CHUNK_PIECE_BYTES_MAX, STATE_TRANSFER_PREFIX, SignedStateHashes, StateRequest, StateResponse};
 
 /// How long the leader waits for the commit of the entry that makes the members export their state.
 const EXPORT_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,29 +28,31 @@ impl StateTransfer {
         let is_served = |request: &StateRequest| {
             let needs_governors = matches!(
                 request,
-                StateRequest::Members { .. } | StateRequest::CommonCopy { .. } | StateRequest::OwnCopy
+                StateRequest::Members { .. }
+                    | StateRequest::ExportOnAllMembers { .. }
+                    | StateRequest::ExportOfferedSnapshot
             );
             (self.has_governors() || !needs_governors) && !(self.dependencies.has_corrupt_tables)()
         };
         let Some(request) = request.filter(is_served) else {
-            return STATE_TRANSFER_PREFIX.encode(&StateResponse::Absent);
+            return STATE_TRANSFER_PREFIX.encode(&StateResponse::NotFound);
         };
         *self.last_request_at.lock() = Instant::now();
         let response = match request {
             StateRequest::Members { first_change } => self.members_response(first_change).await,
-            StateRequest::CommonCopy { index_min } => self.export_on_all_members(index_min).await,
-            StateRequest::OwnCopy => self.export_offered_snapshot().await,
-            StateRequest::CurrentCopy { index_min } => self.export_current_state(index_min).await,
+            StateRequest::ExportOnAllMembers { index_min } => self.export_on_all_members(index_min).await,
+            StateRequest::ExportOfferedSnapshot => self.export_offered_snapshot().await,
+            StateRequest::ExportCurrentState { index_min } => self.export_current_state(index_min).await,
             StateRequest::SignedHashes { index } => self.signed_hashes(index).await,
-            StateRequest::Chunks { index, part } => {
-                Ok(self.export_at(index).and_then(|export| export.chunks(part)).map(StateResponse::Chunks))
+            StateRequest::ChunkList { index, part } => {
+                Ok(self.export_at(index).and_then(|export| export.chunks(part)).map(StateResponse::ChunkList))
             }
             StateRequest::Chunk { index, part, number, offset } => {
                 self.read_chunk_piece(index, part, number, offset).await
             }
         };
         let response = response.inspect_err(|fault| self.handle_serve_fault(fault));
-        STATE_TRANSFER_PREFIX.encode(&response.ok().flatten().unwrap_or(StateResponse::Absent))
+        STATE_TRANSFER_PREFIX.encode(&response.ok().flatten().unwrap_or(StateResponse::NotFound))
     }
 
     /// Periodically removes state exports that are no longer requested. Never returns.
@@ -79,12 +81,12 @@ impl StateTransfer {
     async fn export_on_all_members(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
         let mut last_proposed_at = self.last_export_proposed_at.lock().await;
-        let usable = || {
-            let newest = state.exports().iter().filter_map(|export| index_of(export.position())).max();
-            newest.filter(|index| *index >= index_min && Some(*index) >= sequencer.status().purged)
+        let usable_export_index = || {
+            let newest = state.exports().iter().filter_map(|export| decode_applied_index(export.position())).max();
+            newest.filter(|index| *index >= index_min && Some(*index) >= sequencer.status().purged_index)
         };
         self.with_state(LedgerState::await_export).await?;
-        if usable().is_none() && sequencer.status().role == RaftRole::Leader {
+        if usable_export_index().is_none() && sequencer.status().role == RaftRole::Leader {
             if let Some(last) = *last_proposed_at {
                 sleep_until(last + EXPORT_INTERVAL_MIN).await;
             }
@@ -101,40 +103,40 @@ impl StateTransfer {
             }
             self.with_state(LedgerState::await_export).await?;
         }
-        Ok(usable().map(|index| StateResponse::Copy { index }))
+        Ok(usable_export_index().map(|index| StateResponse::ExportReady { index }))
     }
 
     async fn export_offered_snapshot(&self) -> Result<Option<StateResponse>, StateFault> {
         let _preparing = self.last_export_proposed_at.lock().await;
         let Ok(snapshot) = self.dependencies.sequencer.offered_snapshot().await else { return Ok(None) };
-        let Some(index) = index_of(Some(snapshot.manifest().label().clone())) else { return Ok(None) };
+        let Some(index) = decode_applied_index(Some(snapshot.manifest().label().clone())) else { return Ok(None) };
         if self.export_at(index).is_none() {
             self.with_state(move |state| state.export_snapshot(&*snapshot)).await?;
         }
-        Ok(Some(StateResponse::Copy { index }))
+        Ok(Some(StateResponse::ExportReady { index }))
     }
 
     /// Returns an export of this node's state at `index_min` or later. An existing export is preferred, because it may
     /// be hashed already.
     async fn export_current_state(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (_preparing, state) = (self.last_export_proposed_at.lock().await, &self.dependencies.state);
-        let newest = || state.exports().iter().filter_map(|export| index_of(export.position())).max();
-        if newest() < Some(index_min) && index_of(state.position()) >= Some(index_min) {
+        let newest = || state.exports().iter().filter_map(|export| decode_applied_index(export.position())).max();
+        if newest() < Some(index_min) && decode_applied_index(state.position()) >= Some(index_min) {
             self.with_state(LedgerState::export_current).await?;
         }
-        Ok(newest().filter(|index| *index >= index_min).map(|index| StateResponse::Copy { index }))
+        Ok(newest().filter(|index| *index >= index_min).map(|index| StateResponse::ExportReady { index }))
     }
 
     async fn signed_hashes(self: &Arc<Self>, index: u64) -> Result<Option<StateResponse>, StateFault> {
         let state = &self.dependencies.state;
-        let applied = index_of(state.position());
-        if applied < Some(index) {
+        let applied_index = decode_applied_index(state.position());
+        if applied_index < Some(index) {
             return Ok(Some(StateResponse::Behind));
         }
         if self.export_at(index).is_none() {
             self.with_state(LedgerState::await_export).await?;
         }
-        if self.export_at(index).is_none() && applied == Some(index) {
+        if self.export_at(index).is_none() && applied_index == Some(index) {
             self.with_state(LedgerState::mark_snapshot_point).await;
             self.with_state(LedgerState::await_export).await?;
         }
@@ -155,7 +157,8 @@ impl StateTransfer {
         tracing::info!(index, "hashing a copy of the state for another node");
         while let Some(export) = self.export_at(index).filter(|export| export.hashes().is_none()) {
             if let Err(fault) =
-                offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.advance())).await
+                offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.advance_hashing()))
+                    .await
             {
                 self.handle_serve_fault(&fault);
                 break;
@@ -179,8 +182,8 @@ impl StateTransfer {
         let chunk =
             offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.chunk(part, number)))
                 .await?;
-        let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
-        Ok(piece.map(|piece| StateResponse::Piece(piece.to_vec())))
+        let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(CHUNK_PIECE_BYTES_MAX).next());
+        Ok(piece.map(|piece| StateResponse::ChunkPiece(piece.to_vec())))
     }
 
     /// Logs a failure to serve a peer, and stops the node if its tables are closed. Other faults are not fatal, because
@@ -193,10 +196,14 @@ impl StateTransfer {
     }
 
     fn export_at(&self, index: u64) -> Option<Arc<StateExport>> {
-        self.dependencies.state.exports().into_iter().find(|export| index_of(export.position()) == Some(index))
+        self.dependencies
+            .state
+            .exports()
+            .into_iter()
+            .find(|export| decode_applied_index(export.position()) == Some(index))
     }
 }
 
-fn index_of(position: Option<Bytes>) -> Option<u64> {
-    Some(Applied::decode(&position?)?.last.index)
+fn decode_applied_index(position: Option<Bytes>) -> Option<u64> {
+    Some(AppliedPosition::decode(&position?)?.last_entry.index)
 }

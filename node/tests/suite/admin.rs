@@ -15,9 +15,9 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     let mut admin = cluster.admin_stub(cluster.follower().await).await;
     let member = wire::Member { node: 4, address: cluster.address(4).as_str().to_owned(), ..Default::default() };
     with_timeout(admin.add_learner(wire::MemberRequest { member: Some(member) })).await.unwrap();
-    cluster.wait_for_keys(4).await;
+    cluster.wait_for_node_keys(4).await;
     assert_eq!(cluster.node(4).api().health(), node::api::status::Health::Learner);
-    let newcomer = cluster.client_of(4);
+    let newcomer = cluster.client_for_node(4);
     let page = newcomer.holdings(&key(2).party(), None, 10, Consistency::Linearizable).await.unwrap();
     assert_eq!(page.outputs.len(), 1);
 
@@ -29,7 +29,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     cluster.spawn_node(4).await;
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     with_timeout(admin.transfer_leader(wire::NodeRequest { node: 4 })).await.unwrap();
-    let mut status = cluster.node(4).replica().sequencer().watch();
+    let mut status = cluster.node(4).replica().sequencer().watch_status();
     with_timeout(status.wait_for(|status| status.role == RaftRole::Leader)).await.unwrap();
 
     // the leader is asked to remove itself, and transfers leadership first
@@ -42,7 +42,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     })
     .await;
     cluster.stop_node(4).await;
-    commit_sample_transaction(&cluster.client_of(1)).await;
+    commit_sample_transaction(&cluster.client_for_node(1)).await;
     let members = cluster.node(1).replica().sequencer().status().members;
     assert_eq!(members.voters.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
     // node id 4 cannot be reused

@@ -6,7 +6,7 @@ use std::time::Duration;
 use test_cluster::proxy::TcpProxy;
 use tokio::net::TcpListener;
 
-use crate::addresses::free_addresses;
+use crate::addresses::reserve_free_addresses;
 use crate::support::{TestCluster, commit_sample_transaction, eventually, wait_until_ready, with_timeout};
 
 fn listening_address(cluster: &TestCluster, node: u64) -> SocketAddr {
@@ -19,30 +19,33 @@ async fn restart(cluster: &mut TestCluster, node: u64, advertise: Option<SocketA
     wait_until_ready(cluster.node(node)).await;
 }
 
-fn is_listed_at(cluster: &TestCluster, node: u64, address: SocketAddr) -> bool {
+fn has_membership_address(cluster: &TestCluster, node: u64, address: SocketAddr) -> bool {
     cluster
         .running_nodes()
         .all(|(_, it)| it.replica().sequencer().status().members.voters[&node].as_str() == address.to_string())
 }
 
-fn has_warning(cluster: &TestCluster, node: u64) -> bool {
+fn has_advertise_warning(cluster: &TestCluster, node: u64) -> bool {
     cluster.node(node).replica().peers().warnings().concat().contains("--advertise")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_address_is_a_warning_until_the_node_responds_there() {
+async fn a_node_warns_until_it_is_reachable_at_its_new_advertised_address() {
     for size in [1, 3] {
-        let (mut cluster, addresses) = (TestCluster::start_secured(size).await, free_addresses(3));
+        let (mut cluster, addresses) = (TestCluster::start_with_tls(size).await, reserve_free_addresses(3));
         // Give every node a new address, so that the test also covers a change of the leader's address.
         for (node, address) in (1..=size).zip(&addresses) {
             restart(&mut cluster, node, Some(*address)).await;
         }
         let mut proxies = Vec::new();
         for (node, address) in (1..=size).zip(addresses) {
-            assert!(has_warning(&cluster, node) && is_listed_at(&cluster, node, listening_address(&cluster, node)));
+            assert!(
+                has_advertise_warning(&cluster, node)
+                    && has_membership_address(&cluster, node, listening_address(&cluster, node))
+            );
             proxies.push(TcpProxy::listen(address, listening_address(&cluster, node)).await);
-            eventually(|| async { is_listed_at(&cluster, node, address).then_some(()) }).await;
-            assert!(!has_warning(&cluster, node));
+            eventually(|| async { has_membership_address(&cluster, node, address).then_some(()) }).await;
+            assert!(!has_advertise_warning(&cluster, node));
         }
         commit_sample_transaction(&cluster.client()).await;
     }
@@ -54,23 +57,23 @@ async fn a_node_moves_to_its_listening_address_when_its_old_address_is_retired_l
     let listening = listening_address(&cluster, 3);
     let old = TcpProxy::start(listening).await;
     restart(&mut cluster, 3, Some(old.address())).await;
-    eventually(|| async { is_listed_at(&cluster, 3, old.address()).then_some(()) }).await;
+    eventually(|| async { has_membership_address(&cluster, 3, old.address()).then_some(()) }).await;
     restart(&mut cluster, 3, None).await;
-    commit_sample_transaction(&cluster.client_of(3)).await;
-    assert!(!has_warning(&cluster, 3));
+    commit_sample_transaction(&cluster.client_for_node(3)).await;
+    assert!(!has_advertise_warning(&cluster, 3));
     drop(old);
-    eventually(|| async { is_listed_at(&cluster, 3, listening).then_some(()) }).await;
-    commit_sample_transaction(&cluster.client_of(3)).await;
+    eventually(|| async { has_membership_address(&cluster, 3, listening).then_some(()) }).await;
+    commit_sample_transaction(&cluster.client_for_node(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_does_not_move_to_another_process_with_its_id() {
+async fn an_advertised_address_is_ignored_if_another_process_with_the_same_id_responds_there() {
     let (mut cluster, other) = (TestCluster::start(3).await, TestCluster::start(1).await);
     let wrong = TcpProxy::start(listening_address(&other, 1)).await;
     restart(&mut cluster, 1, Some(wrong.address())).await;
     // Wait until the advertised address has been checked six times. Each check opens a connection.
     eventually(|| async { (wrong.accepted_count() >= 6).then_some(()) }).await;
-    assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
+    assert!(has_advertise_warning(&cluster, 1) && has_membership_address(&cluster, 1, listening_address(&cluster, 1)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +85,7 @@ async fn a_leader_does_not_confirm_its_own_unreachable_address() {
     for _ in 0..6 {
         drop(with_timeout(dead_end.accept()).await.unwrap());
     }
-    assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
+    assert!(has_advertise_warning(&cluster, 1) && has_membership_address(&cluster, 1, listening_address(&cluster, 1)));
 }
 
 /// Models a leader behind NAT, which can reach itself only at a private address. That address must not replace the
@@ -92,7 +95,7 @@ async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
     let mut cluster = TestCluster::start(3).await;
     let public = TcpProxy::start(listening_address(&cluster, 1)).await;
     restart(&mut cluster, 1, Some(public.address())).await;
-    eventually(|| async { is_listed_at(&cluster, 1, public.address()).then_some(()) }).await;
+    eventually(|| async { has_membership_address(&cluster, 1, public.address()).then_some(()) }).await;
     restart(&mut cluster, 1, None).await;
     eventually(|| async {
         cluster
@@ -111,5 +114,5 @@ async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
     public.disconnect();
     // Wait for several address checks, which have no observable effect to poll for.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(is_listed_at(&cluster, 1, public.address()));
+    assert!(has_membership_address(&cluster, 1, public.address()));
 }

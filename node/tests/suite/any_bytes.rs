@@ -22,7 +22,7 @@ use validator::message::{Announcement, ValidateReply, ValidateRequest};
 use crate::support::{asset, key};
 
 use test_cluster::fuzz as targets;
-use testing::mutations::inputs;
+use testing::mutations::mutated_or_random_inputs;
 
 fn identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 }
@@ -38,7 +38,7 @@ fn transaction(nonce: u64) -> Bytes {
     transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap().bytes().clone()
 }
 
-fn request(submissions: Vec<Vec<Bytes>>) -> Vec<u8> {
+fn encode_submit_request(submissions: Vec<Vec<Bytes>>) -> Vec<u8> {
     let submission = |(tag, transactions): (u64, Vec<Bytes>)| wire::Submission { tag, transactions };
     let submissions = (1..).zip(submissions).map(submission).collect();
     wire::SubmitRequest { submissions, timeout_ms: 0 }.encode_to_vec()
@@ -47,9 +47,9 @@ fn request(submissions: Vec<Vec<Bytes>>) -> Vec<u8> {
 fn submit_request_samples() -> Vec<Vec<u8>> {
     let [first, second] = [transaction(1), transaction(2)];
     vec![
-        request(vec![vec![first.clone()]]),
-        request(vec![vec![first.clone(), second.clone()], vec![second]]),
-        request(vec![vec![Bytes::new()], Vec::new(), vec![first]]),
+        encode_submit_request(vec![vec![first.clone()]]),
+        encode_submit_request(vec![vec![first.clone(), second.clone()], vec![second]]),
+        encode_submit_request(vec![vec![Bytes::new()], Vec::new(), vec![first]]),
     ]
 }
 
@@ -79,7 +79,7 @@ fn peer_message_samples() -> Vec<Vec<u8>> {
         canonical_bytes(&ForwardRequest::Bundle(bundle)),
         canonical_bytes(&ForwardResponse::NotLeader(Some("n2:7".to_owned()))),
         request.to_vec(),
-        ValidateRequest::for_ledger(&identity(), &request).to_vec(),
+        ValidateRequest::with_ledger_prefix(&identity(), &request).to_vec(),
         reply.encode().to_vec(),
         Announcement::new(&identity(), &Address::new("v:1"), 5, &signing).encode().to_vec(),
     ]
@@ -105,22 +105,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn storage_decoders_handle_arbitrary_bytes(bytes in inputs(storage_samples())) {
+    fn storage_decoders_handle_arbitrary_bytes(bytes in mutated_or_random_inputs(storage_samples())) {
         targets::stored(&bytes);
     }
 
     #[test]
-    fn sequencer_message_decoders_handle_arbitrary_bytes(bytes in inputs(peer_message_samples())) {
+    fn sequencer_message_decoders_handle_arbitrary_bytes(bytes in mutated_or_random_inputs(peer_message_samples())) {
         targets::order(&bytes);
     }
 
     #[test]
-    fn peer_message_decoders_handle_arbitrary_bytes(bytes in inputs(peer_message_samples())) {
+    fn peer_message_decoders_handle_arbitrary_bytes(bytes in mutated_or_random_inputs(peer_message_samples())) {
         targets::between_nodes(&bytes);
     }
 
     #[test]
-    fn grpc_message_decoders_handle_arbitrary_bytes(bytes in inputs(grpc_message_samples())) {
+    fn grpc_message_decoders_handle_arbitrary_bytes(bytes in mutated_or_random_inputs(grpc_message_samples())) {
         targets::messages(&bytes);
     }
 }
@@ -129,12 +129,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_arbitrary_http_body_gets_a_response(body in inputs(http_body_samples())) {
+    fn an_arbitrary_http_body_gets_a_response(body in mutated_or_random_inputs(http_body_samples())) {
         targets::http_submission(&body);
     }
 
     #[test]
-    fn an_arbitrary_submission_gets_a_response(bytes in inputs(submit_request_samples())) {
+    fn an_arbitrary_submission_gets_a_response(bytes in mutated_or_random_inputs(submit_request_samples())) {
         targets::submission(&bytes);
     }
 }

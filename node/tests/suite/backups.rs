@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use client::{Consistency, Outcome};
 use ledger::Head;
-use node::backup::{Backup, BackupFault, BackupManifest, BackupWriter, Successor, restore};
+use node::backup::{Backup, BackupFault, BackupManifest, BackupWriter, RestoreTarget, restore};
 use node::config::{NodeConfig, NodeSettings};
 use node::roles::RunningNode;
 use proto::wire::backup_part::Part;
@@ -19,15 +19,16 @@ use serde_json::{Value, json};
 use storage::{KvChanges, KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
 use support::{
-    CLUSTER, TestCluster, commit, commit_sample_transaction, eventually, issue, key, wait_for_leader, with_timeout,
+    TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, commit_sample_transaction, eventually, key,
+    wait_for_leader, with_timeout,
 };
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 use test_cluster::clients::connect;
 use test_cluster::{cluster as support, provers};
 
 const TAKEN_AT: &str = "2026-11-23T10:00:00Z";
 
-fn no_progress(_done: u64, _total: u64) {}
+fn ignore_progress(_done: u64, _total: u64) {}
 
 /// Requests a backup from `node` over gRPC, and returns all messages of the response stream.
 pub(crate) async fn fetch_backup_parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
@@ -41,15 +42,20 @@ pub(crate) async fn fetch_backup_parts(cluster: &TestCluster, node: NodeId) -> V
 }
 
 pub(crate) fn write_backup(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<BackupManifest, BackupFault> {
-    let mut writer = BackupWriter::in_empty_directory(directory)?;
+    let mut writer = BackupWriter::create(directory)?;
     for part in parts {
         writer.write_part(part)?;
     }
     writer.finish(TAKEN_AT.to_owned())
 }
 
-fn successor(node: NodeId, data_dir: &Path) -> Successor {
-    Successor { node, address: Address::new("127.0.0.1:1"), data_dir: data_dir.to_path_buf(), hold: false }
+fn restore_target(node: NodeId, data_dir: &Path) -> RestoreTarget {
+    RestoreTarget {
+        node,
+        address: Address::new("127.0.0.1:1"),
+        data_dir: data_dir.to_path_buf(),
+        force_restore_hold: false,
+    }
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -79,22 +85,25 @@ async fn a_node_of_any_role_sends_a_backup_that_verifies() {
     let leader = cluster.leader().await;
     let address = cluster.address(4);
     cluster.node(leader).replica().sequencer().add_learner(4, address).await.unwrap();
-    cluster.wait_for_keys(4).await;
+    cluster.wait_for_node_keys(4).await;
     commit_sample_transaction(&client).await;
     let known = client.head(Consistency::Linearizable).await.unwrap().head;
     let follower = cluster.follower().await;
     let directory = tempfile::tempdir().unwrap();
     for (node, role) in [(leader, "leader"), (follower, "follower"), (4, "learner")] {
-        with_timeout(cluster.client_of(node).head(Consistency::AtLeast(known.size))).await.unwrap();
+        with_timeout(cluster.client_for_node(node).head(Consistency::AtLeast(known.size))).await.unwrap();
         let backup_dir = directory.path().join(role);
         let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, node).await).unwrap();
         assert_eq!((manifest.origin().node, manifest.origin().role.as_str()), (node, role));
-        assert_eq!((manifest.cluster(), manifest.head()), (CLUSTER, &known), "nothing was committed since");
+        assert_eq!((manifest.cluster(), manifest.head()), (TEST_CLUSTER_NAME, &known), "nothing was committed since");
         let backup = Backup::open(&backup_dir).unwrap();
         assert_eq!(backup.manifest(), &manifest);
         for trusted_head in [None, Some(&early), Some(&known)] {
-            let contents = backup.verify(None, trusted_head, &no_progress).unwrap();
-            assert_eq!((contents.unspent_outputs, contents.nodes.len(), contents.earliest_batch), (2, 4, 1));
+            let contents = backup.verify(None, trusted_head, &ignore_progress).unwrap();
+            assert_eq!(
+                (contents.unspent_output_count, contents.used_node_ids.len(), contents.earliest_batch),
+                (2, 4, 1)
+            );
         }
         let names: Vec<_> = fs::read_dir(&backup_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names.len(), 2, "a verification leaves nothing behind: {names:?}");
@@ -113,7 +122,7 @@ async fn a_node_of_any_role_sends_a_backup_that_verifies() {
         (other_ledger, "OtherLedger"),
     ] {
         let scratch = directory.path().join("scratch");
-        let refused = backup.verify(Some(&scratch), Some(&trusted_head), &no_progress).unwrap_err();
+        let refused = backup.verify(Some(&scratch), Some(&trusted_head), &ignore_progress).unwrap_err();
         assert_eq!(refused.name(), name, "{refused}");
         assert!(is_empty(&scratch));
     }
@@ -133,8 +142,9 @@ fn edit_manifest(backup: &Path, change: impl FnOnce(&mut Value)) {
 fn falsify_head(backup: &Path, change: impl FnOnce(Head) -> Head) {
     let path = backup.join("manifest.json");
     let manifest = BackupManifest::read(&fs::read(&path).unwrap()).unwrap();
-    let (origin, snapshot) = (manifest.origin().clone(), manifest.snapshot().clone());
-    let falsified = BackupManifest::new(CLUSTER.to_owned(), origin, change(*manifest.head()), snapshot).unwrap();
+    let (origin, snapshot) = (manifest.origin().clone(), manifest.snapshot_manifest().clone());
+    let falsified =
+        BackupManifest::new(TEST_CLUSTER_NAME.to_owned(), origin, change(*manifest.head()), snapshot).unwrap();
     fs::write(&path, falsified.to_json().to_string()).unwrap();
 }
 
@@ -199,16 +209,17 @@ async fn a_corrupt_backup_is_refused_with_a_named_error_and_leaves_no_data_direc
         copy_directory(&intact, &corrupted);
         corrupt(&corrupted);
         let scratch = directory.path().join("scratch");
-        let verified = Backup::open(&corrupted).and_then(|backup| backup.verify(Some(&scratch), None, &no_progress));
+        let verified =
+            Backup::open(&corrupted).and_then(|backup| backup.verify(Some(&scratch), None, &ignore_progress));
         assert_eq!(verified.as_ref().map_err(BackupFault::name), Err(*name), "{number}: {verified:?}");
         let data_dir = directory.path().join(format!("data-{number}"));
-        let restored =
-            Backup::open(&corrupted).and_then(|backup| restore(&backup, &successor(4, &data_dir), &no_progress));
+        let restored = Backup::open(&corrupted)
+            .and_then(|backup| restore(&backup, &restore_target(4, &data_dir), &ignore_progress));
         assert_eq!(restored.as_ref().map_err(BackupFault::name), Err(*name), "{number}: {restored:?}");
         assert!(!data_dir.exists() || is_empty(&data_dir), "{number}");
     }
     let backup = Backup::open(&intact).unwrap();
-    restore(&backup, &successor(4, &directory.path().join("data")), &no_progress).unwrap();
+    restore(&backup, &restore_target(4, &directory.path().join("data")), &ignore_progress).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,12 +234,12 @@ async fn a_used_directory_or_node_id_is_refused() {
     let backup = Backup::open(&backup_dir).unwrap();
 
     let data_dir = directory.path().join("data");
-    let used = restore(&backup, &successor(1, &data_dir), &no_progress).unwrap_err();
+    let used = restore(&backup, &restore_target(1, &data_dir), &ignore_progress).unwrap_err();
     assert_eq!(used.name(), "NumberUsed", "{used}");
     assert!(is_empty(&data_dir));
     fs::create_dir(data_dir.join("lost+found")).unwrap();
-    restore(&backup, &successor(4, &data_dir), &no_progress).unwrap();
-    let again = restore(&backup, &successor(5, &data_dir), &no_progress).unwrap_err();
+    restore(&backup, &restore_target(4, &data_dir), &ignore_progress).unwrap();
+    let again = restore(&backup, &restore_target(5, &data_dir), &ignore_progress).unwrap_err();
     assert_eq!(again.name(), "NotEmpty", "{again}");
 
     // Simulate an interrupted restore by creating the marker file that it would leave behind.
@@ -238,7 +249,7 @@ async fn a_used_directory_or_node_id_is_refused() {
     let refused =
         with_timeout(RunningNode::start(config(4, &unfinished, "127.0.0.1:0".parse().unwrap()))).await.unwrap_err();
     assert!(refused.to_string().contains("is incomplete"), "{refused}");
-    let again = restore(&backup, &successor(4, &unfinished), &no_progress).unwrap_err();
+    let again = restore(&backup, &restore_target(4, &unfinished), &ignore_progress).unwrap_err();
     assert_eq!(again.name(), "RestoreUnfinished");
     assert!(again.to_string().contains("empty the directory and restore the backup again"), "{again}");
 }
@@ -248,36 +259,37 @@ fn forge_backup(intact: &Path, forged: &Path, change: impl FnOnce(&RocksKv)) {
     let manifest = BackupManifest::read(&fs::read(intact.join("manifest.json")).unwrap()).unwrap();
     let store = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(store.path(), b"forger", KvOptions::default()).unwrap();
-    let mut sink = kv.begin_restore(manifest.snapshot().clone()).unwrap();
-    for file in manifest.snapshot().files() {
+    let mut sink = kv.begin_restore(manifest.snapshot_manifest().clone()).unwrap();
+    for file in manifest.snapshot_manifest().files() {
         sink.write(file.name(), 0, &fs::read(intact.join("files").join(file.name())).unwrap()).unwrap();
     }
     sink.finish().unwrap();
     change(&kv);
     kv.sync().unwrap();
-    let copy = kv.checkpoint(manifest.snapshot().label().clone(), Box::new(|| ())).unwrap();
+    let copy = kv.checkpoint(manifest.snapshot_manifest().label().clone(), Box::new(|| ())).unwrap();
     fs::create_dir_all(forged.join("files")).unwrap();
     for file in copy.manifest().files() {
         let length = usize::try_from(file.length()).unwrap();
         fs::write(forged.join("files").join(file.name()), copy.read(file.name(), 0, length).unwrap()).unwrap();
     }
     let (origin, head) = (manifest.origin().clone(), *manifest.head());
-    let forged_manifest = BackupManifest::new(CLUSTER.to_owned(), origin, head, copy.manifest().clone()).unwrap();
+    let forged_manifest =
+        BackupManifest::new(TEST_CLUSTER_NAME.to_owned(), origin, head, copy.manifest().clone()).unwrap();
     fs::write(forged.join("manifest.json"), forged_manifest.to_json().to_string()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forged_state_with_correct_hashes_contradicts_its_head() {
+async fn a_backup_with_a_forged_state_is_refused_despite_correct_file_hashes() {
     let cluster = TestCluster::start(1).await;
     commit_sample_transaction(&cluster.client()).await;
     commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let intact = directory.path().join("sound");
     write_backup(&intact, fetch_backup_parts(&cluster, 1).await).unwrap();
-    let unspent_rows = |kv: &RocksKv| kv.scan(Table::Live, b"", b"", 2).unwrap();
+    let unspent_rows = |kv: &RocksKv| kv.scan(Table::Unspent, b"", b"", 2).unwrap();
     let untouched = directory.path().join("untouched");
     forge_backup(&intact, &untouched, |kv| assert_eq!(unspent_rows(kv).len(), 2));
-    Backup::open(&untouched).unwrap().verify(None, None, &no_progress).unwrap();
+    Backup::open(&untouched).unwrap().verify(None, None, &ignore_progress).unwrap();
 
     let mut forged = Vec::new();
     let mut forgery = |name: &str, change: &dyn Fn(&RocksKv, &mut dyn KvChanges)| {
@@ -287,12 +299,12 @@ async fn a_forged_state_with_correct_hashes_contradicts_its_head() {
         });
         forged.push(backup_dir);
     };
-    forgery("an output is missing", &|kv, changes| changes.delete(Table::Live, &unspent_rows(kv)[0].0));
+    forgery("an output is missing", &|kv, changes| changes.delete(Table::Unspent, &unspent_rows(kv)[0].0));
     forgery("an output is there twice", &|kv, changes| {
         let (key, value) = unspent_rows(kv)[0].clone();
         let mut other = key.to_vec();
         other[0] ^= 1;
-        changes.put(Table::Live, &other, &value);
+        changes.put(Table::Unspent, &other, &value);
     });
     forgery("the ledger is said to be empty", &|kv, changes| {
         for (key, _) in kv.scan(Table::Meta, b"", b"", 100).unwrap() {
@@ -301,10 +313,13 @@ async fn a_forged_state_with_correct_hashes_contradicts_its_head() {
     });
     for (number, backup_dir) in forged.iter().enumerate() {
         let backup = Backup::open(backup_dir).unwrap();
-        let refused = backup.verify(None, None, &no_progress).unwrap_err();
+        let refused = backup.verify(None, None, &ignore_progress).unwrap_err();
         assert_eq!(refused.name(), "StateUnusable", "{}: {refused}", backup_dir.display());
         let data_dir = directory.path().join(format!("data-{number}"));
-        assert_eq!(restore(&backup, &successor(4, &data_dir), &no_progress).unwrap_err().name(), "StateUnusable");
+        assert_eq!(
+            restore(&backup, &restore_target(4, &data_dir), &ignore_progress).unwrap_err().name(),
+            "StateUnusable"
+        );
         assert!(is_empty(&data_dir));
     }
 }
@@ -317,13 +332,13 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     let sent = fetch_backup_parts(&cluster, 1).await;
     // Make two backups fail: the first while writing a data file, and the second while writing the manifest.
     let (files, manifest) = (directory.path().join("files-first"), directory.path().join("manifest-last"));
-    let mut writer = BackupWriter::in_empty_directory(&files).unwrap();
+    let mut writer = BackupWriter::create(&files).unwrap();
     writer.write_part(sent[0].clone()).unwrap();
     let Some(Part::Begin(begin)) = &sent[0].part else { panic!("{:?}", sent[0]) };
     let first = storage::Manifest::decode(&begin.manifest).unwrap().files()[0].name().to_owned();
     fs::create_dir(files.join("files").join(first)).unwrap();
     let refused = sent[1..].iter().find_map(|part| writer.write_part(part.clone()).err()).unwrap();
-    let mut writer = BackupWriter::in_empty_directory(&manifest).unwrap();
+    let mut writer = BackupWriter::create(&manifest).unwrap();
     for part in sent.clone() {
         writer.write_part(part).unwrap();
     }
@@ -342,10 +357,10 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     let backup = Backup::open(&backup_dir).unwrap();
     let held = fs::File::open(&backup_dir).unwrap();
     held.lock().unwrap();
-    assert_eq!(backup.verify(None, None, &no_progress).unwrap_err().name(), "ScratchInUse");
-    backup.verify(Some(&directory.path().join("scratch")), None, &no_progress).unwrap();
+    assert_eq!(backup.verify(None, None, &ignore_progress).unwrap_err().name(), "ScratchInUse");
+    backup.verify(Some(&directory.path().join("scratch")), None, &ignore_progress).unwrap();
     drop(held);
-    backup.verify(None, None, &no_progress).unwrap();
+    backup.verify(None, None, &ignore_progress).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -397,7 +412,7 @@ async fn a_node_sends_one_backup_at_a_time_and_none_before_it_is_a_member() {
 fn config(id: NodeId, data_dir: &Path, listen: SocketAddr) -> NodeConfig {
     let settings = NodeSettings {
         id: Some(id),
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(TEST_CLUSTER_NAME.to_owned()),
         data_dir: Some(data_dir.to_path_buf()),
         listen: Some(listen),
         http_listen: Some("127.0.0.1:0".parse().unwrap()),
@@ -407,40 +422,44 @@ fn config(id: NodeId, data_dir: &Path, listen: SocketAddr) -> NodeConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
+async fn a_restored_node_serves_the_ledger_as_a_single_node_cluster_across_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let mut outcomes = Vec::new();
     for quantity in 1..=20 {
-        let transaction = issue(&client, &key(1), key(2).party(), quantity).await;
+        let transaction = build_signed_issuance(&client, &key(1), key(2).party(), quantity).await;
         outcomes.push((transaction.clone(), with_timeout(client.submit(&transaction)).await));
     }
     let known = client.head(Consistency::Linearizable).await.unwrap().head;
     let follower = cluster.follower().await;
-    with_timeout(cluster.client_of(follower).head(Consistency::AtLeast(known.size))).await.unwrap();
+    with_timeout(cluster.client_for_node(follower).head(Consistency::AtLeast(known.size))).await.unwrap();
     let backup_dir = directory.path().join("backup");
     let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, follower).await).unwrap();
     // Commit a transaction after the backup. The restored ledger must not contain it.
-    let late = issue(&client, &key(1), key(2).party(), 1_000).await;
+    let late = build_signed_issuance(&client, &key(1), key(2).party(), 1_000).await;
     commit(&client, &late).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
     drop(cluster);
 
-    let (data_dir, address) = (directory.path().join("data"), free_addresses(1)[0]);
-    let successor =
-        Successor { node: 4, address: Address::new(address.to_string()), data_dir: data_dir.clone(), hold: false };
-    let restored = restore(&Backup::open(&backup_dir).unwrap(), &successor, &no_progress).unwrap();
-    assert_eq!(restored.index, manifest.position().last.index + 1);
+    let (data_dir, address) = (directory.path().join("data"), reserve_free_addresses(1)[0]);
+    let successor = RestoreTarget {
+        node: 4,
+        address: Address::new(address.to_string()),
+        data_dir: data_dir.clone(),
+        force_restore_hold: false,
+    };
+    let restored = restore(&Backup::open(&backup_dir).unwrap(), &successor, &ignore_progress).unwrap();
+    assert_eq!(restored.last_raft_index, manifest.position().last_entry.index + 1);
     let client = connect([address]);
     for restart in 0..3 {
         let node = with_timeout(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
         crate::support::wait_until_ready(&node).await;
         assert_eq!(with_timeout(wait_for_leader(&node)).await, 4);
         let status = node.replica().sequencer().status();
-        assert!(status.term > manifest.position().last.term + 1);
+        assert!(status.term > manifest.position().last_entry.term + 1);
         assert_eq!(status.members.voters.keys().copied().collect::<Vec<_>>(), [4]);
         eventually(|| async { (node.replica().sequencer().status().role == RaftRole::Leader).then_some(()) }).await;
         for (transaction, outcome) in &outcomes {

@@ -21,7 +21,7 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use crate::http::post;
-use crate::support::{TestCluster, asset, commit, commit_sample_transaction, issue, key, with_timeout};
+use crate::support::{TestCluster, asset, build_signed_issuance, commit, commit_sample_transaction, key, with_timeout};
 
 const BANK: u8 = 1;
 const ALICE: u8 = 2;
@@ -36,7 +36,7 @@ fn party(seed: u8) -> Party {
 }
 
 /// Signs `body` with the keys derived from `seeds`, and sets its signers to those keys in ascending order.
-fn signed(mut body: Body, seeds: &[u8]) -> Transaction {
+fn signed_transaction(mut body: Body, seeds: &[u8]) -> Transaction {
     let keys: std::collections::BTreeMap<Party, SigningKey> =
         seeds.iter().map(|seed| (party(*seed), signing_key(*seed))).collect();
     body.signers = keys.keys().copied().collect();
@@ -49,21 +49,21 @@ struct InvalidInputFixture {
     identity: LedgerIdentity,
     now: LogTime,
     position: LiveOutput,
-    spent: LiveOutput,
+    spent_output: LiveOutput,
 }
 
 impl InvalidInputFixture {
     async fn create(client: &Client) -> Self {
-        let issued = issue(client, &key(BANK), party(ALICE), 7).await;
+        let issued = build_signed_issuance(client, &key(BANK), party(ALICE), 7).await;
         commit(client, &issued).await;
         let spent = client.holdings(&party(ALICE), None, 10, Consistency::Linearizable).await.unwrap().outputs[0];
         let mut moved = client.begin().await.unwrap();
         moved.spend(&spent).transfer(party(ALICE), party(BOB), asset(&key(BANK)), Quantity::new(7));
         commit(client, &moved.prepare().unwrap().sign(&key(ALICE)).unwrap().finish().unwrap()).await;
-        commit(client, &issue(client, &key(BANK), party(ALICE), 100).await).await;
+        commit(client, &build_signed_issuance(client, &key(BANK), party(ALICE), 100).await).await;
         let page = client.holdings(&party(ALICE), None, 10, Consistency::Linearizable).await.unwrap();
         let identity = client.cluster().await.unwrap().identity;
-        Self { identity, now: client.now(), position: page.outputs[0], spent }
+        Self { identity, now: client.now(), position: page.outputs[0], spent_output: spent }
     }
 
     fn body(&self, movements: Movements) -> Body {
@@ -84,7 +84,7 @@ impl InvalidInputFixture {
         asset(&key(BANK))
     }
 
-    fn spend(&self, output: &LiveOutput) -> Input {
+    fn input_spending(&self, output: &LiveOutput) -> Input {
         Input { origin: output.origin, contract: output.contract, unlock: Unlock::Owner }
     }
 
@@ -95,7 +95,7 @@ impl InvalidInputFixture {
     /// Returns the movements of a valid payment in which Alice pays her whole balance to Bob.
     fn payment(&self) -> Movements {
         Movements {
-            inputs: vec![self.spend(&self.position)],
+            inputs: vec![self.input_spending(&self.position)],
             outputs: vec![self.position(BOB, 100)],
             ..Movements::default()
         }
@@ -127,14 +127,14 @@ impl InvalidInputFixture {
     fn payment_with_body(&self, change: impl FnOnce(&mut Body)) -> Transaction {
         let mut body = self.body(self.payment());
         change(&mut body);
-        signed(body, &[ALICE])
+        signed_transaction(body, &[ALICE])
     }
 
     /// Returns Alice's payment to Bob with `change` applied to its movements, signed by the keys derived from `seeds`.
     fn payment_with_movements(&self, seeds: &[u8], change: impl FnOnce(&mut Movements)) -> Transaction {
         let mut movements = self.payment();
         change(&mut movements);
-        signed(self.body(movements), seeds)
+        signed_transaction(self.body(movements), seeds)
     }
 
     /// Returns invalid transactions, each with a description and its expected rejection code.
@@ -262,7 +262,7 @@ impl InvalidInputFixture {
                 "an input that was spent",
                 206,
                 self.payment_with_movements(&[ALICE], |moved| {
-                    moved.inputs = vec![self.spend(&self.spent)];
+                    moved.inputs = vec![self.input_spending(&self.spent_output)];
                     moved.outputs = vec![self.position(BOB, 7)];
                 }),
             ),
@@ -284,7 +284,7 @@ impl InvalidInputFixture {
 /// Returns the digest and size of the leader's UTXO set. Tests use them to check that invalid input changes nothing.
 async fn unspent_summary(cluster: &TestCluster) -> (UnspentDigest, u64) {
     let leader = cluster.leader().await;
-    cluster.client_of(leader).head(Consistency::Linearizable).await.unwrap();
+    cluster.client_for_node(leader).head(Consistency::Linearizable).await.unwrap();
     let state = cluster.node(leader).replica().state();
     (state.head().unspent, state.unspent_count())
 }
@@ -372,7 +372,7 @@ async fn an_oversized_message_is_refused_with_its_error_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_no_bundle_can_hold_is_refused_at_once() {
+async fn a_group_larger_than_a_bundle_is_refused_immediately() {
     let cluster = TestCluster::start(1).await;
     let before = unspent_summary(&cluster).await;
     // Each transaction is within the size limit, but the group exceeds the bundle limit of 4 MiB.
@@ -409,7 +409,7 @@ async fn concurrent_identical_submissions_get_the_same_response() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     for quantity in 1..=20 {
-        let transaction = issue(&client, &key(BANK), party(ALICE), quantity).await;
+        let transaction = build_signed_issuance(&client, &key(BANK), party(ALICE), quantity).await;
         let bytes = transaction.bytes().to_vec();
         let all = (0..4).map(|_| submit_over_grpc(&cluster, 1, vec![bytes.clone()]));
         let responses = futures::future::join_all(all).await;
@@ -426,7 +426,7 @@ async fn a_client_skips_dead_addresses_and_is_refused_if_all_are_dead() {
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let client = Client::builder().endpoint(dead.clone()).endpoint(follower.as_str()).connect().unwrap();
     commit_sample_transaction(&client).await;
-    let transaction = issue(&client, &key(BANK), party(ALICE), 3).await;
+    let transaction = build_signed_issuance(&client, &key(BANK), party(ALICE), 3).await;
     let before = unspent_summary(&cluster).await;
     let time_limit = std::time::Duration::from_secs(2);
     let lost = Client::builder().endpoint(dead).deadline(time_limit).connect().unwrap();

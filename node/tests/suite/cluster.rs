@@ -12,17 +12,19 @@ use proto::{Problem, ProblemKind, wire};
 use tokio_stream::StreamExt;
 
 use crate::http::get_text;
-use crate::support::{CLUSTER, TestCluster, asset, commit, eventually, issue, key, with_timeout};
+use crate::support::{
+    TEST_CLUSTER_NAME, TestCluster, asset, build_signed_issuance, commit, eventually, key, with_timeout,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_is_readable_on_every_node_at_every_consistency() {
     let cluster = TestCluster::start(3).await;
     let follower = cluster.follower().await;
-    let client = cluster.client_of(follower);
-    let transaction = issue(&client, &key(1), key(2).party(), 100).await;
+    let client = cluster.client_for_node(follower);
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 100).await;
     let batch = commit(&client, &transaction).await;
     for (node, _) in cluster.running_nodes() {
-        let client = cluster.client_of(node);
+        let client = cluster.client_for_node(node);
         let status = client.transaction(&transaction.id(), Consistency::Linearizable, true).await.unwrap();
         let (record, found) = status.sequenced.unwrap();
         assert_eq!((found, status.body), (batch, Some(transaction.bytes().clone())));
@@ -35,7 +37,7 @@ async fn a_transaction_is_readable_on_every_node_at_every_consistency() {
         assert_eq!(local.sequenced.unwrap().0, record);
         let head = client.head(Consistency::Linearizable).await.unwrap();
         assert!(head.head.size > record.sequence);
-        assert_eq!(head.signers_among(&[cluster.node(node).replica().party()]), 1);
+        assert_eq!(head.signers_among(&[cluster.node(node).replica().public_key()]), 1);
     }
 }
 
@@ -43,9 +45,9 @@ async fn a_transaction_is_readable_on_every_node_at_every_consistency() {
 async fn a_receipt_with_three_signatures_verifies_offline_and_heads_are_consistent() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let transaction = issue(&client, &key(1), key(2).party(), 100).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 100).await;
     commit(&client, &transaction).await;
-    let (ledger, keys) = (ClusterId::of_name(CLUSTER), cluster.node_keys());
+    let (ledger, keys) = (ClusterId::of_name(TEST_CLUSTER_NAME), cluster.node_keys());
     let receipt = eventually(|| async {
         let receipt = client.receipt(&transaction.id()).await.unwrap();
         receipt.verify(&ledger, &keys, 3).is_ok().then_some(receipt)
@@ -54,7 +56,7 @@ async fn a_receipt_with_three_signatures_verifies_offline_and_heads_are_consiste
     assert!(receipt.verify(&ClusterId::of_name("another"), &keys, 1).is_err());
     assert!(receipt.verify(&ledger, &[key(9).party()], 1).is_err());
 
-    commit(&client, &issue(&client, &key(1), key(2).party(), 7).await).await;
+    commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 7).await).await;
     let (old, new) = (receipt.head.head, client.head(Consistency::Linearizable).await.unwrap().head);
     let proof = client.consistency(old.size, new.size).await.unwrap();
     assert_eq!((proof.old_root, proof.new_root), (old.log_root, new.log_root));
@@ -68,7 +70,7 @@ async fn resubmission_is_idempotent_and_a_double_spend_names_the_first_spender()
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let (bank, alice, bob) = (key(1), key(2), key(3));
-    let issued = issue(&client, &bank, alice.party(), 100).await;
+    let issued = build_signed_issuance(&client, &bank, alice.party(), 100).await;
     assert_eq!(commit(&client, &issued).await, commit(&client, &issued).await);
 
     let page = client.holdings(&alice.party(), None, 10, Consistency::Linearizable).await.unwrap();
@@ -94,20 +96,20 @@ async fn resubmission_is_idempotent_and_a_double_spend_names_the_first_spender()
 
     // the metrics show the rejection's reason, the kind of input, and that the transaction was ordered without effect
     let metrics = cluster.node(1).replica().gateway().transaction_metrics();
-    let rejections: Vec<_> = metrics.rejections.named().filter(|(_, _, count)| *count > 0).collect();
+    let rejections: Vec<_> = metrics.rejections.by_reason().filter(|(_, _, count)| *count > 0).collect();
     assert_eq!(rejections, [(206, "InputSpent", 1)]);
-    let lost = metrics.lost_races.named().map(|(input, count)| (input, count.get()));
+    let lost = metrics.conflicts.by_label().map(|(input, count)| (input, count.get()));
     assert_eq!(lost, [("position", 1), ("allocation", 0), ("grant", 0), ("reference", 0)]);
-    assert_eq!((metrics.ordered.committed.get(), metrics.ordered.rejected.get()), (2, 1));
+    assert_eq!((metrics.applied_outcomes.committed.get(), metrics.applied_outcomes.rejected.get()), (2, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_returns_a_tagged_result_for_every_submission() {
+async fn a_stream_returns_one_result_per_submission_with_the_same_tag() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let mut submissions = Vec::new();
     for tag in 1..=300 {
-        let transaction = issue(&client, &key(1), key(2).party(), i128::from(tag)).await;
+        let transaction = build_signed_issuance(&client, &key(1), key(2).party(), i128::from(tag)).await;
         submissions.push(wire::Submission { tag, transactions: vec![transaction.bytes().clone()] });
     }
     submissions.push(wire::Submission { tag: 301, transactions: vec![Bytes::from_static(b"nonsense")] });
@@ -140,7 +142,7 @@ fn assert_stream_results(results: &[wire::SubmissionResult]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_requests_are_refused_with_a_rich_status() {
+async fn invalid_requests_are_refused_with_grpc_error_details() {
     let cluster = TestCluster::start(1).await;
     let mut stub = cluster.ledger_stub(1).await;
     let short = wire::GetTransactionRequest { transaction: Bytes::from_static(b"short"), ..Default::default() };
@@ -159,7 +161,7 @@ async fn invalid_requests_are_refused_with_a_rich_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_is_served() {
+async fn the_grpc_health_check_reports_serving() {
     let cluster = TestCluster::start(1).await;
     let channel = tonic::transport::Channel::from_shared(format!("http://{}", cluster.address(1))).unwrap();
     let channel = channel.connect().await.unwrap();
@@ -181,7 +183,7 @@ async fn a_node_uses_a_validator_that_joins_and_continues_after_it_stops() {
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     let settings = ValidatorSettings {
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(TEST_CLUSTER_NAME.to_owned()),
         listen: Some("127.0.0.1:0".parse().unwrap()),
         http_listen: Some("127.0.0.1:0".parse().unwrap()),
         nodes: Some(std::iter::once(cluster.address(1)).collect()),
@@ -189,27 +191,27 @@ async fn a_node_uses_a_validator_that_joins_and_continues_after_it_stops() {
         ..ValidatorSettings::default()
     };
     let validator = RunningValidator::start(ValidatorConfig::try_from(settings).unwrap()).await.unwrap();
-    let validator_key = validator.ready().key.parse().unwrap();
-    let http = validator.ready().http;
+    let validator_key = validator.ready_info().key.parse().unwrap();
+    let http = validator.ready_info().http;
     let ready = async || get_text(format!("http://{http}/health/ready")).await.2;
     // the validator is not ready before its key is configured
-    let advice = format!("seriatim admin add-validator {}", validator.ready().key);
+    let advice = format!("seriatim admin add-validator {}", validator.ready_info().key);
     eventually(|| async { ready().await.ends_with(&advice).then_some(()) }).await;
     cluster.node(1).api().configure_validators(vec![validator_key], Vec::new(), None).await.unwrap();
-    let pool = cluster.node(1).replica().pool();
+    let pool = cluster.node(1).replica().validator_pool();
     eventually(|| async {
         pool.status().iter().any(|known| known.state == validator::ValidatorState::Healthy).then_some(())
     })
     .await;
-    let fallbacks_before = pool.metrics().fallback_bundles;
-    commit(&client, &issue(&client, &key(1), key(2).party(), 5).await).await;
-    assert!(validator.service().metrics().transactions > 0);
-    assert_eq!(pool.metrics().fallback_bundles, fallbacks_before);
+    let fallbacks_before = pool.metrics().fallback_bundle_count;
+    commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 5).await).await;
+    assert!(validator.service().metrics().transaction_count > 0);
+    assert_eq!(pool.metrics().fallback_bundle_count, fallbacks_before);
     eventually(|| async { (ready().await == "ready").then_some(()) }).await;
     let (_, _, metrics) = get_text(format!("http://{http}/metrics")).await;
     assert!(metrics.contains("seriatim_validation_transactions_total "), "{metrics}");
     with_timeout(validator.stop()).await;
-    commit(&client, &issue(&client, &key(1), key(2).party(), 6).await).await;
+    commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 6).await).await;
 }
 
 /// Checks both gRPC reflection versions, because the official Python and Java gRPC clients still use `v1alpha`.

@@ -6,20 +6,22 @@ use node::api::status::Health;
 use proto::{ProblemKind, wire};
 use seams::traces::Arrival;
 
-use crate::support::{TestCluster, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
+use crate::support::{
+    TestCluster, build_signed_issuance, commit, commit_sample_transaction, eventually, key, with_timeout,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_catches_up() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let before = issue(&client, &key(1), key(2).party(), 1).await;
+    let before = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
     commit(&client, &before).await;
     let absent = cluster.follower().await;
     cluster.stop_node(absent).await;
-    let during = issue(&client, &key(1), key(2).party(), 2).await;
+    let during = build_signed_issuance(&client, &key(1), key(2).party(), 2).await;
     commit(&client, &during).await;
     cluster.start_node(absent).await;
-    let restarted_client = cluster.client_of(absent);
+    let restarted_client = cluster.client_for_node(absent);
     for transaction in [&before, &during] {
         let status = restarted_client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
         assert!(status.sequenced.is_some());
@@ -39,14 +41,14 @@ async fn a_stopping_leader_transfers_leadership_without_failing_clients() {
     let new = cluster.leader().await;
     assert_ne!(new, old);
     cluster.spawn_node(old).await;
-    commit_sample_transaction(&cluster.client_of(old)).await;
+    commit_sample_transaction(&cluster.client_for_node(old)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_cluster_restart_preserves_the_ledger() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
     let batch = commit(&client, &transaction).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
@@ -88,7 +90,8 @@ async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
 
     let client = cluster.client();
     let issuer = key(1);
-    let prepared = join_all((1..=832).map(|quantity| issue(&client, &issuer, key(2).party(), quantity))).await;
+    let prepared =
+        join_all((1..=832).map(|quantity| build_signed_issuance(&client, &issuer, key(2).party(), quantity))).await;
     let leader = cluster.leader().await;
     for follower in (1..=3).filter(|node| *node != leader) {
         cluster.stop_node(follower).await;
@@ -122,21 +125,23 @@ async fn a_lightly_loaded_submitter_prefers_the_leader_unless_disabled() {
         [true, true, false].map(|prefer| cluster.access(None).client().prefer_leader(prefer).connect().unwrap());
     let submitters = clients.each_ref().map(|client| Submitter::start(client, SubmitterOptions::default()));
     // This closure commits a transaction through the given client, and returns the id of the node that bundled it.
-    let gateway = async |cluster: &TestCluster, client_index: usize| {
-        let bundles = |node| cluster.node(node).replica().gateway().metrics().bundles;
+    let commit_and_find_gateway = async |cluster: &TestCluster, client_index: usize| {
+        let bundles = |node| cluster.node(node).replica().gateway().metrics().bundle_count;
         let before = [1, 2, 3].map(|node| (node, bundles(node)));
-        let transaction = issue(&clients[client_index], &key(1), key(2).party(), 1).await;
+        let transaction = build_signed_issuance(&clients[client_index], &key(1), key(2).party(), 1).await;
         assert!(submitters[client_index].submit(transaction).await.is_committed());
         before.into_iter().find(|(node, count)| bundles(*node) > *count).unwrap().0
     };
-    let first = gateway(&cluster, 2).await;
+    let first = commit_and_find_gateway(&cluster, 2).await;
     for _ in 0..20 {
-        assert_eq!(gateway(&cluster, 2).await, first);
+        assert_eq!(commit_and_find_gateway(&cluster, 2).await, first);
     }
     for _ in 0..2 {
         for client_index in 0..2 {
-            eventually(|| async { (gateway(&cluster, client_index).await == cluster.leader().await).then_some(()) })
-                .await;
+            eventually(|| async {
+                (commit_and_find_gateway(&cluster, client_index).await == cluster.leader().await).then_some(())
+            })
+            .await;
         }
         let leader = cluster.leader().await;
         cluster.stop_node(leader).await;

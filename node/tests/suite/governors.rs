@@ -20,7 +20,7 @@ pub(crate) async fn signed_change(client: &Client, edit: impl Fn(&mut GovernedCh
 }
 
 /// Starts three nodes, and prepares the change that appoints keys 71 and 72 as governors.
-async fn cluster_and_appointment() -> (TestCluster, SignedChange) {
+async fn start_cluster_and_prepare_governors() -> (TestCluster, SignedChange) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let appoint =
@@ -30,8 +30,8 @@ async fn cluster_and_appointment() -> (TestCluster, SignedChange) {
 }
 
 pub(crate) async fn start_governed_cluster() -> TestCluster {
-    let (cluster, appointment) = cluster_and_appointment().await;
-    cluster.node(1).api().submit_change(&appointment, Submitter::Operator).await.unwrap();
+    let (cluster, appointment) = start_cluster_and_prepare_governors().await;
+    cluster.node(1).api().submit_signed_change(&appointment, Submitter::Operator).await.unwrap();
     cluster
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn learner_request(cluster: &TestCluster, node: u64) -> wire::MemberR
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_appointing_governors_an_operator_cannot_change_settings_alone() {
-    let (mut cluster, appointment) = cluster_and_appointment().await;
+    let (mut cluster, appointment) = start_cluster_and_prepare_governors().await;
     let client = cluster.client();
     assert_eq!(client.submit_change(&appointment).await.unwrap_err().kind, ProblemKind::Forbidden);
     let mut admin = cluster.admin_stub(cluster.follower().await).await;
@@ -83,7 +83,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     let mut cluster = start_governed_cluster().await;
     cluster.stop_node(3).await;
     cluster.spawn_node(4).await;
-    let (client, newcomer) = (cluster.client_of(1), cluster.node(4).replica().party());
+    let (client, newcomer) = (cluster.client_for_node(1), cluster.node(4).replica().public_key());
     let replace = |change: &mut GovernedChange| {
         change.after.voters.remove(&3);
         change.after.voters.insert(4, newcomer);
@@ -99,7 +99,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 3 }).await.ok() }).await;
     with_timeout(admin.clone().add_learner(learner_request(&cluster, 4))).await.unwrap();
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
-    commit_sample_transaction(&cluster.client_of(4)).await;
+    commit_sample_transaction(&cluster.client_for_node(4)).await;
     // Resubmitting the change still succeeds, although the new node's key registration has started another epoch.
     assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     let members = cluster.node(4).replica().sequencer().status().members;
@@ -120,9 +120,9 @@ async fn replicas_stop_on_a_membership_change_that_the_governors_did_not_sign() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
-    use crate::provers::{addresses, options, start, start_with, wait_until_attested};
+    use crate::provers::{node_addresses, options, start, start_with, wait_until_attested};
     let (cluster, directory) = (start_governed_cluster().await, tempfile::tempdir().unwrap());
-    let (client, nodes, [old, new]) = (cluster.client(), addresses(&cluster), [7, 8].map(|it| key(it).party()));
+    let (client, nodes, [old, new]) = (cluster.client(), node_addresses(&cluster), [7, 8].map(|it| key(it).party()));
     let configure = async |provers: &[ledger::Party]| {
         let edit = |change: &mut GovernedChange| change.after.provers = Quorum::new(1, provers.iter().copied());
         client.submit_change(&signed_change(&client, edit, &[71, 72]).await).await.unwrap();
@@ -133,7 +133,7 @@ async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
     wait_until_attested(&client).await;
     first.stop().await;
     configure(&[old, new]).await;
-    let succeeding = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
+    let succeeding = prover::attester::AttesterOptions { previous_key: Some(old), ..options(8, directory.path()) };
     let second = start_with(succeeding, &nodes);
     wait_until_attested(&client).await;
     configure(&[new]).await;
@@ -154,5 +154,5 @@ async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
     assert!(dismissed.permit(&last).is_ok() && dismissed.permit(&last.findings.sign(key(7).signing_key())).is_err());
     // Remove the running prover's key from the configuration, and check that the prover detects the removal.
     configure(&[old]).await;
-    eventually(|| async { (!second.metrics().configured).then_some(()) }).await;
+    eventually(|| async { (!second.metrics().is_key_configured).then_some(()) }).await;
 }

@@ -12,7 +12,8 @@ use node::roles::RunningNode;
 use serde_json::{Value, json};
 
 use crate::support::{
-    CLUSTER, TestCluster, asset, commit, commit_sample_transaction, eventually, issue, key, with_timeout,
+    TEST_CLUSTER_NAME, TestCluster, asset, build_signed_issuance, commit, commit_sample_transaction, eventually, key,
+    with_timeout,
 };
 
 async fn send(
@@ -51,7 +52,7 @@ async fn post_with_idempotency_key(url: String, key: &str, body: impl Into<Bytes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn references_and_descriptions_are_shown_and_found() {
+async fn references_and_asset_descriptions_can_be_looked_up() {
     let cluster = TestCluster::start(1).await;
     let (client, url, bank) = (cluster.client(), cluster.http_url(1), key(1));
     let asset = crate::support::asset(&bank);
@@ -75,11 +76,13 @@ async fn references_and_descriptions_are_shown_and_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idempotency_key_is_refused_with_another_payload() {
+async fn reusing_an_idempotency_key_with_another_payload_is_refused() {
     let cluster = TestCluster::start(1).await;
     let (client, url) = (cluster.client(), format!("{}/v1/submissions", cluster.http_url(1)));
-    let (one, other) =
-        (issue(&client, &key(1), key(2).party(), 1).await, issue(&client, &key(1), key(2).party(), 2).await);
+    let (one, other) = (
+        build_signed_issuance(&client, &key(1), key(2).party(), 1).await,
+        build_signed_issuance(&client, &key(1), key(2).party(), 2).await,
+    );
     let body =
         |signed: &client::SignedTransaction| json!({ "transactions": [hex::encode(signed.bytes())] }).to_string();
     let first = post_with_idempotency_key(url.clone(), "k-1", body(&one)).await;
@@ -95,7 +98,7 @@ async fn submissions_return_outcomes_or_problem_details() {
     let client = cluster.client();
     let url = format!("{}/v1/submissions", cluster.http_url(1));
     let (bank, alice) = (key(1), key(2));
-    let issued = issue(&client, &bank, alice.party(), 1 << 100).await;
+    let issued = build_signed_issuance(&client, &bank, alice.party(), 1 << 100).await;
     let body = json!({ "transactions": [hex::encode(issued.bytes())] }).to_string();
     let (status, _, first) = post(url.clone(), body.clone()).await;
     assert_eq!((status, &first["outcomes"][0]["outcome"]), (200, &json!("committed")));
@@ -163,7 +166,7 @@ async fn invalid_requests_return_problem_details() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_problem_names_the_invalid_field_as_the_request_did() {
+async fn an_error_response_identifies_the_invalid_field_by_its_name_in_the_request() {
     let cluster = TestCluster::start(1).await;
     let root = format!("{}/v1", cluster.http_url(1));
     let party = key(1).party();
@@ -234,7 +237,7 @@ async fn every_openapi_operation_refuses_undeclared_parameters() {
 async fn a_repeated_submission_is_marked_as_replayed_and_an_oversized_request_is_refused() {
     let cluster = TestCluster::start(1).await;
     let url = format!("{}/v1/submissions", cluster.http_url(1));
-    let signed = issue(&cluster.client(), &key(1), key(2).party(), 1).await;
+    let signed = build_signed_issuance(&cluster.client(), &key(1), key(2).party(), 1).await;
     let body = json!({ "transactions": [hex::encode(signed.bytes())], "submissions": null, "timeout_ms": null });
     for (key, is_replayed) in [("k-1", false), ("k-1", true), ("k-2", false)] {
         let request = Request::post(&url).header("idempotency-key", key).body(Full::new(body.to_string().into()));
@@ -267,7 +270,7 @@ async fn an_unsupported_method_is_refused_with_an_allow_header() {
 async fn reads_and_receipts_are_served() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let transaction = issue(&client, &key(1), key(2).party(), 100).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 100).await;
     commit(&client, &transaction).await;
     let root = cluster.http_url(cluster.follower().await);
     let (status, found) = get(format!("{root}/v1/transactions/{}?body=true", transaction.id())).await;
@@ -276,8 +279,8 @@ async fn reads_and_receipts_are_served() {
 
     let (_, receipt) = get(format!("{root}/v1/receipts/{}", transaction.id())).await;
     let bytes = hex::decode(receipt["canonical"].as_str().unwrap()).unwrap();
-    let receipt: Receipt = proto::convert::canonical("receipt", &bytes).unwrap();
-    receipt.verify(&ClusterId::of_name(CLUSTER), &cluster.node_keys(), 1).unwrap();
+    let receipt: Receipt = proto::convert::decode_canonical("receipt", &bytes).unwrap();
+    receipt.verify(&ClusterId::of_name(TEST_CLUSTER_NAME), &cluster.node_keys(), 1).unwrap();
 
     let (_, head) = get(format!("{root}/v1/heads/latest?consistency=linearizable")).await;
     let size = head["head"]["size"].as_u64().unwrap();
@@ -293,17 +296,20 @@ async fn reads_and_receipts_are_served() {
         known.then_some(described)
     })
     .await;
-    assert_eq!((&described["name"], described["limits"]["inputs_max"].as_u64()), (&json!(CLUSTER), Some(1_024)));
+    assert_eq!(
+        (&described["name"], described["limits"]["inputs_max"].as_u64()),
+        (&json!(TEST_CLUSTER_NAME), Some(1_024))
+    );
     let (_, error) = get(format!("{root}/v1/errors/206")).await;
     assert_eq!(error["name"], "InputSpent");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_resume_after_the_last_one_seen() {
+async fn an_event_stream_resumes_after_the_last_event_id() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
-    let first = commit(&client, &issue(&client, &key(1), key(2).party(), 1).await).await;
-    let second = commit(&client, &issue(&client, &key(1), key(2).party(), 2).await).await;
+    let first = commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 1).await).await;
+    let second = commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 2).await).await;
     let url = format!("{}/v1/updates?party={}", cluster.http_url(1), key(2).party());
     for (from, last_seen, expected) in [("&from=1", None, first), ("", Some(first), second)] {
         let mut request = Request::get(format!("{url}{from}"));
@@ -331,11 +337,11 @@ async fn the_liveness_probe_succeeds_immediately_and_readiness_after_initializat
     };
     let node = RunningNode::start(NodeConfig::try_from(settings).unwrap()).await.unwrap();
     let probe = |name: &'static str| {
-        let url = format!("http://{}/health/{name}", node.ready().http);
+        let url = format!("http://{}/health/{name}", node.ready_info().http);
         async move { get_text(url).await.0.as_u16() }
     };
     assert_eq!((probe("live").await, probe("startup").await, probe("ready").await), (200, 200, 503));
-    let alone = std::iter::once((1, seams::Address::new(node.ready().advertise.clone()))).collect();
+    let alone = std::iter::once((1, seams::Address::new(node.ready_info().advertise.clone()))).collect();
     node.api().initialize(alone).await.unwrap();
     eventually(|| async { (probe("ready").await == 200).then_some(()) }).await;
     with_timeout(node.stop()).await;
@@ -344,15 +350,15 @@ async fn the_liveness_probe_succeeds_immediately_and_readiness_after_initializat
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_show_the_raft_role_and_response_counts() {
     let cluster = TestCluster::start(3).await;
-    let client = cluster.client_of(cluster.leader().await);
-    commit(&client, &issue(&client, &key(1), key(2).party(), 1).await).await;
+    let client = cluster.client_for_node(cluster.leader().await);
+    commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 1).await).await;
     let (status, kind, text) = get_text(format!("{}/metrics", cluster.http_url(cluster.leader().await))).await;
     assert_eq!(status, StatusCode::OK);
     assert!(kind.starts_with("application/openmetrics-text"));
     assert!(text.contains("seriatim_raft_role{role=\"leader\"} 1"), "{text}");
     assert!(text.contains("seriatim_gateway_answers_total{answer=\"outcome\"} 1"), "{text}");
     assert!(matches!(
-        client.submit(&issue(&client, &key(1), key(2).party(), 2).await).await,
+        client.submit(&build_signed_issuance(&client, &key(1), key(2).party(), 2).await).await,
         Outcome::Committed { .. }
     ));
 }
@@ -371,7 +377,7 @@ async fn a_full_queue_refuses_with_a_retry_time() {
     let node = RunningNode::start(NodeConfig::try_from(settings).unwrap()).await.unwrap();
     crate::support::wait_until_ready(&node).await;
     let body = json!({ "transactions": ["00", "00"] }).to_string();
-    let request = Request::post(format!("http://{}/v1/submissions", node.ready().http));
+    let request = Request::post(format!("http://{}/v1/submissions", node.ready_info().http));
     let response = send(request.body(Full::new(body.into())).unwrap()).await;
     assert_eq!((response.status().as_u16(), &response.headers()["retry-after"]), (503, &"1".parse().unwrap()));
     let body = response.into_body().collect().await.unwrap().to_bytes();
@@ -383,7 +389,7 @@ async fn a_full_queue_refuses_with_a_retry_time() {
 /// Checks that resuming from an unavailable batch fails immediately instead of waiting. A client can request such a
 /// batch after the ledger was restored from a backup, or after being offline for too long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
+async fn resuming_events_beyond_the_latest_batch_is_refused_immediately() {
     let cluster = TestCluster::start(1).await;
     commit_sample_transaction(&cluster.client()).await;
     let newest = cluster.node(1).replica().state().head().batch;

@@ -17,7 +17,7 @@ use service::settings::MemberList;
 use test_cluster::clients::connect;
 use tokio::time::timeout;
 
-use crate::addresses::free_addresses;
+use crate::addresses::reserve_free_addresses;
 use crate::support::{
     TestCluster, commit_sample_transaction, eventually, wait_for_leader, wait_until_ready, with_timeout,
 };
@@ -39,7 +39,7 @@ fn config(directory: &Path, id: u64, addresses: &[SocketAddr]) -> NodeConfig {
 }
 
 /// Starts a node that is not a founding member.
-fn start_newcomer(
+fn start_joining_node(
     directory: &Path,
     id: u64,
     listen: SocketAddr,
@@ -60,7 +60,7 @@ async fn add_learner(member: SocketAddr, node: u64, address: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_form_one_cluster_however_often_they_initialize() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(3));
     let start = |id| RunningNode::start(config(directory.path(), id, &addresses));
     let (mut two, third) = (Box::pin(try_join_all([start(1), start(2)])), start(3));
     // Nodes 1 and 2 must wait for node 3 before they form a cluster, because node 3 may know that a cluster already
@@ -88,7 +88,7 @@ async fn members_form_one_cluster_however_often_they_initialize() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_its_disk_does_not_start_under_its_old_id() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(3));
     let start = |id| RunningNode::start(config(directory.path(), id, &addresses));
     let (first, second, third) = with_timeout(async { tokio::join!(start(1), start(2), start(3)) }).await;
     let (first, second, third) = (first.unwrap(), second.unwrap(), third.unwrap());
@@ -104,11 +104,11 @@ async fn a_node_that_lost_its_disk_does_not_start_under_its_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_missed_a_join_cannot_admit_an_empty_disk() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(5));
+async fn a_node_that_lost_its_disk_is_refused_even_if_one_member_never_saw_it_join() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(5));
     let (founding_members, fifth) = addresses.split_at(4);
     let start = |id| RunningNode::start(config(directory.path(), id, founding_members));
-    let newcomer = || start_newcomer(directory.path(), 5, fifth[0], founding_members);
+    let newcomer = || start_joining_node(directory.path(), 5, fifth[0], founding_members);
     let registered = async |node: &RunningNode, count| {
         eventually(|| async { (node.replica().state().configuration().nodes.len() == count).then_some(()) }).await;
     };
@@ -138,11 +138,11 @@ async fn a_member_that_missed_a_join_cannot_admit_an_empty_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_later_node_waits_for_the_cluster_and_is_refused_after_losing_its_disk() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
+async fn a_joining_node_waits_for_the_cluster_and_is_refused_after_losing_its_disk() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(4));
     let (founding_members, fourth) = addresses.split_at(3);
     let start = |id| RunningNode::start(config(directory.path(), id, founding_members));
-    let newcomer = |id: u64, listen| start_newcomer(directory.path(), id, listen, founding_members);
+    let newcomer = |id: u64, listen| start_joining_node(directory.path(), id, listen, founding_members);
     let early = tokio::spawn(newcomer(4, fourth[0]));
     let (first, second, third) = with_timeout(async { tokio::join!(start(1), start(2), start(3)) }).await;
     let (first, second, third) = (first.unwrap(), second.unwrap(), third.unwrap());
@@ -194,7 +194,7 @@ async fn a_data_directory_belongs_to_one_node_of_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founding_member_asks_clients_to_wait_and_is_ready_only_when_the_cluster_is_complete() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(3));
     // node 1 runs without --initialize, so the cluster forms only when the test says so
     let start = |id| RunningNode::start(NodeConfig { initialize: id != 1, ..config(directory.path(), id, &addresses) });
     let nodes = with_timeout(try_join_all((1..=3).map(start))).await.unwrap();
@@ -208,14 +208,14 @@ async fn a_founding_member_asks_clients_to_wait_and_is_ready_only_when_the_clust
     for node in &nodes {
         wait_until_ready(node).await;
         let state = node.replica().state();
-        assert_eq!((state.protocol(), state.configuration().nodes.len()), (state.protocol_newest(), 3));
+        assert_eq!((state.protocol(), state.configuration().nodes.len()), (state.newest_supported_protocol(), 3));
         assert!(node.api().incarnation().is_some());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_with_an_older_member_becomes_ready_with_the_older_protocol() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(2));
     let older = NodeConfig { protocol_newest: Protocol::NOTES, ..config(directory.path(), 2, &addresses) };
     let configs = [config(directory.path(), 1, &addresses), older];
     let nodes = with_timeout(try_join_all(configs.map(RunningNode::start))).await.unwrap();
@@ -233,5 +233,5 @@ async fn a_restarted_member_never_reports_that_it_has_no_cluster() {
     let mut cluster = TestCluster::start(1).await;
     cluster.stop_node(1).await;
     cluster.spawn_node(1).await;
-    assert_eq!(cluster.node(1).api().cluster().unwrap().members.len(), 1);
+    assert_eq!(cluster.node(1).api().cluster_info().unwrap().members.len(), 1);
 }

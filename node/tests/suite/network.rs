@@ -51,7 +51,7 @@ fn refusal() -> CallError {
     CallError::Refused { code: 1, message: "busy".to_owned(), retry_after: Some(Duration::from_millis(7)) }
 }
 
-async fn serve(at: SocketAddr) -> (Address, JoinHandle<()>) {
+async fn start_echo_server(at: SocketAddr) -> (Address, JoinHandle<()>) {
     let listener = TcpListener::bind(at).await.unwrap();
     let address = Address::new(listener.local_addr().unwrap().to_string());
     let server = Server::builder().add_service(InternalServer::grpc_service(Arc::new(Echo)));
@@ -65,7 +65,7 @@ fn any_port() -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_returns_a_response_a_refusal_or_a_timeout() {
-    let (address, _server) = serve(any_port()).await;
+    let (address, _server) = start_echo_server(any_port()).await;
     let transport = GrpcTransport::default();
     let body = Bytes::from(vec![7_u8; 20 * 1024 * 1024]);
     assert_eq!(transport.call(&address, Method::Status, body.clone(), TIMEOUT).await, Ok(body));
@@ -87,12 +87,12 @@ async fn a_closed_port_or_an_invalid_name_is_unreachable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_transport_reconnects_to_a_restarted_peer() {
-    let (address, server) = serve(any_port()).await;
+    let (address, server) = start_echo_server(any_port()).await;
     let transport = GrpcTransport::default();
     assert!(transport.call(&address, Method::Status, Bytes::new(), TIMEOUT).await.is_ok());
     server.abort();
     drop(server.await);
-    let (address, _server) = serve(address.as_str().parse().unwrap()).await;
+    let (address, _server) = start_echo_server(address.as_str().parse().unwrap()).await;
     // The first call may fail on the old connection. The next one gets a new connection.
     let first = transport.call(&address, Method::Status, Bytes::new(), TIMEOUT).await;
     if first.is_err() {
@@ -101,8 +101,8 @@ async fn the_transport_reconnects_to_a_restarted_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_keeps_order_and_ends_at_both_sides() {
-    let (address, _server) = serve(any_port()).await;
+async fn a_stream_preserves_message_order_and_closes_in_both_directions() {
+    let (address, _server) = start_echo_server(any_port()).await;
     let transport = GrpcTransport::default();
     let Duplex { outgoing, mut incoming } = transport.open(&address, Method::RaftAppend).await.unwrap();
     let sending = tokio::spawn(async move {
@@ -195,7 +195,7 @@ async fn next_message(incoming: &mut tokio::sync::mpsc::Receiver<Result<Bytes, C
 
 /// Starts a proxy that limits each connection to about 40 kB/s, and returns its address. Each direction stalls after
 /// `bytes_max` bytes.
-async fn slow_link(to: Address, bytes_max: u64) -> Address {
+async fn start_throttled_proxy(to: Address, bytes_max: u64) -> Address {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
@@ -226,11 +226,11 @@ async fn slow_link(to: Address, bytes_max: u64) -> Address {
 async fn large_messages_time_out_only_if_the_transfer_stalls() {
     let ((server, _release), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));
     let call = async |bytes_max| {
-        let address = slow_link(server.clone(), bytes_max).await;
+        let address = start_throttled_proxy(server.clone(), bytes_max).await;
         GrpcTransport::default().call(&address, Method::RaftAppend, body.clone(), Duration::from_secs(4)).await
     };
     let stream = async {
-        let address = slow_link(server.clone(), u64::MAX).await;
+        let address = start_throttled_proxy(server.clone(), u64::MAX).await;
         let mut stream = GrpcTransport::default().open(&address, Method::RaftAppend).await.unwrap();
         stream.outgoing.send(body.clone()).await.unwrap();
         next_message(&mut stream.incoming).await

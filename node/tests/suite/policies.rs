@@ -18,7 +18,7 @@ use proto::convert::Decision;
 use proto::{Problem, ProblemKind, wire};
 use seams::traces::Arrival;
 
-use crate::support::{CLUSTER, TestCluster, asset, eventually, key, with_timeout};
+use crate::support::{TEST_CLUSTER_NAME, TestCluster, asset, eventually, key, with_timeout};
 
 /// The seed of Alice's founding key. Most tests rotate Alice's keys.
 pub(crate) const ALICE: u8 = 20;
@@ -72,32 +72,32 @@ impl Keys {
     }
 
     /// Returns an encoded transaction that applies `action` to Alice's policy, signed by the keys in `self` and the
-    /// keys derived from `new`.
-    async fn policy_change(&self, cluster: &TestCluster, action: PolicyAction, new: &[u8]) -> Bytes {
-        let change = PolicyChange::new(ClusterId::of_name(CLUSTER), party(ALICE), self.policy, action);
+    /// keys derived from `new_seeds`.
+    async fn policy_change(&self, cluster: &TestCluster, action: PolicyAction, new_seeds: &[u8]) -> Bytes {
+        let change = PolicyChange::new(ClusterId::of_name(TEST_CLUSTER_NAME), party(ALICE), self.policy, action);
         let (message, mut signed) = (change.message(), SignedPolicyChange::from(change));
         signed
             .signatures
-            .extend(self.seeds.iter().chain(new).map(|it| (public_key(*it), secret_key(*it).sign(&message))));
+            .extend(self.seeds.iter().chain(new_seeds).map(|it| (public_key(*it), secret_key(*it).sign(&message))));
         let valid_until = cluster.client().context().await.unwrap().valid_until;
         ReceivedTransaction::encode_policy_change(signed, 0, valid_until, 0).1.into()
     }
 
     /// Returns a transaction that sets Alice's policy to `policy`, and the keys that sign for her once it has
     /// committed.
-    async fn prepare_policy(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> (Bytes, Self) {
-        let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), seeds: new.to_vec() };
-        (self.policy_change(cluster, PolicyAction::Set(policy), new).await, next)
+    async fn prepare_policy(&self, cluster: &TestCluster, policy: Policy, new_seeds: &[u8]) -> (Bytes, Self) {
+        let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), seeds: new_seeds.to_vec() };
+        (self.policy_change(cluster, PolicyAction::Set(policy), new_seeds).await, next)
     }
 
-    async fn set_policy(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> Self {
-        let (change, next) = self.prepare_policy(cluster, policy, new).await;
+    async fn set_policy(&self, cluster: &TestCluster, policy: Policy, new_seeds: &[u8]) -> Self {
+        let (change, next) = self.prepare_policy(cluster, policy, new_seeds).await;
         commit(cluster, change).await;
         next
     }
 
-    pub(crate) async fn rotate(&self, cluster: &TestCluster, new: u8) -> Self {
-        self.set_policy(cluster, Policy::single(public_key(new)), &[new]).await
+    pub(crate) async fn rotate(&self, cluster: &TestCluster, new_seed: u8) -> Self {
+        self.set_policy(cluster, Policy::single(public_key(new_seed)), &[new_seed]).await
     }
 
     /// Commits an issuance by Alice to herself.
@@ -121,7 +121,7 @@ fn api(cluster: &TestCluster) -> &Api {
 }
 
 async fn private_cluster(nodes: u64) -> TestCluster {
-    let cluster = TestCluster::start_secured(nodes).await;
+    let cluster = TestCluster::start_with_tls(nodes).await;
     eventually(|| async { api(&cluster).make_private(false).await.ok() }).await;
     cluster
 }

@@ -10,7 +10,7 @@ use node::roles::RunningNode;
 use crate::support::{TestCluster, asset, commit, eventually, key};
 
 async fn private_cluster() -> TestCluster {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     eventually(|| async { cluster.node(1).api().make_private(false).await.ok() }).await;
     cluster
 }

@@ -11,10 +11,10 @@ use ledger::identifier::canonical_bytes;
 use ledger::{ClusterId, RecordedOutcome, Rejection};
 use proto::{ProblemKind, wire};
 
-use crate::provers::configure;
-use crate::support::{CLUSTER, TestCluster, commit, issue, key, with_timeout};
+use crate::provers::register_provers;
+use crate::support::{TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, key, with_timeout};
 
-async fn evidence(client: &Client, from: u64, to: u64) -> Vec<BatchRecord> {
+async fn fetch_evidence(client: &Client, from: u64, to: u64) -> Vec<BatchRecord> {
     let mut stream = with_timeout(client.evidence(from)).await.unwrap();
     let mut records = Vec::new();
     for batch in from..=to {
@@ -25,8 +25,8 @@ async fn evidence(client: &Client, from: u64, to: u64) -> Vec<BatchRecord> {
     records
 }
 
-fn genesis() -> Replay {
-    Replay::genesis(ClusterId::of_name(CLUSTER), 0, 1)
+fn genesis_replay() -> Replay {
+    Replay::genesis(ClusterId::of_name(TEST_CLUSTER_NAME), 0, 1)
 }
 
 /// Splits the batch records into chunks, checks each chunk with `replay`, and returns the chunks.
@@ -46,12 +46,12 @@ fn replay_records(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Ch
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attestation_submitted_to_several_nodes_concurrently_is_committed_once() {
     let cluster = TestCluster::start(3).await;
-    configure(&cluster, &[7], 0).await;
-    let nodes = [1, 2, 3].map(|node| cluster.client_of(node));
-    let (mut replay, mut predecessor) = (genesis(), Attestation::NONE);
+    register_provers(&cluster, &[7], 0).await;
+    let nodes = [1, 2, 3].map(|node| cluster.client_for_node(node));
+    let (mut replay, mut predecessor) = (genesis_replay(), Attestation::NONE);
     for round in 1..=20 {
         let head = nodes[0].position(Consistency::Linearizable).await.unwrap();
-        let records = evidence(&nodes[0], replay.frontier().batch + 1, head.batch).await;
+        let records = fetch_evidence(&nodes[0], replay.frontier().batch + 1, head.batch).await;
         let mut findings = attestation(&replay_records(&records, &mut replay).unwrap(), 7).findings;
         findings.predecessor = predecessor;
         let attested = findings.sign(key(7).signing_key());
@@ -62,7 +62,7 @@ async fn an_attestation_submitted_to_several_nodes_concurrently_is_committed_onc
         }
         let status = nodes[0].proof_status(Consistency::Linearizable).await.unwrap();
         assert_eq!(status.attestations, round);
-        commit(&nodes[0], &issue(&nodes[0], &key(1), key(2).party(), 1).await).await;
+        commit(&nodes[0], &build_signed_issuance(&nodes[0], &key(1), key(2).party(), 1).await).await;
     }
 }
 
@@ -84,25 +84,25 @@ async fn all_nodes_serve_the_same_evidence_from_any_batch() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
     for quantity in 1..6 {
-        commit(&client, &issue(&client, &key(1), key(2).party(), quantity).await).await;
+        commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), quantity).await).await;
     }
     let head = client.position(Consistency::Linearizable).await.unwrap();
-    let records = evidence(&cluster.client_of(1), 1, head.batch).await;
+    let records = fetch_evidence(&cluster.client_for_node(1), 1, head.batch).await;
     for node in 2..=3 {
-        assert_eq!(evidence(&cluster.client_of(node), 1, head.batch).await, records);
-        assert_eq!(evidence(&cluster.client_of(node), 4, head.batch).await, records[3..]);
+        assert_eq!(fetch_evidence(&cluster.client_for_node(node), 1, head.batch).await, records);
+        assert_eq!(fetch_evidence(&cluster.client_for_node(node), 4, head.batch).await, records[3..]);
     }
-    let mut replay = genesis();
+    let mut replay = genesis_replay();
     replay_records(&records, &mut replay).unwrap();
     assert!(replay.frontier().agrees_with(&head));
 
     // after a restart, the node reads the evidence from disk instead of memory
     cluster.stop_node(2).await;
     cluster.start_node(2).await;
-    assert_eq!(evidence(&cluster.client_of(2), 1, head.batch).await, records);
+    assert_eq!(fetch_evidence(&cluster.client_for_node(2), 1, head.batch).await, records);
     // a stream that starts after the last batch returns the batches that follow
-    let mut stream = cluster.client_of(2).evidence(head.batch + 1).await.unwrap();
-    let batch = commit(&client, &issue(&client, &key(1), key(2).party(), 9).await).await;
+    let mut stream = cluster.client_for_node(2).evidence(head.batch + 1).await.unwrap();
+    let batch = commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 9).await).await;
     let mut last = head.batch;
     while last < batch {
         let record = with_timeout(stream.next()).await.unwrap().unwrap();
@@ -116,10 +116,10 @@ async fn all_nodes_serve_the_same_evidence_from_any_batch() {
 async fn falsified_evidence_is_refuted_without_corrupting_the_replay() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
-    let issued = issue(&client, &key(1), key(2).party(), 5).await;
+    let issued = build_signed_issuance(&client, &key(1), key(2).party(), 5).await;
     let batch = commit(&client, &issued).await;
-    let records = evidence(&client, 1, batch).await;
-    let mut replay = genesis();
+    let records = fetch_evidence(&client, 1, batch).await;
+    let mut replay = genesis_replay();
     let (last, before) = records.split_last().unwrap();
     replay_records(before, &mut replay).unwrap();
     let mut wrong = last.clone();
@@ -138,13 +138,13 @@ async fn falsified_evidence_is_refuted_without_corrupting_the_replay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
+async fn valid_attestations_can_be_listed_and_watched_and_invalid_ones_are_refused() {
     let cluster = TestCluster::start(3).await;
     let follower = cluster.follower().await;
-    let client = cluster.client_of(follower);
+    let client = cluster.client_for_node(follower);
     let chunks = {
         let head = client.position(Consistency::Linearizable).await.unwrap();
-        replay_records(&evidence(&client, 1, head.batch).await, &mut genesis()).unwrap()
+        replay_records(&fetch_evidence(&client, 1, head.batch).await, &mut genesis_replay()).unwrap()
     };
     let attested = attestation(&chunks, 7);
     let refused = client.submit_attestation(&attested).await.unwrap_err();
@@ -169,7 +169,7 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
     let last_batch = attested.findings.statement.last_batch;
     assert!(client.attestations_of(last_batch + 1).await.unwrap().is_empty());
     for (node, _) in cluster.running_nodes() {
-        let status = cluster.client_of(node).proof_status(Consistency::Linearizable).await.unwrap();
+        let status = cluster.client_for_node(node).proof_status(Consistency::Linearizable).await.unwrap();
         assert_eq!((status.attestations, status.attested_batch, status.required), (1, last_batch, 1));
         assert_eq!(status.prover(&key(7).party()).unwrap().last, Some(attested.hash()));
     }
@@ -180,7 +180,7 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
     let url = format!("{}/v1/evidence/1", cluster.http_url(follower));
     let (code, view) = crate::http::get(url).await;
     let record: BatchRecord = borsh::from_slice(&hex::decode(view["canonical"].as_str().unwrap()).unwrap()).unwrap();
-    assert_eq!((code, record), (200, evidence(&client, 1, 1).await.remove(0)));
+    assert_eq!((code, record), (200, fetch_evidence(&client, 1, 1).await.remove(0)));
     let (code, _) = crate::http::get(format!("{}/v1/evidence/99999", cluster.http_url(follower))).await;
     assert_eq!(code, 404);
 }
@@ -189,12 +189,12 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
 async fn attestations_do_not_depend_on_the_number_of_prover_workers() {
     let cluster = TestCluster::start(1).await;
     let (client, directory) = (cluster.client(), tempfile::tempdir().unwrap());
-    configure(&cluster, &[1, 2, 4], 3).await;
+    register_provers(&cluster, &[1, 2, 4], 3).await;
     crate::provers::commit_transactions(&client, 30).await;
     let _provers = [1, 2, 4].map(|workers| {
         let mut options = crate::provers::options(workers, &directory.path().join(workers.to_string()));
-        (options.workers, options.prover_settings.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
-        crate::provers::start_with(options, &crate::provers::addresses(&cluster))
+        (options.worker_count, options.prover_settings.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
+        crate::provers::start_with(options, &crate::provers::node_addresses(&cluster))
     });
     let (newest, mut attestations) =
         (crate::provers::wait_until_attested(&client).await, std::collections::BTreeMap::new());

@@ -45,7 +45,7 @@ async fn an_open_proposal_survives_pruning_and_a_restart_on_every_node() {
     cluster.start_node(2).await;
 
     for node in [1, 2] {
-        let node_client = cluster.client_of(node);
+        let node_client = cluster.client_for_node(node);
         for party in [alice.party(), bob.party()] {
             let Proposals { proposals, next, .. } =
                 node_client.proposals(&party, None, Consistency::Linearizable).await.unwrap();

@@ -16,13 +16,15 @@ use proto::{Problem, ProblemKind, wire};
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::provers::{addresses, commit_transactions, configure, options, start, start_with, wait_until_attested};
-use crate::support::{CLUSTER, TestCluster, commit, eventually, issue, key, with_timeout};
+use crate::provers::{
+    commit_transactions, node_addresses, options, register_provers, start, start_with, wait_until_attested,
+};
+use crate::support::{TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, eventually, key, with_timeout};
 
 async fn audit(cluster: &TestCluster, client: &Client, provers: &[u8], required: usize) -> client::Audit {
     let provers: Vec<Party> = provers.iter().map(|number| key(*number).party()).collect();
     let keys = cluster.node_keys();
-    let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: keys.len() / 2 + 1, keys };
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(TEST_CLUSTER_NAME), required: keys.len() / 2 + 1, keys };
     let last = client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch;
     let options = AuditOptions { nodes, provers, required, first_batch: 1, last_batch: Some(last) };
     with_timeout(Box::pin(client.audit(&options, None, |_, _| {}))).await.unwrap().0
@@ -38,10 +40,10 @@ async fn remove_prover(cluster: &TestCluster, prover: Party) {
 async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor_proves_it() {
     let cluster = TestCluster::start(1).await;
     let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
-    configure(&cluster, &[7, 8], 1).await;
+    register_provers(&cluster, &[7, 8], 1).await;
     let mut starved = options(7, directory.path());
-    (starved.prover_settings.solver.resource_limit, starved.prover_settings.solver.retries) = (1, 0);
-    let starved = start_with(starved, &addresses(&cluster));
+    (starved.prover_settings.solver.resource_limit, starved.prover_settings.solver.retries_max) = (1, 0);
+    let starved = start_with(starved, &node_addresses(&cluster));
     wait_until_attested(&client).await;
     commit_transactions(&client, 1).await;
     let (batch, reason) = eventually(|| async {
@@ -57,8 +59,8 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
     eventually(|| async { starved.checkpoint_before(batch).unwrap() }).await;
     starved.stop().await;
 
-    let successor = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
-    let _successor = start_with(successor, &addresses(&cluster));
+    let successor = prover::attester::AttesterOptions { previous_key: Some(old), ..options(8, directory.path()) };
+    let _successor = start_with(successor, &node_addresses(&cluster));
     wait_until_attested(&client).await;
     assert_eq!(audit(&cluster, &client, &[7, 8], 1).await.problems.len(), 1, "the old key is still configured");
     remove_prover(&cluster, old).await;
@@ -68,18 +70,18 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_successor_continues_after_a_key_that_was_already_removed() {
+async fn a_new_prover_takes_over_from_a_prover_whose_key_was_already_removed() {
     let cluster = TestCluster::start(1).await;
     let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
-    configure(&cluster, &[7], 1).await;
-    let first = start(&addresses(&cluster), 7, directory.path());
+    register_provers(&cluster, &[7], 1).await;
+    let first = start(&node_addresses(&cluster), 7, directory.path());
     wait_until_attested(&client).await;
     first.stop().await;
     commit_transactions(&client, 2).await;
     remove_prover(&cluster, old).await;
-    configure(&cluster, &[8], 1).await;
-    let successor = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
-    let _successor = start_with(successor, &addresses(&cluster));
+    register_provers(&cluster, &[8], 1).await;
+    let successor = prover::attester::AttesterOptions { previous_key: Some(old), ..options(8, directory.path()) };
+    let _successor = start_with(successor, &node_addresses(&cluster));
     wait_until_attested(&client).await;
     let found = audit(&cluster, &client, &[7, 8], 1).await;
     assert_eq!((found.problems, found.missing_batches, found.attested_transactions), (Vec::new(), 0, 2));
@@ -91,14 +93,14 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 3).await;
-    configure(&cluster, &[7], 0).await;
-    let first = start(&addresses(&cluster), 7, directory.path());
+    register_provers(&cluster, &[7], 0).await;
+    let first = start(&node_addresses(&cluster), 7, directory.path());
     wait_until_attested(&client).await;
     first.stop().await;
 
     // batches committed while the prover is stopped are attested after its next start
     commit_transactions(&client, 4).await;
-    let second = start(&addresses(&cluster), 7, directory.path());
+    let second = start(&node_addresses(&cluster), 7, directory.path());
     wait_until_attested(&client).await;
     commit_transactions(&client, 3).await;
     drop(second);
@@ -107,10 +109,13 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let elsewhere = tempfile::tempdir().unwrap();
     cluster.stop_node(1).await;
     commit_transactions(&client, 2).await;
-    let third = start(&addresses(&cluster), 7, elsewhere.path());
+    let third = start(&node_addresses(&cluster), 7, elsewhere.path());
     let newest = wait_until_attested(&client).await;
     let metrics = third.metrics();
-    assert!(metrics.configured && metrics.refuted == 0 && metrics.faulty_nodes.is_empty(), "{metrics:?}");
+    assert!(
+        metrics.is_key_configured && metrics.refuted_batch_count == 0 && metrics.faulty_nodes.is_empty(),
+        "{metrics:?}"
+    );
     third.stop().await;
     cluster.start_node(1).await;
 
@@ -141,8 +146,8 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    configure(&cluster, &[7], 0).await;
-    let first = start(&addresses(&cluster), 7, directory.path());
+    register_provers(&cluster, &[7], 0).await;
+    let first = start(&node_addresses(&cluster), 7, directory.path());
     commit_transactions(&client, 3).await;
     wait_until_attested(&client).await;
     drop(first);
@@ -151,12 +156,12 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
 
     let succeeding = || {
         let mut options = options(8, directory.path());
-        options.predecessor = Some(key(7).party());
+        options.previous_key = Some(key(7).party());
         options
     };
     let (old, new) = (key(7).party(), key(8).party());
-    configure(&cluster, &[8], 0).await;
-    let successor = start_with(succeeding(), &addresses(&cluster));
+    register_provers(&cluster, &[8], 0).await;
+    let successor = start_with(succeeding(), &node_addresses(&cluster));
     commit_transactions(&client, 1).await;
     wait_until_attested(&client).await;
     successor.stop().await;
@@ -164,7 +169,7 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
     // Remove the old prover key. The new key now has its own attestation chain, and must continue it after a restart.
     remove_prover(&cluster, old).await;
     commit_transactions(&client, 2).await;
-    let alone = start_with(succeeding(), &addresses(&cluster));
+    let alone = start_with(succeeding(), &node_addresses(&cluster));
     let newest = wait_until_attested(&client).await;
     alone.stop().await;
     let attestations = client.attestations(1).await.unwrap();
@@ -185,15 +190,15 @@ async fn proved_batches_are_attested_before_a_graceful_stop() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    configure(&cluster, &[7], 0).await;
+    register_provers(&cluster, &[7], 0).await;
     let mut options = options(7, directory.path());
-    options.interval = std::time::Duration::from_secs(3_600);
-    let prover = start_with(options, &addresses(&cluster));
+    options.attestation_interval = std::time::Duration::from_secs(3_600);
+    let prover = start_with(options, &node_addresses(&cluster));
     // the first attestation is sent at once, the next one only after an hour
-    eventually(|| async { (prover.metrics().attestations > 0).then_some(()) }).await;
+    eventually(|| async { (prover.metrics().attestation_count > 0).then_some(()) }).await;
     commit_transactions(&client, 3).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
-    eventually(|| async { (prover.metrics().checked_batch >= newest).then_some(()) }).await;
+    eventually(|| async { (prover.metrics().last_checked_batch >= newest).then_some(()) }).await;
     assert!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch < newest);
     prover.stop().await;
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch, newest);
@@ -204,13 +209,13 @@ async fn a_batch_is_attested_once_enough_provers_have_proved_it_from_the_same_ev
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    configure(&cluster, &[7, 8], 2).await;
-    let first = start(&addresses(&cluster), 7, one.path());
+    register_provers(&cluster, &[7, 8], 2).await;
+    let first = start(&node_addresses(&cluster), 7, one.path());
     commit_transactions(&client, 2).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
-    eventually(|| async { (first.metrics().attested_batch >= newest).then_some(()) }).await;
+    eventually(|| async { (first.metrics().last_attested_batch >= newest).then_some(()) }).await;
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch, 0);
-    let second = start(&addresses(&cluster), 8, two.path());
+    let second = start(&node_addresses(&cluster), 8, two.path());
     let newest = wait_until_attested(&client).await;
     first.stop().await;
     second.stop().await;
@@ -225,18 +230,18 @@ enum ProxyFault {
     /// The proxy falsifies the outcome of the first transaction in each batch.
     FalsifiesOutcomes,
     /// The proxy refuses the given number of attestations, and forwards all later ones.
-    Refuses(usize),
+    RefusesAttestations(usize),
     /// Sends no evidence, like a node that is cut off from the others.
     SendsNothing,
     /// The proxy closes each evidence stream after sending the given number of batches.
-    Disconnects(usize),
+    DisconnectsAfterBatches(usize),
 }
 
 /// A proxy between a prover and a node that injects one fault and otherwise forwards all calls.
 struct FaultyProxy {
     node: ProofsClient<Channel>,
     fault: ProxyFault,
-    refused: AtomicUsize,
+    attestation_count: AtomicUsize,
 }
 
 fn falsify_outcome(record: &mut BatchRecord) {
@@ -259,7 +264,7 @@ impl Proofs for FaultyProxy {
             return Ok(Response::new(stream::pending().boxed()));
         }
         let evidence = self.node.clone().watch_evidence(request.into_inner()).await?.into_inner();
-        if let ProxyFault::Disconnects(batches) = self.fault {
+        if let ProxyFault::DisconnectsAfterBatches(batches) = self.fault {
             return Ok(Response::new(evidence.take(batches).boxed()));
         }
         let falsifies = matches!(self.fault, ProxyFault::FalsifiesOutcomes);
@@ -279,8 +284,8 @@ impl Proofs for FaultyProxy {
         &self,
         request: Request<wire::SubmitAttestationRequest>,
     ) -> Result<Response<wire::SubmitAttestationResponse>, Status> {
-        if let ProxyFault::Refuses(count) = self.fault
-            && self.refused.fetch_add(1, Ordering::SeqCst) < count
+        if let ProxyFault::RefusesAttestations(count) = self.fault
+            && self.attestation_count.fetch_add(1, Ordering::SeqCst) < count
         {
             return Err(Problem::new(ProblemKind::AttestationRefused, "not today").into());
         }
@@ -343,28 +348,28 @@ async fn start_proxy(cluster: &TestCluster, fault: ProxyFault) -> String {
     let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let service = ProofsServer::new(FaultyProxy { node, fault, refused: AtomicUsize::new(0) });
+    let service = ProofsServer::new(FaultyProxy { node, fault, attestation_count: AtomicUsize::new(0) });
     let serving = Server::builder().add_service(service).serve_with_incoming(incoming);
     drop(tokio::spawn(serving));
     address
 }
 
 /// Returns the number of the earliest attested batch.
-async fn first_attested(client: &Client) -> u64 {
+async fn first_attested_batch(client: &Client) -> u64 {
     client.attestations(1).await.unwrap()[0].attestation.findings.statement.first_batch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unattested_batches_are_attested_by_a_later_session() {
+async fn a_prover_retries_batches_whose_attestation_was_refused() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 3).await;
-    configure(&cluster, &[7], 0).await;
-    let node = start_proxy(&cluster, ProxyFault::Refuses(2)).await;
+    register_provers(&cluster, &[7], 0).await;
+    let node = start_proxy(&cluster, ProxyFault::RefusesAttestations(2)).await;
     let prover = start(&[node], 7, directory.path());
     wait_until_attested(&client).await;
-    assert_eq!(first_attested(&client).await, 1);
+    assert_eq!(first_attested_batch(&client).await, 1);
     prover.stop().await;
 }
 
@@ -374,15 +379,15 @@ async fn unattested_batches_are_attested_after_a_restart() {
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 3).await;
-    configure(&cluster, &[7], 0).await;
+    register_provers(&cluster, &[7], 0).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
-    let node = start_proxy(&cluster, ProxyFault::Refuses(usize::MAX)).await;
+    let node = start_proxy(&cluster, ProxyFault::RefusesAttestations(usize::MAX)).await;
     let prover = start(&[node], 7, directory.path());
-    eventually(|| async { (prover.metrics().checked_batch >= newest).then_some(()) }).await;
+    eventually(|| async { (prover.metrics().last_checked_batch >= newest).then_some(()) }).await;
     prover.stop().await;
-    let again = start(&addresses(&cluster), 7, directory.path());
+    let again = start(&node_addresses(&cluster), 7, directory.path());
     wait_until_attested(&client).await;
-    assert_eq!(first_attested(&client).await, 1);
+    assert_eq!(first_attested_batch(&client).await, 1);
     again.stop().await;
 }
 
@@ -392,8 +397,8 @@ async fn an_isolated_node_does_not_block_a_prover() {
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 3).await;
-    configure(&cluster, &[7], 0).await;
-    let nodes = [vec![start_proxy(&cluster, ProxyFault::SendsNothing).await], addresses(&cluster)].concat();
+    register_provers(&cluster, &[7], 0).await;
+    let nodes = [vec![start_proxy(&cluster, ProxyFault::SendsNothing).await], node_addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
     wait_until_attested(&client).await;
     assert_eq!(prover.metrics().faulty_nodes.len(), 0);
@@ -406,12 +411,13 @@ async fn batches_are_not_checked_again_when_their_node_disconnects() {
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 12).await;
-    configure(&cluster, &[7], 0).await;
-    let nodes = [vec![start_proxy(&cluster, ProxyFault::Disconnects(8)).await], addresses(&cluster)].concat();
+    register_provers(&cluster, &[7], 0).await;
+    let nodes =
+        [vec![start_proxy(&cluster, ProxyFault::DisconnectsAfterBatches(8)).await], node_addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
     let newest = wait_until_attested(&client).await;
-    assert_eq!(prover.metrics().proved, newest);
-    assert_eq!(first_attested(&client).await, 1);
+    assert_eq!(prover.metrics().proved_batch_count, newest);
+    assert_eq!(first_attested_batch(&client).await, 1);
     prover.stop().await;
     let found = audit(&cluster, &client, &[7], 1).await;
     assert_eq!((found.attested_batches, found.missing_batches), (newest, 0));
@@ -423,9 +429,9 @@ async fn a_prover_reports_a_node_that_falsifies_evidence_and_uses_another_node()
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
     commit_transactions(&client, 3).await;
-    configure(&cluster, &[7], 0).await;
+    register_provers(&cluster, &[7], 0).await;
     let byzantine_node = start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await;
-    let nodes = [vec![byzantine_node.clone()], addresses(&cluster)].concat();
+    let nodes = [vec![byzantine_node.clone()], node_addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
     let newest = wait_until_attested(&client).await;
     let metrics = prover.metrics();
@@ -443,12 +449,12 @@ async fn evidence_falsified_by_all_nodes_is_attested_as_refuted_and_raises_the_a
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    let transaction = issue(&client, &key(1), key(2).party(), 5).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 5).await;
     let batch = commit(&client, &transaction).await;
-    configure(&cluster, &[7], 0).await;
+    register_provers(&cluster, &[7], 0).await;
     let prover = start(&[start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await], 7, directory.path());
     for (node, _) in cluster.running_nodes() {
-        let node = cluster.client_of(node);
+        let node = cluster.client_for_node(node);
         let (at, message) = eventually(|| async {
             let status = node.proof_status(Consistency::Linearizable).await.unwrap();
             status.prover(&key(7).party()).and_then(|prover| prover.alarm.clone())
@@ -471,13 +477,14 @@ async fn evidence_falsified_by_all_nodes_is_attested_as_refuted_and_raises_the_a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_archives_old_history_and_still_checks_against_it() {
     let cluster = TestCluster::start(1).await;
-    let (client, nodes, directory) = (cluster.client(), addresses(&cluster), tempfile::tempdir().unwrap());
+    let (client, nodes, directory) = (cluster.client(), node_addresses(&cluster), tempfile::tempdir().unwrap());
     let archiving = |number: u8| {
         let mut options = options(number, &directory.path().join(number.to_string()));
-        options.archiving = Some(prover::attester::Archiving { open: state::open_archive, recent_rows: 16 });
+        options.replay_archive_options =
+            Some(prover::attester::ReplayArchiveOptions { open: state::open_archive, recent_row_count: 16 });
         options
     };
-    configure(&cluster, &[7, 8], 1).await;
+    register_provers(&cluster, &[7, 8], 1).await;
     let first = start_with(archiving(7), &nodes);
     let account = client::Account::open(&client, key(2)).await.unwrap();
     let (symbol, all) = ("CASH".parse().unwrap(), ledger::Quantity::new(5));
@@ -498,7 +505,7 @@ async fn a_prover_archives_old_history_and_still_checks_against_it() {
     }
     let first = start_with(archiving(7), &nodes);
     wait_until_attested(&client).await;
-    assert!(first.metrics().replayed_transactions < 16, "{:?}", first.metrics());
+    assert!(first.metrics().replayed_transaction_count < 16, "{:?}", first.metrics());
     first.stop().await;
     let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
     let mut open_files = descriptors.filter_map(|it| it.ok()?.path().read_link().ok());
@@ -518,8 +525,12 @@ async fn a_prover_archives_old_history_and_still_checks_against_it() {
     );
     let newest = wait_until_attested(&client).await;
     for prover in [again, other] {
-        eventually(|| async { (prover.metrics().attested_batch == newest).then_some(()) }).await;
-        assert_eq!(prover.metrics().proved, 1, "a clean stop saves a checkpoint at the last attested batch");
+        eventually(|| async { (prover.metrics().last_attested_batch == newest).then_some(()) }).await;
+        assert_eq!(
+            prover.metrics().proved_batch_count,
+            1,
+            "a clean stop saves a checkpoint at the last attested batch"
+        );
         prover.stop().await;
     }
     let found = audit(&cluster, &client, &[7, 8], 1).await;
@@ -529,11 +540,11 @@ async fn a_prover_archives_old_history_and_still_checks_against_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_resumed_audit_reads_only_new_attestations_and_the_one_that_they_continue() {
+async fn a_resumed_audit_reads_only_new_attestations_and_their_predecessor() {
     let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
     let client = cluster.client();
-    configure(&cluster, &[7], 0).await;
-    let _prover = start(&addresses(&cluster), 7, directory.path());
+    register_provers(&cluster, &[7], 0).await;
+    let _prover = start(&node_addresses(&cluster), 7, directory.path());
     let mut ends = Vec::new();
     for _ in 0..4 {
         commit_transactions(&client, 1).await;
@@ -543,7 +554,7 @@ async fn a_resumed_audit_reads_only_new_attestations_and_the_one_that_they_conti
         ));
     }
     let [.., (checkpoint_batch, old), (newest, all)] = ends[..] else { unreachable!("four rounds") };
-    let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 1, keys: cluster.node_keys() };
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(TEST_CLUSTER_NAME), required: 1, keys: cluster.node_keys() };
     let first = AuditOptions {
         nodes,
         provers: vec![key(7).party()],

@@ -7,7 +7,9 @@ use proto::convert::{Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
 
 use crate::policies::{ALICE, Keys};
-use crate::support::{TestCluster, asset, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
+use crate::support::{
+    TestCluster, asset, build_signed_issuance, commit, commit_sample_transaction, eventually, key, with_timeout,
+};
 
 /// The minimum history retention period, in milliseconds.
 const RETENTION_MS: u64 = 10_000;
@@ -28,7 +30,7 @@ async fn commit_until_pruned(cluster: &TestCluster, client: &Client, batch: u64)
     .await;
 }
 
-async fn kind_of_update_failure(cluster: &TestCluster, from_batch: u64) -> (ProblemKind, Option<u64>) {
+async fn expect_watch_updates_error(cluster: &TestCluster, from_batch: u64) -> (ProblemKind, Option<u64>) {
     let request = wire::WatchUpdatesRequest { from_batch, ..Default::default() };
     let problem = Problem::from(cluster.ledger_stub(1).await.watch_updates(request).await.unwrap_err());
     (problem.kind, problem.earliest_batch)
@@ -43,7 +45,7 @@ async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendab
     let retired = Keys::founding().rotate(&cluster, 21).await;
     let under_policy = retired.issue(&cluster).await.sequence;
     retired.rotate(&cluster, 22).await;
-    let first = issue(&client, &key(1), key(7).party(), 5).await;
+    let first = build_signed_issuance(&client, &key(1), key(7).party(), 5).await;
     let batch = commit(&client, &first).await;
     assert!(matches!(submit_for_decision(&cluster, &first).await, Decision::Sequenced { .. }));
     let size = cluster.node(1).replica().state().head().size;
@@ -69,7 +71,7 @@ async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendab
         cluster.ledger_stub(1).await.get_receipt(wire::GetReceiptRequest { transaction, passes: Vec::new() }).await;
     assert_eq!(Problem::from(receipt.unwrap_err()).kind, ProblemKind::NotFound);
 
-    let (kind, earliest) = kind_of_update_failure(&cluster, batch).await;
+    let (kind, earliest) = expect_watch_updates_error(&cluster, batch).await;
     assert_eq!((kind, earliest.is_some_and(|earliest| earliest > batch)), (ProblemKind::PositionUnavailable, true));
     let problem = client.evidence(batch).await.err().unwrap();
     assert_eq!((problem.kind, problem.earliest_batch), (ProblemKind::PositionUnavailable, earliest));
@@ -80,7 +82,7 @@ async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendab
     // policies are never pruned
     let signed = cluster.node(1).api().policy_statement(key(ALICE).party(), under_policy).await.unwrap().unwrap();
     assert!(Some(signed.statement.id) == retired.policy && signed.statement.covers(under_policy));
-    let late = client.submit(&issue(&client, &key(ALICE), key(7).party(), 5).await).await;
+    let late = client.submit(&build_signed_issuance(&client, &key(ALICE), key(7).party(), 5).await).await;
     assert_eq!(late.rejection().map(ledger::Rejection::code), Some(126));
 
     // the output of the pruned transaction can still be spent, and watchers still learn its origin

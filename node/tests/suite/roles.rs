@@ -18,7 +18,9 @@ use service::connections::LimitedListener;
 use tls::{ApplicationProtocol, Authority, Role};
 use tokio::net::TcpListener;
 
-use crate::support::{CERTIFICATE_VALIDITY, CLUSTER, TestCluster, commit_sample_transaction, eventually, with_timeout};
+use crate::support::{
+    CERTIFICATE_VALIDITY, TEST_CLUSTER_NAME, TestCluster, commit_sample_transaction, eventually, with_timeout,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// All certificate roles other than the node role. `None` represents a caller without a certificate.
@@ -26,7 +28,7 @@ const NON_NODE_ROLES: [Option<Role>; 5] =
     [None, Some(Role::Client), Some(Role::Operator), Some(Role::Prover), Some(Role::Validator)];
 
 fn transport(cluster: &TestCluster, role: Option<Role>) -> GrpcTransport {
-    GrpcTransport::new(Channels::with_identity(Some(cluster.identity(role))))
+    GrpcTransport::new(Channels::with_identity(Some(cluster.tls_identity(role))))
 }
 
 /// Returns the error expected for a refused caller: `Unauthenticated` if it has no certificate, and `Forbidden` if it
@@ -42,7 +44,7 @@ fn refusal_code(response: &Result<Bytes, CallError>) -> Option<u16> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_operators_and_nodes_administer_a_secured_cluster() {
-    let cluster = TestCluster::start_secured(3).await;
+    let cluster = TestCluster::start_with_tls(3).await;
     // clients without a certificate may submit transactions
     commit_sample_transaction(&cluster.client()).await;
     let follower = cluster.follower().await;
@@ -67,7 +69,7 @@ async fn only_operators_and_nodes_administer_a_secured_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_nodes_may_call_the_methods_between_nodes() {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     let address = cluster.address(1);
     let between_nodes = Method::ALL.iter().filter(|method| **method != Method::AnnounceValidator);
     for method in between_nodes {
@@ -105,12 +107,12 @@ pub(crate) fn pre_vote_request(node: u64) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_cannot_impersonate_another_node() {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     let address = cluster.address(1);
     let third = transport(&cluster, Some(Role::Node(3)));
     let honest = third.call(&address, Method::RaftVote, pre_vote_request(3), TIMEOUT).await;
     assert_ne!(refusal_code(&honest), Some(ProblemKind::Forbidden.code()), "{honest:?}");
-    let in_anothers_envelope = cluster.node(1).replica().peers().seal(1, &pre_vote_request(3));
+    let in_anothers_envelope = cluster.node(1).replica().peers().wrap_in_envelope(1, &pre_vote_request(3));
     let impersonation = third.call(&address, Method::RaftVote, in_anothers_envelope, TIMEOUT).await;
     assert!(impersonation.unwrap_err().to_string().contains("from node 1, but the certificate belongs to node 3"));
     let impersonation = third.call(&address, Method::RaftVote, pre_vote_request(2), TIMEOUT).await;
@@ -179,11 +181,11 @@ async fn a_node_accepts_responses_only_from_the_role_that_serves_a_method() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() {
-    let cluster = TestCluster::start_secured(1).await;
+async fn only_nodes_may_call_a_validator_and_only_validators_may_announce_themselves() {
+    let cluster = TestCluster::start_with_tls(1).await;
     let own = cluster.issue_certificate(Role::Validator, "validator").files;
     let settings = ValidatorSettings {
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(TEST_CLUSTER_NAME.to_owned()),
         listen: Some("127.0.0.1:0".parse().unwrap()),
         http_listen: Some("127.0.0.1:0".parse().unwrap()),
         nodes: Some(cluster.address(1).as_str().parse().unwrap()),
@@ -194,16 +196,16 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
         ..ValidatorSettings::default()
     };
     let validator = RunningValidator::start(ValidatorConfig::try_from(settings).unwrap()).await.unwrap();
-    let key = validator.ready().key.parse().unwrap();
+    let key = validator.ready_info().key.parse().unwrap();
     cluster.node(1).api().configure_validators(vec![key], Vec::new(), None).await.unwrap();
     // Commit transactions until the node has discovered the validator and sent it a bundle.
     eventually(|| async {
         commit_sample_transaction(&cluster.client()).await;
-        let known = cluster.node(1).replica().pool().status();
-        known.iter().any(|validator| validator.served > 0).then_some(())
+        let known = cluster.node(1).replica().validator_pool().status();
+        known.iter().any(|validator| validator.certified_count > 0).then_some(())
     })
     .await;
-    let address = Address::new(validator.ready().grpc.to_string());
+    let address = Address::new(validator.ready_info().grpc.to_string());
     for role in NON_NODE_ROLES {
         let response = transport(&cluster, role).call(&address, Method::Validate, Bytes::new(), TIMEOUT).await;
         assert_eq!(refusal_code(&response), Some(expected_problem(role).code()), "{role:?}: {response:?}");
@@ -217,7 +219,7 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_with_another_roles_certificate_does_not_start() {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     let mut config = cluster.config(2);
     let foreign = cluster.issue_certificate(Role::Node(3), "node-3").files;
     for (files, advice) in [
@@ -235,7 +237,7 @@ async fn a_process_with_another_roles_certificate_does_not_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_without_tls_or_with_another_ca_is_refused_with_advice() {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     let address = cluster.address(1);
     let other = tempfile::tempdir().unwrap();
     let authority = Authority::create(other.path()).unwrap().certificate_path();
@@ -252,7 +254,7 @@ async fn a_client_without_tls_or_with_another_ca_is_refused_with_advice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_certificate_is_used_while_a_stream_stays_open() {
-    let cluster = TestCluster::start_secured(1).await;
+    let cluster = TestCluster::start_with_tls(1).await;
     let access = cluster.access(None);
     let at = cluster.address(1);
     let channel = access.channel(at.as_str(), TIMEOUT, |endpoint| endpoint).await.unwrap();
@@ -271,7 +273,7 @@ async fn a_new_certificate_is_used_while_a_stream_stays_open() {
     wait_for_batch(first).await;
     let certificate = async || {
         let (host, port) = at.as_str().split_once(':').unwrap();
-        let identity = cluster.identity(None);
+        let identity = cluster.tls_identity(None);
         let stream = identity.connect_http(host, port.parse().unwrap(), true).await.unwrap();
         stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
     };

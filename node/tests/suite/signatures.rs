@@ -6,33 +6,33 @@ use ledger::{ClusterId, RecordedOutcome, Rejection, Signature};
 use proto::ProblemKind;
 use test_cluster::byzantine::{alternative_signature, replace_signature, signature_of, start_byzantine_node};
 
-use crate::provers::{addresses, commit_transactions, configure, start, wait_until_attested};
-use crate::support::{CLUSTER, TestCluster, commit, eventually, issue, key, with_timeout};
+use crate::provers::{commit_transactions, node_addresses, register_provers, start, wait_until_attested};
+use crate::support::{TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, eventually, key, with_timeout};
 
 /// Starts three nodes with provers 7 and 8, and commits five transactions. Returns the cluster, the third transaction
 /// and its batch.
 async fn start_sample_ledger() -> (TestCluster, SignedTransaction, u64) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    configure(&cluster, &[7, 8], 1).await;
+    register_provers(&cluster, &[7, 8], 1).await;
     commit_transactions(&client, 2).await;
-    let transaction = issue(&client, &key(1), key(2).party(), 9).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 9).await;
     let batch = commit(&client, &transaction).await;
     commit_transactions(&client, 2).await;
     (cluster, transaction, batch)
 }
 
 /// Returns the nodes' addresses, with the first replaced by a proxy that falsifies batch records.
-pub(crate) async fn with_byzantine_node(
+pub(crate) async fn addresses_with_byzantine_node(
     cluster: &TestCluster,
     forgery: impl Fn(&mut BatchRecord) + Send + Sync + 'static,
 ) -> Vec<String> {
-    let mut nodes = addresses(cluster);
+    let mut nodes = node_addresses(cluster);
     nodes[0] = start_byzantine_node(&nodes[0], forgery).await;
     nodes
 }
 
-fn corrupting_signature(transaction: &SignedTransaction) -> impl Fn(&mut BatchRecord) + Send + Sync + use<> {
+fn signature_corrupter(transaction: &SignedTransaction) -> impl Fn(&mut BatchRecord) + Send + Sync + use<> {
     replace_signature(signature_of(transaction), Signature::from_bytes([3; 64]))
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn client_of(nodes: &[String]) -> Client {
 
 pub(crate) async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Result<AuditReport, AuditFault> {
     let options = AuditOptions {
-        nodes: TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 2, keys: cluster.node_keys() },
+        nodes: TrustedNodes { cluster: ClusterId::of_name(TEST_CLUSTER_NAME), required: 2, keys: cluster.node_keys() },
         provers: provers.iter().map(|number| key(*number).party()).collect(),
         required: provers.len(),
         first_batch: 1,
@@ -68,7 +68,8 @@ pub(crate) fn byzantine_nodes(report: &AuditReport) -> Vec<(&str, u64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_corrupts_a_signature_is_reported_and_nothing_is_refuted() {
     let (cluster, transaction, batch) = start_sample_ledger().await;
-    let (client, nodes) = (cluster.client(), with_byzantine_node(&cluster, corrupting_signature(&transaction)).await);
+    let (client, nodes) =
+        (cluster.client(), addresses_with_byzantine_node(&cluster, signature_corrupter(&transaction)).await);
     let directory = tempfile::tempdir().unwrap();
     let prover = start(&nodes, 7, directory.path());
     let awaited = wait_until_attested(&client).await;
@@ -94,10 +95,10 @@ async fn a_node_that_corrupts_a_signature_is_reported_and_nothing_is_refuted() {
 async fn another_valid_signature_does_not_make_honest_provers_disagree() {
     let (cluster, transaction, batch) = start_sample_ledger().await;
     let again = replace_signature(signature_of(&transaction), alternative_signature(&transaction, &key(1)));
-    let (client, nodes) = (cluster.client(), with_byzantine_node(&cluster, again).await);
+    let (client, nodes) = (cluster.client(), addresses_with_byzantine_node(&cluster, again).await);
     assert_eq!(audit(&cluster, &nodes[..1], &[]).await.unwrap().signatures, 5, "the other signature is valid");
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    configure(&cluster, &[], 2).await;
+    register_provers(&cluster, &[], 2).await;
     let provers = [start(&nodes, 7, one.path()), start(&nodes[1..], 8, other.path())];
     let newest = wait_until_attested(&client).await;
     assert_eq!(provers[0].metrics().faulty_nodes.keys().collect::<Vec<_>>(), [&nodes[0]]);
@@ -113,9 +114,11 @@ async fn another_valid_signature_does_not_make_honest_provers_disagree() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_false_signature_that_no_second_node_confirms_is_neither_proved_nor_refuted() {
     let (cluster, transaction, batch) = start_sample_ledger().await;
-    let (client, byzantine_node) =
-        (cluster.client(), with_byzantine_node(&cluster, corrupting_signature(&transaction)).await.remove(0));
-    let down = crate::addresses::free_addresses(1)[0].to_string();
+    let (client, byzantine_node) = (
+        cluster.client(),
+        addresses_with_byzantine_node(&cluster, signature_corrupter(&transaction)).await.remove(0),
+    );
+    let down = crate::addresses::reserve_free_addresses(1)[0].to_string();
     for endpoints in [
         vec![byzantine_node.clone()],
         vec![byzantine_node.clone(), down.clone()],
@@ -133,8 +136,8 @@ async fn a_false_signature_that_no_second_node_confirms_is_neither_proved_nor_re
         let directory = tempfile::tempdir().unwrap();
         let prover = start(&endpoints, number, directory.path());
         // Wait until the batch has failed the prover's check twice, which shows that the prover keeps retrying.
-        eventually(|| async { (prover.metrics().refuted > 1).then_some(()) }).await;
-        assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck_reason), (batch - 1, None));
+        eventually(|| async { (prover.metrics().refuted_batch_count > 1).then_some(()) }).await;
+        assert_eq!((prover.metrics().last_attested_batch, prover.metrics().stuck_reason), (batch - 1, None));
     }
     assert_eq!(client.attestations_of(batch).await.unwrap(), []);
 }
@@ -148,8 +151,8 @@ async fn an_audit_skips_nodes_that_are_down_or_falsify_an_outcome() {
                 RecordedOutcome::Rejected(Rejection::Expired { log_time: record.head.log_time });
         }
     };
-    let nodes = with_byzantine_node(&cluster, rejecting).await;
-    let endpoints = [crate::addresses::free_addresses(1)[0].to_string(), nodes[0].clone(), nodes[1].clone()];
+    let nodes = addresses_with_byzantine_node(&cluster, rejecting).await;
+    let endpoints = [crate::addresses::reserve_free_addresses(1)[0].to_string(), nodes[0].clone(), nodes[1].clone()];
     let report = audit(&cluster, &endpoints, &[]).await.unwrap();
     assert_eq!((byzantine_nodes(&report), report.audit.transactions), (vec![(nodes[0].as_str(), batch)], 5));
     assert!(report.audit.signed);

@@ -45,13 +45,13 @@ async fn two_diverged_replicas_refuse_reads_until_a_third_breaks_the_tie() {
     let (leader, diverged) = (cluster.leader().await, cluster.follower().await);
     let absent = 6 - leader - diverged;
     cluster.stop_node(absent).await;
-    commit_sample_transaction(&cluster.client_of(diverged)).await;
+    commit_sample_transaction(&cluster.client_for_node(diverged)).await;
     let state = cluster.node(diverged).replica().state();
     let change = LogPayload::Configure(ConfigurationChange::KeepHistory(Some(77_000)));
     let entry = LogEntry { log_time: state.head().log_time, payload: change }.encode();
     state.apply(&Serial, 0, Some(&entry), state.position().unwrap()).unwrap();
     for node in [leader, diverged] {
-        eventually(|| async { (cluster.node(node).api().health() == Health::Disputed).then_some(()) }).await;
+        eventually(|| async { (cluster.node(node).api().health() == Health::HeadDisputed).then_some(()) }).await;
         let refused = cluster.node(node).api().await_freshness(client::Consistency::Linearizable).await.unwrap_err();
         assert!(refused.message.contains("Keep every node's data directory"), "{refused}");
     }

@@ -52,7 +52,7 @@ async fn startup_error(cluster: &TestCluster, node: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_ledger_begins_in_the_newest_version_and_keeps_its_bundles_packed() {
+async fn a_new_ledger_uses_the_newest_protocol_and_stores_packed_bundles() {
     let cluster = TestCluster::start(3).await;
     eventually(|| async { (active_protocols(&cluster) == [Protocol::NEWEST; 3]).then_some(()) }).await;
     commit_sample_transaction(&cluster.client()).await;
@@ -117,13 +117,13 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     assert!(reason.contains("version 2"), "{reason}");
     cluster.replace_binary(2, new);
     cluster.start_node(2).await;
-    commit_sample_transaction(&cluster.client_of(2)).await;
+    commit_sample_transaction(&cluster.client_for_node(2)).await;
     let heads = || cluster.running_nodes().map(|(_, node)| node.replica().state().head()).collect::<Vec<_>>();
     eventually(|| async { heads().windows(2).all(|pair| pair[0] == pair[1]).then_some(()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reference_is_refused_with_advice_until_its_version_is_active() {
+async fn a_reference_is_refused_with_advice_until_the_protocol_supports_references() {
     let mut cluster = TestCluster::start_with_protocol(1, Protocol::TERMS_SETTLE_ONCE).await;
     cluster.stop_node(1).await;
     cluster.replace_binary(1, Protocol::NEWEST);

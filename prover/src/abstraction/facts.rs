@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use checker::commands::{self, HeldPosition};
+use checker::commands::{self, SelectablePosition};
 use checker::{Chunk, Entry, Touched, rules};
 use ledger::{
     AssetType, AtomicGroupId, Command, Contract, Input, Intent, Limits, LogTime, Movements, OutputId, RecordedOutcome,
@@ -12,7 +12,7 @@ use ledger::{
 };
 
 use crate::index::{BatchIndex, IndexedTransaction, ObjectName, is_command};
-use crate::pattern::{Completeness, Expiry, Role};
+use crate::pattern::{AccessRole, ExpiryViolation, GroupCompleteness};
 
 pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
     match &entry.outcome {
@@ -22,7 +22,7 @@ pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
 }
 
 /// Returns the earlier, conflicting transaction that this entry's rejection cites, if any.
-pub(crate) const fn winner(entry: &Entry) -> Option<TransactionId> {
+pub(crate) const fn conflicting_transaction(entry: &Entry) -> Option<TransactionId> {
     match entry.outcome {
         RecordedOutcome::Rejected(
             Rejection::InputSpent { winner, .. }
@@ -41,8 +41,7 @@ pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usiz
     let entry = index.transactions[number].entry;
     let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
     let with_key = |key| {
-        let is_key =
-            |(object, _): (usize, Role)| matches!(index.objects[object].name, ObjectName::Key(it) if it == key);
+        let is_key = |(object, _): (usize, AccessRole)| matches!(index.objects[object].name, ObjectName::TermsOrNote(it) if it == key);
         index.accesses(number).position(is_key)
     };
     match *reason {
@@ -63,37 +62,38 @@ pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usiz
 
 /// Whether the ids, times and indexes in a recorded outcome match the transaction that it belongs to.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections are stateless and never appear in the log")]
-pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
+pub(super) fn outcome_details_match(index: &BatchIndex<'_>, number: usize) -> bool {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let body = &entry.received.transaction().body;
-    let observable = index.accesses(number).take_while(|(_, role)| matches!(role, Role::Input | Role::Reference));
-    if entry.observations.len() != observable.count() {
+    let observed_accesses =
+        index.accesses(number).take_while(|(_, role)| matches!(role, AccessRole::Input | AccessRole::Reference));
+    if entry.observations.len() != observed_accesses.count() {
         return false;
     }
     let reason = match (&entry.outcome, &body.intent) {
         (RecordedOutcome::Committed { chosen }, Intent::Movements(_)) => return chosen.is_empty(),
         (RecordedOutcome::Committed { chosen }, Intent::Command(command)) => {
-            return matches_selection(command, index.outputs(number, Role::Input), chosen);
+            return matches_selection(command, index.outputs(number, AccessRole::Input), chosen);
         }
         (RecordedOutcome::Rejected(reason), _) => reason,
     };
-    let named = |role, position: u16| index.outputs(number, role).nth(position.into());
+    let output_at = |role, position: u16| index.outputs(number, role).nth(position.into());
     match *reason {
         Rejection::Expired { log_time } => log_time == chunk.log_time,
         Rejection::HeadUnknown { size } => body.seen_head.is_some_and(|seen| seen.size == size),
         Rejection::NotYetExpired { input, expires_at } | Rejection::AllocationExpired { input, expires_at } => {
-            let contract = named(Role::Input, input).map(|output| output.contract);
+            let contract = output_at(AccessRole::Input, input).map(|output| output.contract);
             matches!(contract, Some(Contract::Allocation(allocation)) if allocation.expires_at == expires_at)
         }
         Rejection::InputUnknown { input, output } | Rejection::InputSpent { input, output, .. } => {
-            named(Role::Input, input).is_some_and(|named| named.id == output)
+            output_at(AccessRole::Input, input).is_some_and(|output_at| output_at.id == output)
         }
         Rejection::ReferenceUnknown { reference, output } | Rejection::ReferenceSpent { reference, output, .. } => {
-            named(Role::Reference, reference).is_some_and(|named| named.id == output)
+            output_at(AccessRole::Reference, reference).is_some_and(|output_at| output_at.id == output)
         }
         Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. } => body.atomic.is_some(),
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
-        Rejection::TermsSettled { terms, .. } => rules::open_terms(&body.intent).contains_key(&terms),
+        Rejection::TermsSettled { terms, .. } => rules::proposed_or_settled_terms(&body.intent).contains_key(&terms),
         Rejection::NoteRepeated { note, .. } => usize::from(note) < body.notes.len(),
         _ => false,
     }
@@ -101,56 +101,57 @@ pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
 
 pub(super) fn is_admissible(chunk: &Chunk, entry: &Entry) -> bool {
     let (cluster, group, log_time) = (chunk.cluster, chunk.group, chunk.log_time);
-    let context = rules::RuleContext { cluster, group, limits: &Limits::V1, log_time };
-    rules::validate_admission(&entry.received, &context).is_ok()
+    let context = rules::RuleContext { cluster, raft_group: group, limits: &Limits::V1, log_time };
+    rules::validate_except_balance_rules(&entry.received, &context).is_ok()
 }
 
-pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entry]) -> Completeness {
+pub(super) fn group_completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entry]) -> GroupCompleteness {
     let present: Vec<TransactionId> = members.iter().map(|member| member.id()).collect();
     if AtomicGroupId::of(&present) == group {
-        return Completeness::Complete;
+        return GroupCompleteness::Complete;
     }
     let Some(all) = chunk.barred.iter().find(|all| AtomicGroupId::of(all) == group) else {
-        return Completeness::Broken;
+        return GroupCompleteness::Malformed;
     };
     let in_order = all.iter().filter(|member| present.contains(member)).eq(&present);
     let first_missing = all.iter().position(|member| !present.contains(member)).filter(|_| in_order);
     first_missing
         .and_then(|index| u16::try_from(index).ok())
-        .map_or(Completeness::Broken, Completeness::PartlySequenced)
+        .map_or(GroupCompleteness::Malformed, GroupCompleteness::PartlySequenced)
 }
 
 /// Whether the command's input selection yields exactly `chosen` when only `inputs` are available.
 fn matches_selection<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
-    let held = |touched: &Touched| match touched.contract {
+    let selectable = |touched: &Touched| match touched.contract {
         Contract::Position(position) if position.quantity.is_positive() => {
-            Some((touched.id, HeldPosition { id: touched.id, origin: touched.origin, position }))
+            Some((touched.id, SelectablePosition { id: touched.id, origin: touched.origin, position }))
         }
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     };
-    let held: BTreeMap<OutputId, HeldPosition> = inputs.filter_map(held).collect();
+    let selectable: BTreeMap<OutputId, SelectablePosition> = inputs.filter_map(selectable).collect();
     let next = |owner: &(ledger::Party, AssetType), after: Option<OutputId>| {
-        let mut later = held.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, held)| held);
-        later.find(|held| (held.position.owner, held.position.asset) == *owner).copied()
+        let mut remaining_positions =
+            selectable.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, selectable)| selectable);
+        remaining_positions.find(|selectable| (selectable.position.owner, selectable.position.asset) == *owner).copied()
     };
     commands::select_inputs(command, &Limits::V1, next)
-        .is_ok_and(|selected| selected.iter().map(|held| held.id).eq(chosen.iter().copied()))
+        .is_ok_and(|selected| selected.iter().map(|selectable| selectable.id).eq(chosen.iter().copied()))
 }
 
 /// Whether the output is a negative position, and the transaction references a grant for it.
-pub(super) fn is_granted(entry: &Entry, output: &Contract) -> bool {
+pub(super) fn is_covered_by_grant(entry: &Entry, output: &Contract) -> bool {
     let Contract::Position(held) = output else { return false };
     let grants = |reference: &ledger::Reference| rules::is_grant_for(&reference.contract, &held.owner, &held.asset);
     held.quantity.is_negative() && movements(entry).is_some_and(|movements| movements.references.iter().any(grants))
 }
 
-pub(super) fn expiry(input: &Input, log_time: LogTime) -> Option<Expiry> {
+pub(super) fn expiry_violation(input: &Input, log_time: LogTime) -> Option<ExpiryViolation> {
     match (&input.contract, input.unlock) {
         (Contract::Allocation(allocation), Unlock::Expire) if log_time < allocation.expires_at => {
-            Some(Expiry::TooEarly)
+            Some(ExpiryViolation::TooEarly)
         }
         (Contract::Allocation(allocation), Unlock::Settle) if log_time >= allocation.expires_at => {
-            Some(Expiry::TooLate)
+            Some(ExpiryViolation::TooLate)
         }
         _ => None,
     }

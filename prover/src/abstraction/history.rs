@@ -6,56 +6,66 @@ use std::collections::HashSet;
 use checker::Fate;
 use ledger::{Sequence, TransactionId};
 
-use super::{ClaimedResult, Instance, InstanceVisitor, Subject};
+use super::{ClaimedResult, ObligationSubject, ObligationVisitor, ProofObligation};
 use crate::index::{BatchIndex, MentionKind, ObjectName};
 use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, intern};
-use crate::pattern::{ClaimedExecution, Pattern, Role};
+use crate::pattern::{AccessRole, ClaimedExecution, Pattern};
 
 /// The initial state of terms that have not settled yet, or of a note that has not been committed yet. Both can be used
 /// only once, so they are modelled as unspent outputs.
 const UNUSED_KEY_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
 
 /// Calls `visit` with the proof obligation for each object's access history.
-pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: InstanceVisitor<'_>) {
+pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: ObligationVisitor<'_>) {
     let (mut events, mut numbering, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
     for (object, indexed) in index.objects.iter().enumerate() {
         events.clear();
         numbering.0.clear();
         let initial = match indexed.name {
             ObjectName::Output(output) => numbering.number_of(&output.before),
-            ObjectName::Key(_) => numbering.number_of(&prior_state_of_key(index, claims, object, &mut ids)),
+            ObjectName::TermsOrNote(_) => {
+                numbering.number_of(&infer_initial_key_state(index, claims, object, &mut ids))
+            }
         };
         let (mut first, mut previous_unit) = (None, None);
         for mention in index.history(object) {
             events.push(match mention {
-                MentionKind::Listed(state) => HistoryEvent::Listed(numbering.number_of(state)),
+                MentionKind::BoundaryState(state) => HistoryEvent::BoundaryState(numbering.number_of(state)),
                 MentionKind::Access { transaction, index: position, role } => {
                     let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
-                    let (entry, claim, rank) = (indexed.entry, claimed.claim, claimed.compare_to_cited(position));
-                    let observed = entry.observations.get(position).filter(|_| claimed.is_observable);
+                    let (entry, claim, rank) =
+                        (indexed.entry, claimed.claim, claimed.compare_to_cited_access(position));
+                    let observation = entry.observations.get(position).filter(|_| claimed.has_observations);
                     first = first.or(Some(transaction));
                     HistoryEvent::Access(AccessPattern {
                         role,
-                        claim,
-                        commits: entry.outcome.is_committed(),
-                        continues_group: previous_unit.replace(indexed.unit) == Some(indexed.unit)
+                        claimed_result: claim,
+                        is_committed: entry.outcome.is_committed(),
+                        continues_group: previous_unit.replace(indexed.submission_index)
+                            == Some(indexed.submission_index)
                             && claim != ClaimedExecution::Skipped,
                         relative_index: rank,
-                        cited_state: claimed
-                            .winner_of(position)
+                        state_in_rejection: claimed
+                            .conflicting_transaction_for(position)
                             .map_or(0, |by| numbering.number_of(&Fate::Spent { by })),
-                        writer: match (claim == ClaimedExecution::Passes && role.writes(), role == Role::Created) {
+                        writer_id: match (
+                            claim == ClaimedExecution::Passes && role.writes(),
+                            role == AccessRole::Created,
+                        ) {
                             (true, true) => numbering.number_of(&Fate::Live { created_at: entry.sequence }),
                             (true, false) => numbering.number_of(&Fate::Spent { by: entry.id() }).abs(),
                             (false, _) => 0,
                         },
-                        observed: observed.and_then(Option::as_ref).map(|state| numbering.number_of(state)),
+                        observed_state: observation.and_then(Option::as_ref).map(|state| numbering.number_of(state)),
                     })
                 }
             });
         }
-        let pattern = Pattern::History(HistoryPattern { initial, events });
-        let instance = Instance { subject: Subject::Object(object), ..Instance::new(pattern, first.unwrap_or(0)) };
+        let pattern = Pattern::History(HistoryPattern { initial_state: initial, events });
+        let instance = ProofObligation {
+            subject: ObligationSubject::Object(object),
+            ..ProofObligation::new(pattern, first.unwrap_or(0))
+        };
         visit(&instance);
         // Reuse the event buffer, because a batch has thousands of object histories.
         events = if let Pattern::History(pattern) = instance.pattern { pattern.events } else { Vec::new() };
@@ -64,15 +74,15 @@ pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult]
 
 /// Infers the initial state of terms or a note, which the evidence does not list. The object is treated as already used
 /// if a rejection cites a conflicting transaction from outside the batch. The replay verifies that conflict.
-fn prior_state_of_key(
+fn infer_initial_key_state(
     index: &BatchIndex<'_>,
     claims: &[ClaimedResult],
     object: usize,
     ids: &mut Option<HashSet<TransactionId>>,
 ) -> Fate {
     let mut winners = index.history(object).filter_map(|mention| match mention {
-        MentionKind::Access { transaction, index, .. } => claims[transaction].winner_of(index),
-        MentionKind::Listed(_) => None,
+        MentionKind::Access { transaction, index, .. } => claims[transaction].conflicting_transaction_for(index),
+        MentionKind::BoundaryState(_) => None,
     });
     let all_ids = || index.transactions.iter().map(|transaction| transaction.entry.id()).collect();
     winners

@@ -14,15 +14,15 @@ use ledger::policy::{
     RecoveryClock, SignedPolicyChange,
 };
 
-use super::{Instance, InstanceVisitor, Subject};
+use super::{ObligationSubject, ObligationVisitor, ProofObligation};
 use crate::pattern::Pattern;
 use crate::pattern::policies::{
-    KeyClass, PolicyAccess, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern, WINDOW_ACCESSES_MAX,
+    KeyClass, PolicyAccess, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose, WINDOW_ACCESSES_MAX,
 };
 
 /// Calls `visit` with each proof obligation about signing policies. Fails if the evidence omits a party, or lists a
 /// policy state that no change wrote.
-pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -> Result<(), Finding> {
+pub(super) fn for_each_obligation(chunks: &[&Chunk], visit: ObligationVisitor<'_>) -> Result<(), Finding> {
     let incomplete = |entry: &Entry| {
         let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a signing policy");
         Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
@@ -35,7 +35,13 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
             let number = *numbers.entry(party).or_insert_with(|| {
                 let (state, remaining_states) = (touched.before.as_deref(), [].iter());
                 let initial = state.map(|state| state.id);
-                timelines.push(PolicyTimeline { party: *party, state, remaining_states, initial, window: Vec::new() });
+                timelines.push(PolicyTimeline {
+                    party: *party,
+                    state,
+                    remaining_states,
+                    initial_policy: initial,
+                    pending_accesses: Vec::new(),
+                });
                 timelines.len() - 1
             });
             timelines[number].remaining_states = touched.written.iter();
@@ -48,7 +54,7 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
             for (party, authorization) in
                 entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
             {
-                timelines[find(party)?].authorize(position, &authorization, visit);
+                timelines[find(party)?].record_authorization(position, &authorization, visit);
             }
             if let Some(signed) = entry.received.policy_change() {
                 timelines[find(&signed.change.party)?].record_change(chunk, (position, entry), signed, visit)?;
@@ -61,7 +67,7 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
             return Err(Counterexample::new(Invariant::PostState, message).into());
         }
     }
-    timelines.iter_mut().for_each(|timeline| timeline.close_window(visit));
+    timelines.iter_mut().for_each(|timeline| timeline.emit_order_obligation(visit));
     Ok(())
 }
 
@@ -70,22 +76,25 @@ struct PolicyTimeline<'a> {
     party: Party,
     state: Option<&'a PolicyState>,
     remaining_states: std::slice::Iter<'a, PolicyState>,
-    /// The policy that was in force before the accesses in `window`.
-    initial: Option<PolicyId>,
+    /// The policy that was in force before the accesses in `pending_accesses`.
+    initial_policy: Option<PolicyId>,
     /// The policy accesses collected for the next proof obligation, each with the index of its transaction.
-    window: Vec<(usize, PolicyAccess<Option<PolicyId>>)>,
+    pending_accesses: Vec<(usize, PolicyAccess<Option<PolicyId>>)>,
 }
 
 impl PolicyTimeline<'_> {
-    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: InstanceVisitor<'_>) {
-        let observed = match authorization {
+    fn record_authorization(&mut self, position: usize, authorization: &Authorization, visit: ObligationVisitor<'_>) {
+        let observed_policy = match authorization {
             Authorization::FoundingKey(_) => None,
             Authorization::Policy { id, signatures } => {
-                visit(&self.instance(self.quorum_pattern(SigningPurpose::Spend, None, signatures), vec![position]));
+                visit(
+                    &self
+                        .build_obligation(self.quorum_pattern(SigningPurpose::Spend, None, signatures), vec![position]),
+                );
                 Some(*id)
             }
         };
-        self.record_access(position, PolicyAccess { observed, written: None }, visit);
+        self.record_access(position, PolicyAccess { observed_policy, written_policy: None }, visit);
     }
 
     fn record_change(
@@ -93,10 +102,10 @@ impl PolicyTimeline<'_> {
         chunk: &Chunk,
         (position, entry): (usize, &Entry),
         SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
-        visit: InstanceVisitor<'_>,
+        visit: ObligationVisitor<'_>,
     ) -> Result<(), Finding> {
         let (purpose, attempt) = match change.action {
-            PolicyAction::Set(_) => (SigningPurpose::Set, 0),
+            PolicyAction::Set(_) => (SigningPurpose::SetPolicy, 0),
             PolicyAction::StartRecovery { attempt, .. } => (SigningPurpose::StartRecovery, attempt),
             PolicyAction::Veto { attempt } => (SigningPurpose::Veto, attempt),
             PolicyAction::CompleteRecovery { attempt } => (SigningPurpose::CompleteRecovery, attempt),
@@ -106,30 +115,33 @@ impl PolicyTimeline<'_> {
                 ));
             }
         };
-        visit(&self.instance(self.quorum_pattern(purpose, change.action.policy(), signatures), vec![position]));
+        visit(&self.build_obligation(self.quorum_pattern(purpose, change.action.policy(), signatures), vec![position]));
         let after = self.remaining_states.next();
-        let (pattern, numbers) = transition(chunk, entry, change, (purpose, attempt), [self.state, after]);
-        visit(&Instance { numbers, ..self.instance(Pattern::Transition(pattern), vec![position]) });
+        let (pattern, numbers) = transition_pattern(chunk, entry, change, (purpose, attempt), [self.state, after]);
+        visit(&ProofObligation {
+            concrete_values: numbers,
+            ..self.build_obligation(Pattern::PolicyChange(pattern), vec![position])
+        });
         self.state = after;
         self.record_access(
             position,
-            PolicyAccess { observed: change.previous, written: Some(after.map(|state| state.id)) },
+            PolicyAccess { observed_policy: change.previous, written_policy: Some(after.map(|state| state.id)) },
             visit,
         );
         Ok(())
     }
 
-    fn record_access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: InstanceVisitor<'_>) {
-        if access.written.is_some() || self.window.last().is_none_or(|(_, last)| *last != access) {
-            self.window.push((position, access));
+    fn record_access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: ObligationVisitor<'_>) {
+        if access.written_policy.is_some() || self.pending_accesses.last().is_none_or(|(_, last)| *last != access) {
+            self.pending_accesses.push((position, access));
         }
-        if self.window.len() == WINDOW_ACCESSES_MAX {
-            self.close_window(visit);
+        if self.pending_accesses.len() == WINDOW_ACCESSES_MAX {
+            self.emit_order_obligation(visit);
         }
     }
 
-    fn close_window(&mut self, visit: InstanceVisitor<'_>) {
-        if self.window.is_empty() {
+    fn emit_order_obligation(&mut self, visit: ObligationVisitor<'_>) {
+        if self.pending_accesses.is_empty() {
             return;
         }
         let mut numbers: BTreeMap<PolicyId, u8> = BTreeMap::new();
@@ -137,12 +149,22 @@ impl PolicyTimeline<'_> {
             let next = u8::try_from(numbers.len() + 1).expect("windows are short");
             id.map_or(0, |id| *numbers.entry(id).or_insert(next))
         };
-        let initial = number(std::mem::replace(&mut self.initial, self.state.map(|state| state.id)));
-        let numbered = self.window.drain(..).map(|(position, PolicyAccess { observed, written })| {
-            (position, PolicyAccess { observed: number(observed), written: written.map(&mut number) })
-        });
-        let (entries, accesses) = numbered.unzip();
-        visit(&self.instance(Pattern::PolicyOrder(PolicyOrderPattern { initial, accesses }), entries));
+        let initial = number(std::mem::replace(&mut self.initial_policy, self.state.map(|state| state.id)));
+        let numbered_accesses = self.pending_accesses.drain(..).map(
+            |(position, PolicyAccess { observed_policy: observed, written_policy: written })| {
+                (
+                    position,
+                    PolicyAccess { observed_policy: number(observed), written_policy: written.map(&mut number) },
+                )
+            },
+        );
+        let (entries, accesses) = numbered_accesses.unzip();
+        visit(
+            &self.build_obligation(
+                Pattern::PolicyOrder(PolicyOrderPattern { initial_policy: initial, accesses }),
+                entries,
+            ),
+        );
     }
 
     fn quorum_pattern(
@@ -151,26 +173,31 @@ impl PolicyTimeline<'_> {
         proposed: Option<&Policy>,
         signatures: &KeySignatures,
     ) -> Pattern {
-        let founding = self.state.is_none().then(|| Policy::single(self.party.into()));
-        let current = self.state.map(|state| &state.policy).or(founding.as_ref());
+        let founding_key_policy = self.state.is_none().then(|| Policy::single(self.party.into()));
+        let current = self.state.map(|state| &state.policy).or(founding_key_policy.as_ref());
         let proposed_keys = proposed.map(Policy::keys).unwrap_or_default();
         let mut keys: BTreeMap<KeyClass, u32> = BTreeMap::new();
         for key in signatures.keys().filter(|key| !proposed_keys.contains(key)).chain(&proposed_keys) {
             let class = KeyClass {
-                signed: signatures.contains_key(key),
-                current: roles(current, key),
-                proposed: roles(proposed, key),
+                has_signed: signatures.contains_key(key),
+                current_roles: key_roles(current, key),
+                proposed_roles: key_roles(proposed, key),
             };
             *keys.entry(class).or_default() += 1;
         }
         let [current, proposed] =
             [current, proposed].map(|policy| quorums(policy).map(|quorum| Some(quorum?.threshold)));
-        Pattern::Quorum(QuorumPattern { purpose, current, proposed, keys: keys.into_iter().collect() })
+        Pattern::Quorum(QuorumPattern {
+            purpose,
+            current_thresholds: current,
+            proposed_thresholds: proposed,
+            key_counts: keys.into_iter().collect(),
+        })
     }
 
-    fn instance(&self, pattern: Pattern, transactions: Vec<usize>) -> Instance {
-        let first = Instance::new(pattern, transactions[0]);
-        Instance { subject: Subject::Policy { party: self.party, transactions }, ..first }
+    fn build_obligation(&self, pattern: Pattern, transactions: Vec<usize>) -> ProofObligation {
+        let first = ProofObligation::new(pattern, transactions[0]);
+        ProofObligation { subject: ObligationSubject::Policy { party: self.party, transactions }, ..first }
     }
 }
 
@@ -179,20 +206,20 @@ fn quorums(policy: Option<&Policy>) -> [Option<&Quorum>; 3] {
     [Some(&policy.spend), Some(&policy.admin), policy.recovery.as_ref().map(|recovery| &recovery.quorum)]
 }
 
-fn roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
+fn key_roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
     let [spend, admin, recovery] = quorums(policy).map(|quorum| quorum.is_some_and(|quorum| quorum.keys.contains(key)));
     [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
 }
 
 /// Returns the proof pattern of a policy change, with its concrete counters and times in the order in which the SMT
 /// formula declares them.
-fn transition(
+fn transition_pattern(
     chunk: &Chunk,
     entry: &Entry,
     change: &PolicyChange,
     (purpose, attempt): (SigningPurpose, u64),
     states @ [before, _]: [Option<&PolicyState>; 2],
-) -> (TransitionPattern, Vec<i128>) {
+) -> (PolicyChangePattern, Vec<i128>) {
     let (proposed, attempt) = (change.action.policy(), i128::from(attempt));
     let recoveries @ [pending, pending_after] = states.map(|state| state?.pending.as_ref());
     let [in_force, in_force_after] = states.map(|state| state.map(|state| (state.id, &state.policy, state.since)));
@@ -207,23 +234,23 @@ fn transition(
     let clock = chunk.policies.as_ref().map_or(0, |evidence| i128::from(evidence.clock_before_ms));
     let gap = i128::from(chunk.log_time.unix_millis()) - i128::from(chunk.before.log_time.unix_millis());
     let hour = i128::from(RecoveryClock::GAP_MS_MAX);
-    let pattern = TransitionPattern {
+    let pattern = PolicyChangePattern {
         purpose,
-        committed: entry.outcome.is_committed(),
-        was_pending: pending.is_some(),
-        is_pending: pending_after.is_some(),
+        is_committed: entry.outcome.is_committed(),
+        was_recovery_pending: pending.is_some(),
+        is_recovery_pending: pending_after.is_some(),
         keeps_policy: in_force == in_force_after,
-        activates_proposed: proposed.is_some_and(activates),
-        activates_pending: pending.is_some_and(|recovery| activates(&recovery.policy)),
-        awaits_proposed: pending_after
+        activates_proposed_policy: proposed.is_some_and(activates),
+        activates_pending_policy: pending.is_some_and(|recovery| activates(&recovery.policy)),
+        is_proposed_policy_pending: pending_after
             .is_some_and(|it| Some(&it.policy) == proposed && it.started_at == chunk.log_time),
         increments_revision: revision_after == revision + 1,
-        names_last_attempt: attempt == attempts,
-        names_next_attempt: attempt == attempts + 1,
+        refers_to_last_attempt: attempt == attempts,
+        refers_to_next_attempt: attempt == attempts + 1,
         records_attempt: attempts_after == attempt,
         resets_attempts: attempts_after == 0,
         has_time_leap: gap > hour,
-        is_due: [gap, hour].map(|step| clock + step >= due),
+        is_recovery_due: [gap, hour].map(|step| clock + step >= due),
         due_time_matches_delay: [gap, hour].map(|step| due_after == clock + step + delay),
     };
     (

@@ -15,7 +15,7 @@ use checker::archive::Archive;
 use checker::attestation::ProofStatistics;
 use checker::collect::{BatchClaims, Collected, TestimonyFault};
 use checker::frontier::Standing;
-use checker::signatures::{PrecheckedBatch, precheck};
+use checker::signatures::{PrecheckedBatch, precheck_batches};
 use checker::{Chunk, Frontier, Replay, Verdict};
 use futures::executor::block_on;
 use injected_bugs::{InjectedBug, is_injected};
@@ -33,9 +33,9 @@ use super::workers::{PendingWork, Workers};
 use super::{AttesterDependencies, AttesterOptions};
 
 /// The maximum number of jobs queued for the checker thread.
-const JOBS_MAX: usize = 8;
+const QUEUED_JOBS_MAX: usize = 8;
 /// The number of queued jobs that the workers may prepare ahead of the current job.
-const JOBS_AHEAD: usize = 2;
+const PREPARED_JOBS_MAX: usize = 2;
 /// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
 /// sets cost more per signature.
 const VERIFICATION_TRANSACTIONS_MIN: usize = 512;
@@ -50,7 +50,7 @@ const CHECKPOINT_TRANSACTIONS_MIN: u64 = 1_000_000;
 const CHECKPOINTS_PER_RETENTION_PERIOD: u64 = 3;
 /// The maximum number of checkpoints that are newer than the last attested batch. None of them can be deleted, because
 /// the next attestation may end at any batch, and a restart resumes there.
-const CHECKPOINTS_AHEAD_MAX: usize = 8;
+const UNATTESTED_CHECKPOINTS_MAX: usize = 8;
 
 /// A job for the batch checker thread.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ pub(crate) enum CheckRequest {
     ///
     /// No rewind is needed if the verdicts of all later batches are cached. With `from_scratch`, cached verdicts are
     /// ignored, and the replay also jumps forward to any checkpoint that is closer to `batch_max`.
-    Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
+    Restore { batch_max: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
     /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
     /// and are only replayed.
     ProcessBatches { batches: Vec<BatchRecord>, bytes: usize, attested_batch: u64 },
@@ -76,9 +76,9 @@ pub(crate) enum CheckReply {
         /// The frontiers of the loaded checkpoint and of any newer checkpoints on disk.
         checkpoint_frontiers: Vec<Frontier>,
         /// The cached results for checked but unattested batches, up to the frontier `start`.
-        unattested: Vec<CheckedBatch>,
+        unattested_batches: Vec<CheckedBatch>,
         /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
-        /// `unattested`.
+        /// `unattested_batches`.
         deferral_reason: Option<String>,
     },
     /// The replay could not be restored, or its archive failed.
@@ -93,17 +93,17 @@ pub(crate) enum BatchVerdict {
     /// An already attested batch was replayed. An error means that the record differs from the attested batch.
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
     /// A new batch was checked and has a verdict.
-    CheckedBatch(Box<CheckedBatch>),
+    Checked(Box<CheckedBatch>),
     /// The batch was checked, but cannot be attested yet for the given reason. The next [`CheckRequest::Restore`] tries
     /// again.
     Deferred(String),
 }
 
 impl BatchVerdict {
-    const fn has_advanced(&self) -> bool {
+    const fn has_advanced_replay(&self) -> bool {
         match self {
             Self::Replayed(replayed) => replayed.is_ok(),
-            Self::CheckedBatch(checked) => checked.rejected_record.is_none(),
+            Self::Checked(checked) => checked.rejected_record.is_none(),
             Self::Deferred(_) => true,
         }
     }
@@ -113,10 +113,10 @@ impl BatchVerdict {
 #[derive(Debug, Clone)]
 pub(crate) struct CheckedBatch {
     pub(crate) head: Head,
-    pub(crate) before: Frontier,
-    pub(crate) after: Frontier,
+    pub(crate) frontier_before: Frontier,
+    pub(crate) frontier_after: Frontier,
     /// The digest of the batch's evidence; `None` if the record could not be decoded.
-    pub(crate) evidence: Option<Hash>,
+    pub(crate) evidence_digest: Option<Hash>,
     pub(crate) verdict: Verdict,
     pub(crate) statistics: ProofStatistics,
     pub(crate) patterns: BTreeSet<Hash>,
@@ -129,7 +129,7 @@ type PrecheckedBatches = Vec<(BatchRecord, Result<PrecheckedBatch, TestimonyFaul
 
 /// A batch's evidence chunks, with the digest and the proof patterns that a worker thread computed from them.
 struct DecomposedBatch {
-    evidence: Hash,
+    evidence_digest: Hash,
     chunks: Vec<Collected>,
     decomposition: Decomposition,
 }
@@ -140,7 +140,7 @@ struct BatchChecker {
     workers: Workers,
     replay: Option<Replay>,
     files: ProverDirectory,
-    shared: Arc<ProverState>,
+    shared_state: Arc<ProverState>,
     entropy: Arc<dyn Entropy>,
     /// Whether statistics include durations.
     measures_time: bool,
@@ -149,15 +149,15 @@ struct BatchChecker {
     is_paused: bool,
     /// The results of the batches checked since the last known attestation. They are cached so that the prover need not
     /// check them again after it reconnects.
-    unattested: VecDeque<CheckedBatch>,
+    unattested_batches: VecDeque<CheckedBatch>,
     transactions_since_checkpoint: u64,
     /// The batch at which the last checkpoint was due.
-    checkpoint_batch: u64,
+    last_checkpoint_batch: u64,
     /// The log time at which the last checkpoint was due.
-    checkpoint_log_time: LogTime,
+    last_checkpoint_log_time: LogTime,
     /// The replay's count of moves from memory to its on-disk archive, as of the last checkpoint. A change in the count
     /// triggers a new checkpoint.
-    checkpoint_archive_moves: u64,
+    archive_move_count_at_checkpoint: u64,
     /// The last attested batch that the thread knows of.
     attested_batch: u64,
     /// The batch numbers of the checkpoints that the replay was loaded from or has written, in ascending order. Batch 0
@@ -174,11 +174,11 @@ pub(crate) fn start(
     files: ProverDirectory,
     shared: Arc<ProverState>,
 ) -> io::Result<mpsc::Sender<CheckRequest>> {
-    let (jobs, requests) = mpsc::channel(JOBS_MAX);
+    let (jobs, requests) = mpsc::channel(QUEUED_JOBS_MAX);
     let settings = options.prover_settings;
     let (entropy, measures_time) = (Arc::clone(&dependencies.entropy), !dependencies.checks_synchronously);
     let (exit_guard, thread_exit) = std_mpsc::channel();
-    let workers = Workers::start(options.workers)?;
+    let workers = Workers::start(options.worker_count)?;
     let injected_bug = [InjectedBug::NeededCheckpointDeleted, InjectedBug::AttestedWithoutCheckpoint]
         .into_iter()
         .find(|it| is_injected(*it));
@@ -189,15 +189,15 @@ pub(crate) fn start(
             workers,
             replay: None,
             files,
-            shared,
+            shared_state: shared,
             entropy,
             measures_time,
             is_paused: false,
-            unattested: VecDeque::new(),
+            unattested_batches: VecDeque::new(),
             transactions_since_checkpoint: 0,
-            checkpoint_batch: 0,
-            checkpoint_log_time: LogTime::ZERO,
-            checkpoint_archive_moves: 0,
+            last_checkpoint_batch: 0,
+            last_checkpoint_log_time: LogTime::ZERO,
+            archive_move_count_at_checkpoint: 0,
             attested_batch: 0,
             saved_checkpoints: Vec::new(),
             injected_bug,
@@ -209,7 +209,7 @@ pub(crate) fn start(
     if measures_time {
         thread.spawn(move || work(requests))?;
     } else {
-        let (relay, relayed_requests) = mpsc::channel(JOBS_MAX);
+        let (relay, relayed_requests) = mpsc::channel(QUEUED_JOBS_MAX);
         thread.spawn(move || work(relayed_requests))?;
         drop(seams::tasks::spawn(BlockingRelay { jobs: Some(relay), thread_exit }.run(requests)));
     }
@@ -229,10 +229,10 @@ impl BlockingRelay {
         let mut channels = None;
         while let Some(job) = requests.recv().await {
             let job = match job {
-                CheckRequest::Restore { at_most, from_scratch, reply_to } => {
+                CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to } => {
                     let (sender, replies) = mpsc::channel(1);
                     channels = Some((reply_to, replies));
-                    CheckRequest::Restore { at_most, from_scratch, reply_to: sender }
+                    CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to: sender }
                 }
                 follow @ CheckRequest::ProcessBatches { .. } => follow,
             };
@@ -260,17 +260,17 @@ impl Drop for BlockingRelay {
 impl BatchChecker {
     fn run(mut self, mut jobs: mpsc::Receiver<CheckRequest>) {
         let mut replies: Option<mpsc::Sender<CheckReply>> = None;
-        let mut prepared = VecDeque::new();
+        let mut prepared_jobs = VecDeque::new();
         while let Some((job, prechecked)) =
-            prepared.pop_front().or_else(|| Some(self.prepare_job(jobs.blocking_recv()?)))
+            prepared_jobs.pop_front().or_else(|| Some(self.prepare_job(jobs.blocking_recv()?)))
         {
-            let waiting = std::iter::from_fn(|| jobs.try_recv().ok()).take(JOBS_AHEAD - prepared.len());
-            prepared.extend(waiting.map(|job| self.prepare_job(job)));
+            let queued_jobs = std::iter::from_fn(|| jobs.try_recv().ok()).take(PREPARED_JOBS_MAX - prepared_jobs.len());
+            prepared_jobs.extend(queued_jobs.map(|job| self.prepare_job(job)));
             let reply = match job {
-                CheckRequest::Restore { at_most, from_scratch, reply_to } => {
+                CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to } => {
                     replies = Some(reply_to);
                     self.is_paused = false;
-                    self.restore(at_most, from_scratch)
+                    self.restore_replay(at_most, from_scratch)
                 }
                 CheckRequest::ProcessBatches { bytes, attested_batch, .. } => {
                     let results = self.process_batches(prechecked, attested_batch);
@@ -290,9 +290,9 @@ impl BatchChecker {
             }
         }
         // Read the last attested batch from the metrics, because no job has reported the final attestations. Otherwise
-        // attested checkpoints would count towards `CHECKPOINTS_AHEAD_MAX`.
-        self.attested_batch = self.attested_batch.max(self.shared.metrics().attested_batch);
-        self.checkpoint();
+        // attested checkpoints would count towards `UNATTESTED_CHECKPOINTS_MAX`.
+        self.attested_batch = self.attested_batch.max(self.shared_state.metrics().last_attested_batch);
+        self.try_checkpoint();
         // Drop RocksDB and Z3 before closing the reply channel. Closing it lets the process exit, and their exit
         // handlers must not run while they are in use.
         drop(self);
@@ -311,36 +311,38 @@ impl BatchChecker {
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
                 let archive = self.replay.as_ref().and_then(Replay::shared_archive);
-                prechecked
-                    .push(self.workers.prepare(move || precheck_unattested(part, attested_batch, archive.as_deref())));
+                prechecked.push(
+                    self.workers
+                        .submit_preparation(move || precheck_unattested(part, attested_batch, archive.as_deref())),
+                );
             }
         }
         (job, prechecked)
     }
 
-    fn restore(&mut self, at_most: u64, from_scratch: bool) -> CheckReply {
-        self.discard_attested(at_most);
-        let has_cached_verdicts =
-            !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
+    fn restore_replay(&mut self, batch_max: u64, from_scratch: bool) -> CheckReply {
+        self.discard_attested_results(batch_max);
+        let has_cached_verdicts = !from_scratch
+            && self.unattested_batches.front().is_some_and(|first| first.frontier_before.batch == batch_max);
         // If the directory cannot be read, `load_checkpoint` reports the error.
-        let earliest = if from_scratch { self.files.checkpoint_up_to(at_most).unwrap_or(u64::MAX) } else { 0 };
+        let earliest = if from_scratch { self.files.newest_checkpoint_batch(batch_max).unwrap_or(u64::MAX) } else { 0 };
         let is_usable = |replay: &Replay| {
             let Frontier { standing, batch, .. } = *replay.frontier();
-            standing == Standing::BetweenBatches && (has_cached_verdicts || (earliest..=at_most).contains(&batch))
+            standing == Standing::BetweenBatches && (has_cached_verdicts || (earliest..=batch_max).contains(&batch))
         };
         let mut checkpoint_frontiers = Vec::new();
         if !self.replay.as_ref().is_some_and(is_usable) {
-            self.unattested.clear();
-            checkpoint_frontiers = match self.load_checkpoint(at_most) {
+            self.unattested_batches.clear();
+            checkpoint_frontiers = match self.load_checkpoint(batch_max) {
                 Ok(checkpoint_frontiers) => checkpoint_frontiers,
                 Err(fault) => return CheckReply::Failed(format!("the prover's directory cannot be read: {fault}")),
             };
         }
         self.checkpoint_before_gap();
-        let mut unattested: Vec<CheckedBatch> = self.unattested.iter().cloned().collect();
+        let mut unattested: Vec<CheckedBatch> = self.unattested_batches.iter().cloned().collect();
         let mut deferral_reason = None;
         if !unattested.is_empty() {
-            self.attested_batch = at_most;
+            self.attested_batch = batch_max;
             deferral_reason = self.ensure_resumable().err();
         }
         if deferral_reason.is_some() {
@@ -349,25 +351,31 @@ impl BatchChecker {
         }
         self.replay.as_ref().map_or_else(
             || CheckReply::Failed("there is no replay".to_owned()),
-            |it| CheckReply::Restored { start: *it.frontier(), checkpoint_frontiers, unattested, deferral_reason },
+            |it| CheckReply::Restored {
+                start: *it.frontier(),
+                checkpoint_frontiers,
+                unattested_batches: unattested,
+                deferral_reason,
+            },
         )
     }
 
-    fn discard_attested(&mut self, attested_batch: u64) {
-        let attested_count = self.unattested.partition_point(|checked| checked.head.batch <= attested_batch);
-        self.unattested.drain(..attested_count);
+    fn discard_attested_results(&mut self, attested_batch: u64) {
+        let attested_count = self.unattested_batches.partition_point(|checked| checked.head.batch <= attested_batch);
+        self.unattested_batches.drain(..attested_count);
     }
 
     /// Loads the newest checkpoint at or before the given batch. Returns the frontiers of that checkpoint and of all
     /// later checkpoints.
-    fn load_checkpoint(&mut self, at_most: u64) -> io::Result<Vec<Frontier>> {
+    fn load_checkpoint(&mut self, batch_max: u64) -> io::Result<Vec<Frontier>> {
         let seed = next_u64(&*self.entropy);
-        let mut checkpoint_frontiers = self.files.later_frontiers(at_most)?;
-        let checkpoint = self.files.newest_replay(at_most, seed)?;
+        let mut checkpoint_frontiers = self.files.checkpoint_frontiers_after(batch_max)?;
+        let checkpoint = self.files.load_newest_replay(batch_max, seed)?;
         checkpoint_frontiers.extend(checkpoint.as_ref().map(|checkpoint| *checkpoint.frontier()));
-        let replay = checkpoint.map_or_else(|| self.files.genesis(seed), Ok)?;
-        self.checkpoint_archive_moves = replay.archive_moves();
-        (self.checkpoint_batch, self.checkpoint_log_time) = (replay.frontier().batch, replay.frontier().log_time);
+        let replay = checkpoint.map_or_else(|| self.files.genesis_replay(seed), Ok)?;
+        self.archive_move_count_at_checkpoint = replay.archive_moves();
+        (self.last_checkpoint_batch, self.last_checkpoint_log_time) =
+            (replay.frontier().batch, replay.frontier().log_time);
         self.saved_checkpoints = vec![replay.frontier().batch];
         self.replay = Some(replay);
         Ok(checkpoint_frontiers)
@@ -382,33 +390,33 @@ impl BatchChecker {
             return Vec::new();
         }
         self.attested_batch = attested_batch;
-        self.discard_attested(attested_batch);
+        self.discard_attested_results(attested_batch);
         let (mut results, mut deferral_reason) = (Vec::new(), None);
         for (record, prechecked) in prechecked.into_iter().flat_map(PendingWork::wait) {
             let (batch_verdict, solving) = Stage::Apply.measure(|| {
                 if record.head.batch <= attested_batch {
-                    return (BatchVerdict::Replayed(self.replay(Box::new(record), prechecked)), None);
+                    return (BatchVerdict::Replayed(self.replay_attested_batch(Box::new(record), prechecked)), None);
                 }
                 let (checked, solving) = self.check_batch(Box::new(record), prechecked);
-                (BatchVerdict::CheckedBatch(Box::new(checked)), solving)
+                (BatchVerdict::Checked(Box::new(checked)), solving)
             });
-            if batch_verdict.has_advanced() {
+            if batch_verdict.has_advanced_replay() {
                 deferral_reason = self.ensure_resumable().err();
             }
-            self.is_paused = !batch_verdict.has_advanced() || deferral_reason.is_some();
+            self.is_paused = !batch_verdict.has_advanced_replay() || deferral_reason.is_some();
             results.push((batch_verdict, solving));
             if self.is_paused {
                 break;
             }
         }
         for (batch_verdict, solving) in &mut results {
-            let BatchVerdict::CheckedBatch(checked) = batch_verdict else { continue };
+            let BatchVerdict::Checked(checked) = batch_verdict else { continue };
             if let Some(solved) = solving.take().map(PendingWork::wait) {
                 Stage::Proving.measure(|| self.add_solver_verdict(checked, solved));
             }
             self.record_metrics(checked);
             if checked.rejected_record.is_none() {
-                self.unattested.push_back(CheckedBatch::clone(checked));
+                self.unattested_batches.push_back(CheckedBatch::clone(checked));
             }
         }
         if let Some((reason, (last, _))) = deferral_reason.zip(results.last_mut()) {
@@ -417,7 +425,7 @@ impl BatchChecker {
         results.into_iter().map(|(batch_verdict, _)| batch_verdict).collect()
     }
 
-    fn replay(
+    fn replay_attested_batch(
         &mut self,
         record: Box<BatchRecord>,
         prechecked: Result<PrecheckedBatch, TestimonyFault>,
@@ -449,9 +457,9 @@ impl BatchChecker {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
         let mut checked = CheckedBatch {
             head: record.head,
-            before,
-            after: before,
-            evidence: None,
+            frontier_before: before,
+            frontier_after: before,
+            evidence_digest: None,
             verdict: Verdict::Inconclusive("there is no replay".to_owned()),
             statistics: ProofStatistics::default(),
             patterns: BTreeSet::new(),
@@ -467,24 +475,24 @@ impl BatchChecker {
                 return rejected(checked, record);
             }
         };
-        checked.after = chunks.last().map_or(before, |last| last.chunk().after);
+        checked.frontier_after = chunks.last().map_or(before, |last| last.chunk().after);
         let started_at = Instant::now();
-        let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
+        let replay_result = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
         checked.statistics.total_us = saturating::micros(started_at.elapsed());
-        let (audit_every, is_accepted) = (self.settings.audit_every, replayed.is_ok());
-        let solving = self.workers.solve(move || {
+        let (audit_every, is_accepted) = (self.settings.audit_every, replay_result.is_ok());
+        let pending_decomposition = self.workers.submit_proving(move || {
             let all: Vec<&Chunk> = chunks.iter().map(Collected::chunk).collect();
             let decomposition = Decomposition::from_chunks(&all, is_accepted, audit_every);
-            DecomposedBatch { evidence: Chunk::digest(all), decomposition, chunks }
+            DecomposedBatch { evidence_digest: Chunk::digest(all), decomposition, chunks }
         });
-        match replayed {
+        match replay_result {
             Ok(()) => {
                 checked.verdict = Verdict::Proved;
                 self.checkpoint_if_due(&record);
             }
             Err(finding) => (checked.verdict, checked.rejected_record) = (finding.into(), Some(record)),
         }
-        (checked, Some(solving))
+        (checked, Some(pending_decomposition))
     }
 
     /// Adds the solver's findings to those of the replay, whose verdict takes precedence.
@@ -492,23 +500,23 @@ impl BatchChecker {
         let chunks: Vec<&Chunk> = batch.chunks.iter().map(Collected::chunk).collect();
         let report = self.prover.solve_decomposed(&chunks, &batch.decomposition);
         checked.statistics.add(&report.statistics);
-        checked.patterns = report.patterns;
+        checked.patterns = report.pattern_digests;
         checked.verdict = combine_verdicts(&checked.verdict, &report.verdict);
         if !self.measures_time {
             (checked.statistics.solver_us, checked.statistics.total_us) = (0, 0);
         }
-        checked.evidence = Some(batch.evidence);
+        checked.evidence_digest = Some(batch.evidence_digest);
         // Free the evidence on a worker, to keep that cost off the replay thread.
-        self.workers.solve(|| drop(batch));
+        self.workers.submit_proving(|| drop(batch));
     }
 
     fn record_metrics(&self, checked: &CheckedBatch) {
-        self.shared.update(|metrics| {
-            metrics.checked_batch = checked.head.batch;
+        self.shared_state.update_metrics(|metrics| {
+            metrics.last_checked_batch = checked.head.batch;
             match &checked.verdict {
-                Verdict::Proved => metrics.proved += 1,
-                Verdict::Refuted(_) => metrics.refuted += 1,
-                Verdict::Inconclusive(_) => metrics.inconclusive += 1,
+                Verdict::Proved => metrics.proved_batch_count += 1,
+                Verdict::Refuted(_) => metrics.refuted_batch_count += 1,
+                Verdict::Inconclusive(_) => metrics.inconclusive_batch_count += 1,
             }
             metrics.statistics.add(&checked.statistics);
         });
@@ -519,15 +527,20 @@ impl BatchChecker {
         self.transactions_since_checkpoint += saturating::to_u64(record.records.len());
         let Some(replay) = &self.replay else { return };
         let resident_transactions = saturating::to_u64(replay.counts().1);
-        let retained = replay.first_kept_batch()..record.head.batch;
+        let retained_batches = replay.first_kept_batch()..record.head.batch;
         // Also write a checkpoint right after the replay has moved history to disk, because the checkpoint is smallest
         // then.
-        if std::mem::replace(&mut self.checkpoint_archive_moves, replay.archive_moves()) != replay.archive_moves()
+        if std::mem::replace(&mut self.archive_move_count_at_checkpoint, replay.archive_moves())
+            != replay.archive_moves()
             || self.transactions_since_checkpoint >= resident_transactions.max(CHECKPOINT_TRANSACTIONS_MIN)
-            || is_stale(self.checkpoint_batch, &retained, replay.forgets())
-            || nears_pruning(self.checkpoint_log_time, record.head.log_time, replay.keep_history_ms())
+            || is_checkpoint_stale(self.last_checkpoint_batch, &retained_batches, replay.forgets())
+            || is_checkpoint_stale_by_time(
+                self.last_checkpoint_log_time,
+                record.head.log_time,
+                replay.keep_history_ms(),
+            )
         {
-            Stage::Snapshot.measure(|| self.checkpoint());
+            Stage::Snapshot.measure(|| self.try_checkpoint());
         }
     }
 
@@ -535,14 +548,17 @@ impl BatchChecker {
     /// key can retry that batch. An older checkpoint is not enough, because the batches after it may be pruned.
     fn checkpoint_before_gap(&mut self) {
         let batch = self.replay.as_ref().map_or(0, |replay| replay.frontier().batch);
-        if batch > 0 && self.shared.batch_before_gap() == Some(batch) && !self.files.checkpoint_path(batch).exists() {
-            self.checkpoint();
+        if batch > 0
+            && self.shared_state.batch_before_gap() == Some(batch)
+            && !self.files.checkpoint_path(batch).exists()
+        {
+            self.try_checkpoint();
         }
     }
 
     /// Writes a checkpoint if possible. A failed write is retried when the next checkpoint is due, or when
     /// [`Self::ensure_resumable`] needs one.
-    fn checkpoint(&mut self) {
+    fn try_checkpoint(&mut self) {
         self.reset_checkpoint_schedule();
         if self.may_checkpoint()
             && let Err(fault) = self.save_checkpoint()
@@ -554,7 +570,7 @@ impl BatchChecker {
     fn reset_checkpoint_schedule(&mut self) {
         self.transactions_since_checkpoint = 0;
         if let Some(frontier) = self.replay.as_ref().map(Replay::frontier) {
-            (self.checkpoint_batch, self.checkpoint_log_time) = (frontier.batch, frontier.log_time);
+            (self.last_checkpoint_batch, self.last_checkpoint_log_time) = (frontier.batch, frontier.log_time);
         }
     }
 
@@ -564,9 +580,9 @@ impl BatchChecker {
         let is_intact =
             |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
         self.replay.as_ref().is_some_and(is_intact)
-            && self.shared.has_attested()
+            && self.shared_state.has_attested()
             && self.saved_checkpoints.iter().filter(|batch| **batch > self.attested_batch).count()
-                < CHECKPOINTS_AHEAD_MAX
+                < UNATTESTED_CHECKPOINTS_MAX
     }
 
     /// Ensures that the prover can still restart after attesting the last replayed batch, by writing a checkpoint if
@@ -619,28 +635,29 @@ impl BatchChecker {
     /// ledger may already contain an attestation that this thread does not know of.
     fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
         let last_needed = if self.has_injected_bug(InjectedBug::NeededCheckpointDeleted) { resume_from } else { up_to };
-        let before_gap = self.shared.batch_before_gap().map(|batch| self.files.checkpoint_up_to(batch)).transpose();
-        let removed = before_gap.and_then(|before_gap| {
+        let before_gap =
+            self.shared_state.batch_before_gap().map(|batch| self.files.newest_checkpoint_batch(batch)).transpose();
+        let removal_result = before_gap.and_then(|before_gap| {
             let is_needed = |batch| (resume_from..=last_needed).contains(&batch) || Some(batch) == before_gap;
             self.files.remove_checkpoints(up_to, is_needed)
         });
-        if let Err(fault) = removed {
+        if let Err(fault) = removal_result {
             tracing::warn!(%fault, "old prover checkpoints cannot be deleted. Check the prover's disk");
         }
     }
 
     fn has_injected_bug(&self, injected_bug: InjectedBug) -> bool {
-        injected_bugs::COMPILED && self.injected_bug == Some(injected_bug)
+        injected_bugs::IS_ENABLED && self.injected_bug == Some(injected_bug)
     }
 
     fn publish_metrics(&self) {
         let count = |length: usize| saturating::to_u64(length);
         let (unspent, transactions) = self.replay.as_ref().map(Replay::counts).unwrap_or_default();
-        self.shared.update(|metrics| {
-            metrics.patterns = count(self.prover.cache().len());
-            metrics.solvers_replaced = self.prover.solver_statistics().replaced;
-            metrics.unspent_outputs = count(unspent);
-            metrics.replayed_transactions = count(transactions);
+        self.shared_state.update_metrics(|metrics| {
+            metrics.cached_pattern_count = count(self.prover.cache().len());
+            metrics.solver_replacement_count = self.prover.solver_statistics().replacement_count;
+            metrics.unspent_output_count = count(unspent);
+            metrics.replayed_transaction_count = count(transactions);
         });
     }
 }
@@ -651,7 +668,7 @@ fn precheck_unattested(
     attested_batch: u64,
     archive: Option<&dyn Archive>,
 ) -> PrecheckedBatches {
-    let mut new = precheck(batches.iter().filter(|record| record.head.batch > attested_batch)).into_iter();
+    let mut new = precheck_batches(batches.iter().filter(|record| record.head.batch > attested_batch)).into_iter();
     let with_result = |record: BatchRecord| {
         let prechecked = if record.head.batch > attested_batch {
             new.next().expect("every new batch was prechecked")
@@ -668,7 +685,7 @@ fn precheck_unattested(
 
 /// Returns whether the checkpoint at `checkpoint_batch` is too old for a ledger that retains the batches in `retained`.
 /// Always false if the ledger has not pruned and is not configured to.
-const fn is_stale(checkpoint_batch: u64, retained: &Range<u64>, prunes: bool) -> bool {
+const fn is_checkpoint_stale(checkpoint_batch: u64, retained: &Range<u64>, prunes: bool) -> bool {
     let age = retained.end.saturating_sub(checkpoint_batch);
     (prunes || retained.start > 1)
         && age > retained.end.saturating_sub(retained.start) / CHECKPOINTS_PER_RETENTION_PERIOD
@@ -676,7 +693,7 @@ const fn is_stale(checkpoint_batch: u64, retained: &Range<u64>, prunes: bool) ->
 
 /// Whether the last checkpoint is older, in log time, than a third of the retention period. Counting batches is not
 /// enough, because a new or shorter period, or the expiry of a traffic burst, prunes most retained batches at once.
-fn nears_pruning(checkpoint_log_time: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
+fn is_checkpoint_stale_by_time(checkpoint_log_time: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
     keep_history_ms
         .is_some_and(|keep_ms| checkpoint_log_time.plus_millis(keep_ms / CHECKPOINTS_PER_RETENTION_PERIOD) < now)
 }
@@ -692,16 +709,16 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_stale_after_a_third_of_the_retained_history_only_if_the_ledger_prunes() {
-        assert!(!is_stale(0, &(1..90_000), false));
+        assert!(!is_checkpoint_stale(0, &(1..90_000), false));
         for prunes in [false, true] {
-            assert!(!is_stale(9_700, &(9_100..10_000), prunes));
-            assert!(is_stale(9_699, &(9_100..10_000), prunes));
-            assert!(is_stale(0, &(9_100..10_000), prunes));
-            assert!(!is_stale(10_000, &(10_000..10_000), prunes));
+            assert!(!is_checkpoint_stale(9_700, &(9_100..10_000), prunes));
+            assert!(is_checkpoint_stale(9_699, &(9_100..10_000), prunes));
+            assert!(is_checkpoint_stale(0, &(9_100..10_000), prunes));
+            assert!(!is_checkpoint_stale(10_000, &(10_000..10_000), prunes));
         }
         // A checkpoint also becomes stale if pruning is configured but has not happened yet.
-        assert!(is_stale(0, &(1..90_000), true));
-        assert!(is_stale(59_999, &(1..90_000), true));
-        assert!(!is_stale(60_001, &(1..90_000), true));
+        assert!(is_checkpoint_stale(0, &(1..90_000), true));
+        assert!(is_checkpoint_stale(59_999, &(1..90_000), true));
+        assert!(!is_checkpoint_stale(60_001, &(1..90_000), true));
     }
 }

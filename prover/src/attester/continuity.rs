@@ -16,7 +16,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of asking the nodes whether they still have a batch that the prover has replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Continuity {
+pub(crate) enum BatchConfirmation {
     /// At least one node has the batch that the prover replayed, or has pruned it.
     Confirmed,
     /// No node confirmed the replayed batch, and a majority of the nodes have a different batch or none with that
@@ -27,19 +27,19 @@ pub(crate) enum Continuity {
 }
 
 /// Asks all nodes whether they have the batch that ended at `frontier`, and returns as soon as one node confirms it.
-pub(crate) async fn check(nodes: &[NodeClient], frontier: &Frontier) -> Continuity {
+pub(crate) async fn confirm_batch(nodes: &[NodeClient], frontier: &Frontier) -> BatchConfirmation {
     let requests =
         nodes.iter().map(|node| async { timeout(BATCH_TIMEOUT, has_batch(&node.client, frontier)).await.ok()?.ok() });
     let mut responses: FuturesUnordered<_> = requests.collect();
     let mut denials = 0;
     while let Some(response) = responses.next().await {
         match response {
-            Some(true) => return Continuity::Confirmed,
+            Some(true) => return BatchConfirmation::Confirmed,
             Some(false) => denials += 1,
             None => {}
         }
     }
-    if denials * 2 > nodes.len() { Continuity::Denied } else { Continuity::Unknown }
+    if denials * 2 > nodes.len() { BatchConfirmation::Denied } else { BatchConfirmation::Unknown }
 }
 
 async fn has_batch(node: &Client, frontier: &Frontier) -> Result<bool, Problem> {

@@ -16,7 +16,7 @@ use super::metrics::ProverState;
 type EvidenceStream = BoxStream<'static, Result<BatchRecord, Problem>>;
 
 /// The component that is responsible for rejected evidence.
-pub(crate) enum Blame {
+pub(crate) enum FaultSource {
     /// The node that sent the evidence is faulty. The prover stops following it.
     Node(String),
     /// The ledger is incorrect: several nodes serve the rejected evidence, and fewer serve a version that could be
@@ -28,14 +28,14 @@ pub(crate) enum Blame {
 
 /// Resolves disputes about a batch by comparing the versions that different nodes serve.
 #[derive(Clone)]
-pub(crate) struct Disputes {
+pub(crate) struct DisputeResolver {
     cluster_client: Client,
     addresses: Arc<[String]>,
     files: ProverDirectory,
-    shared: Arc<ProverState>,
+    shared_state: Arc<ProverState>,
 }
 
-impl Disputes {
+impl DisputeResolver {
     pub(crate) fn new(
         cluster_client: &Client,
         nodes: &[NodeClient],
@@ -46,14 +46,14 @@ impl Disputes {
             cluster_client: cluster_client.clone(),
             addresses: nodes.iter().map(|node| node.address.clone()).collect(),
             files,
-            shared,
+            shared_state: shared,
         }
     }
 
     /// Wraps a node's evidence stream so that each batch is compared with a second node's version, if one responds. The
     /// stream yields an error where most nodes serve a different batch. Without this check, a node could make honest
     /// provers disagree by substituting another valid signature in a transaction.
-    pub(crate) fn cross_checked(&self, source: usize, evidence: EvidenceStream) -> EvidenceStream {
+    pub(crate) fn cross_check_stream(&self, source: usize, evidence: EvidenceStream) -> EvidenceStream {
         let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, EvidenceStream)| async move {
             let mut next = evidence.next().await?;
             if let Ok(record) = &next
@@ -96,12 +96,17 @@ impl Disputes {
 
     /// Determines whether node `source` or the ledger is at fault for a batch record that the prover rejected with
     /// `verdict`.
-    pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, verdict: &Verdict) -> Blame {
+    pub(crate) async fn find_fault_source(
+        &self,
+        source: usize,
+        record: &BatchRecord,
+        verdict: &Verdict,
+    ) -> FaultSource {
         let reason = &verdict.to_string();
         self.save_rejected(source, record, reason);
         let versions = self.cluster_client.versions_of_batch(source, record).await;
         let Some(source_version) = versions.iter().find(|version| version.record == *record) else {
-            return Blame::Unknown(reason.to_owned());
+            return FaultSource::Unknown(reason.to_owned());
         };
         let may_be_right = |other: &&ServedBatch| {
             other.record != *record
@@ -110,12 +115,12 @@ impl Disputes {
         };
         match versions.iter().find(may_be_right) {
             Some(other) if other.endpoints.len() >= source_version.endpoints.len() => {
-                return Blame::Node(self.report_faulty_node(source, other, reason));
+                return FaultSource::Node(self.report_faulty_node(source, other, reason));
             }
             Some(_) | None
                 if source_version.endpoints.len() > 1 || self.is_only_source(source, source_version, verdict).await =>
             {
-                return Blame::Ledger;
+                return FaultSource::Ledger;
             }
             Some(_) | None => {}
         }
@@ -127,7 +132,7 @@ impl Disputes {
             self.address(source)
         );
         tracing::error!(what = description, "ALARM: a node is faulty, or the ledger is incorrect");
-        Blame::Unknown(description)
+        FaultSource::Unknown(description)
     }
 
     fn address(&self, node: usize) -> &str {
@@ -135,7 +140,7 @@ impl Disputes {
     }
 
     fn is_faulty(&self, node: usize) -> bool {
-        self.shared.is_faulty(self.address(node))
+        self.shared_state.is_faulty(self.address(node))
     }
 
     /// Returns whether `source` is the only node that can supply the batch, so that its version must be taken as the
@@ -148,11 +153,11 @@ impl Disputes {
     }
 
     fn report_faulty_node(&self, faulty_node: usize, other: &ServedBatch, reason: &str) -> String {
-        let others: Vec<&str> = other.endpoints.iter().map(|node| self.address(*node)).collect();
-        let (batch, others) = (other.record.head.batch, others.join(" and "));
+        let other_addresses: Vec<&str> = other.endpoints.iter().map(|node| self.address(*node)).collect();
+        let (batch, other_addresses) = (other.record.head.batch, other_addresses.join(" and "));
         let description =
-            format!("its version of batch {batch} differs from that of node {others}; its evidence: {reason}");
-        if self.shared.mark_faulty(self.address(faulty_node), description.clone()) {
+            format!("its version of batch {batch} differs from that of node {other_addresses}; its evidence: {reason}");
+        if self.shared_state.mark_faulty(self.address(faulty_node), description.clone()) {
             tracing::error!(
                 node = self.address(faulty_node),
                 what = description,
@@ -166,7 +171,7 @@ impl Disputes {
     /// node could fill the disk.
     fn save_rejected(&self, node: usize, record: &BatchRecord, reason: &str) {
         let (node, batch) = (self.address(node), record.head.batch);
-        if self.shared.is_faulty(node) {
+        if self.shared_state.is_faulty(node) {
             return;
         }
         match self.files.save_refuted(node, record, reason) {

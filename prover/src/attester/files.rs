@@ -24,7 +24,7 @@ use seams::files::remove;
 use tokio::sync::Semaphore;
 
 /// The minimum number of checkpoints to retain. The newest may be ahead of the last attestation in the log.
-const CHECKPOINTS_MIN: usize = 2;
+const RETAINED_CHECKPOINTS_MIN: usize = 2;
 const CHECKPOINT_PREFIX: &str = "replay-";
 const CHECKPOINT_EXTENSION: &str = "copy";
 const ARCHIVE_EXTENSION: &str = "archive";
@@ -35,15 +35,16 @@ const DISCARDED_DIRECTORY: &str = "discarded";
 const LEGACY_PATTERNS_FILE: &str = "patterns";
 /// The maximum number of checkpoints with archived history that can be streamed to other provers at once. Each stream
 /// uses a thread and an open archive.
-const EXPORTS_MAX: usize = 2;
+const CONCURRENT_EXPORTS_MAX: usize = 2;
 
 /// Settings for moving a replay's older history from memory to disk.
 #[derive(Debug, Clone, Copy)]
-pub struct Archiving {
+pub struct ReplayArchiveOptions {
     /// Opens archives in the prover's directory.
     pub open: OpenArchive,
-    /// The number of recent history rows that the replay retains in memory. See [`checker::archive::RECENT_ROWS`].
-    pub recent_rows: usize,
+    /// The number of recent history rows that the replay retains in memory. See
+    /// [`checker::archive::ARCHIVE_THRESHOLD_ROWS`].
+    pub recent_row_count: usize,
 }
 
 /// Whether a prover has run in this directory. Checkpoint files are ignored, because an operator may have copied them
@@ -58,29 +59,34 @@ pub fn is_used_directory(directory: &Path) -> bool {
 pub(crate) struct ProverDirectory {
     directory: PathBuf,
     cluster: ClusterId,
-    archiving: Option<Archiving>,
+    archive_options: Option<ReplayArchiveOptions>,
     export_permits: Arc<Semaphore>,
 }
 
 impl ProverDirectory {
     pub(crate) fn new(directory: PathBuf, cluster: ClusterId) -> Self {
-        Self { directory, cluster, archiving: None, export_permits: Arc::new(Semaphore::new(EXPORTS_MAX)) }
+        Self {
+            directory,
+            cluster,
+            archive_options: None,
+            export_permits: Arc::new(Semaphore::new(CONCURRENT_EXPORTS_MAX)),
+        }
     }
 
     /// Sets the archive settings for the replays that are created from this directory.
-    pub(crate) fn with_archiving(self, archiving: Option<Archiving>) -> Self {
-        Self { archiving, ..self }
+    pub(crate) fn with_archiving(self, archiving: Option<ReplayArchiveOptions>) -> Self {
+        Self { archive_options: archiving, ..self }
     }
 
-    fn open_archive(&self, archiving: Archiving, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
+    fn open_archive(&self, archiving: ReplayArchiveOptions, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
         (archiving.open)(&self.directory.join(SCRATCH_DIRECTORY), saved)
     }
 
     /// Creates a replay that starts from the empty ledger.
-    pub(crate) fn genesis(&self, seed: u64) -> io::Result<Replay> {
+    pub(crate) fn genesis_replay(&self, seed: u64) -> io::Result<Replay> {
         let replay = Replay::genesis(self.cluster, 0, seed);
-        let Some(archiving) = self.archiving else { return Ok(replay) };
-        Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_rows))
+        let Some(archiving) = self.archive_options else { return Ok(replay) };
+        Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_row_count))
     }
 
     /// Writes a checkpoint, which is durable when this returns. Fails if the replay is inside a batch.
@@ -103,21 +109,22 @@ impl ProverDirectory {
         seams::files::replace(&path, &checkpoint.to_bytes())
     }
 
-    /// Deletes the checkpoints up to batch `up_to`, except the newest [`CHECKPOINTS_MIN`] and those for which
+    /// Deletes the checkpoints up to batch `up_to`, except the newest [`RETAINED_CHECKPOINTS_MIN`] and those for which
     /// `is_needed` is true.
     pub(crate) fn remove_checkpoints(&self, up_to: u64, is_needed: impl Fn(u64) -> bool) -> io::Result<()> {
         let mut checkpoints = self.checkpoints()?;
         // Ignore checkpoints after `up_to`. If the prover has gone back to an unproved batch, they would otherwise
         // cause its new checkpoints to be deleted.
         checkpoints.retain(|(batch, _)| *batch <= up_to);
-        for (_, old) in checkpoints.iter().rev().skip(CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch)) {
+        for (_, old) in checkpoints.iter().rev().skip(RETAINED_CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch))
+        {
             fs::remove_file(old)?;
         }
-        self.remove_orphans()
+        self.remove_orphaned_archives()
     }
 
     /// Removes saved archives that have no checkpoint file, including unfinished archives.
-    fn remove_orphans(&self) -> io::Result<()> {
+    fn remove_orphaned_archives(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
@@ -139,22 +146,26 @@ impl ProverDirectory {
     /// Imports another prover's checkpoint, unless the directory already has a usable one. Returns whether it was
     /// imported.
     pub(crate) fn import_checkpoint(&self, file: &Path) -> io::Result<bool> {
-        if self.newest_replay(u64::MAX, 0)?.is_some() {
+        if self.load_newest_replay(u64::MAX, 0)?.is_some() {
             return Ok(false);
         }
-        self.import_within(file, 0..=u64::MAX).map(|_| true)
+        self.import_checkpoint_in_range(file, 0..=u64::MAX).map(|_| true)
     }
 
     /// Imports the checkpoint in `file`. Fails unless its batch is within `batches`.
-    pub(crate) fn import_within(&self, file: &Path, batches: std::ops::RangeInclusive<u64>) -> io::Result<Frontier> {
-        let replay = match self.archiving {
+    pub(crate) fn import_checkpoint_in_range(
+        &self,
+        file: &Path,
+        batches: std::ops::RangeInclusive<u64>,
+    ) -> io::Result<Frontier> {
+        let replay = match self.archive_options {
             Some(archiving) => {
                 let archive = self.open_archive(archiving, None)?;
                 checkpoint::read(File::open(file)?, &*archive)?.restore(
                     self.cluster,
                     0,
                     archive,
-                    archiving.recent_rows,
+                    archiving.recent_row_count,
                 )?
             }
             None => self.read_replay(file, 0)?,
@@ -176,12 +187,12 @@ impl ProverDirectory {
     /// `first_batch` onwards to `discarded/`.
     pub(crate) fn record_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
         let (marker, discarded) = (self.directory.join(INCARNATION_FILE), self.directory.join(DISCARDED_DIRECTORY));
-        let recorded = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
-        if incarnation.is_empty() || recorded.as_deref() == Some(incarnation) {
+        let stored_incarnation = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
+        if incarnation.is_empty() || stored_incarnation.as_deref() == Some(incarnation) {
             return Ok(());
         }
         for (batch, path) in
-            self.checkpoints()?.into_iter().filter(|(batch, _)| recorded.is_some() && *batch >= first_batch)
+            self.checkpoints()?.into_iter().filter(|(batch, _)| stored_incarnation.is_some() && *batch >= first_batch)
         {
             tracing::warn!(batch, to = %discarded.display(), "setting aside a checkpoint, because the ledger was restored to an earlier batch");
             fs::create_dir_all(&discarded)?;
@@ -195,7 +206,7 @@ impl ProverDirectory {
     }
 
     /// Returns the batch number of the newest checkpoint at or before batch `at_most`, or 0 if there is none.
-    pub(crate) fn checkpoint_up_to(&self, at_most: u64) -> io::Result<u64> {
+    pub(crate) fn newest_checkpoint_batch(&self, at_most: u64) -> io::Result<u64> {
         Ok(self.checkpoints()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
     }
 
@@ -205,15 +216,17 @@ impl ProverDirectory {
         let Some((_, path)) = self.checkpoints()?.into_iter().rfind(|(batch, _)| *batch < before) else {
             return Ok(None);
         };
-        let saved = path.with_extension(ARCHIVE_EXTENSION);
-        let Some(archiving) = self.archiving.filter(|_| saved.exists()) else { return File::open(path).map(Some) };
+        let archive_path = path.with_extension(ARCHIVE_EXTENSION);
+        let Some(archiving) = self.archive_options.filter(|_| archive_path.exists()) else {
+            return File::open(path).map(Some);
+        };
         let permit =
             Arc::clone(&self.export_permits).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
         let checkpoint = read_checkpoint(&path)?;
         if !checkpoint.needs_archive() {
             return File::open(path).map(Some);
         }
-        let archive = self.open_archive(archiving, Some(&saved))?;
+        let archive = self.open_archive(archiving, Some(&archive_path))?;
         let (reader, writer) = io::pipe()?;
         thread::Builder::new().name("replay-copy".to_owned()).spawn(move || {
             if let Err(fault) = checkpoint.write_with_archive(&*archive, &writer) {
@@ -225,7 +238,7 @@ impl ProverDirectory {
     }
 
     /// Restores the replay from the newest usable checkpoint at or before batch `at_most`.
-    pub(crate) fn newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
+    pub(crate) fn load_newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
         for (batch, path) in self.checkpoints()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
             match self.read_replay(&path, seed) {
                 // Sync the directory, because the process that wrote the checkpoint may have crashed before doing so.
@@ -239,24 +252,25 @@ impl ProverDirectory {
     }
 
     /// Returns the frontiers of all checkpoints after `batch`.
-    pub(crate) fn later_frontiers(&self, batch: u64) -> io::Result<Vec<Frontier>> {
-        let later = self.checkpoints()?.into_iter().filter(|(checkpoint_batch, _)| *checkpoint_batch > batch);
-        let read = later.map(|(_, path)| Ok(*read_checkpoint(&path)?.frontier()));
+    pub(crate) fn checkpoint_frontiers_after(&self, batch: u64) -> io::Result<Vec<Frontier>> {
+        let later_checkpoints =
+            self.checkpoints()?.into_iter().filter(|(checkpoint_batch, _)| *checkpoint_batch > batch);
+        let read = later_checkpoints.map(|(_, path)| Ok(*read_checkpoint(&path)?.frontier()));
         // An unreadable checkpoint is never used, so it can be ignored here.
         Ok(read.filter_map(|read: io::Result<Frontier>| read.ok()).collect())
     }
 
     fn read_replay(&self, path: &Path, seed: u64) -> io::Result<Replay> {
-        let Some(archiving) = self.archiving else {
+        let Some(archiving) = self.archive_options else {
             return Ok(ReplayCheckpoint::from_bytes(&fs::read(path)?)?.restore(self.cluster, seed)?);
         };
         let checkpoint = read_checkpoint(path)?;
-        let saved = checkpoint.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
+        let archive_path = checkpoint.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
         Ok(checkpoint.restore(
             self.cluster,
             seed,
-            self.open_archive(archiving, saved.as_deref())?,
-            archiving.recent_rows,
+            self.open_archive(archiving, archive_path.as_deref())?,
+            archiving.recent_row_count,
         )?)
     }
 
@@ -332,7 +346,10 @@ mod tests {
     #[test]
     fn saving_a_checkpoint_again_on_a_full_disk_does_not_destroy_it() {
         let (directory, cluster) = (tempfile::tempdir().unwrap(), ClusterId::of_name("files"));
-        let archiving = Archiving { open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })), recent_rows: 1 };
+        let archiving = ReplayArchiveOptions {
+            open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })),
+            recent_row_count: 1,
+        };
         let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
         let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());
         InMemoryCheckpoint::from_replay(&Replay::genesis(cluster, 0, 1))
@@ -342,10 +359,10 @@ mod tests {
         let checkpoint = checkpoint::read(bytes.as_slice(), &archive).unwrap();
         files.save_replay(&checkpoint.restore(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
 
-        let restarted = files.newest_replay(0, 1).unwrap().unwrap();
+        let restarted = files.load_newest_replay(0, 1).unwrap().unwrap();
         assert!(restarted.archive().is_some());
         files.save_replay(&restarted).unwrap();
-        assert!(files.newest_replay(0, 1).unwrap().is_some());
+        assert!(files.load_newest_replay(0, 1).unwrap().is_some());
     }
 
     #[test]
@@ -353,31 +370,31 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cluster = ClusterId::of_name("files");
         let files = ProverDirectory::new(directory.path().to_owned(), cluster);
-        assert!(files.newest_replay(u64::MAX, 1).unwrap().is_none());
+        assert!(files.load_newest_replay(u64::MAX, 1).unwrap().is_none());
         let replay = Replay::genesis(cluster, 0, 1);
         files.save_replay(&replay).unwrap();
-        let read = files.newest_replay(0, 2).unwrap().unwrap();
+        let read = files.load_newest_replay(0, 2).unwrap().unwrap();
         assert_eq!((read.frontier(), read.log()), (replay.frontier(), replay.log()));
         let other = ProverDirectory::new(directory.path().to_owned(), ClusterId::of_name("other"));
-        assert!(other.newest_replay(u64::MAX, 1).unwrap().is_none());
+        assert!(other.load_newest_replay(u64::MAX, 1).unwrap().is_none());
         // An external checkpoint is imported only if it belongs to this ledger and the directory has none.
-        let elsewhere = tempfile::tempdir().unwrap();
-        let exported = elsewhere.path().join("taken");
+        let other_directory = tempfile::tempdir().unwrap();
+        let exported = other_directory.path().join("taken");
         io::copy(&mut files.newest_checkpoint(u64::MAX).unwrap().unwrap(), &mut File::create(&exported).unwrap())
             .unwrap();
         assert!(!files.import_checkpoint(&exported).unwrap());
         assert!(
-            ProverDirectory::new(elsewhere.path().to_owned(), ClusterId::of_name("other"))
+            ProverDirectory::new(other_directory.path().to_owned(), ClusterId::of_name("other"))
                 .import_checkpoint(&exported)
                 .is_err()
         );
-        let empty = ProverDirectory::new(elsewhere.path().to_owned(), cluster);
+        let empty = ProverDirectory::new(other_directory.path().to_owned(), cluster);
         assert!(empty.import_checkpoint(&exported).unwrap());
-        assert_eq!(empty.newest_replay(0, 3).unwrap().unwrap().frontier(), replay.frontier());
+        assert_eq!(empty.load_newest_replay(0, 3).unwrap().unwrap().frontier(), replay.frontier());
         let (_, path) = files.checkpoints().unwrap().remove(0);
         let mut bytes = fs::read(&path).unwrap();
         bytes[40] ^= 1;
         fs::write(&path, bytes).unwrap();
-        assert!(files.newest_replay(u64::MAX, 1).unwrap().is_none());
+        assert!(files.load_newest_replay(u64::MAX, 1).unwrap().is_none());
     }
 }

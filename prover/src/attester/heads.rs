@@ -14,7 +14,7 @@ use super::metrics::ProverState;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polls every node for its latest head and compares it with the proved head. Never returns.
-pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
+pub(crate) async fn compare_heads_periodically(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
     loop {
         // Query all nodes concurrently, so that an unresponsive node does not delay the others.
         join_all(nodes.iter().map(|node| compare_node_head(node, &shared))).await;
@@ -23,13 +23,13 @@ pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
 }
 
 async fn compare_node_head(node: &NodeClient, shared: &ProverState) {
-    let reported = node.client.head(Consistency::Local).await;
-    shared.record_reachability(&node.address, reported.is_ok());
-    let head = match reported {
+    let head_response = node.client.head(Consistency::Local).await;
+    shared.record_reachability(&node.address, head_response.is_ok());
+    let head = match head_response {
         Ok(signed) => signed.head,
         Err(problem) => return tracing::debug!(%problem, node = node.address, "a node did not return its head"),
     };
-    shared.update(|metrics| metrics.newest_batch = metrics.newest_batch.max(head.batch));
+    shared.update_metrics(|metrics| metrics.newest_batch = metrics.newest_batch.max(head.batch));
     let Some(proved) = shared.proved_head(head.batch).filter(|proved| *proved != head) else { return };
     let description = format!(
         "it signed head {} for batch {}, but the evidence yields head {}",

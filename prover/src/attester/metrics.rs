@@ -16,40 +16,40 @@ const PROVED_HEADS_MAX: usize = 4_096;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AttesterMetrics {
     /// Whether the ledger's configuration contains this prover's key.
-    pub configured: bool,
+    pub is_key_configured: bool,
     /// Whether the prover's last attempt to reach a node with a quorum failed.
-    pub is_cut_off: bool,
+    pub is_cluster_unreachable: bool,
     /// The newest batch seen on any node.
     pub newest_batch: u64,
     /// The last batch that the prover has checked.
-    pub checked_batch: u64,
+    pub last_checked_batch: u64,
     /// The last batch covered by this prover's attestations in the ledger.
-    pub attested_batch: u64,
+    pub last_attested_batch: u64,
     /// The number of attestations that were committed to the log.
-    pub attestations: u64,
+    pub attestation_count: u64,
     /// The number of batches that were proved.
-    pub proved: u64,
+    pub proved_batch_count: u64,
     /// The number of batches whose evidence was refuted.
-    pub refuted: u64,
+    pub refuted_batch_count: u64,
     /// The number of batches that could be neither proved nor refuted.
-    pub inconclusive: u64,
+    pub inconclusive_batch_count: u64,
     /// The first batch that this prover's key attested as REFUTED, including before a restart.
-    pub refuted_batch: Option<u64>,
+    pub first_refuted_batch: Option<u64>,
     /// The first batch that this prover's key attested as INCONCLUSIVE, including before a restart.
-    pub inconclusive_batch: Option<u64>,
+    pub first_inconclusive_batch: Option<u64>,
     /// Cumulative counters and timings for checking batches.
     pub statistics: ProofStatistics,
     /// The number of proof patterns in the cache.
-    pub patterns: u64,
+    pub cached_pattern_count: u64,
     /// The number of times that the Z3 solver was replaced with a new instance.
-    pub solvers_replaced: u64,
+    pub solver_replacement_count: u64,
     /// The number of transactions in the replay's memory.
-    pub replayed_transactions: u64,
+    pub replayed_transaction_count: u64,
     /// The number of unspent outputs that the replay holds.
-    pub unspent_outputs: u64,
+    pub unspent_output_count: u64,
     /// The median, 99th percentile and maximum attestation lag of recent batches, in milliseconds from a batch's log
     /// time to its attestation.
-    pub lag_ms: [f64; 3],
+    pub lag_percentiles_ms: [f64; 3],
     /// The addresses of nodes that served invalid data, each with a description of the fault.
     pub faulty_nodes: BTreeMap<String, String>,
     /// The reason why the prover cannot make progress; `None` if it is running normally.
@@ -60,7 +60,7 @@ pub struct AttesterMetrics {
 struct ProverStateInner {
     metrics: AttesterMetrics,
     lags_ms: VecDeque<u64>,
-    heads: BTreeMap<u64, Head>,
+    proved_heads: BTreeMap<u64, Head>,
     /// The nodes that did not respond to the last request.
     unreachable_nodes: BTreeSet<String>,
 }
@@ -81,44 +81,47 @@ impl ProverState {
             // Narrow the lag to 32 bits, which is safe because it is a few hours at most.
             lags.get(index).map_or(0.0, |lag| f64::from(saturating::to_u32(*lag)))
         };
-        AttesterMetrics { lag_ms: [percentile(50), percentile(99), percentile(100)], ..inner.metrics.clone() }
+        AttesterMetrics {
+            lag_percentiles_ms: [percentile(50), percentile(99), percentile(100)],
+            ..inner.metrics.clone()
+        }
     }
 
     /// Whether the ledger has an attestation of this prover.
     pub(crate) fn has_attested(&self) -> bool {
-        self.inner.lock().metrics.attested_batch > 0
+        self.inner.lock().metrics.last_attested_batch > 0
     }
 
     /// Returns the number of the batch just before this key's first refuted or inconclusive batch, if there is one.
     pub(crate) fn batch_before_gap(&self) -> Option<u64> {
         let metrics = &self.inner.lock().metrics;
-        metrics.refuted_batch.into_iter().chain(metrics.inconclusive_batch).min()?.checked_sub(1)
+        metrics.first_refuted_batch.into_iter().chain(metrics.first_inconclusive_batch).min()?.checked_sub(1)
     }
 
     pub(crate) fn newest_batch(&self) -> u64 {
         self.inner.lock().metrics.newest_batch
     }
 
-    pub(crate) fn update(&self, update: impl FnOnce(&mut AttesterMetrics)) {
+    pub(crate) fn update_metrics(&self, update: impl FnOnce(&mut AttesterMetrics)) {
         update(&mut self.inner.lock().metrics);
     }
 
     /// Records the head of a batch that was proved.
-    pub(crate) fn record_proved(&self, head: Head) {
+    pub(crate) fn record_proved_head(&self, head: Head) {
         let mut inner = self.inner.lock();
-        inner.heads.insert(head.batch, head);
-        while inner.heads.len() > PROVED_HEADS_MAX {
-            inner.heads.pop_first();
+        inner.proved_heads.insert(head.batch, head);
+        while inner.proved_heads.len() > PROVED_HEADS_MAX {
+            inner.proved_heads.pop_first();
         }
     }
 
     /// The head of a batch that was proved recently.
     pub(crate) fn proved_head(&self, batch: u64) -> Option<Head> {
-        self.inner.lock().heads.get(&batch).copied()
+        self.inner.lock().proved_heads.get(&batch).copied()
     }
 
     /// Records the attestation lag of batches with these log times, whose attestation has just been committed.
-    pub(crate) fn record_attested(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
+    pub(crate) fn record_attestation_lag(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
         let mut inner = self.inner.lock();
         inner.lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
         while inner.lags_ms.len() > LAG_SAMPLES_MAX {

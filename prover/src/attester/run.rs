@@ -18,12 +18,12 @@ const PATTERNS_MAX: usize = 2_048;
 
 /// Consecutive batches that have been checked but not yet attested.
 #[derive(Default)]
-pub(crate) struct UnattestedRun {
+pub(crate) struct UnattestedBatches {
     batches: Vec<CheckedBatch>,
     patterns: BTreeSet<Hash>,
 }
 
-impl UnattestedRun {
+impl UnattestedBatches {
     pub(crate) fn from_batch(checked: CheckedBatch) -> Self {
         let mut run = Self::default();
         run.add(checked);
@@ -53,7 +53,7 @@ impl UnattestedRun {
 
     /// Builds the unsigned content of an attestation for these batches. Returns `None` if there are no batches, or if a
     /// batch's record could not be decoded.
-    pub(crate) fn findings(self, cluster: ClusterId, predecessor: Hash) -> Option<Findings> {
+    pub(crate) fn into_findings(self, cluster: ClusterId, predecessor: Hash) -> Option<Findings> {
         let (first, last) = (self.batches.first()?, self.batches.last()?);
         let statement = Statement {
             version: ATTESTATION_VERSION,
@@ -61,9 +61,9 @@ impl UnattestedRun {
             group: last.head.group,
             first_batch: first.head.batch,
             last_batch: last.head.batch,
-            before: first.before,
-            after: last.after,
-            evidence: self.batches.iter().map(|checked| checked.evidence).collect::<Option<_>>()?,
+            before: first.frontier_before,
+            after: last.frontier_after,
+            evidence: self.batches.iter().map(|checked| checked.evidence_digest).collect::<Option<_>>()?,
         };
         let mut statistics = ProofStatistics::default();
         self.batches.iter().for_each(|checked| statistics.add(&checked.statistics));

@@ -21,14 +21,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::batch_checker::{BatchVerdict, CheckReply, CheckRequest, CheckedBatch};
-use super::continuity::{self, Continuity};
-use super::disputes::{Blame, Disputes};
+use super::continuity::{self, BatchConfirmation};
+use super::disputes::{DisputeResolver, FaultSource};
 use super::files::ProverDirectory;
 use super::gaps::VerdictIndex;
 use super::metrics::ProverState;
-use super::run::{self, UnattestedRun, redact_description};
+use super::run::{self, UnattestedBatches, redact_description};
 use super::{AttesterDependencies, AttesterOptions, NodeClient};
-use recovery::{Recovery, archive_failed, require_ancestor};
+use recovery::{PruningRecovery, archive_error, require_log_extends};
 
 /// The maximum size of the batches in flight to the checker thread, as estimated by [`estimated_bytes`]. The last job
 /// may exceed the limit.
@@ -93,7 +93,7 @@ impl From<Problem> for SessionEnd {
 
 /// Converts an error that all nodes returned into a [`SessionEnd`]. An incarnation mismatch on all nodes halts the
 /// prover, whereas a single mismatched node is only skipped.
-fn end_after_all_failed(problem: Problem) -> SessionEnd {
+fn classify_cluster_failure(problem: Problem) -> SessionEnd {
     match LedgerMismatch::of(&problem) {
         Some(LedgerMismatch::OtherIncarnation) => SessionEnd::Stuck(format!(
             "{}. When restarted, the prover makes this comparison and lists any checkpoints that are ahead of \
@@ -110,26 +110,26 @@ struct LedgerFollower {
     cluster_client: Client,
     nodes: Vec<NodeClient>,
     /// The index of the node that currently supplies the evidence.
-    current_node: usize,
+    current_node_index: usize,
     dependencies: AttesterDependencies,
     jobs: mpsc::Sender<CheckRequest>,
     files: ProverDirectory,
-    disputes: Disputes,
+    dispute_resolver: DisputeResolver,
     verdicts: VerdictIndex,
-    shared: Arc<ProverState>,
+    shared_state: Arc<ProverState>,
     /// The batch after which this process first started following the ledger. After a reconnection, it resumes at the
     /// same batch until one of its attestations has committed.
-    first_start_batch: Option<u64>,
+    first_session_start_batch: Option<u64>,
     /// The frontiers of checkpoints on disk whose batches no node has confirmed yet.
     unconfirmed_checkpoints: Vec<Frontier>,
     /// Whether the prover must discard its in-memory replay and load the closest checkpoint when it next connects to a
     /// node.
-    must_reload: bool,
-    recovery: Recovery,
+    must_reload_checkpoint: bool,
+    recovery: PruningRecovery,
 }
 
 /// Proves and attests the ledger's batches as they appear, until a shutdown is requested.
-pub(crate) async fn follow(
+pub(crate) async fn follow_ledger(
     options: AttesterOptions,
     cluster_client: Client,
     nodes: Vec<NodeClient>,
@@ -138,24 +138,25 @@ pub(crate) async fn follow(
     shared: Arc<ProverState>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
+    let files =
+        ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.replay_archive_options);
     let (first_start_batch, unconfirmed) = (None, Vec::new());
-    let disputes = Disputes::new(&cluster_client, &nodes, files.clone(), Arc::clone(&shared));
+    let disputes = DisputeResolver::new(&cluster_client, &nodes, files.clone(), Arc::clone(&shared));
     let mut follower = LedgerFollower {
         options,
         cluster_client,
         nodes,
-        current_node: 0,
+        current_node_index: 0,
         dependencies,
         jobs,
         files,
-        disputes,
+        dispute_resolver: disputes,
         verdicts: VerdictIndex::default(),
-        shared,
-        first_start_batch,
+        shared_state: shared,
+        first_session_start_batch: first_start_batch,
         unconfirmed_checkpoints: unconfirmed,
-        must_reload: false,
-        recovery: Recovery::default(),
+        must_reload_checkpoint: false,
+        recovery: PruningRecovery::default(),
     };
     let stop_signal = stopped.clone();
     let stop_timeout = async {
@@ -170,7 +171,7 @@ pub(crate) async fn follow(
     // The checker thread exits once its queue is empty and all senders are dropped.
     let LedgerFollower { jobs, .. } = follower;
     let (reply_to, mut replies) = mpsc::channel(1);
-    drop(jobs.send(CheckRequest::Restore { at_most: u64::MAX, from_scratch: false, reply_to }).await);
+    drop(jobs.send(CheckRequest::Restore { batch_max: u64::MAX, from_scratch: false, reply_to }).await);
     drop(jobs);
     while replies.recv().await.is_some() {}
 }
@@ -184,8 +185,8 @@ async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
 struct RestoredChecker {
     start: Frontier,
     /// The batches that have already been checked but may not have been attested.
-    unattested: Vec<CheckedBatch>,
-    /// The reason why the batch after `unattested` cannot be attested yet.
+    unattested_batches: Vec<CheckedBatch>,
+    /// The reason why the batch after `unattested_batches` cannot be attested yet.
     deferral_reason: Option<String>,
     /// Receives the batch checker's responses.
     replies: mpsc::Receiver<CheckReply>,
@@ -196,10 +197,10 @@ struct Session {
     node: NodeClient,
     /// The last batch that this prover's committed attestations cover.
     attested_batch: u64,
-    attested_after: Option<Frontier>,
+    attested_frontier: Option<Frontier>,
     evidence: BoxStream<'static, Result<BatchRecord, Problem>>,
     /// The last batch that the node has sent.
-    received_batch: u64,
+    last_received_batch: u64,
     /// When the followed node was first seen to send nothing although other nodes have newer batches.
     lagging_since: Option<Instant>,
     replies: mpsc::Receiver<CheckReply>,
@@ -207,19 +208,19 @@ struct Session {
     in_flight_bytes: usize,
     /// The earliest time at which the evidence stream is read again.
     next_read_at: Instant,
-    run: UnattestedRun,
+    unattested_batches: UnattestedBatches,
     /// The hash of the last attestation, which the next attestation must carry as its predecessor.
     last_attestation: Hash,
-    submission: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
+    in_flight_attestation: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
-    submission_due: Instant,
+    next_attestation_at: Instant,
     /// The final batch of the session, or `u64::MAX` if the session follows the ledger indefinitely.
     last_batch: u64,
     /// Whether the session proves earlier batches to close a proof gap. Such attestations are not part of this key's
     /// attestation chain.
     is_backfill: bool,
     /// Whether the session reads its evidence from the archive instead of from the node.
-    is_archived: bool,
+    is_reading_archive: bool,
 }
 
 impl LedgerFollower {
@@ -233,9 +234,12 @@ impl LedgerFollower {
             };
             let mut end = match started {
                 Ok(session) => {
-                    let (is_backfill, attestations) = (session.is_backfill, self.shared.metrics().attestations);
+                    let (is_backfill, attestations) =
+                        (session.is_backfill, self.shared_state.metrics().attestation_count);
                     let end = self.run_session(session, &mut stopped).await;
-                    if matches!(end, SessionEnd::Completed(_)) || self.shared.metrics().attestations > attestations {
+                    if matches!(end, SessionEnd::Completed(_))
+                        || self.shared_state.metrics().attestation_count > attestations
+                    {
                         blocked_pause = SESSION_INTERVAL_MIN;
                         self.recovery.gap_retry.take_if(|_| is_backfill);
                     } else if is_backfill {
@@ -246,11 +250,11 @@ impl LedgerFollower {
                 Err(end) => end,
             };
             if let SessionEnd::Pruned(problem) = &end {
-                let recovered = tokio::select! {
-                    recovered = self.recover(problem) => recovered,
+                let recovery_result = tokio::select! {
+                    recovery_result = self.recover_from_pruning(problem) => recovery_result,
                     () = stop_requested(&mut stopped) => return,
                 };
-                end = recovered.err().unwrap_or(end);
+                end = recovery_result.err().unwrap_or(end);
             }
             match end {
                 SessionEnd::Stopped => return,
@@ -261,7 +265,7 @@ impl LedgerFollower {
                 }
                 SessionEnd::Blocked(reason) => {
                     tracing::error!(why = reason, "the prover is stuck: retrying");
-                    self.shared.update(|metrics| metrics.stuck_reason = Some(reason));
+                    self.shared_state.update_metrics(|metrics| metrics.stuck_reason = Some(reason));
                     blocked_pause = BLOCKED_PAUSE_MAX.min(2 * blocked_pause);
                     next_due = Instant::now() + blocked_pause;
                 }
@@ -273,7 +277,7 @@ impl LedgerFollower {
             }
         };
         tracing::error!(why = reason, "the prover is stuck");
-        self.shared.update(|metrics| metrics.stuck_reason = Some(reason));
+        self.shared_state.update_metrics(|metrics| metrics.stuck_reason = Some(reason));
         stop_requested(&mut stopped).await;
     }
 
@@ -281,53 +285,55 @@ impl LedgerFollower {
         let chain = self.find_chain_position().await?;
         let node = self
             .nodes
-            .get(self.current_node)
+            .get(self.current_node_index)
             .cloned()
             .ok_or_else(|| SessionEnd::Stuck("no node is configured".to_owned()))?;
-        let at_most = chain.rewind_to.or(chain.last_batch).or(self.first_start_batch).unwrap_or(u64::MAX);
-        let from_scratch = std::mem::take(&mut self.must_reload) || chain.rewind_to.is_some();
-        let mut restored = self.restore(at_most, from_scratch).await?;
-        if let Some(first) = restored.unattested.first() {
+        let at_most = chain.rewind_to_batch.or(chain.last_batch).or(self.first_session_start_batch).unwrap_or(u64::MAX);
+        let from_scratch = std::mem::take(&mut self.must_reload_checkpoint) || chain.rewind_to_batch.is_some();
+        let mut restored = self.restore_checker(at_most, from_scratch).await?;
+        if let Some(first) = restored.unattested_batches.first() {
             // Cached verdicts depend on the node that sent the evidence, so check that the current node has the same
             // batch.
-            let continues_chain = chain.after.is_none_or(|after| after == first.before);
+            let continues_chain = chain.frontier.is_none_or(|after| after == first.frontier_before);
             let batch = restored.start.batch;
-            match continuity::check(std::slice::from_ref(&node), &restored.start).await {
-                Continuity::Confirmed if continues_chain => {}
-                Continuity::Unknown if continues_chain && self.nodes.len() > 1 => {
+            match continuity::confirm_batch(std::slice::from_ref(&node), &restored.start).await {
+                BatchConfirmation::Confirmed if continues_chain => {}
+                BatchConfirmation::Unknown if continues_chain && self.nodes.len() > 1 => {
                     return Err(SessionEnd::Retry(format!(
                         "node {} cannot confirm batch {batch}: trying another one",
                         node.address
                     )));
                 }
-                confirmation @ (Continuity::Confirmed | Continuity::Denied | Continuity::Unknown) => {
+                confirmation @ (BatchConfirmation::Confirmed
+                | BatchConfirmation::Denied
+                | BatchConfirmation::Unknown) => {
                     tracing::info!(
                         node = node.address,
                         shown = ?confirmation,
                         batch,
                         "checking batches again with this node's evidence"
                     );
-                    restored = self.restore(at_most, true).await?;
+                    restored = self.restore_checker(at_most, true).await?;
                 }
             }
         }
-        let RestoredChecker { start, unattested, deferral_reason, replies } = restored;
-        let best_checkpoint = self.checkpoint_up_to(at_most)?;
+        let RestoredChecker { start, unattested_batches: unattested, deferral_reason, replies } = restored;
+        let best_checkpoint = self.newest_checkpoint_batch(at_most)?;
         if from_scratch {
             self.recovery.unusable_checkpoints = (start.batch + 1..=best_checkpoint).into();
         }
         // After closing an old proof gap, reload from a checkpoint, because this prover's latest attestation is far
         // ahead of the replay.
-        self.must_reload = chain.backfill_until.is_some();
+        self.must_reload_checkpoint = chain.backfill_last_batch.is_some();
         self.confirm_checkpoints().await?;
         // Resume after the last committed attestation. If there is none, resume where this process first started,
         // because all batches checked since then still need attesting.
-        let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
-        let attested = chain.last_batch.unwrap_or(first_start_batch);
+        let first_start_batch = *self.first_session_start_batch.get_or_insert(start.batch);
+        let attested_batch = chain.last_batch.unwrap_or(first_start_batch);
         tracing::info!(
             node = node.address,
             replay = start.batch,
-            attested,
+            attested = attested_batch,
             judged = unattested.len(),
             "following the ledger through this node"
         );
@@ -338,32 +344,32 @@ impl LedgerFollower {
                 (evidence, Some(last))
             }
             evidence => {
-                let evidence = self.disputes.cross_checked(self.current_node, evidence?);
-                self.shared.update(|metrics| metrics.stuck_reason = None);
+                let evidence = self.dispute_resolver.cross_check_stream(self.current_node_index, evidence?);
+                self.shared_state.update_metrics(|metrics| metrics.stuck_reason = None);
                 (evidence, None)
             }
         };
         let mut session = Session {
             node,
-            attested_batch: attested,
-            attested_after: chain.after,
+            attested_batch,
+            attested_frontier: chain.frontier,
             evidence,
-            received_batch: start.batch,
+            last_received_batch: start.batch,
             lagging_since: None,
             replies,
             in_flight_bytes: 0,
             next_read_at: Instant::now(),
-            run: UnattestedRun::default(),
+            unattested_batches: UnattestedBatches::default(),
             last_attestation: chain.last_attestation,
-            submission: None,
-            submission_due: Instant::now(),
-            last_batch: chain.backfill_until.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
-            is_backfill: chain.backfill_until.is_some(),
-            is_archived: archived_until.is_some(),
+            in_flight_attestation: None,
+            next_attestation_at: Instant::now(),
+            last_batch: chain.backfill_last_batch.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
+            is_backfill: chain.backfill_last_batch.is_some(),
+            is_reading_archive: archived_until.is_some(),
         };
         for checked in unattested {
-            if session.run.is_full() {
-                self.submit_all(&mut session).await?;
+            if session.unattested_batches.is_full() {
+                self.flush_attestations(&mut session).await?;
             }
             self.handle_checked_batch(checked, &mut session).await?;
         }
@@ -376,25 +382,30 @@ impl LedgerFollower {
     /// Ends the session at a batch that cannot be attested yet, after attesting all earlier batches. The next session
     /// retries that batch.
     async fn end_before_deferred_batch(&self, session: &mut Session, reason: String) -> SessionEnd {
-        self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(reason))
+        self.flush_attestations(session).await.err().unwrap_or(SessionEnd::Retry(reason))
     }
 
     /// Asks the batch checker to restore its replay to the batch from which the session must continue.
-    async fn restore(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredChecker, SessionEnd> {
+    async fn restore_checker(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredChecker, SessionEnd> {
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
-        self.send_job(CheckRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
+        self.send_job(CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to: sender }).await?;
         match replies.recv().await {
-            Some(CheckReply::Restored { start, checkpoint_frontiers, unattested, deferral_reason }) => {
+            Some(CheckReply::Restored {
+                start,
+                checkpoint_frontiers,
+                unattested_batches: unattested,
+                deferral_reason,
+            }) => {
                 self.unconfirmed_checkpoints.extend(checkpoint_frontiers);
                 if std::mem::take(&mut self.recovery.has_read_archive) {
                     // Ask the nodes to confirm a state that was replayed from the archive, because an archive of a
                     // different history would make valid evidence look invalid.
                     self.unconfirmed_checkpoints.push(start);
                 }
-                Ok(RestoredChecker { start, unattested, deferral_reason, replies })
+                Ok(RestoredChecker { start, unattested_batches: unattested, deferral_reason, replies })
             }
             Some(CheckReply::Failed(reason)) => Err(SessionEnd::Stuck(reason)),
-            Some(CheckReply::Processed { .. }) | None => Err(checker_exited()),
+            Some(CheckReply::Processed { .. }) | None => Err(checker_exited_error()),
         }
     }
 
@@ -404,10 +415,12 @@ impl LedgerFollower {
     async fn confirm_checkpoints(&mut self) -> Result<(), SessionEnd> {
         let (mut unconfirmed, mut denied) = (Vec::new(), Vec::new());
         for frontier in &self.unconfirmed_checkpoints {
-            match continuity::check(&self.nodes, frontier).await {
-                Continuity::Confirmed => {}
-                Continuity::Unknown => unconfirmed.push(*frontier),
-                Continuity::Denied => denied.push(self.files.checkpoint_path(frontier.batch).display().to_string()),
+            match continuity::confirm_batch(&self.nodes, frontier).await {
+                BatchConfirmation::Confirmed => {}
+                BatchConfirmation::Unknown => unconfirmed.push(*frontier),
+                BatchConfirmation::Denied => {
+                    denied.push(self.files.checkpoint_path(frontier.batch).display().to_string())
+                }
             }
         }
         if !denied.is_empty() {
@@ -431,41 +444,49 @@ impl LedgerFollower {
     async fn run_session(&mut self, mut session: Session, stopped: &mut watch::Receiver<bool>) -> SessionEnd {
         let mut gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
         loop {
-            if session.received_batch >= session.last_batch {
+            if session.last_received_batch >= session.last_batch {
                 let done = SessionEnd::Completed(session.last_batch);
                 return self.finish(session).await.err().unwrap_or(done);
             }
             let follows_ledger = session.last_batch == u64::MAX;
-            let Session { evidence, replies, in_flight_bytes, next_read_at, run, submission, submission_due, .. } =
-                &mut session;
+            let Session {
+                evidence,
+                replies,
+                in_flight_bytes,
+                next_read_at,
+                unattested_batches: run,
+                in_flight_attestation: submission,
+                next_attestation_at: submission_due,
+                ..
+            } = &mut session;
             let step_result = tokio::select! {
                 () = stop_requested(stopped) => {
                     return self.finish(session).await.err().unwrap_or(SessionEnd::Stopped);
                 }
                 // Cancelling this branch is safe, because the next session fetches any unprocessed batch again.
-                record = next_batch_after(evidence, *next_read_at), if *in_flight_bytes < IN_FLIGHT_BYTES_MAX && !run.is_full() => {
+                record = read_next_batch_at(evidence, *next_read_at), if *in_flight_bytes < IN_FLIGHT_BYTES_MAX && !run.is_full() => {
                     self.send_to_checker(record, &mut session).await
                 }
                 reply = replies.recv() => self.handle_reply(reply, &mut session).await,
                 committed = OptionFuture::from(submission.as_mut()), if submission.is_some() => {
-                    session.submission = None;
-                    committed.ok_or_else(checker_exited).and_then(|committed| {
-                        self.handle_committed(&committed?, &mut session);
+                    session.in_flight_attestation = None;
+                    committed.ok_or_else(checker_exited_error).and_then(|committed| {
+                        self.handle_committed_attestation(&committed?, &mut session);
                         Ok(())
                     })
                 }
                 // Submit the attestation immediately if it is full, because the prover reads no more evidence until it
                 // is submitted.
                 () = sleep_until(if run.is_full() { Instant::now() } else { *submission_due }), if submission.is_none() && !run.is_empty() => {
-                    session.submission_due = Instant::now() + self.options.interval;
-                    session.submission = Some(self.submit(session.run.take(), &session));
+                    session.next_attestation_at = Instant::now() + self.options.attestation_interval;
+                    session.in_flight_attestation = Some(self.submit_attestation(session.unattested_batches.take(), &session));
                     Ok(())
                 }
                 () = sleep(LAG_CHECK_INTERVAL) => self.check_lag(&mut session),
                 () = sleep_until(gap_check_due), if follows_ledger => {
-                    let checked = self.check_gaps(&mut session).await;
+                    let gap_check_result = self.check_gaps(&mut session).await;
                     gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
-                    checked
+                    gap_check_result
                 }
             };
             if let Err(end) = step_result {
@@ -480,7 +501,7 @@ impl LedgerFollower {
         let coverage = timeout(LAG_CHECK_INTERVAL, session.node.client.coverage(Consistency::Local)).await;
         match coverage.ok().and_then(Result::ok).map(|coverage| self.closable_gaps(&coverage)) {
             Some(gaps) if !gaps.is_empty() => {
-                self.submit_all(session).await?;
+                self.flush_attestations(session).await?;
                 Err(SessionEnd::Retry(format!("the ledger lacks proofs of {gaps}")))
             }
             Some(_) | None => Ok(()),
@@ -490,16 +511,16 @@ impl LedgerFollower {
     /// Ends the session if the followed node stalls while other nodes have newer batches. The node may still respond
     /// but be partitioned from the others.
     fn check_lag(&self, session: &mut Session) -> Result<(), SessionEnd> {
-        let awaits_evidence = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.run.is_full();
-        let newest = self.shared.newest_batch();
-        if !awaits_evidence || session.is_archived || newest <= session.received_batch {
+        let awaits_evidence = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.unattested_batches.is_full();
+        let newest = self.shared_state.newest_batch();
+        if !awaits_evidence || session.is_reading_archive || newest <= session.last_received_batch {
             session.lagging_since = None;
             return Ok(());
         }
         if session.lagging_since.get_or_insert_with(Instant::now).elapsed() < LAG_TIMEOUT {
             return Ok(());
         }
-        let (node, received) = (&session.node.address, session.received_batch);
+        let (node, received) = (&session.node.address, session.last_received_batch);
         Err(SessionEnd::Retry(format!(
             "node {node} sends nothing after batch {received}, but others have batch {newest}"
         )))
@@ -511,24 +532,24 @@ impl LedgerFollower {
             let reply = session.replies.recv().await;
             self.handle_reply(reply, &mut session).await?;
         }
-        self.submit_all(&mut session).await
+        self.flush_attestations(&mut session).await
     }
 
     /// Waits for the attestation in flight, then submits another attestation that covers all batches proved in the
     /// meantime.
-    async fn submit_all(&self, session: &mut Session) -> Result<(), SessionEnd> {
-        if let Some(in_flight) = session.submission.take() {
-            self.handle_committed(&in_flight.await?, session);
+    async fn flush_attestations(&self, session: &mut Session) -> Result<(), SessionEnd> {
+        if let Some(in_flight) = session.in_flight_attestation.take() {
+            self.handle_committed_attestation(&in_flight.await?, session);
         }
-        if !session.run.is_empty() {
-            let attestation = self.submit(session.run.take(), session).await?;
-            self.handle_committed(&attestation, session);
+        if !session.unattested_batches.is_empty() {
+            let attestation = self.submit_attestation(session.unattested_batches.take(), session).await?;
+            self.handle_committed_attestation(&attestation, session);
         }
         Ok(())
     }
 
     async fn send_job(&self, job: CheckRequest) -> Result<(), SessionEnd> {
-        self.jobs.send(job).await.map_err(|_closed| checker_exited())
+        self.jobs.send(job).await.map_err(|_closed| checker_exited_error())
     }
 
     /// Sends the batch checker the next batch, together with any later batches that have already arrived.
@@ -538,16 +559,18 @@ impl LedgerFollower {
         session: &mut Session,
     ) -> Result<(), SessionEnd> {
         let mut batches = match first.ok_or_else(|| SessionEnd::Retry("the evidence stream ended".to_owned()))? {
-            Err(problem) if session.is_archived => return Err(archive_failed(&problem.message)),
+            Err(problem) if session.is_reading_archive => return Err(archive_error(&problem.message)),
             first => vec![first?],
         };
-        if take_ready(&mut session.evidence, JOB_BYTES_MAX, estimated_bytes, &mut batches) && !session.is_archived {
+        if take_ready_batches(&mut session.evidence, JOB_BYTES_MAX, estimated_bytes, &mut batches)
+            && !session.is_reading_archive
+        {
             session.next_read_at = Instant::now() + EVIDENCE_LINGER;
         }
         batches.retain(|record| record.head.batch <= session.last_batch);
         let newest = batches.last().map_or(0, |record| record.head.batch);
-        self.shared.update(|it| (it.newest_batch, it.stuck_reason) = (it.newest_batch.max(newest), None));
-        (session.received_batch, session.lagging_since) = (newest, None);
+        self.shared_state.update_metrics(|it| (it.newest_batch, it.stuck_reason) = (it.newest_batch.max(newest), None));
+        (session.last_received_batch, session.lagging_since) = (newest, None);
         // Charge a minimum size per job, so that the reply channel always has room for all responses.
         let job_bytes = batches.iter().map(estimated_bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
         session.in_flight_bytes += job_bytes;
@@ -564,38 +587,38 @@ impl LedgerFollower {
         let (followed, bytes) = match reply {
             Some(CheckReply::Processed { results: followed, bytes }) => (followed, bytes),
             Some(CheckReply::Failed(reason)) => return Err(SessionEnd::Stuck(reason)),
-            Some(CheckReply::Restored { .. }) | None => return Err(checker_exited()),
+            Some(CheckReply::Restored { .. }) | None => return Err(checker_exited_error()),
         };
         session.in_flight_bytes = session.in_flight_bytes.saturating_sub(bytes);
         for followed in followed {
             match followed {
-                BatchVerdict::Replayed(replayed) => self.handle_replayed(replayed, session).await?,
-                BatchVerdict::CheckedBatch(checked) => self.handle_checked_batch(*checked, session).await?,
+                BatchVerdict::Replayed(replayed) => self.handle_replayed_batch(replayed, session).await?,
+                BatchVerdict::Checked(checked) => self.handle_checked_batch(*checked, session).await?,
                 BatchVerdict::Deferred(reason) => return Err(self.end_before_deferred_batch(session, reason).await),
             }
         }
         Ok(())
     }
 
-    async fn handle_replayed(
+    async fn handle_replayed_batch(
         &mut self,
         replayed: Result<Frontier, (Verdict, Box<BatchRecord>)>,
         session: &mut Session,
     ) -> Result<(), SessionEnd> {
         let frontier = match replayed {
             Ok(frontier) => frontier,
-            Err((verdict, _)) if session.is_archived => return Err(archive_failed(&verdict.to_string())),
-            Err((verdict, record)) => return Err(self.cross_check(session, &verdict, &record).await),
+            Err((verdict, _)) if session.is_reading_archive => return Err(archive_error(&verdict.to_string())),
+            Err((verdict, record)) => return Err(self.resolve_rejected_evidence(session, &verdict, &record).await),
         };
-        let attested = session.attested_after.filter(|after| after.batch == frontier.batch);
-        if attested.is_none_or(|after| after == frontier) {
+        let attested_frontier = session.attested_frontier.filter(|after| after.batch == frontier.batch);
+        if attested_frontier.is_none_or(|after| after == frontier) {
             return Ok(());
         }
         let message = "its history differs from the one that this prover attested";
-        if session.is_archived {
-            return Err(archive_failed(message));
+        if session.is_reading_archive {
+            return Err(archive_error(message));
         }
-        self.shared.mark_faulty(&session.node.address, message.to_owned());
+        self.shared_state.mark_faulty(&session.node.address, message.to_owned());
         Err(self.end_after_faulty_node(message))
     }
 
@@ -603,37 +626,39 @@ impl LedgerFollower {
     /// earlier batches.
     async fn handle_checked_batch(&mut self, checked: CheckedBatch, session: &mut Session) -> Result<(), SessionEnd> {
         if checked.verdict.is_proved() {
-            self.shared.record_proved(checked.head);
-            session.run.add(checked);
+            self.shared_state.record_proved_head(checked.head);
+            session.unattested_batches.add(checked);
             return Ok(());
         }
-        if session.is_archived {
+        if session.is_reading_archive {
             // Attest only the earlier batches. No node can confirm this pruned batch, so the archive may be at fault
             // instead of the ledger.
-            self.submit_all(session).await?;
-            self.must_reload = true;
-            return Err(archive_failed(&format!(
+            self.flush_attestations(session).await?;
+            self.must_reload_checkpoint = true;
+            return Err(archive_error(&format!(
                 "the verdict on its batch {} is {}",
                 checked.head.batch, checked.verdict
             )));
         }
         if let Some(record) = &checked.rejected_record {
-            let end = self.cross_check(session, &checked.verdict, record).await;
+            let end = self.resolve_rejected_evidence(session, &checked.verdict, record).await;
             if matches!(end, SessionEnd::Retry(_)) {
                 return Err(end);
             }
         } else {
             self.save_evidence(&checked, &session.node).await?;
         }
-        self.submit_all(session).await?;
+        self.flush_attestations(session).await?;
         let (advanced, message) = (checked.rejected_record.is_none(), checked.verdict.to_string());
         let (batch, is_refuted) = (checked.head.batch, matches!(checked.verdict, Verdict::Refuted(_)));
-        let (previous_batch, is_first_gap) = (checked.before.batch, self.shared.batch_before_gap().is_none());
-        if checked.evidence.is_some() {
-            let attestation = self.submit(UnattestedRun::from_batch(checked), session).await?;
-            self.handle_committed(&attestation, session);
-            self.shared.update(|metrics| {
-                let kind = if is_refuted { &mut metrics.refuted_batch } else { &mut metrics.inconclusive_batch };
+        let (previous_batch, is_first_gap) =
+            (checked.frontier_before.batch, self.shared_state.batch_before_gap().is_none());
+        if checked.evidence_digest.is_some() {
+            let attestation = self.submit_attestation(UnattestedBatches::from_batch(checked), session).await?;
+            self.handle_committed_attestation(&attestation, session);
+            self.shared_state.update_metrics(|metrics| {
+                let kind =
+                    if is_refuted { &mut metrics.first_refuted_batch } else { &mut metrics.first_inconclusive_batch };
                 kind.get_or_insert(batch);
             });
         }
@@ -644,7 +669,7 @@ impl LedgerFollower {
         );
         if !advanced {
             // Restore the replay to the batch before the rejected batch, which also saves a checkpoint there.
-            self.restore(previous_batch, true).await?;
+            self.restore_checker(previous_batch, true).await?;
             return Err(SessionEnd::Stuck(message));
         }
         if is_first_gap {
@@ -670,25 +695,32 @@ impl LedgerFollower {
     }
 
     /// Records that an attestation was committed, which makes it the predecessor of the next attestation.
-    fn handle_committed(&self, attestation: &Attestation, session: &mut Session) {
+    fn handle_committed_attestation(&self, attestation: &Attestation, session: &mut Session) {
         session.attested_batch = attestation.findings.statement.last_batch;
         if !session.is_backfill {
             session.last_attestation = attestation.hash();
         }
-        self.shared.update(|metrics| {
-            metrics.attestations += 1;
-            metrics.attested_batch = metrics.attested_batch.max(session.attested_batch);
+        self.shared_state.update_metrics(|metrics| {
+            metrics.attestation_count += 1;
+            metrics.last_attested_batch = metrics.last_attested_batch.max(session.attested_batch);
         });
     }
 
     /// Determines whether the node or the ledger is at fault for rejected evidence. The prover retries unless the
     /// ledger itself is at fault.
-    async fn cross_check(&self, session: &mut Session, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
-        match self.disputes.blame(self.current_node, record, verdict).await {
-            Blame::Node(reason) => SessionEnd::Retry(reason),
-            Blame::Ledger => SessionEnd::Stuck(verdict.to_string()),
+    async fn resolve_rejected_evidence(
+        &self,
+        session: &mut Session,
+        verdict: &Verdict,
+        record: &BatchRecord,
+    ) -> SessionEnd {
+        match self.dispute_resolver.find_fault_source(self.current_node_index, record, verdict).await {
+            FaultSource::Node(reason) => SessionEnd::Retry(reason),
+            FaultSource::Ledger => SessionEnd::Stuck(verdict.to_string()),
             // The dispute may stay unresolved for a long time, so attest the earlier batches now.
-            Blame::Unknown(reason) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(reason)),
+            FaultSource::Unknown(reason) => {
+                self.flush_attestations(session).await.err().unwrap_or(SessionEnd::Retry(reason))
+            }
         }
     }
 
@@ -698,26 +730,30 @@ impl LedgerFollower {
         let node_matches = |index: usize, predicate: &dyn Fn(&str) -> bool| {
             self.nodes.get(index).is_some_and(|node| predicate(&node.address))
         };
-        let good = |index: usize| node_matches(index, &|address| !self.shared.is_faulty(address));
-        let is_reachable = |index: usize| node_matches(index, &|address| !self.shared.is_unreachable(address));
-        self.current_node = next_node(self.nodes.len(), self.current_node, good, is_reachable);
+        let good = |index: usize| node_matches(index, &|address| !self.shared_state.is_faulty(address));
+        let is_reachable = |index: usize| node_matches(index, &|address| !self.shared_state.is_unreachable(address));
+        self.current_node_index = next_node(self.nodes.len(), self.current_node_index, good, is_reachable);
     }
 
     fn end_after_faulty_node(&self, reason: &str) -> SessionEnd {
-        if self.nodes.iter().all(|node| self.shared.is_faulty(&node.address)) {
+        if self.nodes.iter().all(|node| self.shared_state.is_faulty(&node.address)) {
             return SessionEnd::Stuck(format!("every node sent invalid data; last error: {reason}"));
         }
         SessionEnd::Retry(reason.to_owned())
     }
 
     /// Signs an attestation for the given consecutive batches, and submits it to the log.
-    fn submit(&self, run: UnattestedRun, session: &Session) -> BoxFuture<'static, Result<Attestation, Problem>> {
-        let log_times = run.log_times_ms();
+    fn submit_attestation(
+        &self,
+        batches: UnattestedBatches,
+        session: &Session,
+    ) -> BoxFuture<'static, Result<Attestation, Problem>> {
+        let log_times = batches.log_times_ms();
         let (findings, is_archived) =
-            (run.findings(self.options.cluster, session.last_attestation), session.is_archived);
+            (batches.into_findings(self.options.cluster, session.last_attestation), session.is_reading_archive);
         let key = self.options.key.clone();
         let (client, shared, clock) =
-            (self.cluster_client.clone(), Arc::clone(&self.shared), Arc::clone(&self.dependencies.clock));
+            (self.cluster_client.clone(), Arc::clone(&self.shared_state), Arc::clone(&self.dependencies.clock));
         async move {
             let mut findings =
                 findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "there are no batches to attest"))?;
@@ -725,11 +761,11 @@ impl LedgerFollower {
                 redact_description(&mut findings.verdict);
             }
             if is_archived {
-                require_ancestor(&client, &findings.statement.after).await?;
+                require_log_extends(&client, &findings.statement.after).await?;
             }
             let attestation = findings.sign(&key);
             client.submit_attestation(&attestation).await?;
-            shared.record_attested(clock.unix_millis(), log_times.into_iter());
+            shared.record_attestation_lag(clock.unix_millis(), log_times.into_iter());
             Ok(attestation)
         }
         .boxed()
@@ -749,7 +785,7 @@ fn next_node(
 
 /// Waits until `next_read_at`, so that several batches can accumulate, and then reads the next batch from the evidence
 /// stream.
-async fn next_batch_after(
+async fn read_next_batch_at(
     evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
     next_read_at: Instant,
 ) -> Option<Result<BatchRecord, Problem>> {
@@ -766,7 +802,7 @@ fn estimated_bytes(record: &BatchRecord) -> usize {
 /// Appends the batches that have already arrived, until their total size reaches `bytes_max`. Returns `true` if it
 /// stopped because no further batch was ready. An error or the end of the stream is left for the next read, so that the
 /// earlier batches are still processed.
-fn take_ready<T: Send + 'static>(
+fn take_ready_batches<T: Send + 'static>(
     evidence: &mut BoxStream<'static, Result<T, Problem>>,
     bytes_max: usize,
     bytes: impl Fn(&T) -> usize,
@@ -789,7 +825,7 @@ fn take_ready<T: Send + 'static>(
     false
 }
 
-fn checker_exited() -> SessionEnd {
+fn checker_exited_error() -> SessionEnd {
     SessionEnd::Stuck("the prover's thread has exited".to_owned())
 }
 
@@ -817,7 +853,7 @@ mod tests {
         let broken = || Problem::new(ProblemKind::Unreachable, "cut off");
         let mut evidence = stream::iter([Ok(2), Ok(3), Err(broken()), Ok(4)]).boxed();
         let mut batches = vec![1];
-        assert!(!take_ready(&mut evidence, 8, |_| 1, &mut batches));
+        assert!(!take_ready_batches(&mut evidence, 8, |_| 1, &mut batches));
         assert_eq!(batches, [1, 2, 3]);
         assert_eq!(evidence.next().await.unwrap(), Err(broken()));
         assert_eq!(evidence.next().await, None);
@@ -827,12 +863,12 @@ mod tests {
     async fn only_ready_batches_are_taken_up_to_the_limit() {
         let mut evidence = stream::iter([Ok(2), Ok(3), Ok(4)]).chain(stream::pending()).boxed();
         let mut batches = vec![1];
-        assert!(!take_ready(&mut evidence, 3, |_| 1, &mut batches));
+        assert!(!take_ready_batches(&mut evidence, 3, |_| 1, &mut batches));
         assert_eq!(batches, [1, 2, 3]);
-        assert!(take_ready(&mut evidence, 8, |_| 1, &mut batches));
+        assert!(take_ready_batches(&mut evidence, 8, |_| 1, &mut batches));
         assert_eq!(batches, [1, 2, 3, 4]);
         let mut ended_stream = stream::empty().boxed();
-        assert!(!take_ready(&mut ended_stream, 8, |_| 1, &mut batches));
+        assert!(!take_ready_batches(&mut ended_stream, 8, |_| 1, &mut batches));
         assert!(ended_stream.next().await.is_none());
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Workers {
 #[derive(Default)]
 struct WorkQueue {
     jobs: Mutex<WorkerJobs>,
-    changed: Condvar,
+    jobs_changed: Condvar,
 }
 
 /// A handle for waiting on the result of a worker's job.
@@ -41,19 +41,22 @@ impl Workers {
         let mut workers = Self { queue: Arc::default(), threads: Vec::new() };
         for number in (0..count.get()).filter(|_| count.get() > 1) {
             let queue = Arc::clone(&workers.queue);
-            let work = move || std::iter::from_fn(|| queue.next()).for_each(|job| job());
+            let work = move || std::iter::from_fn(|| queue.wait_for_job()).for_each(|job| job());
             workers.threads.push(thread::Builder::new().name(format!("prover-{number}")).spawn(work)?);
         }
         Ok(workers)
     }
 
     /// Queues a job that decodes batches and verifies their signatures, at the back of the queue.
-    pub(super) fn prepare<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
+    pub(super) fn submit_preparation<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> PendingWork<T> {
         self.submit(VecDeque::push_back, || Stage::Prepare.measure(job))
     }
 
     /// Queues a proving job ahead of all other jobs, because the batch checker needs its result first.
-    pub(super) fn solve<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
+    pub(super) fn submit_proving<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
         self.submit(VecDeque::push_front, || Stage::Proving.measure(job))
     }
 
@@ -69,7 +72,7 @@ impl Workers {
             job();
         } else {
             push(&mut self.queue.jobs(), Some(job));
-            self.queue.changed.notify_one();
+            self.queue.jobs_changed.notify_one();
         }
         PendingWork(result)
     }
@@ -78,15 +81,15 @@ impl Workers {
 impl Drop for Workers {
     fn drop(&mut self) {
         *self.queue.jobs() = self.threads.iter().map(|_| None).collect();
-        self.queue.changed.notify_all();
+        self.queue.jobs_changed.notify_all();
         // Ignore join errors, because the panic hook has already reported any worker's panic.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
 impl WorkQueue {
-    fn next(&self) -> Option<WorkerJob> {
-        self.changed.wait_while(self.jobs(), |jobs| jobs.is_empty()).pop_front()?
+    fn wait_for_job(&self) -> Option<WorkerJob> {
+        self.jobs_changed.wait_while(self.jobs(), |jobs| jobs.is_empty()).pop_front()?
     }
 
     fn jobs(&self) -> MutexGuard<'_, WorkerJobs> {

@@ -11,15 +11,15 @@ use crate::rules::{DerivedState, ObjectUse};
 
 impl Encoder<'_> {
     pub(super) fn encode_history(&mut self, pattern: &HistoryPattern) {
-        let initial = self.encode_state(pattern.initial);
+        let initial = self.encode_state(pattern.initial_state);
         let initial = self.define("before_batch", &initial);
-        let mut derived = DerivedState { committed: initial.clone(), tentative: initial };
+        let mut derived_state = DerivedState { committed: initial.clone(), tentative: initial };
         for (part, event) in pattern.events.iter().enumerate() {
             match event {
-                HistoryEvent::Access(access) => derived = self.encode_access(part, access, &derived),
-                HistoryEvent::Listed(state) => {
-                    let is_right = derived.committed.eq(self.encode_state(*state));
-                    self.require_for_part(
+                HistoryEvent::Access(access) => derived_state = self.encode_access(part, access, &derived_state),
+                HistoryEvent::BoundaryState(state) => {
+                    let is_right = derived_state.committed.eq(self.encode_state(*state));
+                    self.require_for_element(
                         part,
                         PostState,
                         &is_right,
@@ -31,43 +31,50 @@ impl Encoder<'_> {
     }
 
     fn encode_access(&mut self, part: usize, access: &AccessPattern, derived: &DerivedState) -> DerivedState {
-        let (name, object_use) = (self.transaction_name(part), ObjectUse::in_role(access.role));
-        let [cited, writer] = [access.cited_state, access.writer].map(|state| self.encode_state(state));
-        let claimed = self.claimed_result(part, access.claim, cited);
-        let commits = self.formula.define_bool(&format!("{name}_commits"), access.commits);
+        let (name, object_use) = (self.transaction_name(part), ObjectUse::from_role(access.role));
+        let [cited, writer] = [access.state_in_rejection, access.writer_id].map(|state| self.encode_state(state));
+        let claimed_result = self.encode_claimed_result(part, access.claimed_result, cited);
+        let commits = self.formula.define_bool(&format!("{name}_commits"), access.is_committed);
 
-        let visible = derived.visible(&bool_literal(access.continues_group));
-        self.require_for_part(part, Order, &object_use.is_new(&visible), "it creates an output that already exists");
-        let agrees = claimed.agrees_with(&object_use.check(relative_index(access.relative_index), &visible));
-        self.require_for_part(
+        let visible_state = derived.visible_state(&bool_literal(access.continues_group));
+        self.require_for_element(
+            part,
+            Order,
+            &object_use.creates_only_if_absent(&visible_state),
+            "it creates an output that already exists",
+        );
+        let agrees =
+            claimed_result.agrees_with(&object_use.check(relative_index(access.relative_index), &visible_state));
+        self.require_for_element(
             part,
             Outcome,
             &agrees,
             "its outcome contradicts the state that earlier transactions left",
         );
-        self.require_for_part(
+        self.require_for_element(
             part,
             Outcome,
-            &implies(&commits, claimed.passes()),
+            &implies(&commits, claimed_result.passes()),
             "it commits although it does not pass",
         );
-        if let Some(observed) = access.observed {
-            let is_right = visible.eq(self.encode_state(observed));
-            self.require_for_part(
+        if let Some(observed) = access.observed_state {
+            let is_right = visible_state.eq(self.encode_state(observed));
+            self.require_for_element(
                 part,
                 Observation,
                 &is_right,
                 "it observed a state that earlier transactions did not leave",
             );
         }
-        let applied = self.define(&format!("applied_{part}"), &object_use.apply(&visible, &claimed.passes(), &writer));
-        let after = derived.after(applied, &commits);
+        let applied_state = self
+            .define(&format!("applied_{part}"), &object_use.apply(&visible_state, &claimed_result.passes(), &writer));
+        let after = derived.after_access(applied_state, &commits);
         DerivedState { committed: self.define(&format!("after_{part}"), &after.committed), ..after }
     }
 
     /// Encodes the state of an output, terms or note. In a pattern, the transaction that wrote the state is symbolic.
     fn encode_state(&mut self, state: StateNumber) -> Int {
-        if state == 0 || self.numbers.is_some() {
+        if state == 0 || self.concrete_values.is_some() {
             return number(state);
         }
         let writer = self.formula.declare_int(&self.local_name(&format!("writer_{}", state.abs())));

@@ -6,7 +6,7 @@ use z3::ast::{Bool, Int};
 
 use super::Encoder;
 use crate::formula::{all, bool_literal, number, sum};
-use crate::pattern::policies::{KeyClass, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern};
+use crate::pattern::policies::{KeyClass, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose};
 
 // The index of each key role in the role and threshold arrays of a `QuorumPattern`.
 const SPEND_ROLE: usize = 0;
@@ -15,22 +15,22 @@ const RECOVERY_ROLE: usize = 2;
 
 impl Encoder<'_> {
     pub(super) fn encode_policy_order(&mut self, pattern: &PolicyOrderPattern) {
-        let mut in_force = self.assume_number("initial_policy", pattern.initial.into());
+        let mut in_force = self.assume_number("initial_policy", pattern.initial_policy.into());
         for (index, access) in pattern.accesses.iter().enumerate() {
-            let observed = self.assume_number(&format!("observed_{index}"), access.observed.into());
-            let cause = match access.observed {
+            let observed_policy = self.assume_number(&format!("observed_{index}"), access.observed_policy.into());
+            let cause = match access.observed_policy {
                 0 => "the transaction assumes that there is no policy, but there is one",
                 _ => "the named policy is not in force",
             };
-            self.require_for_part(index, Admission, &observed.eq(&in_force), cause);
-            if let Some(written) = access.written {
+            self.require_for_element(index, Admission, &observed_policy.eq(&in_force), cause);
+            if let Some(written) = access.written_policy {
                 in_force = self.assume_number(&format!("written_{index}"), written.into());
             }
         }
     }
 
     pub(super) fn encode_quorum(&mut self, pattern: &QuorumPattern) {
-        let classes: Vec<(KeyClass, Int)> = (pattern.keys.iter().enumerate())
+        let classes: Vec<(KeyClass, Int)> = (pattern.key_counts.iter().enumerate())
             .map(|(index, (class, count))| (*class, self.assume_number(&format!("keys_{index}"), *count)))
             .collect();
         let count = |counts: &dyn Fn(&KeyClass) -> bool| {
@@ -39,12 +39,12 @@ impl Encoder<'_> {
         let reaches = |keys: Int, threshold: Option<u8>| {
             threshold.map_or_else(|| bool_literal(false), |threshold| keys.ge(Int::from_i64(threshold.into())))
         };
-        let in_either = |key: &KeyClass| key.current.contains(&true) || key.proposed.contains(&true);
+        let in_either = |key: &KeyClass| key.current_roles.contains(&true) || key.proposed_roles.contains(&true);
         let (may_sign, required): (&dyn Fn(&KeyClass) -> bool, _) = match pattern.purpose {
             SigningPurpose::Spend => {
-                (&|key| key.current[SPEND_ROLE], Some((SPEND_ROLE, "too few spend keys have signed")))
+                (&|key| key.current_roles[SPEND_ROLE], Some((SPEND_ROLE, "too few spend keys have signed")))
             }
-            SigningPurpose::Set | SigningPurpose::Veto => {
+            SigningPurpose::SetPolicy | SigningPurpose::Veto => {
                 (&in_either, Some((ADMIN_ROLE, "too few admin keys have signed")))
             }
             SigningPurpose::StartRecovery => (&in_either, Some((RECOVERY_ROLE, "too few recovery keys have signed"))),
@@ -52,62 +52,66 @@ impl Encoder<'_> {
         };
         self.require(
             Admission,
-            &count(&|key| key.signed && !may_sign(key)).le(0),
+            &count(&|key| key.has_signed && !may_sign(key)).le(0),
             "an unrelated or retired key has signed",
         );
         if let Some((role, cause)) = required {
             self.require(
                 Admission,
-                &reaches(count(&|key| key.signed && key.current[role]), pattern.current[role]),
+                &reaches(count(&|key| key.has_signed && key.current_roles[role]), pattern.current_thresholds[role]),
                 cause,
             );
         }
-        if !matches!(pattern.purpose, SigningPurpose::Set | SigningPurpose::StartRecovery) {
+        if !matches!(pattern.purpose, SigningPurpose::SetPolicy | SigningPurpose::StartRecovery) {
             return;
         }
-        for (role, threshold) in pattern.proposed.into_iter().enumerate().filter(|(_, threshold)| threshold.is_some()) {
+        for (role, threshold) in
+            pattern.proposed_thresholds.into_iter().enumerate().filter(|(_, threshold)| threshold.is_some())
+        {
             let is_reachable =
-                all([bool_literal(threshold != Some(0)), reaches(count(&|key| key.proposed[role]), threshold)]);
+                all([bool_literal(threshold != Some(0)), reaches(count(&|key| key.proposed_roles[role]), threshold)]);
             self.require(Admission, &is_reachable, "a new threshold is zero or unreachable");
         }
         self.require(
             Admission,
-            &count(&|key| !key.signed && !key.current.contains(&true)).le(0),
+            &count(&|key| !key.has_signed && !key.current_roles.contains(&true)).le(0),
             "a new key has not signed",
         );
-        let new_admins = count(&|key| key.signed && key.proposed[ADMIN_ROLE]);
+        let new_admins = count(&|key| key.has_signed && key.proposed_roles[ADMIN_ROLE]);
         self.require(
             Admission,
-            &reaches(new_admins, pattern.proposed[ADMIN_ROLE]),
+            &reaches(new_admins, pattern.proposed_thresholds[ADMIN_ROLE]),
             "too few new admin keys have signed",
         );
     }
 
-    pub(super) fn encode_transition(&mut self, pattern: &TransitionPattern) {
+    pub(super) fn encode_policy_change(&mut self, pattern: &PolicyChangePattern) {
         let mut declare = |name: &str| self.next_number(name);
         let [revision, revision_after] = ["revision", "revision_after"].map(&mut declare);
         let [attempt, attempts, attempts_after] = ["attempt", "attempts", "attempts_after"].map(&mut declare);
         let times = ["clock", "gap", "delay", "due", "due_after"].map(declare);
-        let (is_due, waits_delay) = self.recovery_times(pattern, times);
+        let (is_due, waits_delay) = self.encode_recovery_timing(pattern, times);
         let next = |number: &Int| sum(&[number.clone(), Int::from_i64(1)]);
         let counts_revision = self.assume_relation(revision_after.eq(next(&revision)), pattern.increments_revision);
-        let names_last = self.assume_relation(attempt.eq(&attempts), pattern.names_last_attempt);
-        let names_next = self.assume_relation(attempt.eq(next(&attempts)), pattern.names_next_attempt);
+        let names_last = self.assume_relation(attempt.eq(&attempts), pattern.refers_to_last_attempt);
+        let names_next = self.assume_relation(attempt.eq(next(&attempts)), pattern.refers_to_next_attempt);
         let resets_attempts = self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_attempts);
         self.assume_relation(attempts_after.eq(&attempt), pattern.records_attempt);
-        let committed = self.assume("committed", pattern.committed);
-        let names_pending = all([self.assume("was_pending", pattern.was_pending), names_last]);
-        let none_pending = self.assume("is_pending", pattern.is_pending).not();
+        let is_committed = self.assume("committed", pattern.is_committed);
+        let names_pending = all([self.assume("was_pending", pattern.was_recovery_pending), names_last]);
+        let none_pending = self.assume("is_pending", pattern.is_recovery_pending).not();
         let keeps_policy = self.assume("keeps_policy", pattern.keeps_policy);
-        self.require(Outcome, &committed, "a change must commit or have no log position");
+        self.require(Outcome, &is_committed, "a change must commit or have no log position");
         let effect = match pattern.purpose {
             SigningPurpose::Spend => bool_literal(false),
-            SigningPurpose::Set => {
-                all([self.assume("activates_proposed", pattern.activates_proposed), resets_attempts, none_pending])
-            }
+            SigningPurpose::SetPolicy => all([
+                self.assume("activates_proposed", pattern.activates_proposed_policy),
+                resets_attempts,
+                none_pending,
+            ]),
             SigningPurpose::StartRecovery => {
                 self.require(Admission, &names_next, "the recovery does not have the next number");
-                let awaits_proposed = self.assume("awaits_proposed", pattern.awaits_proposed);
+                let awaits_proposed = self.assume("awaits_proposed", pattern.is_proposed_policy_pending);
                 all([keeps_policy, attempts_after.eq(next(&attempts)), awaits_proposed, waits_delay])
             }
             SigningPurpose::Veto => {
@@ -117,7 +121,7 @@ impl Encoder<'_> {
             SigningPurpose::CompleteRecovery => {
                 self.require(Admission, &names_pending, "the named recovery is not pending");
                 self.require(Admission, &is_due, "the recovery delay has not elapsed");
-                all([self.assume("activates_pending", pattern.activates_pending), resets_attempts, none_pending])
+                all([self.assume("activates_pending", pattern.activates_pending_policy), resets_attempts, none_pending])
             }
         };
         self.require(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
@@ -125,9 +129,9 @@ impl Encoder<'_> {
 
     /// Encodes the timing rules of key recovery. Returns two conditions: that the pending recovery's delay has elapsed,
     /// and that a newly started recovery is due exactly one recovery delay from now.
-    fn recovery_times(
+    fn encode_recovery_timing(
         &mut self,
-        pattern: &TransitionPattern,
+        pattern: &PolicyChangePattern,
         [clock, gap, delay, due, due_after]: [Int; 5],
     ) -> (Bool, Bool) {
         let hour = Int::from_i128(RecoveryClock::GAP_MS_MAX.into());
@@ -136,7 +140,7 @@ impl Encoder<'_> {
             (now.ge(&due), due_after.eq(sum(&[now, delay.clone()])))
         };
         for (case, (is_due, waits_delay)) in [&gap, &hour].map(after_step).into_iter().enumerate() {
-            self.assume_relation(is_due, pattern.is_due[case]);
+            self.assume_relation(is_due, pattern.is_recovery_due[case]);
             self.assume_relation(waits_delay, pattern.due_time_matches_delay[case]);
         }
         after_step(&self.assume_relation(gap.gt(&hour), pattern.has_time_leap).ite(&hour, &gap))

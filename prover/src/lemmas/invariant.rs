@@ -6,26 +6,30 @@ use z3::ast::{Bool, Dynamic, Int};
 use super::Lemma;
 use super::symbolic::SymbolicTransaction;
 use crate::formula::{all, any, if_then_else, implies, number};
-use crate::pattern::Role;
+use crate::pattern::AccessRole;
 use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
 
 /// A symbolic model of how an arbitrary transaction changes the state of one object (an output, terms or a note).
-struct ObjectStep {
+struct ObjectTransition {
     transaction: SymbolicTransaction,
     state: Box<dyn Fn(&Dynamic) -> Int>,
     object: Dynamic,
     passes: Bool,
     spends: Bool,
     creates: Bool,
-    before: Int,
-    after: Int,
+    state_before: Int,
+    state_after: Int,
 }
 
-impl ObjectStep {
+impl ObjectTransition {
     fn declare(lemma: &mut Lemma) -> Self {
-        let (transaction, state, object) = (lemma.transaction("tx"), lemma.per_object("state"), lemma.object("object"));
+        let (transaction, state, object) = (
+            lemma.declare_transaction("tx"),
+            lemma.declare_object_function("state"),
+            lemma.declare_object("object"),
+        );
         let result = lemma.execute("result", &transaction, &state, "The result follows the rules.");
-        let (before, used) = (state(&object), transaction.uses(&object));
+        let (before, used) = (state(&object), transaction.object_use(&object));
         let after = transaction.apply(&result.code, &object, &before);
         Self {
             transaction,
@@ -34,13 +38,13 @@ impl ObjectStep {
             passes: result.passes(),
             spends: used.spends,
             creates: used.creates,
-            before,
-            after,
+            state_before: before,
+            state_after: after,
         }
     }
 
-    fn assume_new(&self, lemma: &mut Lemma) {
-        let is_new = self.transaction.uses(&self.object).is_new(&self.before);
+    fn assume_created_output_is_new(&self, lemma: &mut Lemma) {
+        let is_new = self.transaction.object_use(&self.object).creates_only_if_absent(&self.state_before);
         lemma.assume("History obligation: a created output is new.", is_new);
     }
 }
@@ -56,7 +60,7 @@ fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4
 }
 
 /// Returns the condition that a position is negative only if its grant was unspent when the position was created.
-fn is_granted(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
+fn satisfies_grant_rule(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
     any([is_absent(state), amount.ge(0), had_grant])
 }
 
@@ -66,29 +70,32 @@ fn totals_match(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> B
     after.eq(if_then_else(passes, &(before - inputs + outputs), before))
 }
 
-pub(super) fn genesis() -> Lemma {
+pub(super) fn genesis_lemma() -> Lemma {
     let mut lemma = Lemma::new("genesis", "The empty ledger satisfies the invariant.");
-    let [state, amount, created_at, spent_at] = lemma.ints(["state", "amount", "created_at", "spent_at"]);
-    let ([had_grant], zero) = (lemma.bools(["had_grant"]), number(0));
+    let [state, amount, created_at, spent_at] = lemma.declare_ints(["state", "amount", "created_at", "spent_at"]);
+    let ([had_grant], zero) = (lemma.declare_bools(["had_grant"]), number(0));
     let is_open = all([is_unspent(&state), amount.eq(&zero), created_at.lt(0)]);
     lemma.assume(
         "An output is absent. Terms and notes are unspent, predate the log and have no amount.",
         any([is_absent(&state), is_open]),
     );
     lemma.conclude(Outcome, &is_spent_in_order(&state, [&zero, &created_at, &spent_at, &zero]), "an object is spent");
-    lemma.conclude(Constraint, &is_granted(&state, &amount, had_grant), "a position is negative");
+    lemma.conclude(Constraint, &satisfies_grant_rule(&state, &amount, had_grant), "a position is negative");
     lemma.conclude(Conservation, &unspent_amount(&state, &amount).eq(&zero), "an asset has a supply");
     lemma
 }
 
-pub(super) fn single_spend() -> Lemma {
+pub(super) fn single_spend_lemma() -> Lemma {
     let mut lemma = Lemma::new("single-spend", "No transaction spends an object a second time or before its creation.");
-    let step = ObjectStep::declare(&mut lemma);
+    let step = ObjectTransition::declare(&mut lemma);
     let [spends, created_at, spent_at, next, position] =
-        lemma.ints(["spends", "created_at", "spent_at", "next", "position"]);
-    step.assume_new(&mut lemma);
+        lemma.declare_ints(["spends", "created_at", "spent_at", "next", "position"]);
+    step.assume_created_output_is_new(&mut lemma);
     lemma.assume("Order obligation: positions increase.", position.ge(&next));
-    lemma.assume("The invariant holds.", is_spent_in_order(&step.before, [&spends, &created_at, &spent_at, &next]));
+    lemma.assume(
+        "The invariant holds.",
+        is_spent_in_order(&step.state_before, [&spends, &created_at, &spent_at, &next]),
+    );
     let [is_spending, is_creating] = [step.spends, step.creates].map(|does| all([step.passes.clone(), does]));
     let record = [
         &if_then_else(&is_spending, &(&spends + number(1)), &spends),
@@ -96,53 +103,63 @@ pub(super) fn single_spend() -> Lemma {
         &if_then_else(&is_spending, &position, &spent_at),
         &(&position + number(1)),
     ];
-    lemma.conclude(Outcome, &is_spent_in_order(&step.after, record), "the object is spent twice or too early");
+    lemma.conclude(Outcome, &is_spent_in_order(&step.state_after, record), "the object is spent twice or too early");
     lemma
 }
 
-pub(super) fn grants() -> Lemma {
+pub(super) fn grants_lemma() -> Lemma {
     let mut lemma = Lemma::new("grants", "A negative position is created only while its grant is unspent.");
-    let step = ObjectStep::declare(&mut lemma);
-    let (grant, [amount], [had_grant]) = (lemma.object("grant"), lemma.ints(["amount"]), lemma.bools(["had_grant"]));
-    lemma.assume("The invariant holds.", is_granted(&step.before, &amount, had_grant.clone()));
+    let step = ObjectTransition::declare(&mut lemma);
+    let (grant, [amount], [had_grant]) =
+        (lemma.declare_object("grant"), lemma.declare_ints(["amount"]), lemma.declare_bools(["had_grant"]));
+    lemma.assume("The invariant holds.", satisfies_grant_rule(&step.state_before, &amount, had_grant.clone()));
     lemma.assume(
         "Balance obligation: the transaction references the grant of each negative output.",
-        implies(&step.creates, rules::may_create(&amount, step.transaction.has_role(&grant, Role::Reference))),
+        implies(&step.creates, rules::may_create(&amount, step.transaction.has_role(&grant, AccessRole::Reference))),
     );
     let had_grant = all([step.passes, step.creates]).ite(&is_unspent(&(step.state)(&grant)), &had_grant);
-    lemma.conclude(Constraint, &is_granted(&step.after, &amount, had_grant), "a position is negative without a grant");
+    lemma.conclude(
+        Constraint,
+        &satisfies_grant_rule(&step.state_after, &amount, had_grant),
+        "a position is negative without a grant",
+    );
     lemma
 }
 
-pub(super) fn totals() -> Lemma {
+pub(super) fn totals_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "totals",
         "Over any set of outputs, the unspent total changes by what a transaction creates less what it spends.",
     );
-    let step = ObjectStep::declare(&mut lemma);
-    let [before, after, inputs, outputs, amount] = lemma.ints(["before", "after", "inputs", "outputs", "amount"]);
-    step.assume_new(&mut lemma);
+    let step = ObjectTransition::declare(&mut lemma);
+    let [before, after, inputs, outputs, amount] =
+        lemma.declare_ints(["before", "after", "inputs", "outputs", "amount"]);
+    step.assume_created_output_is_new(&mut lemma);
     lemma.assume(
         "It holds for a set without the object.",
         totals_match(&step.passes, [&before, &after, &inputs, &outputs]),
     );
     let zero = number(0);
-    let extended = [
-        &(before + unspent_amount(&step.before, &amount)),
-        &(after + unspent_amount(&step.after, &amount)),
+    let totals_with_object = [
+        &(before + unspent_amount(&step.state_before, &amount)),
+        &(after + unspent_amount(&step.state_after, &amount)),
         &(inputs + if_then_else(&step.spends, &amount, &zero)),
         &(outputs + if_then_else(&step.creates, &amount, &zero)),
     ];
     lemma.conclude(Conservation, &totals_match(&step.passes, [&zero; 4]), "it fails for the empty set");
-    lemma.conclude(Conservation, &totals_match(&step.passes, extended), "it fails for the set with the object");
+    lemma.conclude(
+        Conservation,
+        &totals_match(&step.passes, totals_with_object),
+        "it fails for the set with the object",
+    );
     lemma
 }
 
-pub(super) fn supply() -> Lemma {
+pub(super) fn supply_lemma() -> Lemma {
     let mut lemma = Lemma::new("supply", "An asset's unspent total equals its supply, which only its issuer changes.");
     let [before, after, inputs, outputs, supply, change] =
-        lemma.ints(["before", "after", "inputs", "outputs", "supply", "change"]);
-    let [passes, issuer_signs] = lemma.bools(["passes", "issuer_signs"]);
+        lemma.declare_ints(["before", "after", "inputs", "outputs", "supply", "change"]);
+    let [passes, issuer_signs] = lemma.declare_bools(["passes", "issuer_signs"]);
     lemma.assume("The invariant holds.", before.eq(&supply));
     lemma.assume(
         "Lemma totals, for all outputs of the asset.",

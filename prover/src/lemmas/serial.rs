@@ -6,14 +6,18 @@ use z3::ast::{Bool, Dynamic, Int};
 use super::Lemma;
 use super::symbolic::{for_all_objects, same_result};
 use crate::formula::{all, any, bool_literal, if_then_else, implies};
-use crate::rules::{DerivedState, GroupRun, follows_seen, responds_after};
+use crate::rules::{DerivedState, GroupExecution, follows_completed_transactions, responds_after_applying};
 
-pub(super) fn commutation() -> Lemma {
+pub(super) fn commutation_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "commutation",
         "Two transactions have the same results and effects in either order, unless one writes an object that the other names.",
     );
-    let (a, b, state) = (lemma.transaction("a"), lemma.transaction("b"), lemma.per_object("state"));
+    let (a, b, state) = (
+        lemma.declare_transaction("a"),
+        lemma.declare_transaction("b"),
+        lemma.declare_object_function("state"),
+    );
     lemma.assume("B names nothing that A writes.", for_all_objects(|it| all([a.writes(it), b.accesses(it)]).not()));
     lemma.assume("A names nothing that B writes.", for_all_objects(|it| all([b.writes(it), a.accesses(it)]).not()));
     let a_first = lemma.execute("a_first", &a, &state, "The result of A, if it runs first.");
@@ -22,7 +26,7 @@ pub(super) fn commutation() -> Lemma {
     let after_b = |object: &Dynamic| b.apply(&b_first.code, object, &state(object));
     let a_second = lemma.execute("a_second", &a, &after_b, "The result of A after B.");
     let b_second = lemma.execute("b_second", &b, &after_a, "The result of B after A.");
-    let object = lemma.object("object");
+    let object = lemma.declare_object("object");
     let same_state =
         b.apply(&b_second.code, &object, &after_a(&object)).eq(a.apply(&a_second.code, &object, &after_b(&object)));
     lemma.conclude(Outcome, &same_result(&a_first, &a_second), "the result of A depends on the order");
@@ -31,20 +35,26 @@ pub(super) fn commutation() -> Lemma {
     lemma
 }
 
-fn is_restored(run: &GroupRun, state: &Int, before_group: &Int) -> Bool {
+fn is_rolled_back_if_failed(run: &GroupExecution, state: &Int, before_group: &Int) -> Bool {
     any([run.is_running.clone(), state.eq(before_group)])
 }
 
-pub(super) fn rollback() -> Lemma {
+pub(super) fn rollback_lemma() -> Lemma {
     let mut lemma =
         Lemma::new("rollback", "Once a member of a group has failed, the state is that from before the group.");
-    let (member, [code], object) = (lemma.transaction("member"), lemma.ints(["code"]), lemma.object("object"));
-    let ([state, before_group], [is_running]) = (lemma.ints(["state", "before_group"]), lemma.bools(["is_running"]));
-    let run = GroupRun { is_running };
-    lemma.assume("It holds before this member.", is_restored(&run, &state, &before_group));
-    lemma.assume("The member is executed only if its group is running.", run.permits(&code));
+    let (member, [code], object) =
+        (lemma.declare_transaction("member"), lemma.declare_ints(["code"]), lemma.declare_object("object"));
+    let ([state, before_group], [is_running]) =
+        (lemma.declare_ints(["state", "before_group"]), lemma.declare_bools(["is_running"]));
+    let run = GroupExecution { is_running };
+    lemma.assume("It holds before this member.", is_rolled_back_if_failed(&run, &state, &before_group));
+    lemma.assume("The member is executed only if its group is running.", run.permits_result(&code));
     let after = run.state_after(&code, &member.apply(&code, &object, &state), &before_group);
-    lemma.conclude(Group, &is_restored(&run.after(&code), &after, &before_group), "a failed group has an effect");
+    lemma.conclude(
+        Group,
+        &is_rolled_back_if_failed(&run.after_member(&code), &after, &before_group),
+        "a failed group has an effect",
+    );
     lemma
 }
 
@@ -52,157 +62,176 @@ pub(super) fn rollback() -> Lemma {
 /// derived from its access history.
 struct TrackedObject {
     state: Int,
-    before_group: Int,
-    derived: DerivedState,
+    state_before_group: Int,
+    derived_state: DerivedState,
     /// Whether an earlier transaction in the same atomic group accessed this output, terms or note.
     was_accessed: Bool,
 }
 
 impl TrackedObject {
     fn declare(lemma: &mut Lemma) -> impl Fn(&Dynamic) -> Self + use<> {
-        let parts =
-            ["state", "before_group", "committed", "tentative", "earlier_accesses"].map(|it| lemma.per_object(it));
+        let parts = ["state", "before_group", "committed", "tentative", "earlier_accesses"]
+            .map(|it| lemma.declare_object_function(it));
         move |object| {
             let [state, before_group, committed, tentative, accesses] = parts.each_ref().map(|part| part(object));
-            Self { state, before_group, derived: DerivedState { committed, tentative }, was_accessed: accesses.gt(0) }
+            Self {
+                state,
+                state_before_group: before_group,
+                derived_state: DerivedState { committed, tentative },
+                was_accessed: accesses.gt(0),
+            }
         }
     }
 
-    fn visible(&self, is_executed: Bool) -> Int {
-        self.derived.visible(&all([self.was_accessed.clone(), is_executed]))
+    fn visible_state(&self, is_executed: Bool) -> Int {
+        self.derived_state.visible_state(&all([self.was_accessed.clone(), is_executed]))
     }
 
     /// Returns the induction hypothesis: the state derived from the access history equals the state in serial
     /// execution. `commits` is the atomic group's recorded outcome.
-    fn matches_serial_state(&self, run: &GroupRun, commits: &Bool) -> Bool {
+    fn matches_serial_state(&self, run: &GroupExecution, commits: &Bool) -> Bool {
         all([
-            self.visible(run.is_running.clone()).eq(&self.state),
-            self.derived.committed.eq(if_then_else(commits, &self.state, &self.before_group)),
-            is_restored(run, &self.state, &self.before_group),
+            self.visible_state(run.is_running.clone()).eq(&self.state),
+            self.derived_state.committed.eq(if_then_else(commits, &self.state, &self.state_before_group)),
+            is_rolled_back_if_failed(run, &self.state, &self.state_before_group),
         ])
     }
 }
 
-pub(super) fn start() -> Lemma {
+pub(super) fn serial_start_lemma() -> Lemma {
     let mut lemma =
         Lemma::new("serial-start", "At the start of a group, each history is in step with serial execution.");
-    let [state, committed, tentative] = lemma.ints(["state", "committed", "tentative"]);
-    let [is_complete, commits] = lemma.bools(["is_complete", "commits"]);
+    let [state, committed, tentative] = lemma.declare_ints(["state", "committed", "tentative"]);
+    let [is_complete, commits] = lemma.declare_bools(["is_complete", "commits"]);
     lemma.assume(
         "The state before the batch is right, or lemma serial-end for the previous group.",
         committed.eq(&state),
     );
     let derived = DerivedState { committed, tentative };
-    let object = TrackedObject { before_group: state.clone(), state, derived, was_accessed: bool_literal(false) };
+    let object = TrackedObject {
+        state_before_group: state.clone(),
+        state,
+        derived_state: derived,
+        was_accessed: bool_literal(false),
+    };
     lemma.conclude(
         PostState,
-        &object.matches_serial_state(&GroupRun { is_running: is_complete }, &commits),
+        &object.matches_serial_state(&GroupExecution { is_running: is_complete }, &commits),
         "a history is out of step",
     );
     lemma
 }
 
-pub(super) fn step() -> Lemma {
+pub(super) fn serial_step_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "serial-step",
         "If its obligations hold, a transaction has its claimed result in serial execution, and the histories stay in step.",
     );
-    let (transaction, tracked) = (lemma.transaction("tx"), TrackedObject::declare(&mut lemma));
-    let (actual, claimed) = (lemma.result("actual"), lemma.result("claimed"));
-    let [is_running, commits] = lemma.bools(["is_running", "commits"]);
-    let run = GroupRun { is_running };
-    let visible = |object: &Dynamic| tracked(object).visible(claimed.is_executed());
+    let (transaction, tracked) = (lemma.declare_transaction("tx"), TrackedObject::declare(&mut lemma));
+    let (actual, claimed) = (lemma.declare_result("actual"), lemma.declare_result("claimed"));
+    let [is_running, commits] = lemma.declare_bools(["is_running", "commits"]);
+    let run = GroupExecution { is_running };
+    let visible_state = |object: &Dynamic| tracked(object).visible_state(claimed.is_executed());
 
     lemma.assume(
         "Every history is in step.",
         for_all_objects(|object| tracked(object).matches_serial_state(&run, &commits)),
     );
-    let is_actual = lemma.is_result(&actual, &transaction, &|object| tracked(object).state);
-    lemma.assume("The result of serial execution.", all([run.permits(&actual.code), is_actual]));
-    let fits_transaction = lemma.fits_transaction(&claimed, &transaction);
+    let is_actual = lemma.is_valid_result(&actual, &transaction, &|object| tracked(object).state);
+    lemma.assume("The result of serial execution.", all([run.permits_result(&actual.code), is_actual]));
+    let fits_transaction = lemma.result_fits_transaction(&claimed, &transaction);
     lemma.assume("Transaction obligation: the claim agrees with the stateless checks.", fits_transaction);
     lemma.assume(
         "History obligations: the claim agrees with each derived state.",
-        transaction.agrees_with_objects(&claimed, &visible),
+        transaction.agrees_with_objects(&claimed, &visible_state),
     );
-    lemma.assume("Group obligation: exactly the members after a failure are skipped.", run.permits(&claimed.code));
+    lemma.assume(
+        "Group obligation: exactly the members after a failure are skipped.",
+        run.permits_result(&claimed.code),
+    );
     lemma.assume(
         "Group obligation: a group commits only if its members pass.",
-        implies(&commits, run.after(&claimed.code).is_running),
+        implies(&commits, run.after_member(&claimed.code).is_running),
     );
 
-    let object = lemma.object("object");
+    let object = lemma.declare_object("object");
     let (before, is_named) = (tracked(&object), transaction.accesses(&object));
-    let accessed = before.derived.after(transaction.apply(&claimed.code, &object, &visible(&object)), &commits);
+    let state_after_access =
+        before.derived_state.after_access(transaction.apply(&claimed.code, &object, &visible_state(&object)), &commits);
     let after = TrackedObject {
         state: run.state_after(
             &actual.code,
             &transaction.apply(&actual.code, &object, &before.state),
-            &before.before_group,
+            &before.state_before_group,
         ),
         // Leave the derived state unchanged if the transaction does not access the object, because the object's history
         // then omits the transaction.
-        derived: DerivedState {
-            committed: if_then_else(&is_named, &accessed.committed, &before.derived.committed),
-            tentative: if_then_else(&is_named, &accessed.tentative, &before.derived.tentative),
+        derived_state: DerivedState {
+            committed: if_then_else(&is_named, &state_after_access.committed, &before.derived_state.committed),
+            tentative: if_then_else(&is_named, &state_after_access.tentative, &before.derived_state.tentative),
         },
         was_accessed: any([before.was_accessed, is_named]),
-        before_group: before.before_group,
+        state_before_group: before.state_before_group,
     };
     lemma.conclude(Outcome, &same_result(&actual, &claimed), "the claimed result is wrong");
-    lemma.conclude(Observation, &visible(&object).eq(before.state), "observations are compared with a wrong state");
+    lemma.conclude(
+        Observation,
+        &visible_state(&object).eq(before.state),
+        "observations are compared with a wrong state",
+    );
     lemma.conclude(
         PostState,
-        &after.matches_serial_state(&run.after(&actual.code), &commits),
+        &after.matches_serial_state(&run.after_member(&actual.code), &commits),
         "a history is out of step",
     );
     lemma
 }
 
-pub(super) fn end() -> Lemma {
+pub(super) fn serial_end_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "serial-end",
         "After a group, and so after the batch, each derived state is that of serial execution.",
     );
-    let object = TrackedObject::declare(&mut lemma)(&lemma.object("object"));
-    let [is_running, commits] = lemma.bools(["is_running", "commits"]);
+    let object = TrackedObject::declare(&mut lemma)(&lemma.declare_object("object"));
+    let [is_running, commits] = lemma.declare_bools(["is_running", "commits"]);
     lemma.assume("Group obligation: a group commits exactly if it ran to its end.", commits.eq(&is_running));
-    lemma.assume("The history is in step.", object.matches_serial_state(&GroupRun { is_running }, &commits));
-    lemma.conclude(PostState, &object.derived.committed.eq(&object.state), "the derived state is wrong");
+    lemma.assume("The history is in step.", object.matches_serial_state(&GroupExecution { is_running }, &commits));
+    lemma.conclude(PostState, &object.derived_state.committed.eq(&object.state), "the derived state is wrong");
     lemma
 }
 
-pub(super) fn windows() -> Lemma {
+pub(super) fn windows_lemma() -> Lemma {
     let mut lemma =
         Lemma::new("windows", "Later groups see only committed writes, so their windows can omit every other access.");
-    let (transaction, [code], object) = (lemma.transaction("tx"), lemma.ints(["code"]), lemma.object("object"));
+    let (transaction, [code], object) =
+        (lemma.declare_transaction("tx"), lemma.declare_ints(["code"]), lemma.declare_object("object"));
     let ([committed, tentative], [continues, commits]) =
-        (lemma.ints(["committed", "tentative"]), lemma.bools(["continues", "commits"]));
+        (lemma.declare_ints(["committed", "tentative"]), lemma.declare_bools(["continues", "commits"]));
     lemma.assume("The access is not a committed write.", all([commits.clone(), transaction.writes(&object)]).not());
     lemma.assume(
         "A group commits as a whole, so its previous access left equal tentative and committed states.",
         implies(&all([commits.clone(), continues.clone()]), tentative.eq(&committed)),
     );
     let before = DerivedState { committed, tentative };
-    let after = before.after(transaction.apply(&code, &object, &before.visible(&continues)), &commits);
-    let [with, without] = [after, before].map(|derived| derived.visible(&bool_literal(false)));
+    let after = before.after_access(transaction.apply(&code, &object, &before.visible_state(&continues)), &commits);
+    let [with, without] = [after, before].map(|derived| derived.visible_state(&bool_literal(false)));
     lemma.conclude(Observation, &with.eq(without), "omitting the access changes what a later group sees");
     lemma
 }
 
-pub(super) fn real_time() -> Lemma {
+pub(super) fn real_time_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "real-time",
         "B follows A in the log if B's stamp or accepted head contains A, or the stamp has reached that of A's response.",
     );
     let [a, a_responded, b, b_stamp, b_head_size] =
-        lemma.ints(["a_position", "a_responded", "b_position", "b_stamp", "b_head_size"]);
+        lemma.declare_ints(["a_position", "a_responded", "b_position", "b_stamp", "b_head_size"]);
     lemma.assume(
         "A node responds only after applying A. This is assumed if the evidence has no response.",
-        responds_after(&a, &a_responded),
+        responds_after_applying(&a, &a_responded),
     );
-    lemma.assume("Order obligation: B follows its stamp.", follows_seen(&b, &b_stamp, &a));
-    lemma.assume("Order obligation: B follows its signed head.", follows_seen(&b, &b_head_size, &a));
+    lemma.assume("Order obligation: B follows its stamp.", follows_completed_transactions(&b, &b_stamp, &a));
+    lemma.assume("Order obligation: B follows its signed head.", follows_completed_transactions(&b, &b_head_size, &a));
     let precedes = any([a_responded.le(b_stamp), a.lt(b_head_size)]);
     lemma.conclude(RealTime, &implies(&precedes, a.lt(b)), "the log order contradicts real time");
     lemma

@@ -6,7 +6,7 @@ use z3::{FuncDecl, Sort};
 
 use super::Lemma;
 use crate::formula::{Formula, ViolationLabel, all, any, implies, number};
-use crate::pattern::Role;
+use crate::pattern::AccessRole;
 use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, passes, stage_of};
 
 const OBJECT_SORT: &str = "Object";
@@ -16,20 +16,20 @@ const CHECK_SORT: &str = "Check";
 /// A function that maps each object (an output, terms or a note) to its symbolic state.
 pub(super) type ObjectStates<'a> = &'a dyn Fn(&Dynamic) -> Int;
 
-fn sort(name: &str) -> Sort {
+fn uninterpreted_sort(name: &str) -> Sort {
     Sort::uninterpreted(name.into())
 }
 
 fn for_all(sort_name: &str, condition: &dyn Fn(&Dynamic) -> Bool) -> Bool {
-    let each = Dynamic::new_const("each", &sort(sort_name));
-    forall_const(&[&each], &[], &condition(&each))
+    let bound_variable = Dynamic::new_const("each", &uninterpreted_sort(sort_name));
+    forall_const(&[&bound_variable], &[], &condition(&bound_variable))
 }
 
 pub(super) fn for_all_objects(condition: impl Fn(&Dynamic) -> Bool) -> Bool {
     for_all(OBJECT_SORT, &condition)
 }
 
-type Function = Box<dyn Fn(&Dynamic) -> Int>;
+type UninterpretedFunction = Box<dyn Fn(&Dynamic) -> Int>;
 
 impl Lemma {
     pub(super) fn new(name: &'static str, statement: &'static str) -> Self {
@@ -44,75 +44,79 @@ impl Lemma {
 
     /// Adds a conclusion that the solver must prove for this lemma. `cause` is the message to report if it is refuted.
     pub(super) fn conclude(&mut self, invariant: Invariant, conclusion: &Bool, cause: &'static str) {
-        self.formula.require(ViolationLabel { invariant, part: None, cause }, conclusion);
+        self.formula.require(ViolationLabel { invariant, element_index: None, cause }, conclusion);
     }
 
-    pub(super) fn ints<const N: usize>(&mut self, names: [&str; N]) -> [Int; N] {
+    pub(super) fn declare_ints<const N: usize>(&mut self, names: [&str; N]) -> [Int; N] {
         names.map(|name| self.formula.declare_int(name))
     }
 
-    pub(super) fn bools<const N: usize>(&mut self, names: [&str; N]) -> [Bool; N] {
+    pub(super) fn declare_bools<const N: usize>(&mut self, names: [&str; N]) -> [Bool; N] {
         names.map(|name| self.formula.declare_bool(name))
     }
 
     /// Declares an arbitrary object (an output, terms or a note). A conclusion about it holds for every object.
-    pub(super) fn object(&mut self, name: &str) -> Dynamic {
-        self.constant(name, OBJECT_SORT)
+    pub(super) fn declare_object(&mut self, name: &str) -> Dynamic {
+        self.declare_constant(name, OBJECT_SORT)
     }
 
     /// Declares an uninterpreted function from objects (outputs, terms and notes) to integers.
-    pub(super) fn per_object(&mut self, name: &str) -> Function {
-        self.function(name, OBJECT_SORT)
+    pub(super) fn declare_object_function(&mut self, name: &str) -> UninterpretedFunction {
+        self.declare_function(name, OBJECT_SORT)
     }
 
-    fn constant(&mut self, name: &str, sort_name: &str) -> Dynamic {
+    fn declare_constant(&mut self, name: &str, sort_name: &str) -> Dynamic {
         self.formula.declarations.push(format!("(declare-const {name} {sort_name})"));
-        Dynamic::new_const(name, &sort(sort_name))
+        Dynamic::new_const(name, &uninterpreted_sort(sort_name))
     }
 
-    fn function(&mut self, name: &str, domain: &str) -> Function {
+    fn declare_function(&mut self, name: &str, domain: &str) -> UninterpretedFunction {
         self.formula.declarations.push(format!("(declare-fun {name} ({domain}) Int)"));
-        let function = FuncDecl::new(name, &[&sort(domain)], &Sort::int());
+        let function = FuncDecl::new(name, &[&uninterpreted_sort(domain)], &Sort::int());
         Box::new(move |argument| function.apply(&[argument]).as_int().expect("the range is Int"))
     }
 
-    pub(super) fn transaction(&mut self, name: &str) -> SymbolicTransaction {
+    pub(super) fn declare_transaction(&mut self, name: &str) -> SymbolicTransaction {
         SymbolicTransaction {
             id: self.formula.declare_int(&format!("{name}_id")),
-            role: self.per_object(&format!("{name}_role")),
-            index: self.per_object(&format!("{name}_index")),
-            stateless: ["stage", "index", "code"]
-                .map(|part| self.function(&format!("{name}_check_{part}"), CHECK_SORT)),
+            role: self.declare_object_function(&format!("{name}_role")),
+            access_index: self.declare_object_function(&format!("{name}_index")),
+            stateless_checks: ["stage", "index", "code"]
+                .map(|part| self.declare_function(&format!("{name}_check_{part}"), CHECK_SORT)),
         }
     }
 
-    pub(super) fn result(&mut self, name: &str) -> ExecutionResult {
+    pub(super) fn declare_result(&mut self, name: &str) -> ExecutionResult {
         let [code, stage, index, state] =
             ["code", "stage", "index", "state"].map(|part| self.formula.declare_int(&format!("{name}_{part}")));
         self.assume("The precedence of checks gives the stage of a result.", stage.eq(stage_of(&code)));
-        ExecutionResult { code, stage, index, state }
+        ExecutionResult { code, stage, index_in_stage: index, state }
     }
 
     /// Returns the condition that `result` is consistent with the transaction's stateless checks. A rejection must also
     /// come from a check that applies to the transaction.
-    pub(super) fn fits_transaction(&mut self, result: &ExecutionResult, transaction: &SymbolicTransaction) -> Bool {
+    pub(super) fn result_fits_transaction(
+        &mut self,
+        result: &ExecutionResult,
+        transaction: &SymbolicTransaction,
+    ) -> Bool {
         let [object, check] =
-            [OBJECT_SORT, CHECK_SORT].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
-        let cited = [transaction.check(&object, &number(0)), transaction.stateless_check(&check)];
+            [OBJECT_SORT, CHECK_SORT].map(|sort| self.declare_constant(&format!("{}_cites_{sort}", result.code), sort));
+        let cited_checks = [transaction.object_check(&object, &number(0)), transaction.stateless_check(&check)];
         all([
-            result.is_justified(any(cited.map(|check| result.cites(&check)))),
+            result.is_justified(any(cited_checks.map(|check| result.fails_at_check(&check)))),
             for_all(CHECK_SORT, &|check| result.agrees_with(&transaction.stateless_check(check))),
         ])
     }
 
     /// Returns the condition that `result` is either "skipped" or the result of executing the transaction in `state`.
-    pub(super) fn is_result(
+    pub(super) fn is_valid_result(
         &mut self,
         result: &ExecutionResult,
         transaction: &SymbolicTransaction,
         state: ObjectStates<'_>,
     ) -> Bool {
-        all([self.fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
+        all([self.result_fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
     }
 
     /// Declares a symbolic result, and assumes that it is the result of executing `transaction` in `state`.
@@ -123,8 +127,8 @@ impl Lemma {
         state: ObjectStates<'_>,
         description: &'static str,
     ) -> ExecutionResult {
-        let result = self.result(name);
-        let is_result = self.is_result(&result, transaction, state);
+        let result = self.declare_result(name);
+        let is_result = self.is_valid_result(&result, transaction, state);
         self.assume(description, all([result.is_executed(), is_result]));
         result
     }
@@ -134,51 +138,51 @@ impl Lemma {
 /// have any stateless checks.
 pub(super) struct SymbolicTransaction {
     id: Int,
-    role: Function,
-    index: Function,
-    stateless: [Function; 3],
+    role: UninterpretedFunction,
+    access_index: UninterpretedFunction,
+    stateless_checks: [UninterpretedFunction; 3],
 }
 
 impl SymbolicTransaction {
     /// Returns the positive number that identifies this transaction as the creator or spender of an object.
-    fn writer(&self) -> Int {
+    fn writer_id(&self) -> Int {
         self.id.gt(0).ite(&self.id, &number(1))
     }
 
-    pub(super) fn has_role(&self, object: &Dynamic, role: Role) -> Bool {
-        let numbered = (1_u8..).zip(Role::ALL).filter(|(_, other)| *other == role);
-        any(numbered.map(|(code, _)| (self.role)(object).eq(number(code))))
+    pub(super) fn has_role(&self, object: &Dynamic, role: AccessRole) -> Bool {
+        let role_codes = (1_u8..).zip(AccessRole::ALL).filter(|(_, other)| *other == role);
+        any(role_codes.map(|(code, _)| (self.role)(object).eq(number(code))))
     }
 
-    pub(super) fn uses(&self, object: &Dynamic) -> ObjectUse {
+    pub(super) fn object_use(&self, object: &Dynamic) -> ObjectUse {
         ObjectUse::from_roles(&|role| self.has_role(object, role))
     }
 
     pub(super) fn accesses(&self, object: &Dynamic) -> Bool {
-        any(Role::ALL.map(|role| self.has_role(object, role)))
+        any(AccessRole::ALL.map(|role| self.has_role(object, role)))
     }
 
     /// Returns the condition that the transaction writes the object. The prover splits long histories with the same
-    /// [`Role::writes`] function, so the lemmas also justify that splitting.
+    /// [`AccessRole::writes`] function, so the lemmas also justify that splitting.
     pub(super) fn writes(&self, object: &Dynamic) -> Bool {
-        any(Role::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
+        any(AccessRole::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
     }
 
     pub(super) fn apply(&self, code: &Int, object: &Dynamic, state: &Int) -> Int {
-        self.uses(object).apply(state, &passes(code), &self.writer())
+        self.object_use(object).apply(state, &passes(code), &self.writer_id())
     }
 
     pub(super) fn agrees_with_objects(&self, result: &ExecutionResult, state: ObjectStates<'_>) -> Bool {
-        for_all_objects(|object| result.agrees_with(&self.check(object, &state(object))))
+        for_all_objects(|object| result.agrees_with(&self.object_check(object, &state(object))))
     }
 
-    fn check(&self, object: &Dynamic, state: &Int) -> RuleCheck {
-        self.uses(object).check((self.index)(object), state)
+    fn object_check(&self, object: &Dynamic, state: &Int) -> RuleCheck {
+        self.object_use(object).check((self.access_index)(object), state)
     }
 
     fn stateless_check(&self, check: &Dynamic) -> RuleCheck {
-        let [stage, index, code] = self.stateless.each_ref().map(|part| part(check));
-        RuleCheck { exists: stage.gt(0), stage, index, code, state: number(0) }
+        let [stage, index, code] = self.stateless_checks.each_ref().map(|part| part(check));
+        RuleCheck { is_applicable: stage.gt(0), stage, index_in_stage: index, code, state: number(0) }
     }
 }
 
@@ -188,6 +192,6 @@ pub(super) fn same_result(one: &ExecutionResult, other: &ExecutionResult) -> Boo
     let is_rejection = all([one.is_executed(), one.passes().not()]);
     all([
         one.code.eq(&other.code),
-        implies(&is_rejection, all([one.index.eq(&other.index), one.state.eq(&other.state)])),
+        implies(&is_rejection, all([one.index_in_stage.eq(&other.index_in_stage), one.state.eq(&other.state)])),
     ])
 }

@@ -3,7 +3,7 @@
 
 use borsh::BorshSerialize;
 
-use super::{ClaimedExecution, Comparison, Role};
+use super::{AccessRole, ClaimedExecution, RelativeIndex};
 
 /// The maximum number of accesses in a history that is proved without being split into windows.
 const UNSPLIT_ACCESSES_MAX: usize = 2;
@@ -19,7 +19,7 @@ pub type StateNumber = i32;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct HistoryPattern {
     /// The state before the batch.
-    pub initial: StateNumber,
+    pub initial_state: StateNumber,
     /// The accesses and recorded states, in log order.
     pub events: Vec<HistoryEvent>,
 }
@@ -30,37 +30,37 @@ pub enum HistoryEvent {
     /// A transaction accesses the output, terms or note.
     Access(AccessPattern),
     /// The state that the evidence records between two chunks, or after the batch.
-    Listed(StateNumber),
+    BoundaryState(StateNumber),
 }
 
 /// A transaction's access to an object (an output, terms or a note).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct AccessPattern {
     /// How the transaction uses the object.
-    pub role: Role,
+    pub role: AccessRole,
     /// The transaction's claimed result.
-    pub claim: ClaimedExecution,
+    pub claimed_result: ClaimedExecution,
     /// Whether the transaction is recorded as committed.
-    pub commits: bool,
+    pub is_committed: bool,
     /// Whether the transaction is executed and belongs to the same atomic group as the previous access.
     pub continues_group: bool,
     /// The position of this access relative to the access that caused the transaction's rejection, or `Less` if there
     /// is none.
-    pub relative_index: Comparison,
+    pub relative_index: RelativeIndex,
     /// The accessed object's state as reported in the transaction's rejection, or 0 if none is reported.
-    pub cited_state: StateNumber,
+    pub state_in_rejection: StateNumber,
     /// A small number that identifies this transaction as the object's creator or spender, or 0 if its claimed result
     /// does not modify the object.
-    pub writer: StateNumber,
+    pub writer_id: StateNumber,
     /// The state that the transaction is claimed to have observed.
-    pub observed: Option<StateNumber>,
+    pub observed_state: Option<StateNumber>,
 }
 
 impl HistoryEvent {
     pub(crate) const fn access(&self) -> Option<&AccessPattern> {
         match self {
             Self::Access(access) => Some(access),
-            Self::Listed(_) => None,
+            Self::BoundaryState(_) => None,
         }
     }
 }
@@ -74,18 +74,19 @@ impl HistoryPattern {
     /// independent. The lemma named "windows" proves that this split is sound.
     pub(super) fn windows(&self) -> Option<impl Iterator<Item = Self>> {
         let accesses = self.events.iter().filter_map(HistoryEvent::access);
-        let is_context =
-            |access: &&AccessPattern| access.role == Role::Created || (access.commits && access.role.writes());
+        let is_context = |access: &&AccessPattern| {
+            access.role == AccessRole::Created || (access.is_committed && access.role.writes())
+        };
         if accesses.clone().count() <= UNSPLIT_ACCESSES_MAX || accesses.filter(is_context).count() > WRITES_MAX {
             return None;
         }
         let mut context = Vec::new();
         let groups = self.events.chunk_by(|_, next| next.access().is_some_and(|access| access.continues_group));
         Some(groups.map(move |group| {
-            let mut window = Self { initial: self.initial, events: [context.as_slice(), group].concat() };
+            let mut window = Self { initial_state: self.initial_state, events: [context.as_slice(), group].concat() };
             // Drop consecutive identical reads, because they add nothing to the proof.
             window.events.dedup_by(|one, other| one == other && one.access().is_some_and(|it| !it.role.writes()));
-            window.renumber();
+            window.renumber_writers();
             let writes = group.iter().filter_map(HistoryEvent::access).filter(is_context);
             context
                 .extend(writes.map(|access| HistoryEvent::Access(AccessPattern { continues_group: false, ..*access })));
@@ -93,20 +94,25 @@ impl HistoryPattern {
         }))
     }
 
-    fn renumber(&mut self) {
+    fn renumber_writers(&mut self) {
         let mut writers = Vec::new();
         let mut renumber = |state: &mut StateNumber| {
             if *state != 0 {
                 *state = state.signum() * intern(&mut writers, state.abs());
             }
         };
-        renumber(&mut self.initial);
+        renumber(&mut self.initial_state);
         for event in &mut self.events {
             match event {
-                HistoryEvent::Access(AccessPattern { cited_state, writer, observed, .. }) => {
+                HistoryEvent::Access(AccessPattern {
+                    state_in_rejection: cited_state,
+                    writer_id: writer,
+                    observed_state: observed,
+                    ..
+                }) => {
                     [cited_state, writer].into_iter().chain(observed).for_each(&mut renumber);
                 }
-                HistoryEvent::Listed(state) => renumber(state),
+                HistoryEvent::BoundaryState(state) => renumber(state),
             }
         }
     }

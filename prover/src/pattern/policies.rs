@@ -11,7 +11,7 @@ pub const WINDOW_ACCESSES_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct PolicyOrderPattern {
     /// The number of the signing policy that was in force before the first of `accesses`.
-    pub initial: u8,
+    pub initial_policy: u8,
     /// The accesses in log order. Equal consecutive reads appear once.
     pub accesses: Vec<PolicyAccess<u8>>,
 }
@@ -22,9 +22,9 @@ pub struct PolicyOrderPattern {
 pub struct PolicyAccess<Id> {
     /// The signing policy under which the transaction was signed, or the value for "no policy" if the party's founding
     /// key signed it.
-    pub observed: Id,
+    pub observed_policy: Id,
     /// The policy in force after a change.
-    pub written: Option<Id>,
+    pub written_policy: Option<Id>,
 }
 
 /// The keys that signed for one party, and the policies that they have to satisfy.
@@ -34,11 +34,11 @@ pub struct QuorumPattern {
     pub purpose: SigningPurpose,
     /// The spend, admin and recovery thresholds of the current policy, with `None` for a quorum that the policy does
     /// not define.
-    pub current: [Option<u8>; 3],
+    pub current_thresholds: [Option<u8>; 3],
     /// The spend, admin and recovery thresholds of the policy that a change proposes.
-    pub proposed: [Option<u8>; 3],
+    pub proposed_thresholds: [Option<u8>; 3],
     /// The number of keys in each [`KeyClass`]. Covers every key that signed or is in the proposed policy.
-    pub keys: Vec<(KeyClass, u32)>,
+    pub key_counts: Vec<(KeyClass, u32)>,
 }
 
 /// The action that a set of signatures authorises.
@@ -47,7 +47,7 @@ pub enum SigningPurpose {
     /// A transaction that is not a policy change.
     Spend,
     /// The replacement of a policy.
-    Set,
+    SetPolicy,
     /// The start of a key recovery.
     StartRecovery,
     /// The cancellation of a pending key recovery.
@@ -60,38 +60,38 @@ pub enum SigningPurpose {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub struct KeyClass {
     /// Whether the key has signed.
-    pub signed: bool,
+    pub has_signed: bool,
     /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the policy in force.
-    pub current: [bool; 4],
+    pub current_roles: [bool; 4],
     /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the proposed policy.
-    pub proposed: [bool; 4],
+    pub proposed_roles: [bool; 4],
 }
 
 /// The pattern of a signing policy change. It records how the party's claimed new state relates to its previous state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
-pub struct TransitionPattern {
+pub struct PolicyChangePattern {
     /// The kind of signing policy change.
     pub purpose: SigningPurpose,
     /// Whether the ledger claims that the policy change committed.
-    pub committed: bool,
+    pub is_committed: bool,
     /// Whether a key recovery was pending before the policy change.
-    pub was_pending: bool,
+    pub was_recovery_pending: bool,
     /// Whether a key recovery is pending after the policy change.
-    pub is_pending: bool,
+    pub is_recovery_pending: bool,
     /// Whether the change leaves the active policy, its id and its activation position unchanged.
     pub keeps_policy: bool,
     /// Whether the proposed policy takes effect at the change's log position, with the next policy id.
-    pub activates_proposed: bool,
+    pub activates_proposed_policy: bool,
     /// Whether the pending recovery's policy takes effect at the change's log position, with the next policy id.
-    pub activates_pending: bool,
+    pub activates_pending_policy: bool,
     /// Whether the proposed policy becomes a pending recovery that starts at the change's log time.
-    pub awaits_proposed: bool,
+    pub is_proposed_policy_pending: bool,
     /// Whether the change increments the revision number of the party's policy state.
     pub increments_revision: bool,
     /// Whether the policy change refers to the most recently started key recovery attempt.
-    pub names_last_attempt: bool,
+    pub refers_to_last_attempt: bool,
     /// Whether the policy change refers to the next key recovery attempt, which has not started yet.
-    pub names_next_attempt: bool,
+    pub refers_to_next_attempt: bool,
     /// Whether the party's new count of recovery attempts equals the attempt number in the policy change.
     pub records_attempt: bool,
     /// Whether the party's count of recovery attempts is zero after the policy change.
@@ -101,7 +101,7 @@ pub struct TransitionPattern {
     pub has_time_leap: bool,
     /// Whether the pending key recovery's delay has elapsed. The first element counts all log time since the previous
     /// batch, and the second counts only the one-hour maximum.
-    pub is_due: [bool; 2],
+    pub is_recovery_due: [bool; 2],
     /// Whether a new key recovery's claimed due time is exactly one recovery delay from now. The first element counts
     /// all log time since the previous batch, and the second counts only the one-hour maximum.
     pub due_time_matches_delay: [bool; 2],

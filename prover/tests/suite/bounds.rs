@@ -16,13 +16,13 @@ use z3::ast::Bool;
 use crate::fixture;
 use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::{histories, histories_with_commands};
-use crate::honest::cases;
+use crate::honest::config_with_cases;
 use crate::sample_history::{SampleHistory, forgeries};
 use crate::support::key;
 
 /// Returns a prover whose solver resource limit is so low that the first attempt at every query fails.
-fn starved_prover(retries: u32) -> Prover {
-    let solver = SolverSettings { resource_limit: 1, retries, ..SolverSettings::default() };
+fn resource_limited_prover(retries: u32) -> Prover {
+    let solver = SolverSettings { resource_limit: 1, retries_max: retries, ..SolverSettings::default() };
     Prover::new(ProverSettings { solver, ..ProverSettings::default() })
 }
 
@@ -35,10 +35,10 @@ fn patterns(chunks: &[Chunk]) -> Vec<Pattern> {
 }
 
 #[test]
-fn an_exhausted_solver_is_inconclusive_names_the_undecided_and_caches_nothing() {
-    let (history, mut prover) = (SampleHistory::new(), starved_prover(0));
+fn an_exhausted_solver_reports_the_undecided_transaction_and_caches_nothing() {
+    let (history, mut prover) = (SampleHistory::new(), resource_limited_prover(0));
     let chunks = history.honest_chunks();
-    let report = prover.check_chunk(&chunks[0], &mut fixture::genesis());
+    let report = prover.check_chunk(&chunks[0], &mut fixture::genesis_replay());
     assert!(report.replay_verdict.is_proved());
     let Verdict::Inconclusive(reason) = &report.verdict else { panic!("{}", report.verdict) };
     assert!(reason.contains(&history.id("usd").to_string()), "{reason}");
@@ -48,17 +48,19 @@ fn an_exhausted_solver_is_inconclusive_names_the_undecided_and_caches_nothing() 
 
 #[test]
 fn an_attestation_of_an_undecided_batch_is_inconclusive() {
-    let (history, mut prover) = (SampleHistory::new(), starved_prover(0));
+    let (history, mut prover) = (SampleHistory::new(), resource_limited_prover(0));
     let chunks: Vec<Chunk> = history.honest_chunks().into_iter().filter(|chunk| chunk.batch == 1).collect();
-    let (attestation, _) = prover.attest(&chunks, &mut fixture::genesis(), Attestation::NONE, &key("one")).unwrap();
+    let (attestation, _) =
+        prover.attest(&chunks, &mut fixture::genesis_replay(), Attestation::NONE, &key("one")).unwrap();
     assert!(matches!(attestation.findings.verdict, Verdict::Inconclusive(_)));
-    let verified = attestation.verify_evidence(&chunks, &mut fixture::genesis());
+    let verified = attestation.verify_evidence(&chunks, &mut fixture::genesis_replay());
     assert!(matches!(verified, Err(AttestationFault::NotProved(_))), "{verified:?}");
 }
 
 #[test]
 fn retries_raise_the_resource_limit_until_a_query_is_decided() {
-    let report = starved_prover(8).check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis());
+    let report = resource_limited_prover(8)
+        .check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis_replay());
     assert_eq!((report.verdict, report.statistics.undecided), (Verdict::Proved, 0));
     assert!(report.statistics.solver_unknown > 0);
 }
@@ -75,26 +77,31 @@ fn the_watchdog_delays_a_result_without_changing_it() {
             formula.assertions.extend((0..7).map(|hole| sits(pigeon, hole).implies(sits(other, hole).not())));
         }
     }
-    formula
-        .violations
-        .push((ViolationLabel { invariant: Invariant::Outcome, part: None, cause: "" }, Bool::from_bool(true)));
+    formula.violations.push((
+        ViolationLabel { invariant: Invariant::Outcome, element_index: None, cause: "" },
+        Bool::from_bool(true),
+    ));
     let (watchdog, resource_limit) = (Duration::from_millis(3), u32::MAX);
-    let mut solver =
-        ObligationSolver::new(SolverSettings { watchdog, resource_limit, retries: 0, ..SolverSettings::default() });
+    let mut solver = ObligationSolver::new(SolverSettings {
+        watchdog_timeout: watchdog,
+        resource_limit,
+        retries_max: 0,
+        ..SolverSettings::default()
+    });
     // Repeat the query until it is interrupted, because a busy machine may not schedule the watchdog thread in time.
     let mut queries = 0;
-    while solver.statistics().interrupted == 0 {
+    while solver.statistics().interruption_count == 0 {
         assert_eq!(solver.decide(&formula), SolverResult::Proved);
         queries += 1;
         assert!(queries < 1_000, "the watchdog never interrupts a query");
     }
-    assert_eq!((solver.statistics().checks, solver.statistics().unknown), (queries, 0));
+    assert_eq!((solver.statistics().attempt_count, solver.statistics().undecided_count), (queries, 0));
 }
 
 #[test]
 fn attestations_of_a_history_are_verified_without_a_solver() {
     let (history, mut prover) = (SampleHistory::new(), Prover::new(ProverSettings::default()));
-    let (mut proving, mut verifying) = (fixture::genesis(), fixture::genesis());
+    let (mut proving, mut verifying) = (fixture::genesis_replay(), fixture::genesis_replay());
     let (mut predecessor, mut links, chunks) = (Attestation::NONE, Vec::new(), history.honest_chunks());
     for batch in 1..=3 {
         let chunks: Vec<Chunk> = chunks.iter().filter(|chunk| chunk.batch == batch).cloned().collect();
@@ -113,7 +120,7 @@ fn attestations_of_a_history_are_verified_without_a_solver() {
 #[test]
 fn a_new_prover_proves_each_pattern_on_its_first_use_only() {
     let (chunks, mut prover) = (SampleHistory::new().honest_chunks(), Prover::new(ProverSettings::default()));
-    assert_eq!(prover.solver_statistics().checks, 0);
+    assert_eq!(prover.solver_statistics().attempt_count, 0);
     let mut misses = || chunks.iter().map(|it| prover.solve_chunk(it, true).statistics.pattern_misses).sum::<u64>();
     let distinct: std::collections::BTreeSet<_> = patterns(&chunks).iter().map(Pattern::digest).collect();
     assert_eq!([misses(), misses()], [u64::try_from(distinct.len()).unwrap(), 0]);
@@ -168,19 +175,19 @@ fn every_constraint_is_needed_to_catch_some_forgery() {
 }
 
 proptest! {
-    #![proptest_config(cases(60))]
+    #![proptest_config(config_with_cases(60))]
 
     #[test]
-    fn a_canonical_pattern_is_proved_exactly_if_its_full_instance_is(
+    fn canonical_patterns_have_the_same_verdict_as_the_concrete_obligation(
         history in prop_oneof![histories(), histories_with_commands()],
         changes in prop::collection::vec(any::<Falsification>(), 1..6),
         victim in any::<usize>(),
     ) {
-        let FalsifiedHistory { replay, claims, .. } = FalsifiedHistory::new(&history, &changes, victim);
+        let FalsifiedHistory { replay, last_batch_claims: claims, .. } = FalsifiedHistory::new(&history, &changes, victim);
         let mut solver = ObligationSolver::new(SolverSettings::default());
         let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverResult::Proved;
-        let chunks = forger::chunks(&claims, &replay, 10);
-        for full in Decomposition::from_chunks(&Vec::from_iter(&chunks), false, 1).audits {
+        let chunks = forger::build_forged_chunks(&claims, &replay, 10);
+        for full in Decomposition::from_chunks(&Vec::from_iter(&chunks), false, 1).audited_obligations {
             let mut are_proved = true;
             full.pattern.for_each_canonical(|pattern| are_proved &= is_proved(encode(pattern)));
             prop_assert_eq!(are_proved, is_proved(encode_instance(&full)), "{:?}", full);

@@ -24,7 +24,7 @@ const COMMITTED: RecordedOutcome = RecordedOutcome::Committed { chosen: Vec::new
 /// The number of transactions to insert between two conflicting transactions so that they fall into different chunks.
 const CROSS_CHUNK_DISTANCE: usize = CHUNK_TRANSACTIONS_MAX + 10;
 
-fn dollar(owner: &str) -> Contract {
+fn one_dollar_position(owner: &str) -> Contract {
     Contract::Position(Position { asset: asset("USD"), owner: party(owner), quantity: Quantity::new(1) })
 }
 
@@ -37,26 +37,34 @@ fn body(nonce: u64, movements: Movements) -> Body {
 
 fn issuance() -> Movements {
     let supply = vec![SupplyChange { asset: asset("USD"), quantity: Quantity::new(1) }];
-    Movements { supply, outputs: vec![dollar("alice")], ..Movements::default() }
+    Movements { supply, outputs: vec![one_dollar_position("alice")], ..Movements::default() }
 }
 
-fn output_of(creator: &Body) -> Input {
-    Input { origin: Origin { transaction: creator.id(), index: 0 }, contract: dollar("alice"), unlock: Unlock::Owner }
+fn input_spending_output_of(creator: &Body) -> Input {
+    Input {
+        origin: Origin { transaction: creator.id(), index: 0 },
+        contract: one_dollar_position("alice"),
+        unlock: Unlock::Owner,
+    }
 }
 
 fn spend(nonce: u64, creator: &Body) -> Body {
     body(
         nonce,
-        Movements { inputs: vec![output_of(creator)], outputs: vec![dollar("alice")], ..Movements::default() },
+        Movements {
+            inputs: vec![input_spending_output_of(creator)],
+            outputs: vec![one_dollar_position("alice")],
+            ..Movements::default()
+        },
     )
 }
 
 /// Returns the transaction that issues one dollar to Alice. It is the only transaction before the batch under test.
-fn funding() -> Body {
+fn funding_body() -> Body {
     body(0, issuance())
 }
 
-fn with_reference(nonce: u64) -> Body {
+fn issuance_with_reference(nonce: u64) -> Body {
     let (reference, target) = ("INV-1".parse().unwrap(), ReferenceTarget::Payment(0));
     Body { notes: vec![Note::Reference { party: party("bank"), reference, target }], ..body(nonce, issuance()) }
 }
@@ -85,27 +93,32 @@ fn submission(members: &[Body]) -> TestSubmission {
 /// A test case with two versions of a batch's evidence: the real ledger's, and a falsified version in which the first
 /// and last transactions conflict.
 struct Conflict {
-    pair: [TransactionId; 2],
-    valid: Vec<Chunk>,
-    falsified: Vec<Chunk>,
+    conflicting_ids: [TransactionId; 2],
+    valid_chunks: Vec<Chunk>,
+    falsified_chunks: Vec<Chunk>,
 }
 
 impl Conflict {
     fn from_submissions(submissions: Vec<TestSubmission>, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let history =
-            [vec![submission(&[funding()])], submissions].map(|submissions| Batch { log_time: NOW, submissions });
+            [vec![submission(&[funding_body()])], submissions].map(|submissions| Batch { log_time: NOW, submissions });
         let testimonies = fixture::claims_of_history(&history);
-        let (mut claims, (_, replay)) = (testimonies[1].clone(), fixture::chunks(&testimonies[..1], 1));
+        let (mut claims, (_, replay)) =
+            (testimonies[1].clone(), fixture::build_and_replay_chunks(&testimonies[..1], 1));
         let pair =
             [claims.transactions.first(), claims.transactions.last()].map(|line| line.unwrap().record.transaction);
-        let valid = fixture::chunks(&testimonies, CHUNK_TRANSACTIONS_MAX).0.split_off(1);
+        let valid = fixture::build_and_replay_chunks(&testimonies, CHUNK_TRANSACTIONS_MAX).0.split_off(1);
         falsify(&mut claims);
-        Self { pair, valid, falsified: forger::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
+        Self {
+            conflicting_ids: pair,
+            valid_chunks: valid,
+            falsified_chunks: forger::build_forged_chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX),
+        }
     }
 
     /// Builds a test case in which `distance` expired copies of `last` separate `first` and `last`. The copies lengthen
     /// the history of the contested state, so that the prover splits it into windows.
-    fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
+    fn from_pair(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let duplicates = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
         Self::from_submissions(
             [first].into_iter().chain(duplicates).chain([last.clone()]).map(|it| submission(&[it])).collect(),
@@ -113,38 +126,38 @@ impl Conflict {
         )
     }
 
-    fn edited(mut self, edit: impl FnOnce(&mut [Chunk], [TransactionId; 2])) -> Self {
-        edit(&mut self.falsified, self.pair);
+    fn edit_falsified_chunks(mut self, edit: impl FnOnce(&mut [Chunk], [TransactionId; 2])) -> Self {
+        edit(&mut self.falsified_chunks, self.conflicting_ids);
         self
     }
 }
 
-fn commit_first(claims: &mut BatchClaims) {
+fn mark_first_committed(claims: &mut BatchClaims) {
     claims.transactions[0].record.outcome = COMMITTED;
 }
 
-fn commit_last(claims: &mut BatchClaims) {
+fn mark_last_committed(claims: &mut BatchClaims) {
     claims.transactions.last_mut().unwrap().record.outcome = COMMITTED;
 }
 
 fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
-    let (first, second) = (spend(1, &funding()), spend(2, &funding()));
-    let contested = output_of(&funding()).origin.output_id(&dollar("alice"));
+    let (first, second) = (spend(1, &funding_body()), spend(2, &funding_body()));
+    let contested = input_spending_output_of(&funding_body()).origin.output_id(&one_dollar_position("alice"));
     let pair = |first: &Body, last: &Body, falsify: &dyn Fn(&mut BatchClaims)| {
-        Conflict::between(first.clone(), last.clone(), distance, falsify)
+        Conflict::from_pair(first.clone(), last.clone(), distance, falsify)
     };
     let wrong_winner = |claims: &mut BatchClaims| {
         let lost = Rejection::InputSpent { input: 0, output: contested, winner: second.id() };
         claims.transactions[0].record.outcome = RecordedOutcome::Rejected(lost);
-        commit_last(claims);
+        mark_last_committed(claims);
     };
-    let wrong_final_state = pair(&first, &second, &|_| ()).edited(|chunks, [_, loser]| {
+    let wrong_final_state = pair(&first, &second, &|_| ()).edit_falsified_chunks(|chunks, [_, loser]| {
         let listed = chunks.last_mut().unwrap().touched.iter_mut().find(|output| output.id == contested);
         listed.unwrap().after = Fate::Spent { by: loser };
     });
     // Hide the double spend by marking the output as unspent at the start of each later chunk, so that each chunk looks
     // valid on its own.
-    let hidden_double_spend = pair(&first, &second, &commit_last).edited(|chunks, _| {
+    let hidden_double_spend = pair(&first, &second, &mark_last_committed).edit_falsified_chunks(|chunks, _| {
         for output in chunks[1..].iter_mut().flat_map(|chunk| &mut chunk.touched).filter(|it| it.id == contested) {
             output.before = Fate::Live { created_at: Sequence::new(0) };
         }
@@ -153,31 +166,36 @@ fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
     let passing = (100..).take(distance.min(Limits::V1.group_members_max - 2)).map(|nonce| body(nonce, issuance()));
     let members: Vec<Body> = [first.clone()].into_iter().chain(passing).chain([second.clone()]).collect();
     let head = SeenHead { size: Sequence::new(u64::try_from(distance).unwrap() + 3), log_root: empty_root() };
-    let early = || pair(&Body { seen_head: Some(head), ..first.clone() }, &body(2, issuance()), &commit_first);
-    let confirmed = early().edited(|chunks, _| chunks[0].entries[0].observed_root = Some(head.log_root));
-    let stamped = pair(&first, &second, &|_| ()).edited(|chunks, _| chunks[0].entries[0].invoked = head.size);
+    let early = || pair(&Body { seen_head: Some(head), ..first.clone() }, &body(2, issuance()), &mark_first_committed);
+    let confirmed = early().edit_falsified_chunks(|chunks, _| chunks[0].entries[0].observed_root = Some(head.log_root));
+    let stamped =
+        pair(&first, &second, &|_| ()).edit_falsified_chunks(|chunks, _| chunks[0].entries[0].invoked = head.size);
     let hidden = if distance == 0 { Invariant::Outcome } else { Invariant::PostState };
     vec![
-        ("two spenders commit", Invariant::Outcome, pair(&first, &second, &commit_last)),
+        ("two spenders commit", Invariant::Outcome, pair(&first, &second, &mark_last_committed)),
         ("two spenders commit, each from an unspent state", hidden, hidden_double_spend),
         ("the wrong spender wins", Invariant::Outcome, pair(&first, &second, &wrong_winner)),
-        ("a spend precedes the creation", Invariant::Outcome, pair(&spend(3, &first), &first, &commit_first)),
+        (
+            "a spend precedes the creation",
+            Invariant::Outcome,
+            pair(&spend(3, &first), &first, &mark_first_committed),
+        ),
         (
             "a spend follows a rejected creator",
             Invariant::Outcome,
-            pair(&rejected, &spend(3, &rejected), &commit_last),
+            pair(&rejected, &spend(3, &rejected), &mark_last_committed),
         ),
         (
             "half a group commits",
             Invariant::Group,
-            Conflict::from_submissions(vec![submission(&members)], commit_first),
+            Conflict::from_submissions(vec![submission(&members)], mark_first_committed),
         ),
         (
             "a reference commits twice",
             Invariant::Outcome,
-            pair(&with_reference(1), &with_reference(2), &commit_last),
+            pair(&issuance_with_reference(1), &issuance_with_reference(2), &mark_last_committed),
         ),
-        ("terms settle twice", Invariant::Outcome, pair(&settlement(1), &settlement(2), &commit_last)),
+        ("terms settle twice", Invariant::Outcome, pair(&settlement(1), &settlement(2), &mark_last_committed)),
         ("the final state is wrong", Invariant::PostState, wrong_final_state),
         ("the order contradicts a signed head", Invariant::RealTime, early()),
         ("the order contradicts a signed head that the evidence confirms", Invariant::RealTime, confirmed),
@@ -189,19 +207,23 @@ fn chunk_refs(chunks: &[Chunk]) -> Vec<&Chunk> {
     chunks.iter().collect()
 }
 
-fn assert_found(name: &str, invariant: Invariant, Conflict { pair, valid, falsified }: &Conflict) {
+fn assert_conflict_found(
+    name: &str,
+    invariant: Invariant,
+    Conflict { conflicting_ids: pair, valid_chunks: valid, falsified_chunks: falsified }: &Conflict,
+) {
     let settings = ProverSettings { audit_every: 0, ..ProverSettings::default() };
     let (cold, mut warm) = (Prover::new(settings), Prover::new(settings));
     assert_eq!(warm.solve_batch(&chunk_refs(valid), false).verdict, Verdict::Proved, "{name}");
     assert_eq!(
-        Decomposition::from_chunks(&chunk_refs(falsified), true, 0).defect,
+        Decomposition::from_chunks(&chunk_refs(falsified), true, 0).evidence_error,
         None,
         "{name}: only Z3 may object"
     );
     for mut prover in [cold, warm] {
         let report = prover.solve_batch(&chunk_refs(falsified), true);
         let Verdict::Refuted(found) = report.verdict else { panic!("{name}: {}", report.verdict) };
-        assert!(report.queries.last().is_some_and(|query| !query.proved), "{name}");
+        assert!(report.queries.last().is_some_and(|query| !query.is_proved), "{name}");
         assert_eq!(found.invariant, invariant, "{name}: {found}");
         assert!(pair.iter().all(|id| found.transactions.iter().any(|named| named.id == *id)), "{name}: {found}");
     }
@@ -212,37 +234,39 @@ fn z3_finds_each_conflict_and_names_both_transactions_with_a_cold_and_a_warm_cac
     for distance in [0, CROSS_CHUNK_DISTANCE] {
         for (name, invariant, conflict) in conflicts(distance) {
             assert_eq!(
-                conflict.falsified.len() > 1,
+                conflict.falsified_chunks.len() > 1,
                 distance == CROSS_CHUNK_DISTANCE && invariant != Invariant::Group,
                 "{name}"
             );
-            assert_found(name, invariant, &conflict);
+            assert_conflict_found(name, invariant, &conflict);
         }
     }
 }
 
 #[test]
-fn a_double_spend_is_found_in_the_longest_history_which_needs_few_patterns() {
-    let race = |distance| Conflict::between(spend(1, &funding()), spend(2, &funding()), distance, commit_last);
+fn a_double_spend_is_found_in_a_full_bundle_without_extra_patterns() {
+    let race = |distance| {
+        Conflict::from_pair(spend(1, &funding_body()), spend(2, &funding_body()), distance, mark_last_committed)
+    };
     let (short, longest) = (race(CROSS_CHUNK_DISTANCE), race(Limits::V1.bundle_transactions_max - 2));
-    assert_found("the longest history", Invariant::Outcome, &longest);
+    assert_conflict_found("the longest history", Invariant::Outcome, &longest);
     let [few, many] =
-        [&short, &longest].map(|it| Decomposition::from_chunks(&chunk_refs(&it.valid), true, 0).patterns.len());
+        [&short, &longest].map(|it| Decomposition::from_chunks(&chunk_refs(&it.valid_chunks), true, 0).patterns.len());
     assert_eq!(few, many);
     // Enable audits, so that the solver also proves the output's whole history in one query instead of in windows.
     let audited = Prover::new(ProverSettings { audit_every: 2, ..ProverSettings::default() })
-        .solve_batch(&chunk_refs(&longest.valid), true);
+        .solve_batch(&chunk_refs(&longest.valid_chunks), true);
     assert_eq!((audited.verdict, audited.statistics.solver_unknown), (Verdict::Proved, 0));
 }
 
-fn exported(chunks: &[Chunk]) -> SmtFile {
+fn export_smt_file(chunks: &[Chunk]) -> SmtFile {
     batch_file(&chunk_refs(chunks), &|_, _| ()).unwrap()
 }
 
 #[test]
-fn an_export_names_the_transactions_of_a_race_and_refutes_a_second_winner() {
-    let Conflict { pair: [winner, loser], valid, .. } = conflicts(0).remove(0).2;
-    let SmtFile { name, text } = exported(&valid);
+fn an_smt_export_lists_both_spenders_and_is_refuted_if_both_commit() {
+    let Conflict { conflicting_ids: [winner, loser], valid_chunks: valid, .. } = conflicts(0).remove(0).2;
+    let SmtFile { name, text } = export_smt_file(&valid);
     assert_eq!(name, "batch-2");
     for expected in [
         format!(
@@ -264,21 +288,21 @@ fn an_export_names_the_transactions_of_a_race_and_refutes_a_second_winner() {
     }
 }
 
-fn assert_other_solvers_find(distance: usize) {
-    for (name, _, Conflict { valid, falsified, .. }) in conflicts(distance) {
+fn assert_other_solvers_find_conflicts(distance: usize) {
+    for (name, _, Conflict { valid_chunks: valid, falsified_chunks: falsified, .. }) in conflicts(distance) {
         println!("{name}");
-        assert_other_solvers_agree(&[exported(&valid), exported(&falsified)], &["unsat", "sat"]);
+        assert_other_solvers_agree(&[export_smt_file(&valid), export_smt_file(&falsified)], &["unsat", "sat"]);
     }
 }
 
 #[test]
 #[ignore = "needs second-solver"]
 fn other_solvers_find_each_conflict() {
-    assert_other_solvers_find(0);
+    assert_other_solvers_find_conflicts(0);
 }
 
 #[test]
 #[ignore = "long; needs second-solver"]
 fn other_solvers_find_each_conflict_across_chunks() {
-    assert_other_solvers_find(CROSS_CHUNK_DISTANCE);
+    assert_other_solvers_find_conflicts(CROSS_CHUNK_DISTANCE);
 }

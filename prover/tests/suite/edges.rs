@@ -9,10 +9,10 @@ use ledger::note::NOTES_MAX;
 use ledger::{Intent, Limits, RecordedOutcome};
 use proptest::prelude::*;
 use prover::{Prover, ProverSettings};
-use testing::edges::{EdgeWriter, edge_history};
+use testing::edges::{EdgeCaseBuilder, edge_case_history};
 
 use crate::history::Batch;
-use crate::honest::cases;
+use crate::honest::config_with_cases;
 use crate::{fixture, support};
 
 const LIMITS: Limits = Limits::V1;
@@ -22,10 +22,10 @@ fn assert_proved(history: &[Batch], audit_every: u64) -> (Vec<Chunk>, ProofStati
     for batch in history {
         support::stateless_verdicts(&batch.submissions).into_iter().flatten().for_each(|verdict| verdict.unwrap());
     }
-    let (chunks, _) = fixture::chunks(&fixture::claims_of_history(history), CHUNK_TRANSACTIONS_MAX);
+    let (chunks, _) = fixture::build_and_replay_chunks(&fixture::claims_of_history(history), CHUNK_TRANSACTIONS_MAX);
     let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
     let mut statistics = ProofStatistics::default();
-    for batch in prover::batches(&chunks) {
+    for batch in prover::group_by_batch(&chunks) {
         let report = prover.solve_batch(&batch, false);
         assert!(report.verdict.is_proved(), "batch {}: {}", batch[0].batch, report.verdict);
         statistics.add(&report.statistics);
@@ -41,19 +41,19 @@ fn assert_committed_and_proved(history: &[Batch], audit_every: u64) -> (Vec<Chun
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..cases(20) })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..config_with_cases(20) })]
 
     #[test]
-    fn every_valid_history_at_the_edges_is_proved(seed in any::<u64>()) {
-        assert_proved(&edge_history(seed), 3);
+    fn every_valid_history_at_the_protocol_limits_is_proved(seed in any::<u64>()) {
+        assert_proved(&edge_case_history(seed), 3);
     }
 }
 
 #[test]
 #[ignore = "long"]
-fn edge_histories_reach_every_limit_and_every_rejection_in_full() {
+fn generated_edge_cases_cover_the_protocol_limits_and_stateful_rejections() {
     let (mut reached, mut codes) = (BTreeSet::new(), BTreeSet::new());
-    for chunk in (0..120).flat_map(|seed| assert_proved(&edge_history(seed), 0).0) {
+    for chunk in (0..120).flat_map(|seed| assert_proved(&edge_case_history(seed), 0).0) {
         let mut counts: Vec<_> =
             chunk.units().iter().map(|unit| ("members", unit.len(), LIMITS.group_members_max)).collect();
         for entry in &chunk.entries {
@@ -84,72 +84,72 @@ fn edge_histories_reach_every_limit_and_every_rejection_in_full() {
 
 #[test]
 fn a_command_whose_inputs_exceed_the_largest_quantity_is_proved() {
-    let mut writer = EdgeWriter::default();
+    let mut writer = EdgeCaseBuilder::default();
     let half = writer.position(0, 1, 1 << 126);
     writer.spend(Vec::new(), vec![half]);
     writer.spend(Vec::new(), vec![half]);
     writer.transfer(0, (1 << 126) + 1);
-    assert_committed_and_proved(&[writer.batch(1)], 1);
+    assert_committed_and_proved(&[writer.take_batch(1)], 1);
 }
 
 #[test]
 fn a_group_that_fills_a_bundle_needs_no_more_solver_calls_than_a_small_one() {
     let solver_calls = |members: usize, payments: usize| {
-        let (mut writer, mut change) = (EdgeWriter::default(), Vec::new());
+        let (mut writer, mut change) = (EdgeCaseBuilder::default(), Vec::new());
         for _ in 0..members {
             let outputs = vec![writer.position(0, 1, 1); payments];
             change = writer.spend(change, outputs).split_off(payments - 1);
         }
-        assert_committed_and_proved(&[writer.batch(members)], 0).1.solver_checks
+        assert_committed_and_proved(&[writer.take_batch(members)], 0).1.solver_checks
     };
     assert_eq!(solver_calls(LIMITS.group_members_max, 770), solver_calls(2, 2));
 }
 
 #[test]
 fn a_chunk_with_more_than_65535_outputs_is_proved() {
-    let (mut writer, mut history) = (EdgeWriter::default(), Vec::new());
+    let (mut writer, mut history) = (EdgeCaseBuilder::default(), Vec::new());
     for asset in 0..32 {
         let outputs = vec![writer.position(asset, 1, 1); LIMITS.outputs_max];
         writer.spend(Vec::new(), outputs);
-        history.push(writer.batch(1));
+        history.push(writer.take_batch(1));
     }
     // Put all 256 commands into one chunk. A batch of 400 transactions is normally split after 200, but the first chunk
     // is extended to the end of the fourth atomic group.
     (0..256).for_each(|command| writer.transfer(command % 32, 256));
     let filler = writer.position(32, 1, 1);
     (256..400).for_each(|_| drop(writer.spend(Vec::new(), vec![filler])));
-    history.push(writer.batch(LIMITS.group_members_max));
+    history.push(writer.take_batch(LIMITS.group_members_max));
     assert!(assert_committed_and_proved(&history, 0).0.iter().any(|chunk| chunk.touched.len() > 65_535));
 }
 
 #[test]
 fn the_largest_transaction_passes_an_audit() {
-    let mut writer = EdgeWriter::default();
+    let mut writer = EdgeCaseBuilder::default();
     let unit = writer.position(0, 1, 1);
     let inputs = writer.spend(Vec::new(), vec![unit; 753]);
     writer.spend(inputs, vec![unit; LIMITS.outputs_max]);
-    let (chunks, _) = assert_committed_and_proved(&[writer.batch(1)], 1);
+    let (chunks, _) = assert_committed_and_proved(&[writer.take_batch(1)], 1);
     assert!(chunks[0].entries[1].received.encoded_bytes() + 300 > LIMITS.transaction_bytes_max);
 }
 
 #[test]
 fn the_longest_chain_that_fits_in_a_bundle_is_proved() {
-    let mut writer = EdgeWriter::default();
+    let mut writer = EdgeCaseBuilder::default();
     let all = writer.position(0, 1, i128::MAX);
     (0..LIMITS.bundle_transactions_max).fold(Vec::new(), |inputs, _| writer.spend(inputs, vec![all]));
-    assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 9);
+    assert_eq!(assert_committed_and_proved(&[writer.take_batch(1)], 0).1.pattern_misses, 9);
 }
 
 #[test]
-fn a_bundle_that_claims_many_contents_for_the_same_outputs_is_proved() {
-    let mut writer = EdgeWriter::default();
+fn a_bundle_whose_inputs_claim_different_amounts_for_the_same_outputs_is_proved() {
+    let mut writer = EdgeCaseBuilder::default();
     let genuine = writer.position(0, 1, 32);
     let issued = writer.spend(Vec::new(), vec![genuine; LIMITS.inputs_max]);
     for amount in 1..=32 {
         let contract = writer.position(0, 1, amount);
         writer.spend(issued.iter().map(|input| ledger::Input { contract, ..*input }).collect(), Vec::new());
     }
-    let (chunks, _) = assert_proved(&[writer.batch(1)], 0);
+    let (chunks, _) = assert_proved(&[writer.take_batch(1)], 0);
     let committed = chunks[0].entries.iter().filter(|entry| entry.outcome.is_committed());
     assert_eq!(committed.map(|entry| entry.sequence.get()).collect::<Vec<_>>(), [0, 32]);
 }

@@ -13,7 +13,7 @@ use crate::sample_history::{SampleHistory, forgeries};
 const SOLVERS: [(&str, &[&str]); 2] = [("z3", &["-in"]), ("cvc5", &["--lang=smt2", "-"])];
 
 pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<SmtFile> {
-    prover::batches(chunks).filter_map(|batch| pattern_files(&batch).ok()).flatten().collect()
+    prover::group_by_batch(chunks).filter_map(|batch| pattern_files(&batch).ok()).flatten().collect()
 }
 
 /// Concatenates the proof obligations into one SMT-LIB script, with a `(reset)` command after each.
@@ -68,11 +68,11 @@ fn other_solvers_agree_with_the_linked_z3_on_exported_obligations() {
 }
 
 #[test]
-fn the_file_of_a_batch_has_the_verdict_of_its_patterns() {
+fn solving_an_exported_batch_gives_the_same_verdict_as_the_prover() {
     let (history, mut seen) = (SampleHistory::new(), std::collections::BTreeSet::new());
     for forgery in forgeries() {
         for batch in
-            prover::batches(&(forgery.forge)(&history)).filter(|batch| seen.insert(Chunk::digest(batch.clone())))
+            prover::group_by_batch(&(forgery.forge)(&history)).filter(|batch| seen.insert(Chunk::digest(batch.clone())))
         {
             let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();
             let result = batch_file(&batch, &|_, _| ()).map_or("sat", |file| solve_with_linked_z3(&file));

@@ -12,19 +12,22 @@ use proptest::test_runner::TestRunner;
 use crate::fixture;
 use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::histories;
-use crate::honest::{cases, with_prover};
+use crate::honest::{config_with_cases, with_prover};
 
 /// Checks that the solver proves the batch if and only if the naive model accepts it. Returns whether the model accepts
 /// the batch, or `None` if only the replay can decide it.
-fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
-    let FalsifiedHistory { replay, model, earlier_transactions, claims } = falsified;
+fn compare_solver_with_model(
+    falsified: &FalsifiedHistory,
+    transactions_max: usize,
+) -> Result<Option<bool>, TestCaseError> {
+    let FalsifiedHistory { replay, model, earlier_transactions, last_batch_claims: claims } = falsified;
     // Skip batches that may repeat a transaction, a settlement or a note. Only the replay has the history to check
     // these, or to check a group that failed because a member was already sequenced.
-    if forger::has_duplicates(claims, earlier_transactions) || settles_again(claims, earlier_transactions) {
+    if forger::has_duplicates(claims, earlier_transactions) || may_repeat_terms_or_note(claims, earlier_transactions) {
         return Ok(None);
     }
     let is_true = forger::matches_model(model, claims, earlier_transactions);
-    let chunks = forger::chunks(claims, replay, transactions_max);
+    let chunks = forger::build_forged_chunks(claims, replay, transactions_max);
     let by_solver = with_prover(|prover| prover.solve_batch(&Vec::from_iter(&chunks), false).verdict);
     let proved = by_solver.is_proved();
     let has_partly_sequenced_group = claims.transactions.iter().any(|line| {
@@ -45,9 +48,9 @@ fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) 
 }
 
 /// Returns whether the batch reuses terms or a note from an earlier batch, or rejects a transaction for such reuse.
-fn settles_again(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
+fn may_repeat_terms_or_note(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let keys = |transaction: &Transaction| {
-        let mut open = rules::open_terms(&transaction.body.intent);
+        let mut open = rules::proposed_or_settled_terms(&transaction.body.intent);
         open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
         open
     };
@@ -59,34 +62,34 @@ fn settles_again(batch_claims: &BatchClaims, earlier_transactions: &[Transaction
         {
             true
         }
-        _ => keys(line.received.transaction()).keys().any(|key| settled.contains(key)),
+        _ => keys(line.transaction.transaction()).keys().any(|key| settled.contains(key)),
     })
 }
 
 /// The number of forgeries that the long test generates.
-const FORGERIES: usize = 10_000;
+const FORGERY_COUNT: usize = 10_000;
 
 #[test]
 fn the_solver_alone_refutes_a_sample_of_forgeries_and_no_harmless_change() {
-    assert_refuted(FORGERIES / 20);
+    assert_random_forgeries_refuted(FORGERY_COUNT / 20);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_solver_alone_refutes_ten_thousand_forgeries_and_no_harmless_change() {
-    assert_refuted(FORGERIES);
+    assert_random_forgeries_refuted(FORGERY_COUNT);
 }
 
-fn assert_refuted(count: usize) {
+fn assert_random_forgeries_refuted(count: usize) {
     let (mut forgeries, mut harmless_changes) = (0, 0);
     let mut runner = TestRunner::deterministic();
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
     let claims = (histories(), changes, any::<usize>(), 1_usize..30);
     while forgeries < count {
         let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
-        let honest = FalsifiedHistory::honest(&history, victim);
+        let honest = FalsifiedHistory::without_falsifications(&history, victim);
         for changes in changes {
-            match agrees_with_the_model(&honest.with_changes(&changes), transactions_max).unwrap() {
+            match compare_solver_with_model(&honest.with_falsifications(&changes), transactions_max).unwrap() {
                 Some(true) => harmless_changes += 1,
                 Some(false) => forgeries += 1,
                 None => {}
@@ -101,7 +104,7 @@ fn assert_refuted(count: usize) {
 }
 
 proptest! {
-    #![proptest_config(cases(600))]
+    #![proptest_config(config_with_cases(600))]
 
     #[test]
     fn evidence_with_flipped_bits_never_panics_or_proves_another_history(
@@ -109,8 +112,8 @@ proptest! {
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0_u8..8), 1..4),
     ) {
         let testimonies = fixture::claims_of_history(&history);
-        let (chunks, _) = fixture::chunks(&testimonies, 8);
-        let mut replay = fixture::genesis();
+        let (chunks, _) = fixture::build_and_replay_chunks(&testimonies, 8);
+        let mut replay = fixture::genesis_replay();
         for chunk in &chunks {
             let mut bytes = ledger::identifier::canonical_bytes(chunk);
             for (at, bit) in &flips {
@@ -135,6 +138,6 @@ proptest! {
         victim in any::<usize>(),
         transactions_max in 1_usize..30,
     ) {
-        agrees_with_the_model(&FalsifiedHistory::new(&history, &changes, victim), transactions_max)?;
+        compare_solver_with_model(&FalsifiedHistory::new(&history, &changes, victim), transactions_max)?;
     }
 }

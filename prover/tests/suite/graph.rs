@@ -12,13 +12,16 @@ fn the_graph_of_a_contended_batch_shows_its_dependencies() {
     let graph = Graph::from_chunk(&chunks[0]).unwrap();
     let node = |name: &str| graph.nodes.iter().find(|node| node.transaction == history.id(name)).unwrap();
     assert_eq!(graph.nodes.len(), 14);
-    assert_eq!((node("loser").rejected, node("loser").lost_to), (Some("InputSpent"), Some(history.id("winner"))));
+    assert_eq!(
+        (node("loser").rejection_name, node("loser").conflict_winner),
+        (Some("InputSpent"), Some(history.id("winner")))
+    );
     assert_eq!(node("winner").component, node("chained").component);
     assert_ne!(node("winner").component, node("settlement").component);
     assert_eq!((node("winner").level, node("chained").level), (0, 1));
-    assert_eq!(graph.critical_path.len(), graph.levels);
-    assert!(graph.count(ConflictKind::ReadAfterWrite) > 0);
-    assert!(graph.count(ConflictKind::WriteAfterWrite) > 0);
-    assert!(graph.count(ConflictKind::WriteAfterRead) > 0, "the revocation comes after the booking");
-    assert!(graph.width > 1 && graph.components > 1);
+    assert_eq!(graph.critical_path.len(), graph.level_count);
+    assert!(graph.conflict_count(ConflictKind::ReadAfterWrite) > 0);
+    assert!(graph.conflict_count(ConflictKind::WriteAfterWrite) > 0);
+    assert!(graph.conflict_count(ConflictKind::WriteAfterRead) > 0, "the revocation comes after the booking");
+    assert!(graph.width > 1 && graph.component_count > 1);
 }

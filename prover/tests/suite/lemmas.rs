@@ -9,7 +9,7 @@ use crate::exported::assert_other_solvers_agree;
 
 #[test]
 fn every_lemma_is_proved_at_the_first_attempt() {
-    assert_eq!(prove(&lemmas(), SolverSettings { retries: 0, ..SolverSettings::default() }), Ok(12));
+    assert_eq!(prove(&lemmas(), SolverSettings { retries_max: 0, ..SolverSettings::default() }), Ok(12));
 }
 
 #[test]
@@ -34,12 +34,12 @@ fn a_false_or_undecided_lemma_is_an_error_that_names_it() {
     weakened[1].formula.assertions.pop();
     let refuted = prove(&weakened, SolverSettings::default()).unwrap_err();
     assert!(refuted.contains("single-spend: it found a counterexample"), "{refuted}");
-    let starved = SolverSettings { resource_limit: 1, retries: 0, ..SolverSettings::default() };
+    let starved = SolverSettings { resource_limit: 1, retries_max: 0, ..SolverSettings::default() };
     assert!(prove(&lemmas(), starved).unwrap_err().contains("did not prove the lemma genesis"));
 }
 
 #[test]
-fn the_encoder_version_identifies_the_lemmas() {
+fn changing_the_lemmas_requires_a_new_encoder_version() {
     let text: String = lemma_files().into_iter().map(|file| file.text).collect();
     let commands: String =
         text.lines().filter_map(|line| line.split(';').next()).flat_map(str::split_whitespace).collect();

@@ -18,7 +18,7 @@ fn warm_prover(history: &SampleHistory) -> Prover {
 /// Runs the solver on each batch in `chunks`. Returns the first verdict other than `Proved`, or `Proved` if there is
 /// none.
 fn solver_verdict(prover: &mut Prover, chunks: &[checker::Chunk]) -> Verdict {
-    let verdicts = prover::batches(chunks).map(|batch| prover.solve_batch(&batch, false).verdict);
+    let verdicts = prover::group_by_batch(chunks).map(|batch| prover.solve_batch(&batch, false).verdict);
     verdicts.into_iter().find(|verdict| !verdict.is_proved()).unwrap_or(Verdict::Proved)
 }
 
@@ -57,7 +57,7 @@ fn no_forgery_is_attested() {
     let history = SampleHistory::new();
     let mut prover = warm_prover(&history);
     for forgery in forgeries() {
-        let mut replay = fixture::genesis();
+        let mut replay = fixture::genesis_replay();
         let chunks = (forgery.forge)(&history);
         let verdicts: Vec<Verdict> =
             chunks.iter().map(|chunk| prover.check_chunk(chunk, &mut replay).verdict).collect();
@@ -70,7 +70,7 @@ fn no_forgery_is_attested() {
 }
 
 #[test]
-fn solver_and_checker_agree_on_what_is_violated() {
+fn the_solver_and_the_checker_report_the_same_violated_invariant() {
     let (history, mut prover) = (SampleHistory::new(), warm_prover(&SampleHistory::new()));
     let about_value = [Invariant::Conservation, Invariant::Constraint, Invariant::Admission, Invariant::RealTime];
     for forgery in forgeries()

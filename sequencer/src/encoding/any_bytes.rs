@@ -16,7 +16,7 @@ pub fn fuzz_decoders(bytes: &[u8]) {
     assert_round_trip::<StoredMembership>(bytes);
     assert_round_trip::<AppendResponse>(bytes);
     assert_round_trip::<AppendResult<TypeConfig>>(bytes);
-    assert_round_trip::<Ballot>(bytes);
+    assert_round_trip::<VoteMessage>(bytes);
     assert_round_trip::<VoteResponse<TypeConfig>>(bytes);
     assert_round_trip::<TransferLeaderRequest<TypeConfig>>(bytes);
     assert_round_trip::<TransferLeaderResponse<TypeConfig>>(bytes);
@@ -35,7 +35,7 @@ pub fn fuzz_decoders(bytes: &[u8]) {
     if let Ok(request) = decode_transfer(bytes.clone()) {
         assert_eq!(encode_transfer(&request), bytes);
     }
-    if let Some(applied) = Applied::decode(&bytes) {
+    if let Some(applied) = AppliedPosition::decode(&bytes) {
         assert_eq!(applied.encode(), bytes);
     }
 }

@@ -3,46 +3,46 @@
 use std::collections::VecDeque;
 
 use crate::config::RaftEntry;
-use crate::encoding::{self, Record};
+use crate::encoding::{self, LogRecord};
 
 /// A contiguous suffix of the Raft log, cached in memory.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Cache {
-    first: u64,
-    records: VecDeque<Record>,
+pub(super) struct EntryCache {
+    first_index: u64,
+    records: VecDeque<LogRecord>,
     bytes: usize,
 }
 
-impl Cache {
+impl EntryCache {
     /// Index of the first cached entry. If there is none, the index after the end of the log.
-    pub(super) fn first(&self) -> u64 {
-        self.first
+    pub(super) fn first_index(&self) -> u64 {
+        self.first_index
     }
 
     /// The index after the last cached entry.
-    pub(super) fn end(&self) -> u64 {
-        self.first + u64::try_from(self.records.len()).expect("fewer than 2^64 entries")
+    pub(super) fn end_index(&self) -> u64 {
+        self.first_index + u64::try_from(self.records.len()).expect("fewer than 2^64 entries")
     }
 
     /// Empties the cache, and sets the index of the next entry to `end`.
     pub(super) fn reset(&mut self, end: u64) {
-        *self = Cache { first: end, ..Cache::default() };
+        *self = EntryCache { first_index: end, ..EntryCache::default() };
     }
 
     /// Appends a record, whose index must directly follow the last cached entry.
-    pub(super) fn push(&mut self, record: Record) {
-        assert_eq!(record.entry.log_id.index, self.end(), "the log is contiguous");
+    pub(super) fn push(&mut self, record: LogRecord) {
+        assert_eq!(record.entry.log_id.index, self.end_index(), "the log is contiguous");
         self.bytes += encoding::entry_bytes(&record.entry);
         self.records.push_back(record);
     }
 
     /// Removes the cached entry at `index` and all later entries.
     pub(super) fn truncate_from(&mut self, index: u64) {
-        if index <= self.first {
+        if index <= self.first_index {
             self.reset(index);
             return;
         }
-        while self.end() > index
+        while self.end_index() > index
             && let Some(record) = self.records.pop_back()
         {
             self.bytes -= encoding::entry_bytes(&record.entry);
@@ -51,11 +51,11 @@ impl Cache {
 
     /// Removes all cached entries before `index`.
     pub(super) fn drop_before(&mut self, index: u64) {
-        if index >= self.end() {
+        if index >= self.end_index() {
             self.reset(index);
             return;
         }
-        while self.first < index {
+        while self.first_index < index {
             self.drop_first();
         }
     }
@@ -63,7 +63,7 @@ impl Cache {
     /// Evicts the oldest entries until the cache fits in `bytes_max`. Only entries with an index below `before` are
     /// evicted.
     pub(super) fn shrink(&mut self, bytes_max: usize, before: u64) {
-        while self.bytes > bytes_max && self.first < before.min(self.end()) {
+        while self.bytes > bytes_max && self.first_index < before.min(self.end_index()) {
             self.drop_first();
         }
     }
@@ -71,13 +71,13 @@ impl Cache {
     fn drop_first(&mut self) {
         let record = self.records.pop_front().expect("the caller saw an entry");
         self.bytes -= encoding::entry_bytes(&record.entry);
-        self.first += 1;
+        self.first_index += 1;
         assert_eq!(self.records.is_empty(), self.bytes == 0, "the cache counts the bytes of exactly its entries");
     }
 
     /// The entry with this index, if it is cached.
-    pub(super) fn get(&self, index: u64) -> Option<&Record> {
-        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+    pub(super) fn get(&self, index: u64) -> Option<&LogRecord> {
+        let offset = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
         self.records.get(offset)
     }
 
@@ -107,12 +107,12 @@ mod tests {
     use super::*;
     use crate::machine::EntryId;
 
-    fn cache(begin: u64, end: u64) -> Cache {
-        let mut cache = Cache::default();
+    fn cache_with_range(begin: u64, end: u64) -> EntryCache {
+        let mut cache = EntryCache::default();
         cache.reset(begin);
         for index in begin..end {
             let log_id = EntryId { term: 1, node: 1, index }.into();
-            cache.push(Record { written_bytes: index, entry: RaftEntry { log_id, payload: EntryPayload::Blank } });
+            cache.push(LogRecord { written_bytes: index, entry: RaftEntry { log_id, payload: EntryPayload::Blank } });
         }
         cache
     }
@@ -124,31 +124,31 @@ mod tests {
     #[test]
     fn the_cache_stays_contiguous_after_truncation_at_either_end() {
         for cut in 0..12 {
-            let mut cut_end = cache(3, 9);
+            let mut cut_end = cache_with_range(3, 9);
             cut_end.truncate_from(cut);
-            assert_eq!(cut_end.end(), cut.min(9));
+            assert_eq!(cut_end.end_index(), cut.min(9));
             assert_eq!(indices(&cut_end.read(3, 20, usize::MAX)), (3..cut.clamp(3, 9)).collect::<Vec<_>>());
             assert_eq!(cut_end.bytes == 0, cut <= 3);
 
-            let mut cut_front = cache(3, 9);
+            let mut cut_front = cache_with_range(3, 9);
             cut_front.drop_before(cut);
-            assert_eq!(cut_front.first(), cut.max(3));
-            assert_eq!(cut_front.end(), cut.max(9));
+            assert_eq!(cut_front.first_index(), cut.max(3));
+            assert_eq!(cut_front.end_index(), cut.max(9));
         }
     }
 
     #[test]
     fn entries_that_are_not_durable_are_never_evicted() {
-        let mut cache = cache(3, 9);
+        let mut cache = cache_with_range(3, 9);
         cache.shrink(0, 6);
-        assert_eq!(cache.first(), 6);
+        assert_eq!(cache.first_index(), 6);
         cache.shrink(0, 100);
-        assert_eq!((cache.first(), cache.bytes), (9, 0));
+        assert_eq!((cache.first_index(), cache.bytes), (9, 0));
     }
 
     #[test]
     fn a_read_is_bounded_in_bytes_but_never_empty() {
-        let cache = cache(3, 9);
+        let cache = cache_with_range(3, 9);
         assert_eq!(indices(&cache.read(4, 9, 0)), [4]);
         let two = 2 * encoding::entry_bytes(&cache.get(3).unwrap().entry);
         assert_eq!(indices(&cache.read(4, 9, two)), [4, 5]);

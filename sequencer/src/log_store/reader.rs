@@ -25,28 +25,28 @@ const PREFETCHED_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// A reader of the Raft log that tolerates concurrent appends, truncations and purges.
 #[derive(Clone)]
 pub(crate) struct LogStoreReader {
-    pub(super) shared: Arc<LogStoreInner>,
+    pub(super) inner: Arc<LogStoreInner>,
 }
 
 enum ReadSource {
-    Nothing,
+    EmptyRange,
     Purged,
     Cache(Vec<RaftEntry>),
     Disk { begin: u64, end: u64, removal_count: u64 },
 }
 
 impl LogStoreInner {
-    fn locate(&self, begin: u64, end: u64, bytes_max: usize) -> ReadSource {
+    fn find_read_source(&self, begin: u64, end: u64, bytes_max: usize) -> ReadSource {
         let state = self.state();
-        let end = end.min(state.end());
+        let end = end.min(state.end_index());
         if begin >= end {
-            ReadSource::Nothing
-        } else if begin < state.begin() {
+            ReadSource::EmptyRange
+        } else if begin < state.begin_index() {
             ReadSource::Purged
-        } else if begin >= state.cache.first() {
+        } else if begin >= state.cache.first_index() {
             ReadSource::Cache(state.cache.read(begin, end, bytes_max))
         } else {
-            ReadSource::Disk { begin, end: end.min(state.cache.first()), removal_count: state.removal_count }
+            ReadSource::Disk { begin, end: end.min(state.cache.first_index()), removal_count: state.removal_count }
         }
     }
 
@@ -55,8 +55,8 @@ impl LogStoreInner {
     /// entry for it.
     pub(super) async fn read(self: &Arc<Self>, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         for _ in 0..READ_ATTEMPTS_MAX {
-            let (begin, end, removal_count) = match self.locate(begin, end, bytes_max) {
-                ReadSource::Nothing => return Ok(Vec::new()),
+            let (begin, end, removal_count) = match self.find_read_source(begin, end, bytes_max) {
+                ReadSource::EmptyRange => return Ok(Vec::new()),
                 ReadSource::Purged => return Err(io::Error::other(format!("entry {begin} is purged from the log"))),
                 ReadSource::Cache(entries) => return Ok(entries),
                 ReadSource::Disk { begin, end, removal_count } => (begin, end, removal_count),
@@ -82,9 +82,9 @@ impl LogStoreInner {
             return Ok(entry);
         }
         let index = entry.log_id.index;
-        let stored = self.read(index, index.saturating_add(1), 1).await?.pop();
-        let stored = stored.filter(|stored| stored.log_id == entry.log_id);
-        stored.ok_or_else(|| io::Error::other(format!("the log is missing the committed entry {index}")))
+        let stored_entry = self.read(index, index.saturating_add(1), 1).await?.pop();
+        let stored_entry = stored_entry.filter(|stored_entry| stored_entry.log_id == entry.log_id);
+        stored_entry.ok_or_else(|| io::Error::other(format!("the log is missing the committed entry {index}")))
     }
 
     fn read_disk(&self, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
@@ -101,7 +101,7 @@ impl LogStoreInner {
     }
 
     /// Returns the total bytes ever written to the log, up to and including entry `index`. May block on disk I/O.
-    fn written_through(&self, index: u64) -> Result<Option<u64>, StorageFault> {
+    fn bytes_written_through(&self, index: u64) -> Result<Option<u64>, StorageFault> {
         if let Some(record) = self.state().cache.get(index) {
             return Ok(Some(record.written_bytes));
         }
@@ -114,14 +114,14 @@ impl LogStoreInner {
     pub(crate) fn purge_position(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
         let (begin, end, written) = {
             let state = self.state();
-            (state.begin(), state.end(), state.written_bytes)
+            (state.begin_index(), state.end_index(), state.written_bytes)
         };
-        // Binary-search `begin..=end` for the first entry to retain. This works because `written_through` increases
-        // with the index.
+        // Binary-search `begin..=end` for the first entry to retain. This works because `bytes_written_through`
+        // increases with the index.
         let (mut low, mut high) = (begin, end);
         while low < high {
             let middle = low + (high - low) / 2;
-            let Some(through) = self.written_through(middle)? else { return Ok(None) };
+            let Some(through) = self.bytes_written_through(middle)? else { return Ok(None) };
             if written.saturating_sub(through) >= bytes_keep {
                 low = middle + 1;
             } else {
@@ -131,10 +131,10 @@ impl LogStoreInner {
         Ok(low.checked_sub(1).filter(|last| *last >= begin))
     }
 
-    /// Runs `written_through` outside the async runtime.
-    pub(super) async fn written_through_offloaded(self: &Arc<Self>, index: u64) -> io::Result<Option<u64>> {
+    /// Runs `bytes_written_through` outside the async runtime.
+    pub(super) async fn bytes_written_through_offloaded(self: &Arc<Self>, index: u64) -> io::Result<Option<u64>> {
         let shared = Arc::clone(self);
-        seams::offload(&*self.compute, move || shared.written_through(index)).await.map_err(io::Error::other)
+        seams::offload(&*self.compute, move || shared.bytes_written_through(index)).await.map_err(io::Error::other)
     }
 }
 
@@ -147,7 +147,7 @@ fn without_large_payload(mut entry: RaftEntry) -> RaftEntry {
     entry
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let begin = match range.start_bound() {
         Bound::Included(begin) => *begin,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -166,13 +166,13 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (begin, end) = bounds(&range);
+        let (begin, end) = half_open_bounds(&range);
         // Skip purged entries. Unlike the other read methods, this method must return the available part of the range
         // instead of failing.
-        let mut begin = begin.max(self.shared.state().begin());
+        let mut begin = begin.max(self.inner.state().begin_index());
         let mut entries: Vec<RaftEntry> = Vec::new();
         loop {
-            let more = self.shared.read(begin, end, self.shared.append_bytes_max).await?;
+            let more = self.inner.read(begin, end, self.inner.append_bytes_max).await?;
             let Some(last) = more.last() else { return Ok(entries) };
             begin = last.log_id.index.saturating_add(1);
             entries.extend(more);
@@ -180,11 +180,11 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
-        self.shared.read(start, end, self.shared.append_bytes_max).await
+        self.inner.read(start, end, self.inner.append_bytes_max).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.state().vote)
+        Ok(self.inner.state().vote)
     }
 
     /// Streams entries without their large payloads. Only the state machine uses this method, and it restores the
@@ -196,9 +196,9 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (begin, end) = bounds(&range);
+        let (begin, end) = half_open_bounds(&range);
         let rest = Vec::new().into_iter();
-        stream::unfold((Arc::clone(&self.shared), begin, rest), move |(shared, begin, mut rest)| async move {
+        stream::unfold((Arc::clone(&self.inner), begin, rest), move |(shared, begin, mut rest)| async move {
             if let Some(entry) = rest.next() {
                 return Some((Ok(entry), (shared, begin, rest)));
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The number of sync durations that are retained. The shortest is reported, so a single stall has no effect.
-const SAMPLES: usize = 3;
+const SAMPLE_COUNT: usize = 3;
 /// How long the samples stay valid, so that an idle node stops reporting a slow disk.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -14,27 +14,29 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 pub(super) struct SyncTimes {
     /// The end time and duration of the latest samples, newest first.
     samples: VecDeque<(Instant, Duration)>,
-    last_durable: Option<Instant>,
+    last_durable_at: Option<Instant>,
     /// The longest sync since the last sample.
-    longest: Duration,
+    longest_sync: Duration,
 }
 
 impl SyncTimes {
     /// Records a write that has just become durable.
     pub(super) fn record(&mut self, queued_at: Instant) {
         // Exclude the time that the write spent waiting for the previous sync.
-        let began = self.last_durable.replace(Instant::now()).map_or(queued_at, |previous| previous.max(queued_at));
-        self.longest = self.longest.max(began.elapsed());
+        let began = self.last_durable_at.replace(Instant::now()).map_or(queued_at, |previous| previous.max(queued_at));
+        self.longest_sync = self.longest_sync.max(began.elapsed());
         // Add a sample only if the write was queued after the previous sample ended. Otherwise both writes may have
         // shared one sync, which would be counted twice.
         if self.samples.front().is_none_or(|(ended, _)| queued_at >= *ended) {
-            self.samples.truncate(SAMPLES - 1);
-            self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest)));
+            self.samples.truncate(SAMPLE_COUNT - 1);
+            self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest_sync)));
         }
     }
 
     pub(super) fn sustained_sync_time(&self) -> Option<Duration> {
-        self.samples.front().filter(|(ended, _)| self.samples.len() == SAMPLES && ended.elapsed() < SAMPLE_LIFETIME)?;
+        self.samples
+            .front()
+            .filter(|(ended, _)| self.samples.len() == SAMPLE_COUNT && ended.elapsed() < SAMPLE_LIFETIME)?;
         self.samples.iter().map(|(_, time)| *time).min()
     }
 }
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn neither_queueing_nor_shared_syncs_change_the_result() {
+    async fn queueing_and_shared_syncs_do_not_affect_the_measured_sync_time() {
         let (mut times, sync) = (SyncTimes::default(), Duration::from_millis(200));
         let mut queued_at = Instant::now();
         for _ in 0..10 {

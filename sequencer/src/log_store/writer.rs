@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use super::{LogStore, LogStoreInner, LogStoreReader, index_after, stopped_error};
 use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
-use crate::encoding::{self, Record};
+use crate::encoding::{self, LogRecord};
 use crate::fault::{FatalFault, FatalFaultLatch};
 
 /// A write that is not known to be durable yet.
 pub(super) struct PendingWrite {
-    durable: BoxFuture<'static, Result<(), StorageFault>>,
+    sync_completion: BoxFuture<'static, Result<(), StorageFault>>,
     /// For an append, the index after its last entry. All earlier entries are durable once this write is.
     entries_end: Option<u64>,
     callback: WriteCallback,
@@ -40,7 +40,7 @@ pub(super) async fn report_durable_writes(
     fatal: FatalFaultLatch,
 ) {
     while let Some(pending) = queue.recv().await {
-        if let Err(fault) = pending.durable.await
+        if let Err(fault) = pending.sync_completion.await
             && !is_injected(InjectedBug::SyncErrorSwallowed)
         {
             fatal.raise(FatalFault::Log(fault.clone()));
@@ -52,8 +52,8 @@ pub(super) async fn report_durable_writes(
         shared.state().sync_times.record(pending.queued_at);
         if let Some(end) = pending.entries_end {
             let mut state = shared.state();
-            state.durable_end = state.durable_end.max(end);
-            let durable_end = state.durable_end;
+            state.durable_end_index = state.durable_end_index.max(end);
+            let durable_end = state.durable_end_index;
             state.cache.shrink(shared.cache_bytes_max, durable_end);
             state.assert_invariants();
         }
@@ -67,38 +67,43 @@ pub(super) async fn report_durable_writes(
 }
 
 impl LogStore {
-    async fn queue(&self, batch: LogBatch, entries_end: Option<u64>, callback: WriteCallback) -> io::Result<()> {
-        let durable = self.shared.engine.append(batch);
-        let pending = PendingWrite { durable, entries_end, callback, queued_at: Instant::now() };
-        self.pending.send(pending).await.map_err(|_closed| stopped_error())
+    async fn enqueue_write(
+        &self,
+        batch: LogBatch,
+        entries_end: Option<u64>,
+        callback: WriteCallback,
+    ) -> io::Result<()> {
+        let sync_completion = self.inner.engine.append(batch);
+        let pending = PendingWrite { sync_completion, entries_end, callback, queued_at: Instant::now() };
+        self.pending_writes.send(pending).await.map_err(|_closed| stopped_error())
     }
 
     /// Queues a batch, and waits until it and everything before it is durable.
     async fn write_and_sync(&self, batch: LogBatch) -> io::Result<()> {
         let (caller, durable) = oneshot::channel();
-        self.queue(batch, None, WriteCallback::Caller(caller)).await?;
+        self.enqueue_write(batch, None, WriteCallback::Caller(caller)).await?;
         durable.await.map_err(|_closed| stopped_error())
     }
 
     /// Adds the entries to the cache. Returns the batch to write, and the end of the log.
     fn cache_entries(&self, entries: impl IntoIterator<Item = RaftEntry>) -> (LogBatch, u64) {
-        let mut state = self.shared.state();
+        let mut state = self.inner.state();
         let mut batch = LogBatch::new();
         for entry in entries {
-            assert_eq!(entry.log_id.index, state.end(), "openraft appends without a gap");
+            assert_eq!(entry.log_id.index, state.end_index(), "openraft appends without a gap");
             let (record, written) = encoding::encode_record(&entry, state.written_bytes);
             batch = batch.put(entry.log_id.index, record);
             state.written_bytes = written;
-            state.last = Some(entry.log_id);
-            state.cache.push(Record { written_bytes: written, entry });
+            state.last_log_id = Some(entry.log_id);
+            state.cache.push(LogRecord { written_bytes: written, entry });
         }
-        if std::mem::take(&mut state.committed_dirty)
-            && let Some(committed) = state.committed
+        if std::mem::take(&mut state.is_committed_dirty)
+            && let Some(committed) = state.last_committed
         {
             batch = batch.put_meta(MetaKey::Committed, encoding::encode(&committed));
         }
         state.assert_invariants();
-        (batch, state.end())
+        (batch, state.end_index())
     }
 }
 
@@ -106,44 +111,45 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStoreReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let state = self.shared.state();
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last })
+        let state = self.inner.state();
+        Ok(LogState { last_purged_log_id: state.last_purged, last_log_id: state.last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> LogStoreReader {
-        LogStoreReader { shared: Arc::clone(&self.shared) }
+        LogStoreReader { inner: Arc::clone(&self.inner) }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
         let began = Instant::now();
         if is_injected(InjectedBug::VoteBeforeSync) {
-            self.queue(batch, None, WriteCallback::Ignore).await?;
+            self.enqueue_write(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_and_sync(batch).await?;
         }
-        self.shared.state().vote = Some(*vote);
-        self.shared.election_backoff.record_vote(vote.leader_id.term, began.elapsed());
+        self.inner.state().vote = Some(*vote);
+        self.inner.election_backoff.record_vote(vote.leader_id.term, began.elapsed());
         Ok(())
     }
 
     /// Records the commit index in memory. It is written to disk with the next append, and so after the entries that it
     /// covers. Losing it in a crash only delays applying entries after the restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut state = self.shared.state();
-        state.committed = committed;
-        state.committed_dirty = true;
+        let mut state = self.inner.state();
+        state.last_committed = committed;
+        state.is_committed_dirty = true;
         if let Some(id) = committed {
-            self.shared.election_backoff.record_commit(id.leader_id.term);
-            let known = if committed == state.last { state.written_bytes } else { state.committed_bytes };
-            state.committed_bytes = state.cache.get(id.index).map_or(known, |record| record.written_bytes);
+            self.inner.election_backoff.record_commit(id.leader_id.term);
+            let fallback_bytes =
+                if committed == state.last_log_id { state.written_bytes } else { state.committed_bytes };
+            state.committed_bytes = state.cache.get(id.index).map_or(fallback_bytes, |record| record.written_bytes);
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let state = self.shared.state();
-        Ok(if is_injected(InjectedBug::StatePastLog) { state.last } else { state.committed })
+        let state = self.inner.state();
+        Ok(if is_injected(InjectedBug::UncommittedEntriesApplied) { state.last_log_id } else { state.last_committed })
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -154,16 +160,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
         for entry in &entries {
             if let EntryPayload::Normal(Payload(bytes)) = &entry.payload {
-                self.shared.machine.appended(entry.log_id.index, bytes);
+                self.inner.machine.on_append(entry.log_id.index, bytes);
             }
         }
         let (batch, end) = self.cache_entries(entries);
-        self.shared.publish_retained_bytes();
+        self.inner.publish_retained_bytes();
         if is_injected(InjectedBug::AppendBeforeSync) {
             callback.io_completed(Ok(()));
-            return self.queue(batch, Some(end), WriteCallback::Ignore).await;
+            return self.enqueue_write(batch, Some(end), WriteCallback::Ignore).await;
         }
-        self.queue(batch, Some(end), WriteCallback::Raft(callback)).await
+        self.enqueue_write(batch, Some(end), WriteCallback::Raft(callback)).await
     }
 
     /// Truncates the log and waits for the sync. The truncation must be durable before a snapshot that conflicts with
@@ -171,55 +177,55 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = index_after(last_log_id);
         {
-            let mut state = self.shared.state();
-            assert!(from >= state.begin(), "what is purged is not truncated");
-            if from > state.end() {
+            let mut state = self.inner.state();
+            assert!(from >= state.begin_index(), "what is purged is not truncated");
+            if from > state.end_index() {
                 return Ok(());
             }
             state.cache.truncate_from(from);
-            state.last = last_log_id.or(state.purged);
+            state.last_log_id = last_log_id.or(state.last_purged);
             state.assert_invariants();
             state.removal_count += 1;
         }
         let batch = LogBatch::new().truncate_from(from);
         if is_injected(InjectedBug::TruncationBeforeSync) {
-            self.queue(batch, None, WriteCallback::Ignore).await?;
+            self.enqueue_write(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_and_sync(batch).await?;
         }
-        let mut state = self.shared.state();
-        state.durable_end = from;
+        let mut state = self.inner.state();
+        state.durable_end_index = from;
         state.removal_count += 1;
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let durable = self.shared.machine.durable_index();
-        if durable < Some(log_id.index) && !is_injected(InjectedBug::PurgeBeforeFlush) {
+        let durable_index = self.inner.machine.durable_index();
+        if durable_index < Some(log_id.index) && !is_injected(InjectedBug::PurgeBeforeFlush) {
             let reason = format!(
-                "cannot purge the log through {}: the state machine is durable only up to {durable:?}",
+                "cannot purge the log through {}: the state machine is durable only up to {durable_index:?}",
                 log_id.index
             );
             return Err(io::Error::other(reason));
         }
-        let written = self.shared.written_through_offloaded(log_id.index).await?;
+        let written_bytes = self.inner.bytes_written_through_offloaded(log_id.index).await?;
         {
-            let mut state = self.shared.state();
-            state.purged_bytes = written.unwrap_or(state.written_bytes);
-            state.purged = Some(log_id);
+            let mut state = self.inner.state();
+            state.purged_bytes = written_bytes.unwrap_or(state.written_bytes);
+            state.last_purged = Some(log_id);
             let begin = index_after(Some(log_id));
-            if state.end() <= begin {
+            if state.end_index() <= begin {
                 // The purge empties the log, so `log_id` becomes its last id. Terms are not compared, because any
                 // conflicting entries were never committed.
-                state.last = Some(log_id);
+                state.last_log_id = Some(log_id);
             }
-            state.durable_end = state.durable_end.max(begin);
+            state.durable_end_index = state.durable_end_index.max(begin);
             state.cache.drop_before(begin);
             state.assert_invariants();
             state.removal_count += 1;
         }
-        self.shared.publish_retained_bytes();
+        self.inner.publish_retained_bytes();
         let batch = LogBatch::new().purge_through(log_id.index).put_meta(MetaKey::Purged, encoding::encode(&log_id));
-        self.queue(batch, None, WriteCallback::Ignore).await
+        self.enqueue_write(batch, None, WriteCallback::Ignore).await
     }
 }

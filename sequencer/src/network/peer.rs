@@ -24,21 +24,21 @@ use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
 use crate::contact::FollowerContact;
 use crate::elections::ElectionBackoff;
-use crate::encoding::{self, AppendResponse, Ballot, EncodedForm};
+use crate::encoding::{self, AppendResponse, EncodedForm, VoteMessage};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer;
 use crate::state_machine::{RaftSnapshot, SnapshotData, StateMachine};
-use crate::transfers::Transfers;
+use crate::transfers::SnapshotTransfers;
 
 /// How long calls to a member must keep failing before a warning is logged. Shorter failures may only mean that the
 /// member is busy.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
+const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// Tracks whether a member responds, so that its failure and its recovery are each logged once.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     failing_since: Option<Instant>,
-    is_reported: bool,
+    is_failure_logged: bool,
 }
 
 impl Reachability {
@@ -47,14 +47,15 @@ impl Reachability {
     pub(super) fn record<T>(&mut self, node: NodeId, to: &str, response: &Result<T, RPCError<TypeConfig>>) {
         match response {
             Ok(_) => {
-                if std::mem::take(self).is_reported {
+                if std::mem::take(self).is_failure_logged {
                     tracing::info!(node, to, "a member is responding again");
                 }
             }
             Err(error) => {
-                let is_sustained = self.failing_since.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER;
-                if is_sustained && !self.is_reported {
-                    self.is_reported = true;
+                let is_sustained =
+                    self.failing_since.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_WARNING_DELAY;
+                if is_sustained && !self.is_failure_logged {
+                    self.is_failure_logged = true;
                     tracing::warn!(node, to, %error, "a member is not responding; the cluster continues while a majority is running");
                 }
             }
@@ -66,22 +67,23 @@ impl Reachability {
 /// a follower cannot report progress while it waits for its disk.
 #[derive(Debug)]
 pub(crate) struct AppendTimeout {
-    shortest: Duration,
+    minimum: Duration,
     pub(super) current: Duration,
 }
 
 impl AppendTimeout {
-    const GROWTH_MAX: u32 = 32;
+    const GROWTH_FACTOR_MAX: u32 = 32;
 
     pub(super) const fn new(shortest: Duration) -> Self {
-        Self { shortest, current: shortest }
+        Self { minimum: shortest, current: shortest }
     }
 
     /// Adapts the timeout to the time spent waiting for an append to be acknowledged or to time out.
     pub(super) fn record(&mut self, waited: Duration) {
         // Shrink the timeout only slightly after a quick response, because one slow sync acknowledges many messages at
         // once.
-        self.current = (waited * 2).max(self.current * 15 / 16).clamp(self.shortest, self.shortest * Self::GROWTH_MAX);
+        self.current =
+            (waited * 2).max(self.current * 15 / 16).clamp(self.minimum, self.minimum * Self::GROWTH_FACTOR_MAX);
     }
 }
 
@@ -91,16 +93,16 @@ pub(crate) struct PeerConnection {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
-    pub(crate) transfers: Transfers,
-    pub(crate) waiters: Arc<CommitWaiters>,
+    pub(crate) snapshot_transfers: SnapshotTransfers,
+    pub(crate) commit_waiters: Arc<CommitWaiters>,
     pub(crate) address: Address,
     /// Whether entries are sent in a stream or in single calls.
-    pub(crate) pipelined: bool,
+    pub(crate) is_pipelined: bool,
     /// Tracks whether the node responds.
     pub(crate) reachability: Reachability,
     /// The number of unary append calls sent to find where the follower's log matches the leader's.
-    pub(super) probes: u32,
-    pub(super) contact: Arc<FollowerContact>,
+    pub(super) probe_count: u32,
+    pub(super) follower_contact: Arc<FollowerContact>,
     pub(super) election_backoff: Arc<ElectionBackoff>,
     pub(super) append_timeout: AppendTimeout,
 }
@@ -117,8 +119,8 @@ impl PeerConnection {
         request: &AppendEntriesRequest<TypeConfig>,
         wait_max: Option<Duration>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        self.contact.check_may_send(request.vote).map_err(|error| rpc_error(&error))?;
-        let (node, contact, sent) = (self.id, Arc::clone(&self.contact), Instant::now());
+        self.follower_contact.check_may_send(request.vote).map_err(|error| rpc_error(&error))?;
+        let (node, contact, sent) = (self.id, Arc::clone(&self.follower_contact), Instant::now());
         let (body, time_limit) = (encoding::encode_append(request), self.election_call_timeout());
         let call = self.transport.call_node(node, &self.address, Method::RaftAppend, body, time_limit);
         let mut call = call.inspect_ok(move |_| contact.record_response(node, sent));
@@ -156,10 +158,10 @@ impl PeerConnection {
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let is_transfer = request.leadership_transfer_from.is_some();
-        let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
+        let body = encoding::encode(&VoteMessage { is_pre_vote, is_leadership_transfer: is_transfer, request });
         // Use a long timeout, because openraft still counts a late vote while the election is running.
         let time_limit = if is_injected(InjectedBug::ElectionsWithoutBackoff) {
-            self.options.vote_time()
+            self.options.vote_timeout()
         } else if is_pre_vote {
             self.election_call_timeout()
         } else {
@@ -182,13 +184,14 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         // Adapt the timeout to the follower's latest latency. It must be short, because openraft sends one heartbeat at
         // a time, but long enough for the response, which renews the leader's lease.
         let latency = self
-            .contact
-            .response(self.id)
+            .follower_contact
+            .last_response(self.id)
             .filter(|_| !is_injected(InjectedBug::HeartbeatTimeoutIsInterval))
             .map(|it| it.latency);
-        let usable = latency.filter(|latency| *latency < self.options.election_timeout_max / 2).unwrap_or_default();
-        let response = self.append(&request, Some(option.hard_ttl().max(usable * 5 / 4))).await;
-        if !self.pipelined {
+        let usable_latency =
+            latency.filter(|latency| *latency < self.options.election_timeout_max / 2).unwrap_or_default();
+        let response = self.append(&request, Some(option.hard_ttl().max(usable_latency * 5 / 4))).await;
+        if !self.is_pipelined {
             self.reachability.record(self.id, "heartbeats", &response);
         }
         response
@@ -205,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.pipelined {
+        if self.is_pipelined {
             Box::pin(pipeline::open(self, input))
         } else {
             stream_append_sequential(self, input, option)
@@ -225,13 +228,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let requested = Instant::now();
+        let requested_at = Instant::now();
         let mut response = self.request_vote(true, request).await?;
         // Ignore a pre-vote that was granted during the election backoff, or that took longer than the leader lease. A
         // voter with that latency could not confirm this node's leadership in time.
         response.vote_granted = response.vote_granted
-            && requested.elapsed() < self.options.election_timeout_max / 2
-            && self.election_backoff.accepts_grant(requested);
+            && requested_at.elapsed() < self.options.election_timeout_max / 2
+            && self.election_backoff.accepts_pre_vote_grant(requested_at);
         Ok(response)
     }
 
@@ -246,7 +249,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         // from there.
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = snapshot_transfer::send(self, vote, snapshot) => sent,
+            sent = snapshot_transfer::send_snapshot(self, vote, snapshot) => sent,
         }
     }
 

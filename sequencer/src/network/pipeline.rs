@@ -47,15 +47,15 @@ struct AppendPipeline<'a, S> {
     /// A reserved slot in the outgoing channel. A request is taken from openraft only once there is room to send it.
     permit: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
-    in_flight: usize,
+    in_flight_count: usize,
     /// A delayed append that has no entries and only advances the commit index. `permit` is reserved for it.
-    delayed_notice: Option<AppendRequest>,
+    delayed_commit_notice: Option<AppendRequest>,
     /// The leader's commit index as sent in the last message.
-    commit_sent: Option<LogId>,
+    last_sent_commit: Option<LogId>,
     /// When the last entries were sent.
     entries_sent_at: Instant,
     /// The time since which a newer commit index has been withheld from the follower.
-    held_since: Option<Instant>,
+    commit_delayed_since: Option<Instant>,
     /// When the oldest in-flight message was sent, or the stream last made progress.
     waiting_since: Instant,
 }
@@ -64,7 +64,7 @@ enum PipelineEvent {
     Response(Option<Result<Bytes, CallError>>),
     Permit(Option<mpsc::OwnedPermit<Bytes>>),
     Request(Option<AppendRequest>),
-    NoticeDue,
+    CommitNoticeDue,
     TimedOut,
 }
 
@@ -76,15 +76,15 @@ where
     S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
 {
     let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-    if let Some(response) = probe::send(peer, &first).await? {
+    if let Some(response) = probe::send_if_probe(peer, &first).await? {
         return Ok(stream::iter([Ok(response)]).boxed());
     }
-    peer.contact.check_may_send(first.vote).map_err(|error| rpc_error(&error))?;
-    let opening =
+    peer.follower_contact.check_may_send(first.vote).map_err(|error| rpc_error(&error))?;
+    let timed_open =
         timeout(peer.options.append_timeout, peer.transport.open_node(peer.id, &peer.address, Method::RaftAppend))
             .await;
-    let opened = opening.unwrap_or(Err(CallError::Timeout));
-    let Duplex { outgoing, incoming } = opened.map_err(|error| rpc_error(&error))?;
+    let open_result = timed_open.unwrap_or(Err(CallError::Timeout));
+    let Duplex { outgoing, incoming } = open_result.map_err(|error| rpc_error(&error))?;
     let pipeline = AppendPipeline {
         peer,
         vote: first.vote,
@@ -93,18 +93,18 @@ where
         outgoing: Some(outgoing),
         permit: None,
         incoming,
-        in_flight: 0,
-        delayed_notice: None,
-        commit_sent: None,
+        in_flight_count: 0,
+        delayed_commit_notice: None,
+        last_sent_commit: None,
         entries_sent_at: Instant::now(),
-        held_since: None,
+        commit_delayed_since: None,
         waiting_since: Instant::now(),
     };
     // Track reachability only once the stream is open. A member that cannot be connected to is already logged for
     // missing heartbeats.
     Ok(stream::unfold(Some(pipeline), |pipeline| async move {
         let mut pipeline = pipeline?;
-        let response = pipeline.next().await?;
+        let response = pipeline.next_response().await?;
         pipeline.peer.reachability.record(pipeline.peer.id, "entries", &response);
         let continues = matches!(response, Ok(Ok(_)));
         Some((response, continues.then_some(pipeline)))
@@ -114,22 +114,22 @@ where
 
 impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// Returns the next response, or `None` once every request has had a response.
-    async fn next(&mut self) -> Option<AppendReply> {
+    async fn next_response(&mut self) -> Option<AppendReply> {
         loop {
-            if self.outgoing.is_none() && self.permit.is_none() && self.in_flight == 0 {
+            if self.outgoing.is_none() && self.permit.is_none() && self.in_flight_count == 0 {
                 return None;
             }
             let is_first = self.first_request.is_some();
             let event = self.next_event().await;
             if matches!(event, PipelineEvent::Response(Some(Ok(_)))) {
-                self.peer.contact.record_progress(self.peer.id);
+                self.peer.follower_contact.record_progress(self.peer.id);
             }
             // While the leader pauses to allow an election, fail the stream only if there is a new request to send. The
             // pause may be short, and failing would discard the data in flight. A leader that has resigned fails the
             // stream at once.
-            let needs_permit =
-                matches!(event, PipelineEvent::Request(Some(_))) || self.peer.contact.has_resigned(self.vote);
-            if needs_permit && let Err(error) = self.peer.contact.check_may_send(self.vote) {
+            let must_check_may_send =
+                matches!(event, PipelineEvent::Request(Some(_))) || self.peer.follower_contact.has_resigned(self.vote);
+            if must_check_may_send && let Err(error) = self.peer.follower_contact.check_may_send(self.vote) {
                 return Some(Err(rpc_error(&error)));
             }
             match event {
@@ -137,7 +137,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                 PipelineEvent::Response(Some(Ok(bytes))) => {
                     self.peer.append_timeout.record(self.waiting_since.elapsed());
                     self.waiting_since = Instant::now();
-                    self.in_flight = self.in_flight.saturating_sub(1);
+                    self.in_flight_count = self.in_flight_count.saturating_sub(1);
                     return Some(encoding::decode(&bytes).map_err(|error| decode_error(&error)));
                 }
                 PipelineEvent::Response(Some(Err(error))) => return Some(Err(rpc_error(&error))),
@@ -150,11 +150,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                 }
                 PipelineEvent::Permit(permit) => self.permit = permit,
                 PipelineEvent::Request(Some(request)) if is_first => self.send(&request),
-                PipelineEvent::Request(Some(request)) if request.entries.is_empty() => self.delay_notice(request),
+                PipelineEvent::Request(Some(request)) if request.entries.is_empty() => {
+                    self.delay_commit_notice(request)
+                }
                 PipelineEvent::Request(Some(request)) => self.send_entries(request),
-                PipelineEvent::NoticeDue => self.send_notice(),
+                PipelineEvent::CommitNoticeDue => self.send_commit_notice(),
                 PipelineEvent::Request(None) => {
-                    self.send_notice();
+                    self.send_commit_notice();
                     self.outgoing = None;
                     self.permit = None;
                 }
@@ -166,24 +168,24 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// unread requests in their stream.
     async fn next_event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.peer.append_timeout.current;
-        let may_send = self.in_flight < IN_FLIGHT_MESSAGES_MAX;
-        let notice_due = self.held_since.map_or(deadline, |since| since + COMMIT_NOTICE_DELAY);
+        let may_send = self.in_flight_count < IN_FLIGHT_MESSAGES_MAX;
+        let notice_due = self.commit_delayed_since.map_or(deadline, |since| since + COMMIT_NOTICE_DELAY);
         tokio::select! {
             biased;
             response = self.incoming.recv() => PipelineEvent::Response(response),
-            request = next(&mut self.first_request, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
-            permit = reserve(self.outgoing.clone()), if self.permit.is_none() && self.outgoing.is_some() => PipelineEvent::Permit(permit),
-            () = sleep_until(notice_due), if self.delayed_notice.is_some() => PipelineEvent::NoticeDue,
-            () = sleep_until(deadline), if self.in_flight > 0 => PipelineEvent::TimedOut,
+            request = next_request(&mut self.first_request, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
+            permit = reserve_send_slot(self.outgoing.clone()), if self.permit.is_none() && self.outgoing.is_some() => PipelineEvent::Permit(permit),
+            () = sleep_until(notice_due), if self.delayed_commit_notice.is_some() => PipelineEvent::CommitNoticeDue,
+            () = sleep_until(deadline), if self.in_flight_count > 0 => PipelineEvent::TimedOut,
         }
     }
 
-    fn delay_notice(&mut self, notice: AppendRequest) {
+    fn delay_commit_notice(&mut self, notice: AppendRequest) {
         assert!(notice.entries.is_empty(), "only a message without entries may be delayed or replaced");
-        self.delayed_notice = Some(notice);
-        self.held_since.get_or_insert_with(Instant::now);
-        if self.peer.waiters.has_waiting_followers() {
-            self.send_notice();
+        self.delayed_commit_notice = Some(notice);
+        self.commit_delayed_since.get_or_insert_with(Instant::now);
+        if self.peer.commit_waiters.has_waiting_followers() {
+            self.send_commit_notice();
         }
     }
 
@@ -192,31 +194,31 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// commit will then trigger another message.
     fn send_entries(&mut self, mut request: AppendRequest) {
         let last = request.entries.last().map(|entry| entry.log_id.index);
-        let is_new = request.leader_commit > self.commit_sent;
-        let since = self.held_since.unwrap_or_else(Instant::now);
+        let is_new = request.leader_commit > self.last_sent_commit;
+        let delayed_since = self.commit_delayed_since.unwrap_or_else(Instant::now);
         let gap = std::mem::replace(&mut self.entries_sent_at, Instant::now()).elapsed();
         // Treat the load as steady if, even at half the current rate, the next entries would deliver the commit index
         // within `COMMIT_NOTICE_DELAY`.
-        let is_steady = since.elapsed() + 2 * gap < COMMIT_NOTICE_DELAY;
+        let is_steady = delayed_since.elapsed() + 2 * gap < COMMIT_NOTICE_DELAY;
         let is_held = is_new
             && request.leader_commit.map(|commit| commit.index) < last
             && is_steady
-            && !self.peer.waiters.has_waiting_followers();
+            && !self.peer.commit_waiters.has_waiting_followers();
         if is_held {
-            request.leader_commit = self.commit_sent;
+            request.leader_commit = self.last_sent_commit;
         }
         self.send(&request);
-        self.held_since = is_held.then_some(since);
+        self.commit_delayed_since = is_held.then_some(delayed_since);
     }
 
-    fn send_notice(&mut self) {
-        if let Some(notice) = self.delayed_notice.take() {
+    fn send_commit_notice(&mut self) {
+        if let Some(notice) = self.delayed_commit_notice.take() {
             self.send(&notice);
         }
     }
 
     fn send(&mut self, request: &AppendRequest) {
-        assert!(self.in_flight < IN_FLIGHT_MESSAGES_MAX, "the messages in flight are bounded");
+        assert!(self.in_flight_count < IN_FLIGHT_MESSAGES_MAX, "the messages in flight are bounded");
         let next = request.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
         assert!(
             request.entries.first().is_none_or(|first| first.log_id.index == next),
@@ -224,16 +226,17 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         );
         let permit = self.permit.take().expect("a request is only taken with a permit");
         drop(permit.send(encoding::encode_append(request)));
-        if self.in_flight == 0 {
+        if self.in_flight_count == 0 {
             self.waiting_since = Instant::now();
         }
-        (self.delayed_notice, self.held_since, self.commit_sent) = (None, None, request.leader_commit);
-        self.in_flight += 1;
+        (self.delayed_commit_notice, self.commit_delayed_since, self.last_sent_commit) =
+            (None, None, request.leader_commit);
+        self.in_flight_count += 1;
     }
 }
 
 /// Returns the next append request, starting with `first`, which was read before the connection was opened.
-async fn next<S: Stream<Item = AppendRequest> + Unpin>(
+async fn next_request<S: Stream<Item = AppendRequest> + Unpin>(
     first: &mut Option<AppendRequest>,
     requests: &mut S,
 ) -> Option<AppendRequest> {
@@ -243,7 +246,7 @@ async fn next<S: Stream<Item = AppendRequest> + Unpin>(
     }
 }
 
-async fn reserve(outgoing: Option<mpsc::Sender<Bytes>>) -> Option<mpsc::OwnedPermit<Bytes>> {
+async fn reserve_send_slot(outgoing: Option<mpsc::Sender<Bytes>>) -> Option<mpsc::OwnedPermit<Bytes>> {
     outgoing?.reserve_owned().await.ok()
 }
 

@@ -19,17 +19,17 @@ const PROBE_CALLS_MAX: u32 = 8;
 
 /// Sends `request` as a unary call if it probes for the end of the follower's log. Returns `None` if the request should
 /// be streamed instead.
-pub(super) async fn send(
+pub(super) async fn send_if_probe(
     peer: &mut PeerConnection,
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Result<Option<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
     let follows_older_term = request.prev_log_id.is_some_and(|id| id.leader_id.term < request.vote.leader_id.term);
-    if !follows_older_term || request.entries.is_empty() || peer.probes >= PROBE_CALLS_MAX {
+    if !follows_older_term || request.entries.is_empty() || peer.probe_count >= PROBE_CALLS_MAX {
         return Ok(None);
     }
     let result = peer.append(request, None).await;
     // Count timed-out probes too, so that a slow follower is eventually switched to a stream, whose timeout adapts.
-    peer.probes += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
+    peer.probe_count += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
     let mut result = result?;
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
         && !is_injected(InjectedBug::WholeLogBisected)
@@ -37,7 +37,7 @@ pub(super) async fn send(
         // Tell openraft to probe next at this node's last committed entry, which most followers have.
         // `request.leader_commit` cannot be used, because openraft updates it only after this node commits as the
         // leader.
-        let committed = peer.state_machine.committed().filter(|committed| committed.index < log_id.index);
+        let committed = peer.state_machine.last_committed().filter(|committed| committed.index < log_id.index);
         *hint = committed.map(|committed| ConflictHint::new(vec![committed]));
     }
     Ok(Some(result))

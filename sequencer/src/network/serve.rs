@@ -10,70 +10,74 @@ use seams::{CallError, Duplex};
 
 use crate::config::TypeConfig;
 use crate::elections::ElectionBackoff;
-use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
+use crate::encoding::{self, AppendResponse, DecodeError, EncodedForm, VoteMessage};
 use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
 
 /// [`CallError::Refused`] code: the sequencer does not serve the requested method.
-pub(crate) const NOT_SERVED: u16 = 1;
-pub(crate) const UNREADABLE: u16 = 2;
-pub(crate) const STOPPED: u16 = 3;
+pub(crate) const METHOD_NOT_SERVED: u16 = 1;
+pub(crate) const MALFORMED_REQUEST: u16 = 2;
+pub(crate) const NODE_STOPPED: u16 = 3;
 
-pub(crate) fn refused(code: u16, message: impl ToString) -> CallError {
+pub(crate) fn refusal_error(code: u16, message: impl ToString) -> CallError {
     CallError::Refused { code, message: message.to_string(), retry_after: None }
 }
 
 fn decode_request<T: EncodedForm>(body: &[u8]) -> Result<T, CallError> {
-    encoding::decode(body).map_err(unreadable)
+    encoding::decode(body).map_err(malformed_request_error)
 }
 
-fn unreadable(error: Malformed) -> CallError {
-    refused(UNREADABLE, error)
+fn malformed_request_error(error: DecodeError) -> CallError {
+    refusal_error(MALFORMED_REQUEST, error)
 }
 
-fn stopped(fatal: impl ToString) -> CallError {
-    refused(STOPPED, fatal)
+fn node_stopped_error(fatal: impl ToString) -> CallError {
+    refusal_error(NODE_STOPPED, fatal)
 }
 
-pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
-    let request = encoding::decode_append(body).map_err(unreadable)?;
+pub(crate) async fn handle_append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
+    let request = encoding::decode_append(body).map_err(malformed_request_error)?;
     let last = encoding::last_log_id(&request);
-    let result = raft.append_entries(request).await.map_err(stopped)?;
+    let result = raft.append_entries(request).await.map_err(node_stopped_error)?;
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
-pub(crate) async fn vote(raft: &Raft, election_backoff: &ElectionBackoff, body: Bytes) -> Result<Bytes, CallError> {
-    let Ballot { is_pre_vote, is_transfer, mut request } = decode_request(&body)?;
+pub(crate) async fn handle_vote(
+    raft: &Raft,
+    election_backoff: &ElectionBackoff,
+    body: Bytes,
+) -> Result<Bytes, CallError> {
+    let VoteMessage { is_pre_vote, is_leadership_transfer: is_transfer, mut request } = decode_request(&body)?;
     // Accept a leadership transfer only for the term directly after the current leader's, because the message does not
     // say which leader started the transfer.
-    let current = raft.metrics().borrow_watched().vote;
-    if is_transfer && current.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
-        request.leadership_transfer_from = Some(current);
+    let current_vote = raft.metrics().borrow_watched().vote;
+    if is_transfer && current_vote.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
+        request.leadership_transfer_from = Some(current_vote);
     }
     let response = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
-    let mut response = response.map_err(stopped)?;
+    let mut response = response.map_err(node_stopped_error)?;
     // Deny pre-votes while a large entry is arriving, because that entry may be delaying the leader's heartbeats to the
     // candidate.
-    response.vote_granted &= !(is_pre_vote && election_backoff.is_receiving());
+    response.vote_granted &= !(is_pre_vote && election_backoff.is_receiving_large_entry());
     Ok(encoding::encode(&response))
 }
 
-pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
+pub(crate) async fn handle_transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
     let request: TransferLeaderRequest<TypeConfig> = decode_request(&body)?;
-    sequencer.publish_transfer(*request.to_node_id());
-    let response = sequencer.raft().handle_transfer_leader(request).await.map_err(stopped)?;
+    sequencer.publish_leadership_transfer(*request.to_node_id());
+    let response = sequencer.raft().handle_transfer_leader(request).await.map_err(node_stopped_error)?;
     Ok(encoding::encode(&response))
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn stream(raft: Raft, election_backoff: Arc<ElectionBackoff>, duplex: Duplex) {
+pub(crate) async fn handle_append_stream(raft: Raft, election_backoff: Arc<ElectionBackoff>, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
     let requests =
         futures::stream::unfold((incoming, election_backoff), |(mut incoming, election_backoff)| async move {
             let mut message = incoming.recv().await?;
             // Record empty messages as progress. The transport delivers them while a large message is still arriving.
             while message.as_ref().is_ok_and(Bytes::is_empty) {
-                election_backoff.record_arrival();
+                election_backoff.record_partial_entry();
                 message = incoming.recv().await?;
             }
             match message {

@@ -13,9 +13,9 @@ use seams::sync::Mutex;
 use sequencer::{ProposeFault, Sequencer, SequencerOptions};
 use tokio::time::sleep;
 
-const SEEDS: u64 = 60;
-const STEPS: u64 = 60;
-const NODES: u64 = 3;
+const SEED_COUNT: u64 = 60;
+const STEPS_PER_SEED: u64 = 60;
+const NODE_COUNT: u64 = 3;
 
 fn small_log_options(id: u64) -> SequencerOptions {
     SequencerOptions {
@@ -32,7 +32,7 @@ fn small_log_options(id: u64) -> SequencerOptions {
 struct ChaosRandom(u64);
 
 impl ChaosRandom {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn next_below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -58,11 +58,11 @@ fn spawn_proposal(node: Sequencer, entry: String, acknowledged: AcknowledgedEntr
 }
 
 async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
-    let id = 1 + random.below(NODES);
-    match random.below(12) {
+    let id = 1 + random.next_below(NODE_COUNT);
+    match random.next_below(12) {
         0 | 1 if cluster.nodes.contains_key(&id) => cluster.crash(id),
         2 => {
-            for id in 1..=NODES {
+            for id in 1..=NODE_COUNT {
                 if cluster.nodes.contains_key(&id) {
                     cluster.crash(id);
                 }
@@ -82,7 +82,7 @@ async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
             }
         }
         _ => {
-            for id in 1..=NODES {
+            for id in 1..=NODE_COUNT {
                 if !cluster.nodes.contains_key(&id) {
                     cluster.start(id).await;
                 }
@@ -93,21 +93,21 @@ async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
 
 async fn run_seed(seed: u64) -> usize {
     let mut random = ChaosRandom(seed);
-    let mut cluster = ToyCluster::with_options(seed, NODES, small_log_options).await;
+    let mut cluster = ToyCluster::with_options(seed, NODE_COUNT, small_log_options).await;
     let acknowledged = AcknowledgedEntries::default();
     let refused = Arc::default();
-    for step in 0..STEPS {
+    for step in 0..STEPS_PER_SEED {
         for (id, node) in &cluster.nodes {
-            for number in 0..random.below(6) {
+            for number in 0..random.next_below(6) {
                 let entry = format!("seed {seed} step {step} node {id} number {number} and some more to fill the log");
                 spawn_proposal(node.sequencer.clone(), entry, Arc::clone(&acknowledged), Arc::clone(&refused));
             }
         }
-        sleep(Duration::from_millis(random.below(300))).await;
+        sleep(Duration::from_millis(random.next_below(300))).await;
         inject_fault(&mut cluster, &mut random).await;
     }
     cluster.network.heal();
-    for id in 1..=NODES {
+    for id in 1..=NODE_COUNT {
         if !cluster.nodes.contains_key(&id) {
             cluster.start(id).await;
         }
@@ -134,7 +134,7 @@ async fn run_seed(seed: u64) -> usize {
 #[test]
 #[ignore = "long"]
 fn acknowledged_entries_survive_random_faults() {
-    let acknowledged: usize = (0..SEEDS)
+    let acknowledged: usize = (0..SEED_COUNT)
         .map(|seed| {
             println!("seed {seed}");
             simulate(seed, run_seed(seed))

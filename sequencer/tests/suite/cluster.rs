@@ -60,7 +60,7 @@ fn acknowledged_entries_survive_the_loss_of_the_leader() {
 }
 
 #[test]
-fn a_cluster_whose_power_is_cut_continues_from_its_logs() {
+fn a_cluster_recovers_from_its_logs_after_a_power_failure() {
     for seed in 0..20 {
         simulate(seed, async {
             let mut cluster = ToyCluster::new(seed, 3).await;
@@ -81,7 +81,7 @@ fn a_cluster_whose_power_is_cut_continues_from_its_logs() {
 }
 
 #[test]
-fn a_single_node_is_a_cluster() {
+fn a_single_node_cluster_commits_entries_across_a_restart() {
     simulate(1, async {
         let mut cluster = ToyCluster::new(1, 1).await;
         cluster.write("a").await;
@@ -109,7 +109,7 @@ fn a_cluster_is_initialized_once() {
 }
 
 #[test]
-fn a_follower_names_the_leader() {
+fn a_follower_refuses_a_proposal_with_a_leader_hint() {
     simulate(1, async {
         let cluster = ToyCluster::new(1, 3).await;
         let leader = cluster.leader().await;
@@ -187,7 +187,7 @@ fn a_node_whose_log_cannot_sync_stops_and_reports_the_fault() {
         cluster.write("a").await;
         let leader = cluster.leader().await;
         cluster.disks[&leader].0.fail_syncs();
-        let mut fatal = cluster.node(leader).fatal();
+        let mut fatal = cluster.node(leader).watch_fatal_fault();
         let unknown = propose(cluster.node(leader), "b").await;
         assert!(unknown.is_err_and(|fault| fault.may_be_applied()));
         let reason = fatal.wait_for(Option::is_some).await.unwrap().clone().unwrap();
@@ -208,7 +208,7 @@ fn a_shutdown_stops_the_node_without_a_fatal_fault() {
         node.shutdown().await;
         eventually("the node to stop", || node.status().role == RaftRole::Stopped).await;
         sleep(Duration::from_secs(1)).await;
-        assert!(node.fatal().borrow().is_none());
+        assert!(node.watch_fatal_fault().borrow().is_none());
         assert!(propose(node, "a").await.is_err());
         cluster.write("b").await;
     });
@@ -236,14 +236,14 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn the_machine_keeps_the_membership_it_was_given() {
+fn the_state_machine_stores_the_applied_membership() {
     simulate(1, async {
         let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
         cluster.wait_for_agreement().await;
         let applied = cluster.nodes[&2].machine.content().applied.unwrap();
         assert!(!applied.membership.is_empty());
-        assert_eq!(sequencer::Applied::decode(&applied.encode()), Some(applied.clone()));
+        assert_eq!(sequencer::AppliedPosition::decode(&applied.encode()), Some(applied.clone()));
         assert_eq!(Vec::from_iter(applied.members().unwrap().voters.into_keys()), [1, 2, 3]);
     });
 }

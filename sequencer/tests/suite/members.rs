@@ -28,12 +28,12 @@ async fn write_until_purged(cluster: &ToyCluster) -> u64 {
         cluster.write(&format!("{number:0100}")).await;
     }
     let leader = cluster.leader().await;
-    eventually("the log to be purged", || cluster.status(leader).purged > Some(100)).await;
+    eventually("the log to be purged", || cluster.status(leader).purged_index > Some(100)).await;
     leader
 }
 
 #[test]
-fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
+fn a_new_node_catches_up_from_a_snapshot_and_is_promoted_to_voter() {
     for seed in 0..10 {
         simulate(seed, async {
             let mut cluster = ToyCluster::with_options(seed, 3, bounded_log_options).await;
@@ -52,11 +52,14 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
                 matches!(&lagging, Err(MemberFault::Refused(reason)) if reason.contains("snapshot")),
                 "{lagging:?}"
             );
-            eventually("the learner to catch up", || cluster.status(4).applied == cluster.status(leader).applied).await;
+            eventually("the learner to catch up", || {
+                cluster.status(4).last_applied == cluster.status(leader).last_applied
+            })
+            .await;
             assert_eq!(cluster.nodes[&4].machine.restore_count(), 1);
             assert_eq!(cluster.status(4).role, RaftRole::Learner);
             eventually("the leader to see it", || {
-                cluster.status(leader).replicated[&4] == cluster.status(leader).last_log
+                cluster.status(leader).match_index_by_node[&4] == cluster.status(leader).last_log_index
             })
             .await;
             node.promote(4).await.unwrap();
@@ -85,11 +88,12 @@ fn an_interrupted_snapshot_transfer_resumes_where_it_stopped() {
         let pieces = || cluster.network.call_count(Method::RaftSnapshotChunk);
         for stop in [100, 200, 300] {
             eventually("pieces to be sent", || pieces() >= stop).await;
-            cluster.network.cut(&address(leader), &address(4));
+            cluster.network.cut_link(&address(leader), &address(4));
             tokio::time::sleep(Duration::from_secs(1)).await;
             cluster.network.heal();
         }
-        eventually("the learner to catch up", || cluster.status(4).applied == cluster.status(leader).applied).await;
+        eventually("the learner to catch up", || cluster.status(4).last_applied == cluster.status(leader).last_applied)
+            .await;
         let snapshot_bytes = cluster.nodes[&4].machine.content().entries.len() * 132;
         let needed = u64::try_from(snapshot_bytes.div_ceil(100)).unwrap();
         assert!(pieces() < needed + 100, "{} calls for {needed} pieces", pieces());
@@ -121,7 +125,7 @@ fn the_log_stays_bounded_in_bytes() {
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
         for id in 1..=3 {
-            let bytes = cluster.disks[&id].0.bytes();
+            let bytes = cluster.disks[&id].0.size_bytes();
             assert!(bytes <= 20_000, "node {id} keeps {bytes} bytes");
             assert!(bytes >= 5_000, "node {id} keeps only {bytes} bytes");
         }
@@ -130,7 +134,7 @@ fn the_log_stays_bounded_in_bytes() {
 }
 
 #[test]
-fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
+fn a_slow_snapshot_under_load_is_taken_once_and_compacts_the_log() {
     simulate(1, async {
         let mut cluster = ToyCluster::with_options(1, 1, bounded_log_options).await;
         cluster.crash(1);
@@ -140,7 +144,7 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
         machine.set_snapshot_duration(Duration::from_secs(90));
         // during the slow snapshot, the log grows far beyond its retention limit
         let mut written = 0;
-        while cluster.status(1).purged.is_none() {
+        while cluster.status(1).purged_index.is_none() {
             cluster.write(&format!("{written:0100}")).await;
             written += 1;
             assert!(machine.snapshot_count() < 2, "another snapshot is made before the log was purged up to the first");
@@ -152,7 +156,7 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
 }
 
 #[test]
-fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
+fn a_log_that_fills_during_a_snapshot_is_compacted_by_the_next_snapshot() {
     simulate(1, async {
         let mut cluster = ToyCluster::with_options(1, 1, bounded_log_options).await;
         cluster.crash(1);
@@ -167,9 +171,9 @@ fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
         for number in 0..300 {
             cluster.write(&format!("{number:0100}")).await;
         }
-        assert_eq!(cluster.status(1).snapshot, None);
+        assert_eq!(cluster.status(1).snapshot_index, None);
         tokio::time::sleep(Duration::from_secs(12)).await;
-        assert!(cluster.status(1).purged.is_some());
+        assert!(cluster.status(1).purged_index.is_some());
     });
 }
 
@@ -183,7 +187,7 @@ fn entries_that_are_never_committed_do_not_delay_compaction() {
         let large = "x".repeat(100);
         let proposals = (0..1_000).map(|_| propose(cluster.node(old_leader), &large));
         assert!(futures::future::join_all(proposals).await.iter().all(Result::is_err));
-        assert!(cluster.status(old_leader).last_log > Some(600), "{:?}", cluster.status(old_leader));
+        assert!(cluster.status(old_leader).last_log_index > Some(600), "{:?}", cluster.status(old_leader));
         cluster.network.heal();
         cluster.wait_for_agreement().await;
         // write fewer entries than the old leader lost, but enough to exceed the log's size limit
@@ -191,7 +195,7 @@ fn entries_that_are_never_committed_do_not_delay_compaction() {
             cluster.write(&format!("{number:0100}")).await;
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
-        assert!(cluster.status(old_leader).purged > Some(100), "{:?}", cluster.status(old_leader));
+        assert!(cluster.status(old_leader).purged_index > Some(100), "{:?}", cluster.status(old_leader));
     });
 }
 
@@ -224,7 +228,7 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
             // Keep writing during the snapshot transfer and while the learner catches up, so that the new entries
             // exceed the log's retention limit.
             let mut written = 500;
-            while cluster.status(4).applied.map(|id| id.index) < cluster.status(leader).purged {
+            while cluster.status(4).last_applied.map(|id| id.index) < cluster.status(leader).purged_index {
                 assert!(written < 10_000, "the learner never catches up with what is written");
                 cluster.write(&format!("{written:0100}")).await;
                 written += 1;
@@ -236,7 +240,7 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
                 cluster.write(&format!("{number:0100}")).await;
             }
             tokio::time::sleep(Duration::from_secs(3)).await;
-            let bytes = cluster.disks[&leader].0.bytes();
+            let bytes = cluster.disks[&leader].0.size_bytes();
             assert!(bytes <= 20_000, "nobody waits any more, and the log has {bytes} bytes");
         });
     }
@@ -270,11 +274,11 @@ fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
             cluster.node(cluster.leader().await).transfer_leader(leader, Duration::from_secs(2)).await.unwrap();
             cluster.write("third").await;
             cluster.wait_for_agreement().await;
-            assert!(cluster.status(leader).members.changing);
+            assert!(cluster.status(leader).members.is_joint);
             cluster.node(leader).promote(4).await.unwrap();
             assert_eq!(cluster.wait_for_agreement().await, ["first", "second", "third"]);
             let members = cluster.status(leader).members;
-            assert_eq!((members.changing, members.voters.len()), (false, 4));
+            assert_eq!((members.is_joint, members.voters.len()), (false, 4));
         });
     }
 }
@@ -290,7 +294,7 @@ fn a_disk_that_fails_while_a_snapshot_arrives_stops_the_node() {
             write_until_purged(&cluster).await;
             cluster.start(lagging).await;
             cluster.nodes[&lagging].machine.break_disk(failing_operation);
-            let mut fatal = cluster.node(lagging).fatal();
+            let mut fatal = cluster.node(lagging).watch_fatal_fault();
             let stopped = fatal.wait_for(Option::is_some);
             let reason = tokio::time::timeout(Duration::from_secs(10), stopped).await.unwrap().unwrap().clone();
             assert!(reason.unwrap().to_string().contains("the storage engine has stopped"));
@@ -309,7 +313,7 @@ fn a_restored_node_can_serve_a_snapshot_itself() {
         cluster.start(restored).await;
         cluster.wait_for_agreement().await;
         eventually("the leader to see it", || {
-            cluster.status(leader).replicated[&restored] == cluster.status(leader).last_log
+            cluster.status(leader).match_index_by_node[&restored] == cluster.status(leader).last_log_index
         })
         .await;
         cluster.node(leader).transfer_leader(restored, Duration::from_secs(2)).await.unwrap();
@@ -418,7 +422,7 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
 
 /// Returns whether both sides of a network partition commit entries during a membership change. The leader and a
 /// learner are partitioned from the other voters, and then the leader promotes the learner and restarts.
-fn both_halves_commit(seed: u64) -> bool {
+fn causes_split_brain(seed: u64) -> bool {
     simulate(seed, async {
         let mut cluster = ToyCluster::new(seed, 3).await;
         cluster.write("before").await;
@@ -426,10 +430,12 @@ fn both_halves_commit(seed: u64) -> bool {
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         cluster.start(4).await;
         cluster.node(leader).add_learner(4, address(4)).await.unwrap();
-        eventually("the leader to see it", || cluster.status(leader).replicated[&4] == cluster.status(leader).last_log)
-            .await;
+        eventually("the leader to see it", || {
+            cluster.status(leader).match_index_by_node[&4] == cluster.status(leader).last_log_index
+        })
+        .await;
         for (here, there) in [(leader, others[0]), (leader, others[1]), (4, others[0]), (4, others[1])] {
-            cluster.network.cut(&address(here), &address(there));
+            cluster.network.cut_link(&address(here), &address(there));
         }
         let promoting = cluster.node(leader).clone();
         let promoted = tokio::spawn(async move { promoting.promote(4).await });
@@ -452,28 +458,28 @@ fn both_halves_commit(seed: u64) -> bool {
 }
 
 /// The number of random seeds with which the split-brain scenario is run.
-const SPLIT_BRAIN_SEEDS: u64 = 10;
+const SPLIT_BRAIN_SEED_COUNT: u64 = 10;
 
 #[test]
-fn no_two_majorities_decide_while_the_members_change() {
-    for seed in 0..SPLIT_BRAIN_SEEDS {
-        assert!(!both_halves_commit(seed), "seed {seed}: invariant 5: two diverging logs were committed");
+fn a_membership_change_during_a_partition_causes_no_split_brain() {
+    for seed in 0..SPLIT_BRAIN_SEED_COUNT {
+        assert!(!causes_split_brain(seed), "seed {seed}: invariant 5: two diverging logs were committed");
     }
 }
 
-/// Checks that the split-brain test detects the injected bug `MembersInOneStep`.
+/// Checks that the split-brain test detects the injected bug `JointConsensusSkipped`.
 #[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    injected_bugs::inject(Some(injected_bugs::InjectedBug::MembersInOneStep));
-    let found = (0..SPLIT_BRAIN_SEEDS).find(|seed| both_halves_commit(*seed));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::JointConsensusSkipped));
+    let found = (0..SPLIT_BRAIN_SEED_COUNT).find(|seed| causes_split_brain(*seed));
     injected_bugs::inject(None);
     let found = found.expect("it is found: invariant 5");
-    let bug = injected_bugs::InjectedBug::MembersInOneStep;
+    let bug = injected_bugs::InjectedBug::JointConsensusSkipped;
     println!(
         "| `{bug}` | {} | `sequencer/tests/suite/members.rs` | invariant 5 | case {} |",
         bug.sentence(),
         found + 1
     );
-    assert!((0..SPLIT_BRAIN_SEEDS).all(|seed| !both_halves_commit(seed)), "without it nothing is found");
+    assert!((0..SPLIT_BRAIN_SEED_COUNT).all(|seed| !causes_split_brain(seed)), "without it nothing is found");
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::support::log::{LogDisk, MemoryLog};
 use crate::support::machine::{MachineDisk, ToyMachine};
 use crate::support::{ToyCluster, address, eventually, simulate};
-use sequencer::{Applied, Machine, SuccessionFault, bootstrap_after};
+use sequencer::{AppliedPosition, BootstrapFault, Machine, bootstrap_after_restore};
 
 /// Backs up node 1: returns a disk with a snapshot of its state, and the applied position of that snapshot.
-fn back_up_first_node(cluster: &ToyCluster) -> (MachineDisk, Applied) {
+fn back_up_first_node(cluster: &ToyCluster) -> (MachineDisk, AppliedPosition) {
     let machine = &cluster.nodes[&1].machine;
     machine.snapshot().unwrap();
     let (_, disk) = cluster.disks[&1].clone();
-    let restored = ToyMachine::open(&disk).applied().unwrap().unwrap();
+    let restored = ToyMachine::open(&disk).applied_position().unwrap().unwrap();
     (disk, restored)
 }
 
@@ -32,20 +32,23 @@ fn a_restored_cluster_continues_the_old_log_and_accepts_members() {
             }
             let log_disk = LogDisk::default();
             let log = MemoryLog::open(&log_disk, Duration::from_millis(1));
-            let bootstrapped = bootstrap_after(&*log, &restored, 4, address(4)).await.unwrap();
+            let bootstrapped = bootstrap_after_restore(&*log, &restored, 4, address(4)).await.unwrap();
             drop(log);
             ToyMachine::open(&machine_disk).set_applied(bootstrapped.clone());
-            assert_eq!((bootstrapped.last.index, bootstrapped.last.node), (restored.last.index + 1, 4));
-            assert!(bootstrapped.last.term > restored.last.term);
+            assert_eq!(
+                (bootstrapped.last_entry.index, bootstrapped.last_entry.node),
+                (restored.last_entry.index + 1, 4)
+            );
+            assert!(bootstrapped.last_entry.term > restored.last_entry.term);
             cluster.disks.insert(4, (log_disk, machine_disk));
 
             cluster.start(4).await;
             assert_eq!(cluster.leader().await, 4);
-            assert!(cluster.status(4).term > bootstrapped.last.term);
+            assert!(cluster.status(4).term > bootstrapped.last_entry.term);
             let members = cluster.status(4).members;
-            assert_eq!((members.voters.len(), members.learners.len(), members.committed), (1, 0, true));
+            assert_eq!((members.voters.len(), members.learners.len(), members.is_committed), (1, 0, true));
             let first = cluster.write("new 0").await;
-            assert!(first.id.index > bootstrapped.last.index && first.id.node == 4);
+            assert!(first.id.index > bootstrapped.last_entry.index && first.id.node == 4);
 
             // node 4 restarts while it is the only member
             cluster.crash(4);
@@ -56,9 +59,14 @@ fn a_restored_cluster_continues_the_old_log_and_accepts_members() {
             for id in [5, 6] {
                 cluster.start(id).await;
                 cluster.node(4).add_learner(id, address(id)).await.unwrap();
-                eventually("the learner to catch up", || cluster.status(id).applied == cluster.status(4).applied).await;
-                eventually("the leader to see it", || cluster.status(4).replicated[&id] == cluster.status(4).last_log)
-                    .await;
+                eventually("the learner to catch up", || {
+                    cluster.status(id).last_applied == cluster.status(4).last_applied
+                })
+                .await;
+                eventually("the leader to see it", || {
+                    cluster.status(4).match_index_by_node[&id] == cluster.status(4).last_log_index
+                })
+                .await;
                 cluster.node(4).promote(id).await.unwrap();
                 assert_eq!(cluster.nodes[&id].machine.restore_count(), 1, "there is nothing else that it could get");
             }
@@ -88,15 +96,15 @@ fn bootstrapping_refuses_a_used_node_id_or_log() {
         let disk = LogDisk::default();
         let log = MemoryLog::open(&disk, Duration::from_millis(1));
         for used in 1..=3 {
-            let refused = bootstrap_after(&*log, &restored, used, address(used)).await;
-            assert!(matches!(refused, Err(SuccessionFault::NumberUsed(number)) if number == used), "{refused:?}");
+            let refused = bootstrap_after_restore(&*log, &restored, used, address(used)).await;
+            assert!(matches!(refused, Err(BootstrapFault::NumberUsed(number)) if number == used), "{refused:?}");
         }
-        let garbled = Applied { membership: bytes::Bytes::from_static(b"garbled"), ..restored.clone() };
-        let refused = bootstrap_after(&*log, &garbled, 4, address(4)).await;
-        assert!(matches!(refused, Err(SuccessionFault::Unreadable)), "{refused:?}");
-        bootstrap_after(&*log, &restored, 4, address(4)).await.unwrap();
-        let again = bootstrap_after(&*log, &restored, 5, address(5)).await;
-        assert!(matches!(again, Err(SuccessionFault::LogInUse)), "{again:?}");
+        let garbled = AppliedPosition { membership: bytes::Bytes::from_static(b"garbled"), ..restored.clone() };
+        let refused = bootstrap_after_restore(&*log, &garbled, 4, address(4)).await;
+        assert!(matches!(refused, Err(BootstrapFault::MembershipUnreadable)), "{refused:?}");
+        bootstrap_after_restore(&*log, &restored, 4, address(4)).await.unwrap();
+        let again = bootstrap_after_restore(&*log, &restored, 5, address(5)).await;
+        assert!(matches!(again, Err(BootstrapFault::LogNotEmpty)), "{again:?}");
         cluster.crash(1);
     });
 }

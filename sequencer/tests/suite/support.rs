@@ -75,7 +75,7 @@ pub fn address(id: NodeId) -> Address {
 
 pub fn fast_options(id: NodeId) -> SequencerOptions {
     SequencerOptions {
-        heartbeat: Duration::from_millis(20),
+        heartbeat_interval: Duration::from_millis(20),
         election_timeout_min: Duration::from_millis(160),
         election_timeout_max: Duration::from_millis(200),
         append_timeout: Duration::from_millis(500),
@@ -138,7 +138,7 @@ impl ToyCluster {
     /// Disconnects a node from all others.
     pub fn isolate(&self, id: NodeId) {
         for other in self.disks.keys().filter(|other| **other != id) {
-            self.network.cut(&address(id), &address(*other));
+            self.network.cut_link(&address(id), &address(*other));
         }
     }
 
@@ -186,10 +186,10 @@ impl ToyCluster {
     pub async fn wait_for_agreement(&self) -> Vec<String> {
         let contents = || self.nodes.values().map(|node| node.machine.content()).collect::<Vec<_>>();
         eventually("agreement", || {
-            let last = self.nodes.values().map(|node| node.sequencer.status().last_log).max().unwrap();
+            let last = self.nodes.values().map(|node| node.sequencer.status().last_log_index).max().unwrap();
             let contents = contents();
             contents.windows(2).all(|pair| pair[0] == pair[1])
-                && contents[0].applied.as_ref().map(|applied| applied.last.index) == last
+                && contents[0].applied.as_ref().map(|applied| applied.last_entry.index) == last
         })
         .await;
         let entries = contents().remove(0).entries;

@@ -18,7 +18,7 @@ use crate::message::{REFUSED_MALFORMED, REFUSED_OVERLOADED, ValidateReply, Valid
 pub(super) struct EncodedRequest {
     body: Bytes,
     digest: BundleDigest,
-    transactions: usize,
+    transaction_count: usize,
     epoch: u64,
     pub(super) uses_policies: bool,
 }
@@ -26,7 +26,7 @@ pub(super) struct EncodedRequest {
 impl EncodedRequest {
     pub(super) fn new(bundle: &Bytes, layout: &BundleLayout, epoch: u64, uses_policies: bool) -> Self {
         let body = ValidateRequest { epoch, bundle: bundle.clone(), uses_policies }.encode();
-        Self { body, digest: layout.digest(), transactions: layout.members().len(), epoch, uses_policies }
+        Self { body, digest: layout.digest(), transaction_count: layout.members().len(), epoch, uses_policies }
     }
 
     /// Creates a probe request with an empty bundle. A valid certificate in reply shows that the validator is running,
@@ -40,7 +40,7 @@ impl EncodedRequest {
 
 /// The maximum size of a reply that is verified inline. Verifying it costs about one signature check, which is cheaper
 /// than waking another thread.
-const SHORT_REPLY_BYTES: usize = 1024;
+const INLINE_REPLY_BYTES_MAX: usize = 1024;
 
 /// A verified certificate with the matching rejection reasons.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ pub(super) enum CallFault {
     /// The validator is unreachable, timed out, or sent a response that cannot be decoded.
     Failed(String),
     /// The validator does not support the request version for signing policies.
-    Outdated,
+    PoliciesUnsupported,
     /// A different validator responded at this address. This is not a Byzantine fault: addresses are reused, and
     /// announcements outlive their validators by some seconds.
     OtherValidator(Party),
@@ -75,10 +75,10 @@ pub(super) async fn send(
     let body = request.body.clone();
     let reply = inner.transport.call(to, Method::Validate, body, inner.options.call_timeout).await;
     if request.uses_policies && matches!(reply, Err(CallError::Refused { code: REFUSED_MALFORMED, .. })) {
-        return Err(CallFault::Outdated);
+        return Err(CallFault::PoliciesUnsupported);
     }
     let reply = reply.map_err(CallFault::from)?;
-    if reply.len() <= SHORT_REPLY_BYTES {
+    if reply.len() <= INLINE_REPLY_BYTES_MAX {
         return verify_reply(&reply, request, validator);
     }
     let request = Arc::clone(request);
@@ -104,7 +104,7 @@ fn verify_reply(reply: &[u8], request: &EncodedRequest, validator: Option<Party>
     }
     let single_validator = ValidatorSet { epoch: request.epoch, required: 1, keys: [responder].into() };
     let certificate = std::slice::from_ref(&reply.certificate);
-    single_validator.admit(&request.digest, request.transactions, certificate).map_err(invalid_certificate)?;
+    single_validator.admit(&request.digest, request.transaction_count, certificate).map_err(invalid_certificate)?;
     if !reply.is_consistent() {
         return Err(CallFault::InvalidReply("its reasons do not match the verdicts that it signed".to_owned()));
     }

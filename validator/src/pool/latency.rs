@@ -10,23 +10,23 @@ const SAMPLES_MAX: usize = 32;
 /// The most recent response latencies of one validator instance.
 #[derive(Debug, Default)]
 pub(super) struct Latencies {
-    recent: VecDeque<Duration>,
+    samples: VecDeque<Duration>,
     p95: Option<Duration>,
 }
 
 impl Latencies {
     pub(super) fn record(&mut self, latency: Duration) {
-        if self.recent.len() == SAMPLES_MAX {
-            self.recent.pop_front();
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
         }
-        self.recent.push_back(latency);
-        let mut sorted: Vec<Duration> = self.recent.iter().copied().collect();
+        self.samples.push_back(latency);
+        let mut sorted: Vec<Duration> = self.samples.iter().copied().collect();
         sorted.sort_unstable();
         self.p95 = sorted.get((sorted.len() - 1) * 95 / 100).copied();
     }
 
     pub(super) fn shortest(&self) -> Option<Duration> {
-        self.recent.iter().min().copied()
+        self.samples.iter().min().copied()
     }
 
     /// The 95th percentile of the recent latencies.
@@ -36,24 +36,24 @@ impl Latencies {
 }
 
 /// The multiple of the typical latency after which a request is also sent to another validator.
-const LATE_FACTOR: u32 = 3;
+const HEDGE_LATENCY_FACTOR: u32 = 3;
 /// If all validators are slow, the hedge delay may grow to this multiple of its configured maximum.
-const SLOW_FACTOR: u32 = 3;
+const SLOW_POOL_DELAY_FACTOR: u32 = 3;
 
 /// Returns how long to wait for a response before also sending the request to another validator.
 ///
-/// The delay is [`LATE_FACTOR`] times the typical latency, clamped between `min` and `max`. The typical latency is the
-/// median of the validators' 95th percentiles, so that a slow minority cannot raise it.
+/// The delay is [`HEDGE_LATENCY_FACTOR`] times the typical latency, clamped between `min` and `max`. The typical
+/// latency is the median of the validators' 95th percentiles, so that a slow minority cannot raise it.
 ///
 /// If all validators are busy, hedging only takes capacity from other bundles. The delay is therefore at least 1.5
-/// times the typical latency, up to [`SLOW_FACTOR`] times `max`.
+/// times the typical latency, up to [`SLOW_POOL_DELAY_FACTOR`] times `max`.
 pub(super) fn hedge_delay(p95_latencies: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
     let mut sorted: Vec<Duration> = p95_latencies.collect();
     sorted.sort_unstable();
     let typical = sorted.get(sorted.len().saturating_sub(1) / 2);
     typical.map_or(max, |typical| {
-        let busy = typical.saturating_add(*typical / 2).min(max.saturating_mul(SLOW_FACTOR));
-        typical.saturating_mul(LATE_FACTOR).clamp(min, max).max(busy)
+        let busy = typical.saturating_add(*typical / 2).min(max.saturating_mul(SLOW_POOL_DELAY_FACTOR));
+        typical.saturating_mul(HEDGE_LATENCY_FACTOR).clamp(min, max).max(busy)
     })
 }
 

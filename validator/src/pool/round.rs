@@ -15,25 +15,25 @@ use seams::{offload, tasks};
 use tokio::time::{Instant, sleep_until};
 
 use super::call::{self, CallFault, EncodedRequest, VerifiedReply};
-use super::roster::{Exclusions, Instance, Reservation, Selection, SelectionReason};
+use super::roster::{Exclusions, Reservation, Selection, SelectionReason, ValidatorInstance};
 use super::{CertifiedBundle, PoolFault, PoolInner};
 use crate::check::BundleVerdicts;
 
-type InstanceReply = (Instance, Result<VerifiedReply, CallFault>);
+type InstanceReply = (ValidatorInstance, Result<VerifiedReply, CallFault>);
 
 pub(super) struct CertificationRound {
-    inner: Arc<PoolInner>,
+    pool: Arc<PoolInner>,
     bundle: Bytes,
     layout: Arc<BundleLayout>,
-    set: ValidatorSet,
+    validator_set: ValidatorSet,
     request: Arc<EncodedRequest>,
-    required: usize,
+    required_certificate_count: usize,
     /// The certificates so far: one per validator, all in agreement.
     certificates: BTreeMap<Party, VerifiedReply>,
     /// The instances that were sent the bundle, except those that refused it as overloaded.
-    called: BTreeSet<Instance>,
+    called_instances: BTreeSet<ValidatorInstance>,
     /// Instances that have not responded yet, each with the time at which its response counts as late.
-    pending: BTreeMap<Instance, Instant>,
+    hedge_deadlines: BTreeMap<ValidatorInstance, Instant>,
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
     /// The verdicts from validating the bundle on this node, if that was needed.
     local_verdicts: Option<BundleVerdicts>,
@@ -62,17 +62,17 @@ impl CertificationRound {
         uses_policies: bool,
     ) -> Self {
         let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, uses_policies));
-        let required = usize::from(set.required.max(1));
+        let required_count = usize::from(set.required.max(1));
         Self {
-            inner,
+            pool: inner,
             bundle,
             layout,
-            set,
+            validator_set: set,
             request,
-            required,
+            required_certificate_count: required_count,
             certificates: BTreeMap::new(),
-            called: BTreeSet::new(),
-            pending: BTreeMap::new(),
+            called_instances: BTreeSet::new(),
+            hedge_deadlines: BTreeMap::new(),
             calls: FuturesUnordered::new(),
             local_verdicts: None,
             uses_standbys: false,
@@ -80,33 +80,33 @@ impl CertificationRound {
     }
 
     pub(super) async fn run(mut self) -> Result<CertifiedBundle, PoolFault> {
-        let inner = Arc::clone(&self.inner);
+        let inner = Arc::clone(&self.pool);
         let deadline = Instant::now() + inner.options.certify_timeout;
-        while self.certificates.len() < self.required {
+        while self.certificates.len() < self.required_certificate_count {
             // Subscribe before looking for available validators, so that no notification is missed.
-            let changed = inner.roster_changed.notified();
-            tokio::pin!(changed);
+            let roster_change = inner.roster_changed.notified();
+            tokio::pin!(roster_change);
             let next_step = self.start_calls();
             let (retry_at, listening) = match next_step {
                 NextStep::TooFewValidators => {
-                    self.fall_back().await?;
+                    self.use_fallback_validators().await?;
                     continue;
                 }
                 NextStep::AwaitResponses => (None, false),
                 NextStep::AwaitCapacity(until) => (until, true),
             };
             let now = Instant::now();
-            let late = self.pending.values().copied().filter(|late_at| *late_at > now).min();
+            let late = self.hedge_deadlines.values().copied().filter(|late_at| *late_at > now).min();
             let wake = [Some(deadline), late, retry_at].into_iter().flatten().min().unwrap_or(deadline);
             // Every branch is cancel-safe: each only waits, and unfinished calls remain in `self.calls`.
             tokio::select! {
                 biased;
                 Some((instance, result)) = self.calls.next() => self.handle_response(instance, result).await,
-                () = &mut changed, if listening => {}
+                () = &mut roster_change, if listening => {}
                 () = sleep_until(wake) => {
                     if Instant::now() >= deadline {
                         let waited = inner.options.certify_timeout;
-                        return Err(PoolFault::TimedOut { found: self.certificates.len(), required: self.required, waited });
+                        return Err(PoolFault::TimedOut { received_count: self.certificates.len(), required_count: self.required_certificate_count, wait_time: waited });
                     }
                 }
             }
@@ -118,36 +118,36 @@ impl CertificationRound {
     fn start_calls(&mut self) -> NextStep {
         loop {
             let now = Instant::now();
-            if self.expected_validators(|late_at| late_at > now).len() >= self.required {
+            if self.expected_validators(|late_at| late_at > now).len() >= self.required_certificate_count {
                 return NextStep::AwaitResponses;
             }
             let certified_or_pending = self.expected_validators(|_| true);
-            let covered = certified_or_pending.len() >= self.required;
+            let has_enough_calls = certified_or_pending.len() >= self.required_certificate_count;
             // Exclude validators with a pending call, unless this request hedges a slow call. A second instance of the
             // same validator cannot add another certificate.
-            let (purpose, validators) = match covered {
+            let (purpose, validators) = match has_enough_calls {
                 true => (SelectionReason::Hedge, self.certificates.keys().copied().collect()),
                 false => (SelectionReason::CertificateNeeded, certified_or_pending),
             };
-            let excluded = Exclusions {
-                called: &self.called,
+            let exclusions = Exclusions {
+                called_instances: &self.called_instances,
                 validators,
-                standbys: !self.uses_standbys,
-                outdated: self.request.uses_policies,
+                excludes_standbys: !self.uses_standbys,
+                excludes_outdated: self.request.uses_policies,
             };
-            let random = self.inner.random_u64();
-            let mut roster = self.inner.roster();
-            match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, random) {
+            let random = self.pool.random_u64();
+            let mut roster = self.pool.roster();
+            match roster.reserve_instance(&self.pool.options, &self.validator_set, &exclusions, purpose, now, random) {
                 Selection::Reserved(reservation) => {
-                    let late_at = now + roster.hedge_delay(&self.inner.options, &excluded);
+                    let late_at = now + roster.hedge_delay(&self.pool.options, &exclusions);
                     if purpose == SelectionReason::Hedge {
-                        roster.metrics.hedges += 1;
+                        roster.metrics.hedge_count += 1;
                     }
                     drop(roster);
-                    self.call(reservation, late_at);
+                    self.spawn_call(reservation, late_at);
                 }
                 Selection::Wait(until) => return NextStep::AwaitCapacity(until),
-                Selection::NoneUsable if covered => return NextStep::AwaitResponses,
+                Selection::NoneUsable if has_enough_calls => return NextStep::AwaitResponses,
                 Selection::NoneUsable => return NextStep::TooFewValidators,
             }
         }
@@ -157,7 +157,7 @@ impl CertificationRound {
     /// `include_pending`.
     fn expected_validators(&self, include_pending: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
         let pending = self
-            .pending
+            .hedge_deadlines
             .iter()
             .filter(|(_, late_at)| include_pending(**late_at))
             .map(|(instance, _)| instance.validator);
@@ -166,12 +166,12 @@ impl CertificationRound {
 
     /// Calls a validator in a separate task, so that the call completes and is recorded even if its result is no longer
     /// needed.
-    fn call(&mut self, reservation: Reservation, late_at: Instant) {
+    fn spawn_call(&mut self, reservation: Reservation, late_at: Instant) {
         let Reservation { instance, permit } = reservation;
-        self.called.insert(instance.clone());
-        self.pending.insert(instance.clone(), late_at);
+        self.called_instances.insert(instance.clone());
+        self.hedge_deadlines.insert(instance.clone(), late_at);
         let target = instance.clone();
-        let (inner, request) = (Arc::clone(&self.inner), Arc::clone(&self.request));
+        let (inner, request) = (Arc::clone(&self.pool), Arc::clone(&self.request));
         let task = tasks::spawn(Parent::current().carry(async move {
             let started_at = Instant::now();
             let result = call::send(&inner, &target.address, &request, Some(target.validator)).await;
@@ -187,8 +187,8 @@ impl CertificationRound {
         self.calls.push(task.map(move |joined| (instance, flatten_join(joined))).boxed());
     }
 
-    async fn handle_response(&mut self, instance: Instance, result: Result<VerifiedReply, CallFault>) {
-        self.pending.remove(&instance);
+    async fn handle_response(&mut self, instance: ValidatorInstance, result: Result<VerifiedReply, CallFault>) {
+        self.hedge_deadlines.remove(&instance);
         match result {
             // Ignore the reply, because another instance of this validator has already delivered a certificate.
             Ok(_) if self.certificates.contains_key(&instance.validator) => {}
@@ -196,33 +196,43 @@ impl CertificationRound {
                 let differs = self.certificates.values().any(|other| other.rejections != verified.rejections);
                 self.certificates.insert(instance.validator, verified);
                 if differs && self.local_verdicts.is_none() {
-                    self.inner.roster().metrics.disagreements += 1;
+                    self.pool.roster().metrics.disagreement_count += 1;
                     self.check_locally().await;
                 }
-                self.mark_wrong_as_faulty();
+                self.mark_disagreeing_validators_faulty();
             }
             Err(CallFault::Busy(_)) => {
-                self.called.remove(&instance);
+                self.called_instances.remove(&instance);
             }
             Err(
-                CallFault::Failed(_) | CallFault::Outdated | CallFault::OtherValidator(_) | CallFault::InvalidReply(_),
+                CallFault::Failed(_)
+                | CallFault::PoliciesUnsupported
+                | CallFault::OtherValidator(_)
+                | CallFault::InvalidReply(_),
             ) => {}
         }
     }
 
     /// Makes up for missing validators: adds this node's own certificate if its key is in the validator set, and
     /// enables the standby validators if that is not enough.
-    async fn fall_back(&mut self) -> Result<(), PoolFault> {
-        let local = self.inner.local_key.party();
-        let can_fall_back = self.set.keys.contains(&local) && !self.certificates.contains_key(&local);
+    async fn use_fallback_validators(&mut self) -> Result<(), PoolFault> {
+        let local = self.pool.local_key.party();
+        let can_fall_back = self.validator_set.keys.contains(&local) && !self.certificates.contains_key(&local);
         let validators = self.expected_validators(|_| true);
         let expected = validators.len() + usize::from(can_fall_back);
-        if expected < self.required {
-            let excluded =
-                Exclusions { called: &self.called, validators, standbys: false, outdated: self.request.uses_policies };
-            let found = expected + self.inner.roster().usable_validators(&self.set, &excluded);
-            if found < self.required {
-                return Err(PoolFault::TooFewValidators { found, required: self.required });
+        if expected < self.required_certificate_count {
+            let exclusions = Exclusions {
+                called_instances: &self.called_instances,
+                validators,
+                excludes_standbys: false,
+                excludes_outdated: self.request.uses_policies,
+            };
+            let found = expected + self.pool.roster().usable_validator_count(&self.validator_set, &exclusions);
+            if found < self.required_certificate_count {
+                return Err(PoolFault::TooFewValidators {
+                    available_count: found,
+                    required_count: self.required_certificate_count,
+                });
             }
             self.uses_standbys = true;
         }
@@ -230,11 +240,11 @@ impl CertificationRound {
             return Ok(());
         }
         let local_verdicts = self.check_locally().await;
-        let certificate = local_verdicts.certify(self.layout.digest(), self.set.epoch, &self.inner.local_key);
+        let certificate = local_verdicts.certify(self.layout.digest(), self.validator_set.epoch, &self.pool.local_key);
         let rejections = local_verdicts.rejections();
-        self.mark_wrong_as_faulty();
+        self.mark_disagreeing_validators_faulty();
         self.certificates.insert(local, VerifiedReply { certificate, rejections });
-        self.inner.roster().metrics.fallback_bundles += 1;
+        self.pool.roster().metrics.fallback_bundle_count += 1;
         Ok(())
     }
 
@@ -243,19 +253,19 @@ impl CertificationRound {
         if let Some(local_verdicts) = &self.local_verdicts {
             return local_verdicts.clone();
         }
-        let (inner, bundle, layout) = (Arc::clone(&self.inner), self.bundle.clone(), Arc::clone(&self.layout));
+        let (inner, bundle, layout) = (Arc::clone(&self.pool), self.bundle.clone(), Arc::clone(&self.layout));
         let local_verdicts =
-            offload(&*self.inner.compute, move || inner.validate(&bundle, &layout, &*inner.compute)).await;
+            offload(&*self.pool.compute, move || inner.validate(&bundle, &layout, &*inner.compute)).await;
         self.local_verdicts = Some(local_verdicts.clone());
         local_verdicts
     }
 
     /// If this node has validated the bundle, marks every validator with different verdicts as faulty and discards its
     /// certificate.
-    fn mark_wrong_as_faulty(&mut self) {
+    fn mark_disagreeing_validators_faulty(&mut self) {
         let Some(local_verdicts) = &self.local_verdicts else { return };
         let local_verdicts = local_verdicts.rejections();
-        let mut roster = self.inner.roster();
+        let mut roster = self.pool.roster();
         self.certificates.retain(|validator, verified| {
             let honest = verified.rejections == local_verdicts;
             if !honest {
@@ -267,7 +277,7 @@ impl CertificationRound {
 
     fn finish(self) -> CertifiedBundle {
         if self.uses_standbys {
-            self.inner.roster().metrics.standby_bundles += 1;
+            self.pool.roster().metrics.standby_bundle_count += 1;
         }
         let rejections =
             self.certificates.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();

@@ -48,14 +48,14 @@ fn announcer(network: &Arc<MemoryNetwork>, nodes: &[Address]) -> Announcer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_validator_is_known_while_it_announces_itself_and_no_longer() {
+async fn a_validator_stays_in_the_pool_only_while_it_announces_itself() {
     let network = network(&[1]);
     let pool = pool_with(PoolOptions::default(), &network);
     pool.update_validator_set(&validator_set(1, 1, &[1]));
     let (node, hanging) = (Address::new("node-0:1"), Address::new("node-1:1"));
     network.register(&node, Arc::new(PoolNode(pool.clone())));
     network.register(&hanging, Arc::new(PoolNode(pool.clone())));
-    network.update_endpoint(&hanging, |endpoint| endpoint.hangs = true);
+    network.update_endpoint(&hanging, |endpoint| endpoint.is_unresponsive = true);
     let announcer = announcer(&network, &[hanging, node.clone()]);
     let announce_status = announcer.announce_status.clone();
     assert_eq!(announce_status.check_in_use(), Err("node-0:1: has not responded yet".to_owned()));

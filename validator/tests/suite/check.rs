@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use seams::{Inline, ThreadPool};
 use validator::check::{ParallelCompute, validate_bundle, validate_in_slices};
 
-use crate::support::{MemberKind, bundle, identity};
+use crate::support::{TestTransactionKind, bundle, identity};
 
-fn rejection_codes(submissions: &[Vec<MemberKind>]) -> Vec<Option<u16>> {
+fn rejection_codes(submissions: &[Vec<TestTransactionKind>]) -> Vec<Option<u16>> {
     let (bytes, layout) = bundle(submissions);
     let verdicts = validate_bundle(&bytes, &layout, &identity(), &Limits::V1, &Inline);
     verdicts.verdicts().iter().map(|verdict| verdict.as_ref().err().map(Rejection::code)).collect()
@@ -17,7 +17,7 @@ fn rejection_codes(submissions: &[Vec<MemberKind>]) -> Vec<Option<u16>> {
 
 #[test]
 fn each_rejected_transaction_has_its_own_reason() {
-    use MemberKind::{Garbage, InvalidSignature, OtherCluster, Unsigned, Valid};
+    use TestTransactionKind::{Garbage, InvalidSignature, OtherCluster, Unsigned, Valid};
     let submissions =
         [vec![Valid], vec![Garbage], vec![InvalidSignature], vec![Unsigned], vec![OtherCluster], vec![Valid, Valid]];
     let (bytes, layout) = bundle(&submissions);
@@ -33,7 +33,7 @@ fn each_rejected_transaction_has_its_own_reason() {
 
 #[test]
 fn a_group_with_a_malformed_member_is_rejected_as_a_whole() {
-    use MemberKind::{Garbage, Valid};
+    use TestTransactionKind::{Garbage, Valid};
     let (bytes, layout) = bundle(&[vec![Valid], vec![Valid, Garbage, Valid, Garbage], vec![Valid]]);
     let verdicts = validate_bundle(&bytes, &layout, &identity(), &Limits::V1, &Inline);
     let rejected_with_group = Err(Rejection::GroupMemberRejected { member: 1, code: 100 });
@@ -49,13 +49,13 @@ fn an_empty_bundle_has_no_verdicts() {
     assert_eq!(rejection_codes(&[]), []);
 }
 
-fn any_kind() -> impl Strategy<Value = MemberKind> {
+fn any_kind() -> impl Strategy<Value = TestTransactionKind> {
     prop_oneof![
-        20 => Just(MemberKind::Valid),
-        2 => Just(MemberKind::InvalidSignature),
-        1 => Just(MemberKind::Unsigned),
-        1 => Just(MemberKind::OtherCluster),
-        1 => Just(MemberKind::Garbage),
+        20 => Just(TestTransactionKind::Valid),
+        2 => Just(TestTransactionKind::InvalidSignature),
+        1 => Just(TestTransactionKind::Unsigned),
+        1 => Just(TestTransactionKind::OtherCluster),
+        1 => Just(TestTransactionKind::Garbage),
     ]
 }
 

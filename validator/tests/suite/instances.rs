@@ -52,7 +52,7 @@ async fn instances_share_the_work_of_their_validator() {
         }
     }
     assert_eq!(calls_per_instance(&network, 1), [40, 40, 40]);
-    assert_eq!(pool.status().iter().map(|status| status.served).collect::<Vec<_>>(), [40, 40, 40]);
+    assert_eq!(pool.status().iter().map(|status| status.certified_count).collect::<Vec<_>>(), [40, 40, 40]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -71,7 +71,7 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
     // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
     // other instance responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
-    assert!(pool.metrics().hedges > 0);
+    assert!(pool.metrics().hedge_count > 0);
     network.remove(&instance_address(1, 1));
     for _ in 0..20 {
         certify(&pool, 1, &[1]).await.unwrap();
@@ -79,8 +79,8 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
     let probation = pool.status().into_iter().filter(|it| matches!(it.state, ValidatorState::Probation { .. }));
     assert_eq!(probation.map(|it| it.address).collect::<Vec<_>>(), [instance_address(1, 1)]);
     sleep(Duration::from_secs(5)).await;
-    assert!(pool.status().iter().all(|status| status.in_flight == 0));
-    assert_eq!(pool.metrics().fallback_bundles, 0);
+    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
+    assert_eq!(pool.metrics().fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +93,7 @@ async fn all_instances_of_a_validator_count_as_one_certificate() {
     let call_count: u64 = calls_per_instance(&network, 1).iter().chain(&calls_per_instance(&network, 2)).sum();
     assert_eq!(call_count, 60, "no call is redundant");
     let too_few = certify(&pool, 3, &[1, 2, 3]).await;
-    assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 2, required: 3 }));
+    assert_eq!(too_few, Err(PoolFault::TooFewValidators { available_count: 2, required_count: 3 }));
     // when one instance of each validator is slow, another instance responds instead, and late responses change nothing
     for number in [1, 2] {
         network.update_endpoint(&instance_address(number, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
@@ -102,22 +102,22 @@ async fn all_instances_of_a_validator_count_as_one_certificate() {
         assert_eq!(certify(&pool, 2, &[1, 2]).await.unwrap(), both);
         sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(pool.metrics().disagreements, 0);
+    assert_eq!(pool.metrics().disagreement_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_invalid_signature_makes_all_instances_faulty() {
+async fn one_invalid_signature_marks_all_instances_of_the_validator_as_faulty() {
     let (network, pool) = start_instances(&[1], 3);
     announce(&pool, 2, 1);
     network.register(&crate::support::address(2), Arc::new(service(2)));
     network.update_endpoint(&instance_address(1, 2), |endpoint| {
-        endpoint.tamper = Some(Arc::new(|bytes| {
+        endpoint.tamper_response = Some(Arc::new(|bytes| {
             let mut reply = ValidateReply::decode(&bytes).unwrap();
             reply.certificate.signature = ledger::Signature::from_bytes([9; 64]);
             reply.encode()
         }));
     });
-    while pool.metrics().faulty_replies == 0 {
+    while pool.metrics().faulty_reply_count == 0 {
         certify(&pool, 1, &[1, 2]).await.unwrap();
     }
     let before = calls_per_instance(&network, 1);

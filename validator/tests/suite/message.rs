@@ -15,7 +15,7 @@ fn reply(verdicts: &[bool], rejected: &[u32]) -> ValidateReply {
 }
 
 #[test]
-fn the_wire_forms_do_not_change() {
+fn the_wire_encodings_do_not_change() {
     let request = ValidateRequest { epoch: 0x0102, bundle: Bytes::from_static(b"\xaa\xbb"), uses_policies: false };
     assert_eq!(hex::encode(request.encode()), "010201000000000000aabb");
     let reply = hex::encode(reply(&[true, false, true], &[1]).encode());
@@ -41,7 +41,10 @@ fn messages_round_trip() {
 #[test]
 fn malformed_messages_are_refused() {
     assert!(matches!(ValidateRequest::decode(&Bytes::new()), Err(MessageFault::Empty)));
-    assert!(matches!(ValidateRequest::decode(&Bytes::from_static(&[2, 0])), Err(MessageFault::Version(2))));
+    assert!(matches!(
+        ValidateRequest::decode(&Bytes::from_static(&[2, 0])),
+        Err(MessageFault::UnsupportedVersion(2))
+    ));
     assert!(matches!(ValidateRequest::decode(&Bytes::from_static(&[1, 0])), Err(MessageFault::Malformed(_))));
     let mut bytes = reply(&[true], &[]).encode().to_vec();
     bytes.push(0);
@@ -49,7 +52,7 @@ fn malformed_messages_are_refused() {
 }
 
 #[test]
-fn reasons_must_match_the_bitmap_exactly() {
+fn rejection_reasons_must_match_the_verdict_bitmap_exactly() {
     let rows: [(&[bool], &[u32], bool); 8] = [
         (&[true, true], &[], true),
         (&[true, false], &[1], true),
@@ -76,5 +79,5 @@ fn an_announcement_needs_its_own_signature_and_the_right_ledger() {
     let other = LedgerIdentity { group: 1, ..identity() };
     assert!(matches!(Announcement::decode(&bytes, &other), Err(AnnouncementFault::OtherLedger)));
     let empty_address = Announcement::new(&identity(), &seams::Address::new(""), 1, &key(1)).encode();
-    assert!(matches!(Announcement::decode(&empty_address, &identity()), Err(AnnouncementFault::Address)));
+    assert!(matches!(Announcement::decode(&empty_address, &identity()), Err(AnnouncementFault::InvalidAddress)));
 }

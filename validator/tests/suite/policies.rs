@@ -15,7 +15,8 @@ use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
 use validator::{PolicyWork, PoolFault, PoolOptions, ValidatorPool, ValidatorState};
 
 use crate::support::{
-    MemberKind, address, announce, body, identity, network, options, party, pool, pool_with, submission, validator_set,
+    TestTransactionKind, address, announce, body, identity, network, options, party, pool, pool_with, submission,
+    validator_set,
 };
 
 fn policy_id() -> PolicyId {
@@ -32,10 +33,14 @@ fn policy_transaction(keys: u8) -> Vec<u8> {
 }
 
 fn ordinary_transaction() -> Vec<u8> {
-    submission(0, &[MemberKind::Valid]).remove(0)
+    submission(0, &[TestTransactionKind::Valid]).remove(0)
 }
 
-async fn certifiers(pool: &ValidatorPool, set: &ValidatorSet, transaction: Vec<u8>) -> Result<Vec<Party>, PoolFault> {
+async fn certify_and_list_signers(
+    pool: &ValidatorPool,
+    set: &ValidatorSet,
+    transaction: Vec<u8>,
+) -> Result<Vec<Party>, PoolFault> {
     let (mut builder, members) = (BundleBuilder::new(), [transaction]);
     builder.push(Sequence::default(), &members);
     let bundle = Bytes::from(builder.finish());
@@ -46,7 +51,7 @@ async fn certifiers(pool: &ValidatorPool, set: &ValidatorSet, transaction: Vec<u
 }
 
 #[test]
-fn format_2_is_recognised_exactly_when_it_decodes() {
+fn the_work_estimate_detects_policy_transactions_exactly_as_the_decoder_does() {
     let completion =
         PolicyChange::new(identity().cluster, party(1), None, PolicyAction::CompleteRecovery { attempt: 1 });
     let mut samples = vec![
@@ -77,14 +82,14 @@ fn format_2_is_recognised_exactly_when_it_decodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_leaves_a_short_bundle_with_many_signatures_to_the_validators() {
+async fn a_node_sends_a_small_bundle_with_many_signatures_to_a_validator() {
     let (network, set) = (network(&[1]), validator_set(1, 1, &[1, 200]));
-    let pool = pool_with(PoolOptions { local_bytes_max: 8 * 1024, ..options() }, &network);
+    let pool = pool_with(PoolOptions { local_validation_bytes_max: 8 * 1024, ..options() }, &network);
     announce(&pool, 1, 1);
     for (transaction, certifier) in
         [(ordinary_transaction(), 1), (policy_transaction(2), 200), (policy_transaction(16), 1)]
     {
-        assert_eq!(certifiers(&pool, &set, transaction).await, Ok(vec![party(certifier)]));
+        assert_eq!(certify_and_list_signers(&pool, &set, transaction).await, Ok(vec![party(certifier)]));
     }
 }
 
@@ -96,18 +101,18 @@ async fn an_outdated_validator_gets_only_ordinary_bundles_until_it_is_upgraded()
     network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = Some(Arc::new(only_version_1)));
     let pool = pool(&network, &[1, 2]);
     for _ in 0..20 {
-        assert_eq!(certifiers(&pool, &one_required, policy_transaction(1)).await, Ok(vec![party(2)]));
+        assert_eq!(certify_and_list_signers(&pool, &one_required, policy_transaction(1)).await, Ok(vec![party(2)]));
     }
     assert_eq!(network.call_count(&address(1)), 1);
-    assert_eq!(certifiers(&pool, &both_required, ordinary_transaction()).await.unwrap().len(), 2);
+    assert_eq!(certify_and_list_signers(&pool, &both_required, ordinary_transaction()).await.unwrap().len(), 2);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(pool.outdated_addresses(&one_required), [address(1)]);
     assert!(pool.status().iter().all(|validator| validator.state == ValidatorState::Healthy));
     assert_eq!([&one_required, &both_required].map(|set| pool.is_missing_policy_support(set)), [false, true]);
-    assert!(certifiers(&pool, &both_required, policy_transaction(1)).await.is_err());
+    assert!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.is_err());
 
     network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = None);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(pool.outdated_addresses(&one_required).is_empty());
-    assert_eq!(certifiers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
+    assert_eq!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
 }

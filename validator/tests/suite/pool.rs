@@ -17,8 +17,8 @@ use validator::{
 };
 
 use crate::support::{
-    MemberKind, MemoryNetwork, SeededEntropy, address, announce, bundle, identity, key, local_key, network, options,
-    party, pool, pool_with, service, small_bundle, validator_set,
+    MemoryNetwork, SeededEntropy, TestTransactionKind, address, announce, bundle, identity, key, local_key, network,
+    options, party, pool, pool_with, service, small_bundle, validator_set,
 };
 
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<CertifiedBundle, PoolFault> {
@@ -49,9 +49,13 @@ fn is_on_probation(pool: &ValidatorPool, number: u8) -> bool {
 }
 
 /// Makes the validator modify its replies.
-fn tamper(network: &MemoryNetwork, number: u8, change: impl Fn(&mut ValidateReply) + Send + Sync + 'static) {
+fn tamper_with_replies(
+    network: &MemoryNetwork,
+    number: u8,
+    change: impl Fn(&mut ValidateReply) + Send + Sync + 'static,
+) {
     network.update_endpoint(&address(number), |endpoint| {
-        endpoint.tamper = Some(Arc::new(move |bytes: Bytes| {
+        endpoint.tamper_response = Some(Arc::new(move |bytes: Bytes| {
             let Ok(mut reply) = ValidateReply::decode(&bytes) else { return bytes };
             change(&mut reply);
             reply.encode()
@@ -61,7 +65,7 @@ fn tamper(network: &MemoryNetwork, number: u8, change: impl Fn(&mut ValidateRepl
 
 /// Makes validator `number` return correctly signed certificates that declare every transaction valid.
 fn falsify_verdicts(network: &MemoryNetwork, number: u8) {
-    tamper(network, number, move |reply| {
+    tamper_with_replies(network, number, move |reply| {
         let attested = reply.certificate.attested.clone();
         let verdicts = VerdictBitmap::of(&vec![true; attested.verdicts.len()]);
         reply.certificate = Attested { verdicts, ..attested }.certify(&key(number));
@@ -80,7 +84,14 @@ async fn bundles_are_spread_over_the_validators() {
         }
     }
     assert_eq!([1, 2, 3].map(|number| network.call_count(&address(number))), [40, 40, 40]);
-    assert_eq!((pool.metrics().bundles, pool.metrics().hedges, pool.metrics().fallback_bundles), (120, 0, 0));
+    assert_eq!(
+        (
+            pool.metrics().certified_bundle_count,
+            pool.metrics().hedge_count,
+            pool.metrics().fallback_bundle_count
+        ),
+        (120, 0, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,16 +99,16 @@ async fn capacity_is_divided_by_the_required_certificates() {
     let network = network(&[1, 2, 3, 4]);
     let pool = pool(&network, &[1, 2, 3, 4]);
     let capacity = |required: u16, keys: &[u8]| pool.capacity(&validator_set(1, required, keys));
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 4 });
-    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { concurrent: 1, idle: 1 });
-    assert_eq!(capacity(1, &[9]), PoolCapacity { concurrent: 0, idle: 0 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 4 });
+    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { total_slots: 1, idle_slots: 1 });
+    assert_eq!(capacity(1, &[9]), PoolCapacity { total_slots: 0, idle_slots: 0 });
     let all = validator_set(1, 1, &[1, 2, 3, 4]);
     let busy = async {
         sleep(Duration::from_millis(5)).await;
-        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 1 });
+        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 1 });
     };
     futures::join!(join_all((0..3).map(|_| certify(&pool, &all))), busy);
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 4 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 4 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -110,13 +121,13 @@ async fn a_bundle_waits_for_capacity_rather_than_overload_a_validator() {
     let all = join_all((0..10).map(|_| certify(&pool, &set)));
     let watch = async {
         sleep(Duration::from_millis(5)).await;
-        pool.status()[0].in_flight
+        pool.status()[0].in_flight_count
     };
     let (results, in_flight) = futures::join!(all, watch);
     results.into_iter().for_each(|result| drop(result.unwrap()));
     assert_eq!(in_flight, 2);
     assert_eq!(started_at.elapsed(), Duration::from_millis(50));
-    assert_eq!(pool.metrics().fallback_bundles, 0, "a saturated validator is not replaced by this node");
+    assert_eq!(pool.metrics().fallback_bundle_count, 0, "a saturated validator is not replaced by this node");
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,11 +148,11 @@ async fn a_straggler_is_hedged_and_its_late_response_is_harmless() {
     // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
     // other validator responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
-    assert!(pool.metrics().hedges > 0);
+    assert!(pool.metrics().hedge_count > 0);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
-    assert!(pool.status().iter().all(|status| status.in_flight == 0));
-    assert_eq!(pool.metrics().failures, 0);
+    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
+    assert_eq!(pool.metrics().failure_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,13 +160,13 @@ async fn a_silent_validator_is_dropped_and_its_bundles_are_certified_elsewhere()
     let network = network(&[1, 2]);
     let pool = pool(&network, &[1, 2]);
     let set = validator_set(1, 1, &[1, 2]);
-    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
+    network.update_endpoint(&address(1), |endpoint| endpoint.is_unresponsive = true);
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
     sleep(options().call_timeout).await;
     assert!(is_on_probation(&pool, 1));
-    assert_eq!(pool.metrics().fallback_bundles, 0);
+    assert_eq!(pool.metrics().fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,22 +192,22 @@ async fn a_dead_validator_is_put_on_probation_until_it_recovers() {
         certify(&pool, &set).await.unwrap();
     }
     assert!(network.call_count(&address(1)) > before);
-    assert_eq!(pool.metrics().fallback_bundles, 0);
+    assert_eq!(pool.metrics().fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_fail_together_are_one_failure() {
+async fn concurrent_failed_calls_count_as_one_failure() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
+    network.update_endpoint(&address(1), |endpoint| endpoint.is_unresponsive = true);
     let set = validator_set(1, 1, &[1, 200]);
     join_all((0..8).map(|_| certify(&pool, &set))).await.into_iter().for_each(|result| drop(result.unwrap()));
-    assert!(matches!(validator_state(&pool, 1), ValidatorState::Probation { failures: 1, .. }));
-    assert_eq!((pool.metrics().failures, pool.metrics().fallback_bundles), (8, 8));
+    assert!(matches!(validator_state(&pool, 1), ValidatorState::Probation { failure_count: 1, .. }));
+    assert_eq!((pool.metrics().failure_count, pool.metrics().fallback_bundle_count), (8, 8));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
+async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_marked_faulty() {
     type Forgery = (&'static str, fn(&mut ValidateReply), &'static str);
     let forgeries: [Forgery; 6] = [
         (
@@ -237,7 +248,7 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
     for (case, change, expected_reason) in forgeries {
         let network = network(&[1, 2]);
         let pool = pool(&network, &[1, 2]);
-        tamper(&network, 1, change);
+        tamper_with_replies(&network, 1, change);
         let set = validator_set(7, 1, &[1, 2]);
         for _ in 0..20 {
             let certified = certify(&pool, &set).await.unwrap();
@@ -245,7 +256,7 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
         }
         assert!(faulty_reason(&pool, 1).contains(expected_reason), "{case}: {}", faulty_reason(&pool, 1));
         assert_eq!(network.call_count(&address(1)), 1, "{case}: a faulty validator is not asked again");
-        assert_eq!(pool.metrics().faulty_replies, 1, "{case}");
+        assert_eq!(pool.metrics().faulty_reply_count, 1, "{case}");
     }
 }
 
@@ -259,7 +270,7 @@ async fn a_false_bitmap_is_detected_by_comparison_with_another_validator() {
         certify(&pool, &set).await.unwrap();
     }
     assert!(faulty_reason(&pool, 1).contains("incorrect"));
-    assert_eq!((pool.metrics().disagreements, pool.metrics().faulty_replies), (1, 1));
+    assert_eq!((pool.metrics().disagreement_count, pool.metrics().faulty_reply_count), (1, 1));
     assert_eq!(
         [2, 3].map(|number| validator_state(&pool, number)),
         [ValidatorState::Healthy, ValidatorState::Healthy]
@@ -275,7 +286,10 @@ async fn a_byzantine_majority_does_not_outvote_local_validation() {
     network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_millis(2));
     let set = validator_set(1, 4, &[1, 2, 3, 4, 5, 200]);
     // two honest validators and this node give only three of four certificates
-    assert_eq!(certify(&pool, &set).await, Err(PoolFault::TooFewValidators { found: 3, required: 4 }));
+    assert_eq!(
+        certify(&pool, &set).await,
+        Err(PoolFault::TooFewValidators { available_count: 3, required_count: 4 })
+    );
     [1, 2, 3].iter().for_each(|byzantine| assert!(faulty_reason(&pool, *byzantine).contains("incorrect")));
     assert_eq!(
         certify(&pool, &crate::support::validator_set(2, 3, &[1, 2, 3, 4, 5, 200])).await.unwrap().certificates.len(),
@@ -284,16 +298,16 @@ async fn a_byzantine_majority_does_not_outvote_local_validation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pardoned_validator_serves_again() {
+async fn a_validator_is_used_again_after_its_faulty_state_is_cleared() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    tamper(&network, 1, |reply| reply.certificate.signature = Signature::from_bytes([9; 64]));
+    tamper_with_replies(&network, 1, |reply| reply.certificate.signature = Signature::from_bytes([9; 64]));
     let set = validator_set(1, 1, &[1, 200]);
     certify(&pool, &set).await.unwrap();
-    assert_eq!(pool.metrics().fallback_bundles, 1);
-    network.update_endpoint(&address(1), |endpoint| endpoint.tamper = None);
-    assert!(pool.pardon(&party(1)));
-    assert!(!pool.pardon(&party(1)));
+    assert_eq!(pool.metrics().fallback_bundle_count, 1);
+    network.update_endpoint(&address(1), |endpoint| endpoint.tamper_response = None);
+    assert!(pool.reinstate(&party(1)));
+    assert!(!pool.reinstate(&party(1)));
     assert_eq!(certify(&pool, &set).await.unwrap().certificates[0].validator, party(1));
 }
 
@@ -308,8 +322,8 @@ async fn exactly_as_many_validators_are_asked_as_certificates_are_required() {
         assert_eq!(after - before, u64::from(required), "no call is redundant");
     }
     let too_few = certify(&pool, &validator_set(5, 5, &[1, 2, 3, 4])).await;
-    assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 4, required: 5 }));
-    assert_eq!(pool.metrics().uncertified_bundles, 1);
+    assert_eq!(too_few, Err(PoolFault::TooFewValidators { available_count: 4, required_count: 5 }));
+    assert_eq!(pool.metrics().uncertified_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -317,12 +331,15 @@ async fn the_node_certifies_without_validators_if_its_key_is_in_the_set() {
     let pool = pool(&network(&[]), &[]);
     let certified = certify(&pool, &validator_set(1, 1, &[1, 200])).await.unwrap();
     assert_eq!(certified.certificates[0].validator, local_key().party());
-    assert_eq!(pool.metrics().fallback_bundles, 1);
+    assert_eq!(pool.metrics().fallback_bundle_count, 1);
     let faults = [(validator_set(2, 1, &[1]), 0, 1), (validator_set(3, 2, &[1, 200]), 1, 2)];
     for (set, found, required) in faults {
-        assert_eq!(certify(&pool, &set).await, Err(PoolFault::TooFewValidators { found, required }));
+        assert_eq!(
+            certify(&pool, &set).await,
+            Err(PoolFault::TooFewValidators { available_count: found, required_count: required })
+        );
     }
-    assert_eq!(pool.metrics().fallback_bundles, 1);
+    assert_eq!(pool.metrics().fallback_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -337,7 +354,7 @@ async fn the_node_adds_the_one_missing_certificate() {
     assert_eq!(signers, expected);
     falsify_verdicts(&network, 1);
     let alone = certify(&pool, &validator_set(1, 2, &[1, 200])).await;
-    assert_eq!(alone, Err(PoolFault::TooFewValidators { found: 1, required: 2 }));
+    assert_eq!(alone, Err(PoolFault::TooFewValidators { available_count: 1, required_count: 2 }));
     assert!(faulty_reason(&pool, 1).contains("incorrect"));
 }
 
@@ -378,7 +395,7 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
     sleep(Duration::from_secs(2)).await;
     assert_eq!(validator_state(&pool, 3), ValidatorState::Healthy);
     assert!(pool.status().iter().all(|status| status.key != Some(party(2))));
-    assert_eq!(pool.metrics().faulty_replies, 0);
+    assert_eq!(pool.metrics().faulty_reply_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -400,8 +417,11 @@ async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     let network = Arc::new(MemoryNetwork::default());
-    let service_options =
-        ServiceOptions { concurrent_max: 0, retry_after: Duration::from_millis(100), ..ServiceOptions::default() };
+    let service_options = ServiceOptions {
+        concurrent_bundles_max: 0,
+        retry_after: Duration::from_millis(100),
+        ..ServiceOptions::default()
+    };
     let refusing = ValidatorService::new(service_options, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
     network.register(&address(1), Arc::new(refusing));
     network.register(&address(2), Arc::new(service(2)));
@@ -411,14 +431,14 @@ async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
         certify(&pool, &set).await.unwrap();
     }
     assert!(network.call_count(&address(1)) <= 2);
-    assert_eq!((pool.metrics().failures, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
+    assert_eq!((pool.metrics().failure_count, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
     // If the overloaded validator is the only one, the pool retries it, and falls back to local validation only after
     // repeated refusals.
     let alone = crate::support::validator_set(2, 1, &[1, 200]);
     let started_at = Instant::now();
     certify(&pool, &alone).await.unwrap();
     assert!(started_at.elapsed() > Duration::from_millis(500));
-    assert_eq!(pool.metrics().fallback_bundles, 1);
+    assert_eq!(pool.metrics().fallback_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -427,10 +447,10 @@ async fn certification_times_out() {
     let certify_timeout = Duration::from_secs(1);
     let pool = pool_with(PoolOptions { certify_timeout, ..options() }, &network);
     [1, 2].iter().for_each(|number| announce(&pool, *number, 1));
-    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
+    network.update_endpoint(&address(1), |endpoint| endpoint.is_unresponsive = true);
     let started_at = Instant::now();
     let late = certify(&pool, &validator_set(1, 2, &[1, 2, 200])).await;
-    assert_eq!(late, Err(PoolFault::TimedOut { found: 1, required: 2, waited: certify_timeout }));
+    assert_eq!(late, Err(PoolFault::TimedOut { received_count: 1, required_count: 2, wait_time: certify_timeout }));
     assert_eq!(started_at.elapsed(), certify_timeout);
 }
 
@@ -444,7 +464,7 @@ async fn a_cancelled_bundle_releases_its_permit() {
         assert!(cancelled.is_err());
     }
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(pool.status()[0].in_flight, 0);
+    assert_eq!(pool.status()[0].in_flight_count, 0);
     certify(&pool, &set).await.unwrap();
 }
 
@@ -467,8 +487,8 @@ enum PoolEvent {
     Leave(u8),
     Hang(u8),
     FalsifyVerdicts(u8),
-    Bundles(u8),
-    Wait(u16),
+    CertifyBundles(u8),
+    WaitMillis(u16),
 }
 
 fn any_event() -> impl Strategy<Value = PoolEvent> {
@@ -478,8 +498,8 @@ fn any_event() -> impl Strategy<Value = PoolEvent> {
         2 => validator().prop_map(PoolEvent::Leave),
         1 => validator().prop_map(PoolEvent::Hang),
         1 => validator().prop_map(PoolEvent::FalsifyVerdicts),
-        6 => (1_u8..20).prop_map(PoolEvent::Bundles),
-        2 => (1_u16..3_000).prop_map(PoolEvent::Wait),
+        6 => (1_u8..20).prop_map(PoolEvent::CertifyBundles),
+        2 => (1_u16..3_000).prop_map(PoolEvent::WaitMillis),
     ]
 }
 
@@ -495,7 +515,9 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
                 announce(&pool, number, unix_ms);
             }
             PoolEvent::Leave(number) => network.register(&address(number), Arc::new(GarbageService)),
-            PoolEvent::Hang(number) => network.update_endpoint(&address(number), |endpoint| endpoint.hangs = true),
+            PoolEvent::Hang(number) => {
+                network.update_endpoint(&address(number), |endpoint| endpoint.is_unresponsive = true)
+            }
             PoolEvent::FalsifyVerdicts(number) => {
                 // keep the Byzantine validators fewer than the required certificates, or they could certify anything
                 if byzantine_validators.contains(&number) || byzantine_validators.len() + 1 < usize::from(required) {
@@ -503,14 +525,14 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
                     falsify_verdicts(&network, number);
                 }
             }
-            PoolEvent::Bundles(count) => {
+            PoolEvent::CertifyBundles(count) => {
                 for _ in 0..count {
                     let pool = pool.clone();
                     let set = validator_set(unix_ms, required, &[1, 2, 3, 4, 5, 200]);
                     certifying.push(tokio::spawn(async move { certify(&pool, &set).await }));
                 }
             }
-            PoolEvent::Wait(millis) => sleep(Duration::from_millis(u64::from(millis))).await,
+            PoolEvent::WaitMillis(millis) => sleep(Duration::from_millis(u64::from(millis))).await,
         }
     }
     for bundle in certifying {
@@ -520,7 +542,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
         }
     }
     sleep(Duration::from_secs(10)).await;
-    assert!(pool.status().iter().all(|status| status.in_flight == 0));
+    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
 }
 
 /// A service that accepts calls but sends invalid responses.
@@ -558,7 +580,8 @@ async fn the_node_validates_small_bundles_locally_if_its_own_certificate_suffice
         (size, 2, true, [false; 5]),
         (size, 1, false, [false; 5]),
     ] {
-        let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network(&[1, 2]));
+        let pool =
+            pool_with(PoolOptions { local_validation_bytes_max: local_bytes_max, ..options() }, &network(&[1, 2]));
         (1..=2).for_each(|number| announce(&pool, number, 1));
         let mut set = validator_set(1, required, &[1, 2]);
         set.keys.extend(is_in_the_set.then(|| local_key().party()));
@@ -571,7 +594,7 @@ async fn the_node_validates_small_bundles_locally_if_its_own_certificate_suffice
         // tried immediately.
         set.epoch += 1;
         assert_ne!(certify(&pool, &set).await.unwrap().certificates[0].validator, local_key().party());
-        assert_eq!(pool.metrics().fallback_bundles, 0);
+        assert_eq!(pool.metrics().fallback_bundle_count, 0);
     }
 }
 
@@ -594,7 +617,7 @@ impl Compute for CountingCompute {
 #[tokio::test(start_paused = true)]
 async fn a_node_offloads_the_validation_of_larger_bundles() {
     let jobs = Arc::new(CountingCompute::default());
-    let options = PoolOptions { local_bytes_max: usize::MAX, ..options() };
+    let options = PoolOptions { local_validation_bytes_max: usize::MAX, ..options() };
     let entropy = Arc::new(SeededEntropy::default());
     let pool = ValidatorPool::new(options, network(&[1]), jobs.clone(), identity(), local_key(), entropy);
     announce(&pool, 1, 1);
@@ -602,7 +625,7 @@ async fn a_node_offloads_the_validation_of_larger_bundles() {
     set.keys.insert(local_key().party());
     certify(&pool, &set).await.unwrap();
     for (transactions, offloaded) in [(3, 0), (100, 2)] {
-        let (bundle, layout) = bundle(&vec![vec![MemberKind::Valid]; transactions]);
+        let (bundle, layout) = bundle(&vec![vec![TestTransactionKind::Valid]; transactions]);
         let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await.unwrap();
         assert_eq!(certified.certificates[0].validator, local_key().party());
         assert_eq!(set.admit(&layout.digest(), transactions, &certified.certificates).unwrap().passed(0), Some(true));
@@ -611,10 +634,10 @@ async fn a_node_offloads_the_validation_of_larger_bundles() {
 }
 
 /// Returns a network on which validator 2 responds after 70 ms, and a pool that has already measured that latency.
-async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (Arc<MemoryNetwork>, ValidatorPool) {
+async fn pool_with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (Arc<MemoryNetwork>, ValidatorPool) {
     let network = network(validators);
     network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_millis(70));
-    let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network);
+    let pool = pool_with(PoolOptions { local_validation_bytes_max: local_bytes_max, ..options() }, &network);
     validators.iter().for_each(|number| announce(&pool, *number, 1));
     let set = validator_set(1, 1, &[1, 2, 200]);
     join_all((0..2).map(|_| certify(&pool, &set))).await;
@@ -623,8 +646,8 @@ async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (A
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_distant_validator_gets_only_what_the_near_ones_cannot_take() {
-    let ((network, pool), set) = (with_distant_validator(&[1, 2], 0).await, validator_set(1, 1, &[1, 2, 200]));
+async fn a_distant_validator_is_used_only_when_nearer_validators_are_busy_or_down() {
+    let ((network, pool), set) = (pool_with_distant_validator(&[1, 2], 0).await, validator_set(1, 1, &[1, 2, 200]));
     let count_certified_by_distant = async |bundles| {
         let results = join_all((0..bundles).map(|_| certify(&pool, &set))).await;
         results.into_iter().filter(|result| result.as_ref().unwrap().certificates[0].validator == party(2)).count()
@@ -638,8 +661,8 @@ async fn a_distant_validator_gets_only_what_the_near_ones_cannot_take() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_bundles_never_wait_for_a_distant_validator_whose_failure_is_still_noticed() {
-    let (network, pool) = with_distant_validator(&[2], 32 * 1024).await;
+async fn small_bundles_bypass_a_distant_validator_but_its_failure_is_still_detected() {
+    let (network, pool) = pool_with_distant_validator(&[2], 32 * 1024).await;
     let certified = certify(&pool, &validator_set(1, 1, &[1, 2, 200])).await.unwrap();
     assert_eq!(certified.certificates[0].validator, local_key().party());
     network.remove(&address(2));

@@ -9,7 +9,7 @@ use seams::{CallError, Compute, Inline, Method, Service};
 use validator::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 use validator::{ServiceOptions, ValidatorService};
 
-use crate::support::{MemberKind, bundle, identity, key, service, small_bundle, validator_set};
+use crate::support::{TestTransactionKind, bundle, identity, key, service, small_bundle, validator_set};
 
 fn expect_refusal(result: Result<Bytes, CallError>) -> (u16, String, Option<Duration>) {
     let CallError::Refused { code, message, retry_after } = result.unwrap_err() else { panic!("not refused") };
@@ -17,7 +17,7 @@ fn expect_refusal(result: Result<Bytes, CallError>) -> (u16, String, Option<Dura
 }
 
 #[tokio::test]
-async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
+async fn the_service_returns_a_valid_certificate_for_the_requested_epoch() {
     let (bundle, layout) = small_bundle();
     let service = service(1);
     let request = ValidateRequest { epoch: 4, bundle, uses_policies: false }.encode();
@@ -28,7 +28,15 @@ async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
     assert!(reply.is_consistent());
     assert_eq!(reply.rejections[0].1.name(), "SignatureInvalid");
     let metrics = service.metrics();
-    assert_eq!((metrics.bundles, metrics.transactions, metrics.rejected, metrics.busy), (1, 3, 1, 0));
+    assert_eq!(
+        (
+            metrics.certified_bundle_count,
+            metrics.transaction_count,
+            metrics.rejected_transaction_count,
+            metrics.in_flight_count
+        ),
+        (1, 3, 1, 0)
+    );
 }
 
 #[tokio::test]
@@ -36,9 +44,10 @@ async fn a_bundle_of_another_ledger_is_refused() {
     let request = ValidateRequest { epoch: 4, bundle: small_bundle().0, uses_policies: false }.encode();
     let own_ledger = crate::support::identity();
     let other = ledger::check::LedgerIdentity { cluster: ledger::ClusterId::of_name("another"), ..own_ledger };
-    let (code, message, _) = expect_refusal(service(1).validate(ValidateRequest::for_ledger(&other, &request)).await);
+    let (code, message, _) =
+        expect_refusal(service(1).validate(ValidateRequest::with_ledger_prefix(&other, &request)).await);
     assert_eq!(code, validator::message::REFUSED_OTHER_LEDGER, "{message}");
-    let named = service(1).validate(ValidateRequest::for_ledger(&own_ledger, &request)).await;
+    let named = service(1).validate(ValidateRequest::with_ledger_prefix(&own_ledger, &request)).await;
     assert_eq!(named.unwrap(), service(1).validate(request).await.unwrap());
 }
 
@@ -54,7 +63,7 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
     assert!(message.contains("unexpected end of data"), "{message}");
     let (code, ..) = expect_refusal(service.handle(Method::Forward, Bytes::new()).await);
     assert_eq!(code, REFUSED_METHOD);
-    assert_eq!(service.metrics().malformed, 2);
+    assert_eq!(service.metrics().malformed_request_count, 2);
 }
 
 type ComputeJob = Box<dyn FnOnce() + Send>;
@@ -82,27 +91,33 @@ impl Compute for ManualCompute {
 #[tokio::test]
 async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     let compute = Arc::new(ManualCompute::default());
-    let options =
-        ServiceOptions { concurrent_max: 2, retry_after: Duration::from_millis(30), ..ServiceOptions::default() };
+    let options = ServiceOptions {
+        concurrent_bundles_max: 2,
+        retry_after: Duration::from_millis(30),
+        ..ServiceOptions::default()
+    };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), compute.clone());
     let small = ValidateRequest { epoch: 0, bundle: small_bundle().0, uses_policies: false }.encode();
     assert!(poll!(Box::pin(service.validate(small))).is_ready(), "a small bundle needs no other thread");
-    let request =
-        ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Valid]; 100]).0, uses_policies: false }
-            .encode();
+    let request = ValidateRequest {
+        epoch: 0,
+        bundle: bundle(&vec![vec![TestTransactionKind::Valid]; 100]).0,
+        uses_policies: false,
+    }
+    .encode();
     let mut first = Box::pin(service.validate(request.clone()));
     let mut second = Box::pin(service.validate(request.clone()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
     // Cancel the first request. Its job has not finished, so it must keep its permit.
     drop(first);
-    assert_eq!(service.metrics().busy, 2);
+    assert_eq!(service.metrics().in_flight_count, 2);
     let (code, _, retry_after) = expect_refusal(service.validate(request.clone()).await);
     assert_eq!((code, retry_after), (REFUSED_OVERLOADED, Some(Duration::from_millis(30))));
     let jobs = std::mem::take(&mut *compute.0.lock());
     jobs.into_iter().for_each(|job| job());
     second.await.unwrap();
     let metrics = service.metrics();
-    assert_eq!((metrics.busy, metrics.refused, metrics.bundles), (0, 1, 3));
+    assert_eq!((metrics.in_flight_count, metrics.refusal_count, metrics.certified_bundle_count), (0, 1, 3));
 }
 
 #[tokio::test(start_paused = true)]

@@ -53,14 +53,14 @@ pub(crate) fn body(nonce: u64) -> Body {
     }
 }
 
-fn signed(body: Body) -> Transaction {
+fn signed_transaction(body: Body) -> Transaction {
     let signature = key(100).sign_transaction(&body);
     Transaction { body, signatures: vec![signature] }
 }
 
 /// Selects whether a test transaction is valid or has a particular defect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MemberKind {
+pub(crate) enum TestTransactionKind {
     Valid,
     InvalidSignature,
     Unsigned,
@@ -68,10 +68,10 @@ pub(crate) enum MemberKind {
     Garbage,
 }
 
-pub(crate) fn submission(first_nonce: u64, kinds: &[MemberKind]) -> Vec<Vec<u8>> {
+pub(crate) fn submission(first_nonce: u64, kinds: &[TestTransactionKind]) -> Vec<Vec<u8>> {
     let mut bodies: Vec<Body> = (first_nonce..).zip(kinds).map(|(nonce, _)| body(nonce)).collect();
     for (body, kind) in bodies.iter_mut().zip(kinds) {
-        if *kind == MemberKind::OtherCluster {
+        if *kind == TestTransactionKind::OtherCluster {
             body.cluster = ClusterId::of_name("elsewhere");
         }
     }
@@ -82,23 +82,23 @@ pub(crate) fn submission(first_nonce: u64, kinds: &[MemberKind]) -> Vec<Vec<u8>>
     bodies.into_iter().zip(kinds).map(|(body, kind)| encode(body, *kind)).collect()
 }
 
-fn encode(body: Body, kind: MemberKind) -> Vec<u8> {
-    let mut transaction = signed(body);
+fn encode(body: Body, kind: TestTransactionKind) -> Vec<u8> {
+    let mut transaction = signed_transaction(body);
     match kind {
-        MemberKind::Valid | MemberKind::OtherCluster => transaction.encode(),
-        MemberKind::InvalidSignature => {
+        TestTransactionKind::Valid | TestTransactionKind::OtherCluster => transaction.encode(),
+        TestTransactionKind::InvalidSignature => {
             transaction.signatures = vec![Signature::from_bytes([7; 64])];
             transaction.encode()
         }
-        MemberKind::Unsigned => {
+        TestTransactionKind::Unsigned => {
             transaction.signatures.clear();
             transaction.encode()
         }
-        MemberKind::Garbage => vec![0xff; 40],
+        TestTransactionKind::Garbage => vec![0xff; 40],
     }
 }
 
-pub(crate) fn bundle(submissions: &[Vec<MemberKind>]) -> (Bytes, Arc<BundleLayout>) {
+pub(crate) fn bundle(submissions: &[Vec<TestTransactionKind>]) -> (Bytes, Arc<BundleLayout>) {
     let mut builder = BundleBuilder::new();
     for (number, kinds) in (0_u64..).zip(submissions) {
         builder.push(Sequence::new(0), &submission(number * 100, kinds));
@@ -110,7 +110,11 @@ pub(crate) fn bundle(submissions: &[Vec<MemberKind>]) -> (Bytes, Arc<BundleLayou
 
 /// Returns a bundle of three transactions, of which the second has an invalid signature.
 pub(crate) fn small_bundle() -> (Bytes, Arc<BundleLayout>) {
-    bundle(&[vec![MemberKind::Valid], vec![MemberKind::InvalidSignature], vec![MemberKind::Valid]])
+    bundle(&[
+        vec![TestTransactionKind::Valid],
+        vec![TestTransactionKind::InvalidSignature],
+        vec![TestTransactionKind::Valid],
+    ])
 }
 
 /// A deterministic pseudo-random entropy source.
@@ -127,7 +131,7 @@ impl Entropy for SeededEntropy {
     }
 }
 
-type Tamper = Arc<dyn Fn(Bytes) -> Bytes + Send + Sync>;
+type TamperFn = Arc<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 
 /// The service at one address of the test network, and the faults injected into its calls.
 #[derive(Clone)]
@@ -136,18 +140,18 @@ pub(crate) struct Endpoint {
     /// Delay of each response.
     pub delay: Duration,
     /// Modifies responses on their way back to the pool.
-    pub tamper: Option<Tamper>,
+    pub tamper_response: Option<TamperFn>,
     /// Changes requests before the validator sees them.
-    pub tamper_request: Option<Tamper>,
+    pub tamper_request: Option<TamperFn>,
     /// Whether the endpoint accepts requests but never responds.
-    pub hangs: bool,
+    pub is_unresponsive: bool,
 }
 
 /// An in-memory transport that delivers calls to registered endpoints. Any other address is unreachable.
 #[derive(Default)]
 pub(crate) struct MemoryNetwork {
     endpoints: Mutex<BTreeMap<Address, Endpoint>>,
-    calls: Mutex<BTreeMap<Address, u64>>,
+    call_count_by_address: Mutex<BTreeMap<Address, u64>>,
 }
 
 impl Debug for MemoryNetwork {
@@ -159,7 +163,7 @@ impl Debug for MemoryNetwork {
 impl MemoryNetwork {
     pub(crate) fn register(&self, address: &Address, service: Arc<dyn Service>) {
         let delay = Duration::from_millis(10);
-        let endpoint = Endpoint { service, delay, tamper: None, tamper_request: None, hangs: false };
+        let endpoint = Endpoint { service, delay, tamper_response: None, tamper_request: None, is_unresponsive: false };
         self.endpoints.lock().insert(address.clone(), endpoint);
     }
 
@@ -176,7 +180,7 @@ impl MemoryNetwork {
     }
 
     pub(crate) fn call_count(&self, address: &Address) -> u64 {
-        self.calls.lock().get(address).copied().unwrap_or(0)
+        self.call_count_by_address.lock().get(address).copied().unwrap_or(0)
     }
 }
 
@@ -188,18 +192,18 @@ impl Transport for MemoryNetwork {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        *self.calls.lock().entry(to.clone()).or_default() += 1;
+        *self.call_count_by_address.lock().entry(to.clone()).or_default() += 1;
         let Some(endpoint) = self.endpoints.lock().get(to).cloned() else {
             return async { Err(CallError::Unreachable("nobody is there".to_owned())) }.boxed();
         };
         let response = async move {
             let body = endpoint.tamper_request.map_or(body.clone(), |tamper_request| tamper_request(body));
             tokio::time::sleep(endpoint.delay).await;
-            if endpoint.hangs {
+            if endpoint.is_unresponsive {
                 std::future::pending::<()>().await;
             }
             let response = endpoint.service.handle(method, body).await?;
-            Ok(endpoint.tamper.map_or(response.clone(), |tamper| tamper(response)))
+            Ok(endpoint.tamper_response.map_or(response.clone(), |tamper| tamper(response)))
         };
         async move { tokio::time::timeout(timeout, response).await.unwrap_or(Err(CallError::Timeout)) }.boxed()
     }

@@ -24,7 +24,7 @@ pub struct PolicyModel {
     changes: BTreeMap<Party, Vec<PolicyRecord>>,
     /// The clock that measures key recovery delays, in milliseconds, at each batch since signing policies were
     /// activated.
-    recovery_clock_ms: BTreeMap<u64, u64>,
+    recovery_clock_ms_by_batch: BTreeMap<u64, u64>,
     log_time: LogTime,
 }
 
@@ -36,11 +36,11 @@ impl PolicyModel {
     pub fn apply(&mut self, batch: &OrderedBatch) -> Result<(), String> {
         let activates = |change| matches!(change, ConfigurationChange::RaiseProtocol(to) if to >= Protocol::POLICIES);
         let gap_ms = batch.head.log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
-        let clock_ms = match self.recovery_clock_ms.last_key_value() {
+        let clock_ms = match self.recovery_clock_ms_by_batch.last_key_value() {
             Some((_, before)) => Some(before + gap_ms.min(HOUR_MS)),
             None => batch.change.iter().flat_map(plain_changes).any(activates).then_some(0),
         };
-        self.recovery_clock_ms.extend(clock_ms.map(|now| (batch.head.batch, now)));
+        self.recovery_clock_ms_by_batch.extend(clock_ms.map(|now| (batch.head.batch, now)));
         self.log_time = batch.head.log_time;
         batch.transactions.iter().zip(&batch.records).try_for_each(|(received, record)| {
             self.apply_transaction(received, record, clock_ms)
@@ -65,8 +65,8 @@ impl PolicyModel {
         self.changes(party).iter().rfind(|change| change.sequence < position).map(|change| &change.state)
     }
 
-    pub(super) fn clock_ms(&self, batch: u64) -> u64 {
-        self.recovery_clock_ms.get(&batch).copied().unwrap_or_default()
+    pub(super) fn recovery_clock_ms_at(&self, batch: u64) -> u64 {
+        self.recovery_clock_ms_by_batch.get(&batch).copied().unwrap_or_default()
     }
 
     /// Checks that every signer of the transaction satisfied the signing policy that was in force at `position`.
@@ -100,7 +100,8 @@ impl PolicyModel {
         let Some(signed) = received.policy_change() else { return self.check_signers(received, record.sequence) };
         require(self.log_time < received.transaction().body.valid_until, "it has expired")?;
         let state = self.state_after(signed, record.sequence, clock_ms)?;
-        let change = PolicyRecord { sequence: record.sequence, log_time: self.log_time, signed: signed.clone(), state };
+        let change =
+            PolicyRecord { sequence: record.sequence, log_time: self.log_time, signed_change: signed.clone(), state };
         self.changes.entry(signed.change.party).or_default().push(change);
         Ok(())
     }
@@ -110,10 +111,10 @@ impl PolicyModel {
         let current = self.state_at(&change.party, since);
         require(change.previous == current.map(|state| state.id), "it changes a policy that is not in force")?;
         let old = current.map_or_else(|| Policy::single(change.party.into()), |state| state.policy.clone());
-        let mut involved = keys_of(&old);
+        let mut involved = policy_keys(&old);
         if let Some(new) = change.action.policy() {
             check_limits(new)?;
-            for key in keys_of(new) {
+            for key in policy_keys(new) {
                 require(!involved.insert(key) || signatures.contains_key(&key), "a new key has not signed")?;
             }
             check_quorum(&new.admin, "new admin", signatures)?;
@@ -202,6 +203,6 @@ fn quorums(policy: &Policy) -> impl Iterator<Item = &Quorum> {
     [&policy.spend, &policy.admin].into_iter().chain(policy.recovery.iter().map(|recovery| &recovery.quorum))
 }
 
-fn keys_of(policy: &Policy) -> BTreeSet<PublicKey> {
+fn policy_keys(policy: &Policy) -> BTreeSet<PublicKey> {
     quorums(policy).flat_map(|quorum| &quorum.keys).chain(&policy.readers).copied().collect()
 }

@@ -15,9 +15,9 @@ pub struct SettlementLog {
     /// The batches in which the change to a party's holdings does not match the batch's events.
     pub unexplained_batches: Vec<u64>,
     /// The log time of the last batch, in milliseconds.
-    pub end_ms: u64,
+    pub last_batch_time_ms: u64,
     /// The last batch that the ledger has pruned, or 0.
-    pub pruned_through: u64,
+    pub last_pruned_batch: u64,
 }
 
 /// A change of a settlement's state.
@@ -28,7 +28,7 @@ pub struct LoggedEvent {
     /// The settlement's new state. Its `references` are only those that this event consumed.
     pub settlement: SdkSettlement,
     /// The index of the proposal event that this event settles or otherwise closes.
-    pub proposal: Option<usize>,
+    pub proposal_index: Option<usize>,
     /// The log time, in milliseconds.
     pub time_ms: u64,
     /// The expiry time of the proposal, in Unix milliseconds.
@@ -39,7 +39,7 @@ impl SettlementLog {
     /// Appends the events of the next batch that involve these parties.
     pub fn append(&mut self, batch: &BatchRecord, parties: &[Party]) -> Result<(), BatchFault> {
         let update = batch.update(&Limits::V1)?;
-        self.end_ms = batch.head.log_time.unix_millis();
+        self.last_batch_time_ms = batch.head.log_time.unix_millis();
         let mut unexplained: BTreeMap<(Party, AssetType), i128> = BTreeMap::new();
         let consumed = update.consumed.iter().map(|(output, _)| (output.contract, -1));
         for (contract, sign) in update.created.iter().map(|output| (output.contract, 1)).chain(consumed) {
@@ -64,7 +64,7 @@ impl SettlementLog {
 
     fn push(&mut self, event: &SettlementEvent, batch: u64) {
         let terms = event.terms.map(|terms| terms.to_string());
-        let proposal = terms.as_ref().filter(|_| event.kind != EventKind::Proposed).and_then(|_| {
+        let proposal_index = terms.as_ref().filter(|_| event.kind != EventKind::Proposed).and_then(|_| {
             self.events.iter().rposition(|it| it.kind == EventKind::Proposed && it.settlement.terms == terms)
         });
         let references = event.references.iter();
@@ -73,9 +73,9 @@ impl SettlementLog {
             transaction: event.transaction.to_string(),
             batch: Some(batch),
             terms,
-            transfers: match proposal {
-                Some(proposal) => self.events[proposal].settlement.transfers.clone(),
-                None => event.legs.iter().map(transfer).collect(),
+            transfers: match proposal_index {
+                Some(proposal_index) => self.events[proposal_index].settlement.transfers.clone(),
+                None => event.legs.iter().map(to_sdk_transfer).collect(),
             },
             references: references
                 .map(|(party, reference)| SdkReference { party: party.to_string(), reference: reference.to_string() })
@@ -83,7 +83,13 @@ impl SettlementLog {
             repeat: false,
         };
         let expires_ms = event.allocations.first().map(|(_, locked)| locked.expires_at.unix_millis());
-        self.events.push(LoggedEvent { kind: event.kind, settlement, proposal, time_ms: self.end_ms, expires_ms });
+        self.events.push(LoggedEvent {
+            kind: event.kind,
+            settlement,
+            proposal_index,
+            time_ms: self.last_batch_time_ms,
+            expires_ms,
+        });
     }
 }
 
@@ -109,7 +115,7 @@ const fn state_after(kind: EventKind) -> SdkState {
     }
 }
 
-fn transfer(leg: &Leg) -> SdkTransfer {
+fn to_sdk_transfer(leg: &Leg) -> SdkTransfer {
     let amount = SdkAmount { asset: leg.asset.to_string(), minor_units: leg.quantity.minor_units() };
     SdkTransfer { payer: leg.payer.to_string(), receiver: leg.receiver.to_string(), amount }
 }

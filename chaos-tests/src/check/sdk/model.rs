@@ -16,14 +16,14 @@ pub(super) struct SettlementModel<'a> {
     reference_uses: BTreeMap<(&'a str, &'a str), usize>,
     /// Maps the index of each proposal event to the index of the event that closed the proposal.
     closing_events: BTreeMap<usize, usize>,
-    by_transaction: BTreeMap<&'a str, Vec<usize>>,
+    event_indexes_by_transaction: BTreeMap<&'a str, Vec<usize>>,
     /// The logical time at which an application first saw each event, or any later event. Indexed by event.
     first_seen_at: Vec<u64>,
     /// The logical time by which each event and all earlier events had been requested. Indexed by event.
     requested_at: Vec<u64>,
     /// The history of each party's total balance (available and locked) in each asset. The innermost key is the number
     /// of events after which the balance applies.
-    funds: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
+    balance_history: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
 }
 
 impl<'a> SettlementModel<'a> {
@@ -33,10 +33,10 @@ impl<'a> SettlementModel<'a> {
             log,
             reference_uses: BTreeMap::new(),
             closing_events: BTreeMap::new(),
-            by_transaction: BTreeMap::new(),
+            event_indexes_by_transaction: BTreeMap::new(),
             first_seen_at: vec![u64::MAX; log.events.len()],
             requested_at: Vec::new(),
-            funds: BTreeMap::new(),
+            balance_history: BTreeMap::new(),
         };
         for (index, event) in log.events.iter().enumerate() {
             model.add_event(index, event, findings);
@@ -54,33 +54,33 @@ impl<'a> SettlementModel<'a> {
     }
 
     /// Returns the range of event counts that the log may have had during the call.
-    pub(super) fn window(&self, call: &SdkCall) -> RangeInclusive<usize> {
+    pub(super) fn possible_event_counts(&self, call: &SdkCall) -> RangeInclusive<usize> {
         let responded_at = call.answered.unwrap_or(u64::MAX);
         self.first_seen_at.partition_point(|at| *at < call.invoked)
             ..=self.requested_at.partition_point(|at| *at < responded_at)
     }
 
     /// Returns the index of the event that consumed the party's reference, if it is among the first `prefix` events.
-    pub(super) fn first_use(&self, party: &str, reference: &str, prefix: usize) -> Option<usize> {
+    pub(super) fn first_reference_use(&self, party: &str, reference: &str, prefix: usize) -> Option<usize> {
         self.reference_uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
     }
 
     /// Returns the latest event of the settlement identified by `party` and `reference`, considering only the first
     /// `prefix` events.
     pub(super) fn latest_event(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
-        let first = self.first_use(party, reference, prefix)?;
+        let first = self.first_reference_use(party, reference, prefix)?;
         self.log.events.get(self.closing_events.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
     }
 
     /// Returns whether log time may have reached the deadline while the log had `prefix` events.
     pub(super) fn may_have_reached_deadline(&self, deadline_ms: Option<u64>, prefix: usize) -> bool {
-        let latest = self.log.events.get(prefix).map_or(self.log.end_ms, |next| next.time_ms);
+        let latest = self.log.events.get(prefix).map_or(self.log.last_batch_time_ms, |next| next.time_ms);
         deadline_ms.is_some_and(|deadline| deadline <= latest)
     }
 
     /// Returns the party's non-zero balances after the first `prefix` events, by asset.
-    pub(super) fn funds(&self, party: &str, prefix: usize) -> BTreeMap<&'a str, i128> {
-        let assets = self.funds.get(party).into_iter().flatten();
+    pub(super) fn balances_after(&self, party: &str, prefix: usize) -> BTreeMap<&'a str, i128> {
+        let assets = self.balance_history.get(party).into_iter().flatten();
         let held = assets.filter_map(|(asset, changes)| Some((*asset, *changes.range(..=prefix).next_back()?.1)));
         held.filter(|(_, funds)| *funds != 0).collect()
     }
@@ -88,9 +88,9 @@ impl<'a> SettlementModel<'a> {
     /// Returns whether `event` is a withdrawal or expiry whose proposal has been pruned. In that case, the reported
     /// event contains only the terms id and the proposer.
     pub(super) fn is_proposal_pruned(&self, event: &LoggedEvent) -> bool {
-        let batch = event.proposal.and_then(|index| self.log.events[index].settlement.batch);
+        let batch = event.proposal_index.and_then(|index| self.log.events[index].settlement.batch);
         matches!(event.kind, EventKind::Withdrawn | EventKind::Expired)
-            && batch.is_some_and(|it| it <= self.log.pruned_through)
+            && batch.is_some_and(|it| it <= self.log.last_pruned_batch)
     }
 
     /// Returns whether a reported settlement matches the event. An event that closes a proposal may list the references
@@ -101,26 +101,28 @@ impl<'a> SettlementModel<'a> {
             == (logged.state, &logged.transaction, logged.batch, &logged.terms)
             && (event.has_transfers(&reported.transfers)
                 || (reported.transfers.is_empty() && self.is_proposal_pruned(event)))
-            && (event.proposal.is_some() || logged.references.iter().all(|used| reported.references.contains(used)))
+            && (event.proposal_index.is_some()
+                || logged.references.iter().all(|used| reported.references.contains(used)))
             && reported.references.iter().all(|listed| self.references(event).any(|known| known == listed))
     }
 
     /// The index of the event that a reported settlement describes.
-    pub(super) fn find(&self, reported: &SdkSettlement) -> Option<usize> {
-        let candidates = self.by_transaction.get(reported.transaction.as_str())?;
+    pub(super) fn find_event_index(&self, reported: &SdkSettlement) -> Option<usize> {
+        let candidates = self.event_indexes_by_transaction.get(reported.transaction.as_str())?;
         candidates.iter().copied().find(|index| self.matches_event(reported, &self.log.events[*index]))
     }
 
     /// Returns the references of an event and of the proposal that it closes.
     fn references<'b>(&'b self, event: &'b LoggedEvent) -> impl Iterator<Item = &'b SdkReference> {
-        let proposal = event.proposal.map(|index| &self.log.events[index]);
+        let proposal = event.proposal_index.map(|index| &self.log.events[index]);
         [event].into_iter().chain(proposal).flat_map(|event| &event.settlement.references)
     }
 
     fn add_event(&mut self, index: usize, event: &'a LoggedEvent, findings: &mut CheckResults) {
         let settlement = &event.settlement;
-        self.by_transaction.entry(&settlement.transaction).or_default().push(index);
-        let mut first = event.proposal.map_or(index, |proposal| *self.closing_events.entry(proposal).or_insert(index));
+        self.event_indexes_by_transaction.entry(&settlement.transaction).or_default().push(index);
+        let mut first =
+            event.proposal_index.map_or(index, |proposal| *self.closing_events.entry(proposal).or_insert(index));
         for SdkReference { party, reference } in &settlement.references {
             first = first.min(*self.reference_uses.entry((party, reference)).or_insert(index));
         }
@@ -142,7 +144,7 @@ impl<'a> SettlementModel<'a> {
     fn move_funds(&mut self, index: usize, event: &'a LoggedEvent) {
         for transfer in event.settlement.transfers.iter().filter(|_| event.settlement.state == SdkState::Settled) {
             let mut add = |party: &'a str, quantity: i128| {
-                let changes = self.funds.entry(party).or_default().entry(&transfer.amount.asset).or_default();
+                let changes = self.balance_history.entry(party).or_default().entry(&transfer.amount.asset).or_default();
                 changes.insert(index + 1, changes.values().next_back().unwrap_or(&0) + quantity);
             };
             add(&transfer.receiver, transfer.amount.minor_units);
@@ -159,7 +161,7 @@ impl<'a> SettlementModel<'a> {
                 Some(SdkResult::Events(events)) => events.last().map(|event| &event.settlement),
                 _ => None,
             };
-            if let Some((index, responded_at)) = reported.and_then(|it| self.find(it)).zip(call.answered) {
+            if let Some((index, responded_at)) = reported.and_then(|it| self.find_event_index(it)).zip(call.answered) {
                 self.first_seen_at[index] = self.first_seen_at[index].min(responded_at);
             }
         }
@@ -198,7 +200,7 @@ pub(super) const fn required_methods(event: &LoggedEvent) -> &'static [SdkMethod
         EventKind::Issued => &[SdkMethod::Issue],
         EventKind::Paid => &[SdkMethod::Pay],
         EventKind::Proposed => &[SdkMethod::Propose],
-        EventKind::Settled if event.proposal.is_some() => &[SdkMethod::Accept],
+        EventKind::Settled if event.proposal_index.is_some() => &[SdkMethod::Accept],
         EventKind::Settled => &[SdkMethod::Countersign, SdkMethod::Complete],
         EventKind::Rejected => &[SdkMethod::Reject],
         EventKind::Withdrawn => &[SdkMethod::Withdraw],

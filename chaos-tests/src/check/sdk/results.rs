@@ -62,7 +62,7 @@ fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult,
         // A process that has not seen the reference may countersign again. The `AtMostOnce` check verifies that the
         // duplicate never settles.
         SdkResult::Message(_) if call.request.method == Countersign && is_first_in_process => Ok(()),
-        SdkResult::Unused | SdkResult::Message(_) => check_unused(model, call),
+        SdkResult::Unused | SdkResult::Message(_) => check_reference_unused(model, call),
         SdkResult::Balances(reported) => check_balances(model, call, reported),
         SdkResult::Error(failure) => check_failure(model, call, failure),
         SdkResult::Malformed(_) => Err("drivers must follow the protocol"),
@@ -89,20 +89,27 @@ fn check_settlement(
                     && model.matches_event(&SdkSettlement { state: SdkState::Proposed, ..reported.clone() }, event))
         })
     };
-    require(model.window(call).any(is_current), "the reference did not have that state during the call")?;
+    require(
+        model.possible_event_counts(call).any(is_current),
+        "the reference did not have that state during the call",
+    )?;
     if !uses_reference(request.method) {
         require(request.method == Lookup || reported.state != SdkState::Proposed, "the proposal was still open")?;
         return require(!request.method.is_write() || reported.state != SdkState::Settled, "the call had to fail");
     }
-    require(!is_conflict(model, call), "that settlement has different content")?;
+    require(!is_reference_conflict(model, call), "that settlement has different content")?;
     require(
-        reported.repeat || completes_own_offer || check_unused(model, call).is_ok(),
+        reported.repeat || completes_own_offer || check_reference_unused(model, call).is_ok(),
         "it was not marked as a repeat",
     )
 }
 
-fn check_unused(model: &SettlementModel<'_>, call: &SdkCall) -> Verdict {
-    let used = model.first_use(&call.request.party, &call.request.reference, *model.window(call).start());
+fn check_reference_unused(model: &SettlementModel<'_>, call: &SdkCall) -> Verdict {
+    let used = model.first_reference_use(
+        &call.request.party,
+        &call.request.reference,
+        *model.possible_event_counts(call).start(),
+    );
     require(used.is_none(), "the reference had been used before the call")
 }
 
@@ -111,7 +118,8 @@ fn check_balances(model: &SettlementModel<'_>, call: &SdkCall, reported: &[SdkBa
         .iter()
         .map(|it| (it.available.asset.as_str(), it.available.minor_units.saturating_add(it.locked.minor_units)));
     let funds = funds.filter(|(_, funds)| *funds != 0).collect();
-    let were_held = model.window(call).any(|prefix| model.funds(&call.request.party, prefix) == funds);
+    let were_held =
+        model.possible_event_counts(call).any(|prefix| model.balances_after(&call.request.party, prefix) == funds);
     require(were_held, "the party did not have these balances during the call")
 }
 
@@ -122,13 +130,16 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
         "outcome_unknown" | "unavailable" => Ok(()),
         "cancelled" => require(request.options.cancel_after_ms.is_some(), "the application did not cancel it"),
         "pruned" if request.method == Events => Ok(()),
-        "reference_conflict" => require(is_conflict(model, call), "no different settlement had the reference"),
+        "reference_conflict" => {
+            require(is_reference_conflict(model, call), "no different settlement had the reference")
+        }
         "rejected" => {
             if uses_reference(request.method) {
-                check_unused(model, call)?;
+                check_reference_unused(model, call)?;
             }
-            let is_justified =
-                model.window(call).any(|prefix| is_rejection_justified(model, call, failure.code, prefix));
+            let is_justified = model
+                .possible_event_counts(call)
+                .any(|prefix| is_rejection_justified(model, call, failure.code, prefix));
             require(is_justified, "that reason did not apply during the call")
         }
         _ => Err("the request was valid"),
@@ -138,7 +149,7 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
 /// Returns whether the call could legitimately be rejected with `code` while the log had `prefix` events.
 fn is_rejection_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: usize) -> bool {
     let request = &call.request;
-    let is_unused = model.first_use(&request.party, &request.reference, prefix).is_none();
+    let is_unused = model.first_reference_use(&request.party, &request.reference, prefix).is_none();
     let proposer = if request.method == Withdraw { Some(request.party.as_str()) } else { request.counterparty() };
     let proposal = proposer.and_then(|proposer| model.latest_event(proposer, &request.reference, prefix));
     let has_ended =
@@ -148,9 +159,9 @@ fn is_rejection_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16
         (_, EXPIRED_CODE) => is_unused && model.may_have_reached_deadline(request.options.not_after_ms, prefix),
         (Pay, INSUFFICIENT_FUNDS_CODE) => {
             is_unused
-                && request
-                    .outgoing_transfer()
-                    .is_some_and(|it| has_insufficient_funds(model, it, *model.window(call).start(), prefix))
+                && request.outgoing_transfer().is_some_and(|it| {
+                    has_insufficient_funds(model, it, *model.possible_event_counts(call).start(), prefix)
+                })
         }
         (Accept, NOT_PROPOSED_CODE) => proposal.is_none(),
         (Accept, TRADE_MISMATCH_CODE) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
@@ -169,17 +180,18 @@ fn is_rejection_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16
 /// Returns whether the payer's balance at the start of the call, minus its payments up to `prefix`, is less than the
 /// transfer's amount. The SDK need not count funds that arrive during the call.
 fn has_insufficient_funds(model: &SettlementModel<'_>, transfer: &SdkTransfer, start: usize, prefix: usize) -> bool {
-    let balance_at =
-        |prefix| model.funds(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0);
+    let balance_at = |prefix| {
+        model.balances_after(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0)
+    };
     let spent: i128 = (start..prefix).map(|before| (balance_at(before) - balance_at(before + 1)).max(0)).sum();
     balance_at(start) - spent < transfer.amount.minor_units
 }
 
 /// Whether the caller's reference belongs to a settlement other than the requested one.
-fn is_conflict(model: &SettlementModel<'_>, call: &SdkCall) -> bool {
+fn is_reference_conflict(model: &SettlementModel<'_>, call: &SdkCall) -> bool {
     let request = &call.request;
     let method = if request.method == Offer { Complete } else { request.method };
-    let used = model.first_use(&request.party, &request.reference, *model.window(call).end());
+    let used = model.first_reference_use(&request.party, &request.reference, *model.possible_event_counts(call).end());
     let differs =
         |event: &LoggedEvent| !event.has_transfers(&request.transfers) || !required_methods(event).contains(&method);
     uses_reference(method) && used.is_some_and(|index| differs(&model.log.events[index]))

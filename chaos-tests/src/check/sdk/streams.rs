@@ -10,10 +10,10 @@ use crate::history::sdk::{SdkCall, SdkEvent, SdkMethod, SdkResult};
 
 /// Maps each (party, cursor) pair to the cursor's possible positions in the list of events. A cursor that was returned
 /// with an event has exactly one position.
-type Cursors<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<usize>>;
+type CursorPositions<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<usize>>;
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
-    let mut cursors = Cursors::new();
+    let mut cursors = CursorPositions::new();
     for call in calls {
         let party = call.request.party.as_str();
         let start = match &call.request.options.after {
@@ -24,7 +24,7 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
         };
         let checked = match &call.result {
             Some(SdkResult::Cursor(cursor)) => {
-                cursors.entry((party, cursor)).or_insert_with(|| model.window(call));
+                cursors.entry((party, cursor)).or_insert_with(|| model.possible_event_counts(call));
                 Ok(())
             }
             Some(SdkResult::Events(events)) => {
@@ -47,11 +47,11 @@ fn check_events<'a>(
     party: &'a str,
     mut position: RangeInclusive<usize>,
     events: &'a [SdkEvent],
-    cursors: &mut Cursors<'a>,
+    cursors: &mut CursorPositions<'a>,
 ) -> Result<(), String> {
     let logged = &model.log.events;
     for SdkEvent { settlement, cursor } in events {
-        let Some(index) = model.find(settlement).filter(|index| logged[*index].involves(party)) else {
+        let Some(index) = model.find_event_index(settlement).filter(|index| logged[*index].involves(party)) else {
             return Err(format!("the party has no such event: {settlement:?}"));
         };
         if index < *position.start() {
@@ -69,7 +69,7 @@ fn check_events<'a>(
 
 /// Whether a party's stream must contain an event.
 fn must_be_delivered(model: &SettlementModel<'_>, event: &LoggedEvent, party: &str) -> bool {
-    match event.proposal.filter(|_| model.is_proposal_pruned(event)) {
+    match event.proposal_index.filter(|_| model.is_proposal_pruned(event)) {
         Some(proposal) => model.log.events[proposal].settlement.references.iter().any(|used| used.party == party),
         None => event.involves(party),
     }
@@ -77,7 +77,7 @@ fn must_be_delivered(model: &SettlementModel<'_>, event: &LoggedEvent, party: &s
 
 fn check_pruned(model: &SettlementModel<'_>, prefix: usize) -> Result<(), String> {
     let last_read = prefix.checked_sub(1).and_then(|index| model.log.events[index].settlement.batch);
-    if last_read.unwrap_or(1) <= model.log.pruned_through {
+    if last_read.unwrap_or(1) <= model.log.last_pruned_batch {
         return Ok(());
     }
     Err("the ledger retains all events after the cursor".to_owned())

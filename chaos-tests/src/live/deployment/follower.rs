@@ -32,7 +32,7 @@ pub(super) struct CopiedLog {
     pub(super) batches: ReportedLog,
     /// The first batch in which an external client changed the holdings of this run's parties. The reference model
     /// cannot replay that change.
-    pub(super) interference: Option<u64>,
+    pub(super) first_interfering_batch: Option<u64>,
 }
 
 /// Continuously copies one node's log and detects rollbacks.
@@ -122,7 +122,7 @@ impl LogFollower {
                     let batch = (update.head, own_records.cloned().collect(), change);
                     self.log.send_modify(|log| {
                         log.batches.push(batch);
-                        log.interference = log.interference.or(interference);
+                        log.first_interfering_batch = log.first_interfering_batch.or(interference);
                     });
                 }
             }

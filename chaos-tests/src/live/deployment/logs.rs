@@ -22,7 +22,7 @@ pub(super) fn is_complete_log(log: &[ReportedBatch]) -> bool {
 }
 
 /// Returns the number of the first batch after `start` that is missing from `log`.
-pub(super) fn first_gap(log: &[ReportedBatch], start: &Head) -> Option<u64> {
+pub(super) fn first_missing_batch(log: &[ReportedBatch], start: &Head) -> Option<u64> {
     (start.batch + 1..)
         .zip(batches_after(log, start))
         .find(|(expected, (head, ..))| head.batch != *expected)
@@ -42,7 +42,7 @@ pub(super) fn replay(
     } else {
         (LogReplay::starting_after(start.head, &start.settings), batches_after(log, &start.head))
     };
-    if let Some(batches) = read_back::with_transactions(log, journal.operations(), findings) {
+    if let Some(batches) = read_back::attach_transactions(log, journal.operations(), findings) {
         order::check_with_model(model, &batches, journal.operations(), &Limits::V1, findings);
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn report_lost_transactions(
         let tail =
             copy.chunk_by(|(left, ..), (right, ..)| left.batch + 1 == right.batch).next_back().unwrap_or_default();
         let first = tail.first().map(|(head, ..)| head).filter(|first| first.batch > start.batch + 1).unwrap_or(start);
-        let present = by_transaction(tail);
+        let present = outcomes_by_transaction(tail);
         for record in acknowledged.values().filter(|record| record.sequence >= first.size) {
             findings.count_checks(Property::Acknowledgements, 1);
             if present.get(&record.transaction) != Some(record) {
@@ -80,14 +80,14 @@ pub(super) fn report_lost_transactions(
 
 /// Fills in the journal's unknown outcomes from the copied log, because the ledger may have pruned them before a client
 /// retried.
-pub(super) fn resolve_unknown<'a>(
+pub(super) fn resolve_unknown_outcomes<'a>(
     log: &[ReportedBatch],
     journal: &'a Journal,
     now: Duration,
     findings: &mut CheckResults,
 ) -> Cow<'a, Journal> {
     let mut resolved = Cow::Borrowed(journal);
-    let records = by_transaction(log);
+    let records = outcomes_by_transaction(log);
     for (operation_id, members) in journal.unresolved_submissions() {
         let outcome = |id| records.get(&id).map(|&record| ReportedOutcome::Sequenced(record.clone()));
         let outcomes: Vec<_> = decode_transactions(&members).iter().map(|member| outcome(member.id())).collect();
@@ -103,6 +103,6 @@ pub(super) fn batches_after<'a>(log: &'a [ReportedBatch], start: &Head) -> &'a [
     &log[log.partition_point(|(head, ..)| head.batch <= start.batch)..]
 }
 
-fn by_transaction(log: &[ReportedBatch]) -> BTreeMap<TransactionId, &OutcomeRecord> {
+fn outcomes_by_transaction(log: &[ReportedBatch]) -> BTreeMap<TransactionId, &OutcomeRecord> {
     log.iter().flat_map(|(_, records, _)| records).map(|record| (record.transaction, record)).collect()
 }

@@ -22,7 +22,7 @@ pub(super) struct InitialClusterState {
     pub(super) identity: LedgerIdentity,
     pub(super) head: Head,
     pub(super) settings: GovernedSettings,
-    pub(super) voters: usize,
+    pub(super) voter_count: usize,
     /// The ids of the members that are not among the given endpoints.
     pub(super) unlisted_nodes: BTreeSet<u64>,
 }
@@ -34,7 +34,7 @@ pub(super) async fn inspect(
 ) -> anyhow::Result<InitialClusterState> {
     let mut listed = BTreeSet::new();
     for address in &options.access.addresses {
-        let info = retry(options.wait, progress, || cluster_info(&options.access, address))
+        let info = retry(options.recovery_timeout, progress, || cluster_info(&options.access, address))
             .await
             .with_context(|| format!("cannot use {address}. Check the node, its address and the TLS options"))?;
         ensure!(
@@ -52,7 +52,7 @@ pub(super) async fn inspect(
         listed.insert(info.node);
     }
     let client = connect(&options.access.each().next().context("there are no endpoints")?)?;
-    let (Cluster { identity, members, .. }, status) = retry(options.wait, progress, || async {
+    let (Cluster { identity, members, .. }, status) = retry(options.recovery_timeout, progress, || async {
         Ok((client.fetch_cluster().await?, client.governance(Consistency::Linearizable).await?))
     })
     .await
@@ -69,7 +69,7 @@ pub(super) async fn inspect(
         identity,
         head: status.head,
         settings: status.settings,
-        voters: members.iter().filter(|member| member.voter).count(),
+        voter_count: members.iter().filter(|member| member.voter).count(),
         unlisted_nodes: members.iter().map(|member| member.node).filter(|node| !listed.contains(node)).collect(),
     })
 }

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl LiveNemesis<'_> {
     /// Waits for at least `duration_min` while a fault affects the `impaired` nodes. If a healthy majority remains,
     /// also waits until every client commits again. Returns the elapsed time.
-    pub(super) async fn hold_fault(&self, impaired: &[usize], duration_min: Duration) -> Duration {
+    pub(super) async fn keep_fault_active(&self, impaired: &[usize], duration_min: Duration) -> Duration {
         let started_at = Instant::now();
         if self.must_be_available(impaired) {
             let current = self.fault_spans.lock().last().map(|span| span.name.clone());
@@ -61,9 +61,9 @@ impl LiveNemesis<'_> {
     }
 
     /// Lets the workloads run without faults if they have had too little outage-free time for the coverage check.
-    pub(super) async fn await_activity(&self) {
+    pub(super) async fn await_enough_commits(&self) {
         let deadline = Instant::now() + STABILISATION_TIMEOUT;
-        while !self.context.activity().is_sufficient(self.context.now() + STABILISATION_TIMEOUT)
+        while !self.context.commit_activity().is_sufficient(self.context.now() + STABILISATION_TIMEOUT)
             && Instant::now() < deadline
         {
             sleep(POLL_INTERVAL).await;

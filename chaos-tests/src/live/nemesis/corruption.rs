@@ -27,7 +27,7 @@ impl LiveNemesis<'_> {
             audit.map_err(anyhow::Error::from).with_context(|| format!("{name} cannot read its repaired history"))?;
             // Acknowledge the repair as an operator would, because a node stops repairing itself after ten
             // unacknowledged repairs in a day.
-            let mut admin = AdminClient::connect(format!("http://{}", self.cluster.nodes[slot].grpc)).await?;
+            let mut admin = AdminClient::connect(format!("http://{}", self.cluster.nodes[slot].grpc_address)).await?;
             admin.scrub(wire::ScrubRequest { clear_warning: true }).await?;
             summaries.push(format!("{name} repaired {flipped} after {:.1} s", started_at.elapsed().as_secs_f64()));
         }

@@ -42,7 +42,7 @@ impl LiveNemesis<'_> {
         for slot in slots {
             self.cluster.nodes[*slot].process.kill_if_running().await;
         }
-        let downtime = self.hold_fault(slots, self.downtime()).await;
+        let downtime = self.keep_fault_active(slots, self.random_downtime()).await;
         for slot in slots {
             self.cluster.nodes[*slot].disk.restore_power()?;
         }
@@ -61,7 +61,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[slot].disk.fill()?;
         self.cluster.start_node(slot)?;
         let at_start = self.await_disk_full_exit(slot).await;
-        self.hold_fault(&[slot], Duration::ZERO).await;
+        self.keep_fault_active(&[slot], Duration::ZERO).await;
         self.cluster.nodes[slot].disk.remove_filler()?;
         self.restart(&[slot]).await?;
         under_load.context("under load")?;
@@ -103,8 +103,8 @@ impl LiveNemesis<'_> {
     pub(super) async fn stall_disk(&mut self) -> anyhow::Result<String> {
         let slot = self.leader_or_random_member().await?;
         self.cluster.nodes[slot].disk.freeze()?;
-        let planned = if self.rng.chance(250) { LONG_STALL } else { self.fault_duration() };
-        let stalled = self.hold_fault(&[slot], planned).await;
+        let planned = if self.rng.chance(250) { LONG_STALL } else { self.random_fault_duration() };
+        let stalled = self.keep_fault_active(&[slot], planned).await;
         self.cluster.nodes[slot].disk.thaw()?;
         Ok(format!("{} for {stalled:?}", node_names(&[slot])))
     }
@@ -120,7 +120,7 @@ impl LiveNemesis<'_> {
         // sequence.
         let (rng, is_over) = (self.rng.fork(), Cell::new(false));
         let holding = async {
-            let duration = self.hold_fault(&targets, self.fault_duration()).await;
+            let duration = self.keep_fault_active(&targets, self.random_fault_duration()).await;
             is_over.set(true);
             duration
         };
@@ -140,7 +140,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[slot].disk.cut_power()?;
         let exit_status = self.await_exit(slot, DETECTION_TIMEOUT).await;
         self.cluster.nodes[slot].process.kill_if_running().await;
-        self.hold_fault(&[slot], Duration::ZERO).await;
+        self.keep_fault_active(&[slot], Duration::ZERO).await;
         self.cluster.nodes[slot].disk.restore_power()?;
         self.restart(&[slot]).await?;
         let exit_status = exit_status.context("the node kept running although its disk fails every write")?;

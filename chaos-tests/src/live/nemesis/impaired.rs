@@ -16,7 +16,7 @@ use crate::live::links::slot_number;
 /// The minimum duration of an impairment: long enough for the leader, and then its successor, to step down.
 const DURATION_MIN: Duration = Duration::from_secs(8);
 /// The data that the workloads keep in flight, in bytes.
-const WORKLOAD_BYTES: usize = 256 * 1024;
+const WORKLOAD_BYTES_IN_FLIGHT: usize = 256 * 1024;
 /// The number of extra elections tolerated, because a busy machine can turn a short pause into a long one.
 const EXTRA_ELECTIONS_MAX: u64 = 2;
 /// The time for which a slow disk works between two stalls.
@@ -28,7 +28,7 @@ impl LiveNemesis<'_> {
         let voters: Vec<u64> = members.iter().copied().map(slot_number).collect();
         let mut impairments = Impairments::random(&self.rng.fork(), &voters, leader);
         impairments.rules.iter_mut().for_each(|rule| rule.classes = TrafficClass::ALL.into());
-        let node = |slot: &usize| impairments.node(slot_number(*slot));
+        let node = |slot: &usize| impairments.node_properties(slot_number(*slot));
         let (down, running): (Vec<usize>, Vec<usize>) = members.iter().partition(|slot| node(slot).is_down);
         let (fault, term) = (format!("node {leader} leads; {impairments}"), self.highest_term().await);
 
@@ -36,7 +36,7 @@ impl LiveNemesis<'_> {
         self.lagging_members
             .iter()
             .for_each(|slot| effective.nodes.entry(slot_number(*slot)).or_default().is_down = true);
-        let mut required = RequiredProgress::from_impairments(&effective, &voters, leader, WORKLOAD_BYTES);
+        let mut required = RequiredProgress::from_impairments(&effective, &voters, leader, WORKLOAD_BYTES_IN_FLIGHT);
         required.elections_max = required.elections_max.map(|max| max + EXTRA_ELECTIONS_MAX);
 
         self.links.impair(impairments.clone());
@@ -45,10 +45,10 @@ impl LiveNemesis<'_> {
         }
         let is_over = watch::Sender::new(false);
         let holding = async {
-            self.hold_impairments(&required, &fault).await;
+            self.keep_impairments_active(&required, &fault).await;
             is_over.send_replace(true);
         };
-        let stalls = running.iter().map(|slot| self.slow_syncs(*slot, node(slot).sync_time, &is_over));
+        let stalls = running.iter().map(|slot| self.stall_disk_repeatedly(*slot, node(slot).sync_time, &is_over));
         let pauses = running.iter().map(|slot| self.pause_repeatedly(*slot, node(slot).pause, &is_over));
         tokio::join!(holding, try_join_all(stalls), join_all(pauses)).1?;
         let elections = self.highest_term().await.saturating_sub(term);
@@ -58,12 +58,16 @@ impl LiveNemesis<'_> {
         Ok(format!("{fault}; {elections} elections"))
     }
 
-    async fn hold_impairments(&self, required: &RequiredProgress, fault: &str) {
+    async fn keep_impairments_active(&self, required: &RequiredProgress, fault: &str) {
         if required.working_majority.is_none() {
             return sleep(DURATION_MIN).await;
         }
         let mut findings = CheckResults::default();
-        let window = self.monitor.with_allowance(required.allowance).observe(fault, DURATION_MIN, &mut findings).await;
+        let window = self
+            .monitor
+            .with_stall_allowance(required.stall_allowance)
+            .observe(fault, DURATION_MIN, &mut findings)
+            .await;
         self.availability_windows.lock().push((window, findings));
     }
 
@@ -71,15 +75,20 @@ impl LiveNemesis<'_> {
         self.cluster.statuses().await.iter().flatten().map(|status| status.term).max().unwrap_or_default()
     }
 
-    async fn slow_syncs(&self, slot: usize, sync: Duration, is_over: &watch::Sender<bool>) -> anyhow::Result<()> {
-        while !sync.is_zero() && is_still_active_after(STALL_INTERVAL, is_over).await {
+    async fn stall_disk_repeatedly(
+        &self,
+        slot: usize,
+        sync: Duration,
+        is_over: &watch::Sender<bool>,
+    ) -> anyhow::Result<()> {
+        while !sync.is_zero() && is_fault_active_after(STALL_INTERVAL, is_over).await {
             self.stall_disks_for(&[slot], sync).await?;
         }
         Ok(())
     }
 
     async fn pause_repeatedly(&self, slot: usize, pause: Duration, is_over: &watch::Sender<bool>) {
-        while !pause.is_zero() && is_still_active_after(PAUSE_INTERVAL, is_over).await {
+        while !pause.is_zero() && is_fault_active_after(PAUSE_INTERVAL, is_over).await {
             self.cluster.nodes[slot].process.freeze();
             sleep(pause).await;
             self.cluster.nodes[slot].process.thaw();
@@ -87,6 +96,6 @@ impl LiveNemesis<'_> {
     }
 }
 
-async fn is_still_active_after(time: Duration, is_over: &watch::Sender<bool>) -> bool {
+async fn is_fault_active_after(time: Duration, is_over: &watch::Sender<bool>) -> bool {
     timeout(time, is_over.subscribe().wait_for(|is_over| *is_over)).await.is_err()
 }

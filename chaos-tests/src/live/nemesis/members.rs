@@ -41,7 +41,7 @@ impl LiveNemesis<'_> {
     /// Asks a node to take a snapshot, which flushes its tables. Failures are ignored, because the node eventually
     /// flushes by itself.
     pub(super) async fn request_snapshot(&self, slot: usize) {
-        let address = self.cluster.nodes[slot].grpc;
+        let address = self.cluster.nodes[slot].grpc_address;
         let request = async {
             let mut admin = AdminClient::connect(format!("http://{address}")).await.ok()?;
             admin.snapshot(wire::GetStatusRequest {}).await.ok()
@@ -52,7 +52,7 @@ impl LiveNemesis<'_> {
     pub(super) async fn snapshot_with_follower_offline(&mut self) -> anyhow::Result<String> {
         let offline = self.random_follower().await?;
         self.cluster.nodes[offline].process.kill().await;
-        self.hold_fault(&[offline], self.fault_duration()).await;
+        self.keep_fault_active(&[offline], self.random_fault_duration()).await;
         for slot in self.cluster.member_slots().into_iter().filter(|slot| *slot != offline) {
             self.request_snapshot(slot).await;
         }

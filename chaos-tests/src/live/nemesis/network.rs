@@ -24,7 +24,7 @@ impl LiveNemesis<'_> {
     fn cut(&self, directions: &[(LinkEnd, LinkEnd)]) -> anyhow::Result<&'static str> {
         // Draw the random value even if the kernel cannot cut links, so that the seeded sequence is the same on every
         // machine.
-        let by_kernel = self.rng.chance(KERNEL_CUT_PER_MILLE) && self.links.network().can_cut();
+        let by_kernel = self.rng.chance(KERNEL_CUT_PER_MILLE) && self.links.network().can_cut_links();
         self.links.cut(directions, by_kernel).context("the network cannot be cut")?;
         Ok(if by_kernel { "the kernel" } else { "the proxies" })
     }
@@ -87,7 +87,7 @@ impl LiveNemesis<'_> {
 
     pub(super) fn silence_name_servers(&self) -> anyhow::Result<String> {
         let count = if self.rng.chance(500) { 1 } else { NAME_SERVERS.len() };
-        self.links.name_servers().context("there are no name servers")?.set_silent(count);
+        self.links.name_servers().context("there are no name servers")?.set_silent_count(count);
         // Reset all connections to force new DNS lookups.
         self.links.reset_connections();
         Ok(format!("{count} of {} name servers", NAME_SERVERS.len()))
@@ -95,10 +95,10 @@ impl LiveNemesis<'_> {
 
     pub(super) async fn kill_leader_and_name_server(&mut self) -> anyhow::Result<String> {
         let leader = self.leader().await?;
-        self.reset_span_start();
-        self.links.name_servers().context("there are no name servers")?.set_silent(1);
+        self.reset_fault_start();
+        self.links.name_servers().context("there are no name servers")?.set_silent_count(1);
         self.cluster.nodes[leader].process.kill().await;
-        let downtime = self.hold_fault(&[leader], self.downtime()).await;
+        let downtime = self.keep_fault_active(&[leader], self.random_downtime()).await;
         self.heal_network()?;
         self.restart(&[leader]).await?;
         Ok(format!("{} and the first name server, down for {downtime:?}", node_names(&[leader])))

@@ -34,7 +34,7 @@ impl LiveNemesis<'_> {
         let original = log.with_extension("aside");
         fs::rename(&log, &original)?;
         fs::create_dir(&log)?;
-        let refused = self.start_non_member(slot, "missing or empty").await;
+        let refused = self.start_expecting_exit(slot, "missing or empty").await;
         fs::remove_dir_all(&log)?;
         fs::rename(&original, &log)?;
         self.restart(&[slot]).await?;
@@ -49,7 +49,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[slot].process.kill().await;
         fs::rename(&data, &original)?;
         fs::rename(&copy, &data)?;
-        let refused = self.start_non_member(slot, CLONED_DISK_MESSAGE).await;
+        let refused = self.start_expecting_exit(slot, CLONED_DISK_MESSAGE).await;
         fs::remove_dir_all(&data)?;
         fs::rename(&original, &data)?;
         self.restart(&[slot]).await?;
@@ -64,7 +64,7 @@ impl LiveNemesis<'_> {
         self.copy_during_restart(slot, &self.cluster.nodes[spare].disk.data_directory()).await?;
         self.cluster.nodes[slot].process.kill().await;
         self.cluster.nodes[spare].id = self.cluster.nodes[slot].id;
-        let refused = self.start_non_member(spare, CLONED_DISK_MESSAGE).await;
+        let refused = self.start_expecting_exit(spare, CLONED_DISK_MESSAGE).await;
         self.restart(&[slot]).await?;
         refused
     }
@@ -80,7 +80,7 @@ impl LiveNemesis<'_> {
         )?;
         self.cluster.nodes[spare].id = self.cluster.nodes[slot].id;
         let replaced = self.replace_member(slot).await?;
-        Ok(format!("{replaced}; {}", self.start_non_member(spare, "was removed").await?))
+        Ok(format!("{replaced}; {}", self.start_expecting_exit(spare, "was removed").await?))
     }
 
     /// Kills a member, copies its disk, restarts it, and lets it run so that the copy becomes outdated.
@@ -88,7 +88,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[slot].process.kill().await;
         copy_directory(&self.cluster.nodes[slot].disk.data_directory(), to)?;
         self.restart(&[slot]).await?;
-        sleep(self.downtime()).await;
+        sleep(self.random_downtime()).await;
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl LiveNemesis<'_> {
     }
 
     /// Starts a node that must exit and log `expected_message`. Kills the node if it keeps running.
-    async fn start_non_member(&mut self, slot: usize, expected_message: &str) -> anyhow::Result<String> {
+    async fn start_expecting_exit(&mut self, slot: usize, expected_message: &str) -> anyhow::Result<String> {
         self.cluster.start_node(slot)?;
         let exit_status = self.await_exit(slot, DETECTION_TIMEOUT).await;
         let process = &mut self.cluster.nodes[slot].process;

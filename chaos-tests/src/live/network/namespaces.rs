@@ -34,7 +34,7 @@ pub(in crate::live) const NAME_SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0
 /// Length of the network's prefix.
 const SUBNET_PREFIX_LENGTH: u8 = 16;
 /// The number added to the third octet of a process's IP address to obtain the address of its proxy.
-const PROXY_OFFSET: u8 = 16;
+const PROXY_OCTET_OFFSET: u8 = 16;
 const GRPC_PORT: u16 = 7_000;
 const HTTP_PORT: u16 = 7_001;
 const PROXY_PORT: u16 = 7_000;
@@ -47,7 +47,7 @@ const BLACK_HOLE_MAC_ADDRESS: &str = "02:00:00:00:00:01";
 /// The namespaces of a run.
 #[derive(Debug)]
 pub(in crate::live) struct Namespaces {
-    hub: File,
+    hub_namespace: File,
     process_namespaces: Mutex<BTreeMap<LinkEnd, File>>,
     /// The `ip` commands that undo the current faults, each paired with the namespace in which to run it. `None` means
     /// the test runner's namespace.
@@ -74,7 +74,7 @@ fn address(link_end: LinkEnd) -> Ipv4Addr {
 /// Returns the IP address of a process's proxy, through which other processes reach it.
 pub(super) fn proxy_address(link_end: LinkEnd) -> Ipv4Addr {
     let [kind, number] = host_octets(link_end);
-    Ipv4Addr::new(10, 88, PROXY_OFFSET + kind, number)
+    Ipv4Addr::new(10, 88, PROXY_OCTET_OFFSET + kind, number)
 }
 
 /// Creates a namespace, which lasts as long as the file is open.
@@ -154,18 +154,18 @@ impl Namespaces {
             ),
         )?;
         run_ip_commands(&hub, &NAME_SERVERS.map(|address| format!("addr add {address}/32 dev hub\n")).concat())?;
-        Ok(Self { hub, process_namespaces: Mutex::default(), undo_commands: Mutex::default() })
+        Ok(Self { hub_namespace: hub, process_namespaces: Mutex::default(), undo_commands: Mutex::default() })
     }
 
     pub(super) fn enter(&self) -> io::Result<()> {
-        Ok(move_into_link_name_space(self.hub.as_fd(), Some(LinkNameSpaceType::Network))?)
+        Ok(move_into_link_name_space(self.hub_namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
     pub(super) fn allocate_addresses(&self, link_end: LinkEnd) -> io::Result<ProcessAddresses> {
         let inside = create_namespace()?;
         let (address, proxy_address) = (address(link_end), proxy_address(link_end));
         run_ip_commands(
-            &self.hub,
+            &self.hub_namespace,
             &format!(
                 "link add {link_end} type veth peer name eth0 netns {}\nlink set {link_end} master hub up\n\
                  addr add {proxy_address}/32 dev hub\n",
@@ -179,8 +179,8 @@ impl Namespaces {
         self.process_namespaces.lock().insert(link_end, inside);
         let at = |address: Ipv4Addr, port| SocketAddr::from((address, port));
         Ok(ProcessAddresses {
-            grpc: at(address, GRPC_PORT),
-            http: at(address, HTTP_PORT),
+            grpc_address: at(address, GRPC_PORT),
+            http_address: at(address, HTTP_PORT),
             proxy_address: at(proxy_address, PROXY_PORT),
         })
     }
@@ -188,8 +188,11 @@ impl Namespaces {
     /// Returns the command that runs `executable` in the namespace of `link_end`. The kernel kills the process, even if
     /// it is suspended, when the thread that started it exits, so that thread must last for the whole run.
     pub(super) fn command(&self, link_end: LinkEnd, executable: &Path) -> Vec<OsString> {
-        let namespace =
-            self.process_namespaces.lock().get(&link_end).map_or_else(|| namespace_path(&self.hub), namespace_path);
+        let namespace = self
+            .process_namespaces
+            .lock()
+            .get(&link_end)
+            .map_or_else(|| namespace_path(&self.hub_namespace), namespace_path);
         let entered = format!("--net={namespace}");
         let wrapped = ["nsenter", &entered, "setpriv", "--pdeathsig", "KILL", "--"];
         wrapped.into_iter().map(OsString::from).chain([executable.into()]).collect()
@@ -206,7 +209,7 @@ impl Namespaces {
 
     fn run_with_undo(&self, link_end: Option<LinkEnd>, command_line: &str, undo: String) -> io::Result<bool> {
         let inside = self.process_namespaces.lock();
-        let namespace = link_end.map_or(Some(&self.hub), |link_end| inside.get(&link_end));
+        let namespace = link_end.map_or(Some(&self.hub_namespace), |link_end| inside.get(&link_end));
         let Some(namespace) = namespace else { return Ok(false) };
         self.undo_commands.lock().insert((link_end, undo));
         run_ip_commands(namespace, command_line).map(|()| true)
@@ -251,7 +254,7 @@ impl Namespaces {
         let results: Vec<io::Result<()>> = lines
             .into_iter()
             .filter_map(|(link_end, lines)| {
-                let namespace = link_end.map_or(Some(&self.hub), |link_end| inside.get(&link_end))?;
+                let namespace = link_end.map_or(Some(&self.hub_namespace), |link_end| inside.get(&link_end))?;
                 Some(run_ip_commands(namespace, &lines))
             })
             .collect();
@@ -283,8 +286,13 @@ mod tests {
     /// Runs a function in the network namespace of `link_end`. Clients use the test runner's namespace. A socket that
     /// the function creates stays in that namespace.
     fn in_namespace<T: Send>(network: &Namespaces, link_end: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
-        let inside =
-            network.process_namespaces.lock().get(&link_end).map_or(&network.hub, |inside| inside).try_clone().unwrap();
+        let inside = network
+            .process_namespaces
+            .lock()
+            .get(&link_end)
+            .map_or(&network.hub_namespace, |inside| inside)
+            .try_clone()
+            .unwrap();
         thread::scope(|scope| {
             scope
                 .spawn(move || {
@@ -297,7 +305,7 @@ mod tests {
     }
 
     /// Opens a TCP connection from the test runner to a node, and returns both ends.
-    fn connection(network: &Namespaces, node: usize) -> (TcpStream, TcpStream) {
+    fn connect_to_node(network: &Namespaces, node: usize) -> (TcpStream, TcpStream) {
         let listener = in_namespace(network, LinkEnd::Node(node), || {
             TcpListener::bind((address(LinkEnd::Node(node)), GRPC_PORT)).unwrap()
         });
@@ -328,10 +336,10 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_pulled_cable_holds_data_back_and_keeps_connections_open() {
+    fn an_unplugged_cable_delays_data_without_closing_connections() {
         let network = network_with_nodes(2);
         let ((mut runner_end, mut node_end), (mut other, mut other_node_end)) =
-            (connection(&network, 0), connection(&network, 1));
+            (connect_to_node(&network, 0), connect_to_node(&network, 1));
         assert_delivers(&mut runner_end, &mut node_end, b'a');
         network.unplug(LinkEnd::Node(0)).unwrap();
         runner_end.write_all(b"b").unwrap();
@@ -367,7 +375,7 @@ mod tests {
     #[ignore = "needs root"]
     fn a_connection_survives_the_temporary_removal_of_its_address() {
         let network = network_with_nodes(1);
-        let (mut runner_end, mut node_end) = connection(&network, 0);
+        let (mut runner_end, mut node_end) = connect_to_node(&network, 0);
         network.remove_address(LinkEnd::Node(0)).unwrap();
         runner_end.write_all(b"a").unwrap();
         assert_silent(&mut node_end);

@@ -28,9 +28,9 @@ pub struct ArchiveModel {
     archive: SimArchive,
     attestations: BTreeMap<u64, Attestation>,
     /// The keys that have proved each batch.
-    proofs: BTreeMap<u64, BTreeSet<Party>>,
+    provers_by_batch: BTreeMap<u64, BTreeSet<Party>>,
     /// The highest batch number up to which every batch has been found in the archive.
-    archived_batch: u64,
+    last_archived_batch: u64,
     /// The numbers of the attestations that have not been looked up in the archive yet.
     unchecked_attestations: BTreeSet<u64>,
 }
@@ -40,7 +40,13 @@ impl ArchiveModel {
     #[must_use]
     pub fn new(archive: &SimArchive) -> Self {
         let (attestations, proofs, unchecked_attestations) = Default::default();
-        Self { archive: archive.clone(), attestations, proofs, archived_batch: 0, unchecked_attestations }
+        Self {
+            archive: archive.clone(),
+            attestations,
+            provers_by_batch: proofs,
+            last_archived_batch: 0,
+            unchecked_attestations,
+        }
     }
 
     /// Reads new attestations, and checks that no running replica counts a batch as attested without the required
@@ -56,7 +62,8 @@ impl ArchiveModel {
             let status = replica.state().proof_status();
             self.archive.world.count_checks(Property::GaplessProofs, 1);
             for batch in 1..=status.attested_batch {
-                let (proofs, required) = (self.proofs.get(&batch).map_or(0, BTreeSet::len), status.required);
+                let (proofs, required) =
+                    (self.provers_by_batch.get(&batch).map_or(0, BTreeSet::len), status.required_prover_count);
                 if proofs < usize::from(required) && !self.is_in_acknowledged_gap(batch) {
                     return Err(format!(
                         "batch {batch} counts as attested on node {id}, with {proofs} of {required} proofs"
@@ -78,21 +85,21 @@ impl ArchiveModel {
             let state = replica.state();
             first_retained = state.earliest_evidence_batch().max(first_retained);
             let Some(retained) = retained_attestations(state, 1) else { continue };
-            let applied = self.unchecked_attestations.range(..=state.proof_status().attestations);
+            let applied = self.unchecked_attestations.range(..=state.proof_status().attestation_count);
             pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
         }
-        if self.archived_batch + 1 < first_retained || !pruned.is_empty() {
+        if self.last_archived_batch + 1 < first_retained || !pruned.is_empty() {
             // refresh the reader's listing, so that it sees new objects
             reader.contents().await.map_err(|problem| problem.message)?;
         }
-        for batch in self.archived_batch + 1..first_retained {
+        for batch in self.last_archived_batch + 1..first_retained {
             world.count_checks(Property::CompleteHistory, 1);
             let found = reader.batches(batch).await.map_err(|problem| problem.message)?;
             let applied = cluster.observations().batch(batch);
             if !found.first().is_some_and(|found| applied.is_none_or(|applied| *applied == *found)) {
                 return Err(format!("batch {batch} is pruned, but the archive does not have it"));
             }
-            self.archived_batch = batch;
+            self.last_archived_batch = batch;
         }
         for number in pruned {
             world.count_checks(Property::CompleteHistory, 1);
@@ -114,7 +121,8 @@ impl ArchiveModel {
         async move {
             let newest = self.archive.cluster.observations().newest_batch();
             let report = Box::pin(self.audit_report(required)).await;
-            let AuditReport { audit, unattested, .. } = report.map_err(|fault| format!("the audit fails: {fault}"))?;
+            let AuditReport { audit, unattested_batches: unattested, .. } =
+                report.map_err(|fault| format!("the audit fails: {fault}"))?;
             self.archive.world.count_checks(Property::Attestations, usize::try_from(audit.batches).unwrap_or_default());
             if audit.signed && audit.problems.is_empty() && audit.attested_batches >= newest {
                 return Ok(());
@@ -137,7 +145,7 @@ impl ArchiveModel {
         };
         let start = (Replay::genesis(cluster.identity().cluster, 0, world.next_u64()), AuditProgress::default());
         let mut audit = ArchiveAudit::begin(&client, &**reader, None, &options, start).await?;
-        while audit.advance(&mut |_| {}).await? {}
+        while audit.audit_next_segment(&mut |_| {}).await? {}
         Ok(audit.finish().await?)
     }
 
@@ -145,13 +153,13 @@ impl ArchiveModel {
         let attestation: Attestation =
             borsh::from_slice(bytes).map_err(|fault| format!("attestation {number}: {fault}"))?;
         let (key, statement) = (attestation.prover, &attestation.findings.statement);
-        if self.proofs.range(statement.last_batch..).any(|(_, keys)| keys.contains(&key)) {
+        if self.provers_by_batch.range(statement.last_batch..).any(|(_, keys)| keys.contains(&key)) {
             self.archive.world.tally("a prover returns to a gap");
         }
         let last = self.archive.cluster.observations().batch(statement.last_batch);
         if attestation.findings.verdict.is_proved() && last.is_none_or(|last| statement.after.agrees_with(&last.head)) {
             for batch in statement.first_batch..=statement.last_batch {
-                self.proofs.entry(batch).or_default().insert(key);
+                self.provers_by_batch.entry(batch).or_default().insert(key);
             }
         }
         self.unchecked_attestations.insert(number);

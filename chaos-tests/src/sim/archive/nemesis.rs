@@ -28,7 +28,7 @@ const ARCHIVE_FAULT_WEIGHT: usize = 3;
 /// The time between two faults, in milliseconds.
 const FAULT_INTERVAL_MS: RangeInclusive<u64> = 100..=3_000;
 /// The timeout of one attempt at a configuration change, and the maximum number of attempts.
-const CHANGE_ATTEMPTS: (Duration, usize) = (Duration::from_secs(2), 1_000);
+const CONFIGURE_RETRY_POLICY: (Duration, usize) = (Duration::from_secs(2), 1_000);
 
 #[derive(Debug, Clone)]
 pub(super) struct ArchiveNemesis {
@@ -94,17 +94,17 @@ impl ArchiveNemesis {
     /// Retries a configuration change until the ledger has applied it.
     pub(super) async fn configure(&self, change: ConfigurationChange) {
         let SimArchive { world, cluster, .. } = &self.archive;
-        for _ in 0..CHANGE_ATTEMPTS.1 {
+        for _ in 0..CONFIGURE_RETRY_POLICY.1 {
             if let Some((group, replica)) = cluster.random_running_node().and_then(|id| cluster.replica(id)) {
-                let (change, deadline) = (change.clone(), Instant::now() + CHANGE_ATTEMPTS.0);
+                let (change, deadline) = (change.clone(), Instant::now() + CONFIGURE_RETRY_POLICY.0);
                 let result = group.spawn(async move { replica.configure(change, deadline).await }).await;
                 if matches!(result, Ok(Ok(()) | Err(ConfigureFault::NoEffect))) {
                     return;
                 }
             }
-            sleep(CHANGE_ATTEMPTS.0 / 10).await;
+            sleep(CONFIGURE_RETRY_POLICY.0 / 10).await;
         }
-        world.violation(Property::Recovery, format!("the ledger does not accept {change:?}"));
+        world.record_violation(Property::Recovery, format!("the ledger does not accept {change:?}"));
     }
 
     async fn inject(&self, kind: SimFault, prover: usize) {
@@ -134,13 +134,13 @@ impl ArchiveNemesis {
     async fn interrupt_archive(&self) {
         self.archive.world.tally("the archive is interrupted");
         match self.rng.between(0..=4) {
-            0 => self.archive.set_storage(StoreCondition::Unavailable),
-            1 => self.archive.set_storage(StoreCondition::Refusing),
-            2 => self.archive.set_storage(StoreCondition::LosingResponses),
+            0 => self.archive.set_storage_condition(StoreCondition::Unavailable),
+            1 => self.archive.set_storage_condition(StoreCondition::Refusing),
+            2 => self.archive.set_storage_condition(StoreCondition::LosingResponses),
             _ => self.archive.set_running(false),
         }
         sleep(self.outage_duration()).await;
-        self.archive.set_storage(StoreCondition::Healthy);
+        self.archive.set_storage_condition(StoreCondition::Healthy);
         self.archive.set_running(true);
     }
 
@@ -166,7 +166,8 @@ impl ArchiveNemesis {
             self.configure(add).await;
         }
         provers.stop(prover).await;
-        let has_attested = cluster.replicas().iter().any(|(_, it)| it.state().coverage().proved_by.contains_key(&old));
+        let has_attested =
+            cluster.replicas().iter().any(|(_, it)| it.state().coverage().batches_by_prover.contains_key(&old));
         let predecessor = (rng.chance(500) && has_attested).then_some(old);
         world.tally(if predecessor.is_some() {
             "a key succeeds another"
@@ -178,7 +179,7 @@ impl ArchiveNemesis {
         // leaves a proof gap.
         let is_isolated = rng.chance(600);
         provers.with_setup(prover, |setup| {
-            (setup.options.key, setup.options.predecessor) = (key, predecessor);
+            (setup.options.key, setup.options.previous_key) = (key, predecessor);
             if is_isolated || rng.chance(400) {
                 setup.replace_disk(checkpoint);
             }

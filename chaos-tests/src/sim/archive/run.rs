@@ -25,7 +25,8 @@ use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas;
 use crate::sim::run::{
-    PRUNING_VALIDITY, RECOVERY_TIMEOUT, RunArtifacts, SeedReport, check_recovery, count_compacted_logs, draw_cluster,
+    RECOVERY_TIMEOUT, RunArtifacts, SeedReport, TRANSACTION_VALIDITY_WITH_PRUNING, check_recovery,
+    count_compacted_logs, draw_cluster_options,
 };
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
@@ -36,7 +37,7 @@ const TICK: Duration = Duration::from_millis(1);
 /// The pause between two calls of the client.
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
 /// The interval between proof checks (invariant 13), and the number of proof checks per retention check (invariant 14).
-const CHECK_SCHEDULE: (Duration, usize) = (Duration::from_millis(50), 10);
+const INVARIANT_CHECK_SCHEDULE: (Duration, usize) = (Duration::from_millis(50), 10);
 /// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back off.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -50,7 +51,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let nemesis = set_up(SimArchive::new(world, &network, &cluster).await).await;
     let ArchiveNemesis { archive, provers, required_provers: required, .. } = &nemesis;
     let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), cluster.identity());
-    let market = market.for_protocol(Protocol::NEWEST).with_validity(PRUNING_VALIDITY);
+    let market = market.for_protocol(Protocol::NEWEST).with_validity(TRANSACTION_VALIDITY_WITH_PRUNING);
     let client = SimClient::new(1, world, &network, &cluster, &history, &market, options.bug);
     client.prepare_market(Instant::now() + RECOVERY_TIMEOUT).await;
 
@@ -62,7 +63,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         }
     };
     let faults = async {
-        if options.faults {
+        if options.injects_faults {
             let others = [provers.addresses(), vec![backup_address(), client.address().clone()]].concat();
             let cluster_nemesis =
                 SimNemesis::new(world, &network, &cluster, provers, &others, &options, &artifacts.schedule);
@@ -81,11 +82,11 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         biased;
         // Stop the run as soon as a batch counts as attested without its proofs, or pruned history is missing from the
         // archive.
-        (property, message) = first_violation(&mut model) => world.violation(property, message),
+        (property, message) = first_violation(&mut model) => world.record_violation(property, message),
         () = archive.run_backup_during(work.boxed_local()) => {}
     }
     if world.first_violation_at().is_none() {
-        model.audit(*required).await.unwrap_or_else(|message| world.violation(Property::Attestations, message));
+        model.audit(*required).await.unwrap_or_else(|message| world.record_violation(Property::Attestations, message));
         provers.check_replicas_agree().await;
         replicas::check(world, &cluster, &observations, &history.operations()).await;
     }
@@ -94,8 +95,8 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     cluster.shut_down();
     sleep(TICK).await;
     SeedReport {
-        batches: observations.newest_batch(),
-        compacted_logs: compacted,
+        batch_count: observations.newest_batch(),
+        compacted_log_count: compacted,
         stopped_nodes: stopped,
         ..SeedReport::from_artifacts(&options, artifacts)
     }
@@ -107,12 +108,12 @@ fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> Clus
         keep_history_ms: Some(KEEP_HISTORY_MS_MIN),
         protocol: Protocol::NEWEST,
         provers: (0..=u8::from(world.chance(700))).map(prover).collect(),
-        ..draw_cluster(world, options)
+        ..draw_cluster_options(world, options)
     };
     // send heartbeats less often, because they would otherwise make up most of a long run's messages
     cluster.heartbeat *= 2;
     // flush more often, because only a flush deletes attestations
-    cluster.flush_size.rows /= 10;
+    cluster.flush_size.row_count /= 10;
     cluster
 }
 
@@ -125,7 +126,7 @@ async fn set_up(archive: SimArchive) -> ArchiveNemesis {
         provers.with_setup(number, |setup| {
             setup.archive = (number < usize::from(required) || rng.chance(500)).then(|| archive.repository());
             setup.has_peers = setup.archive.is_none() || rng.chance(600);
-            setup.options.interval *= if rng.chance(500) { 12 } else { 1 };
+            setup.options.attestation_interval *= if rng.chance(500) { 12 } else { 1 };
         });
     }
     let nemesis = ArchiveNemesis { archive, provers, required_provers: required.into(), rng };
@@ -137,8 +138,8 @@ async fn set_up(archive: SimArchive) -> ArchiveNemesis {
 
 async fn first_violation(model: &mut ArchiveModel) -> (Property, String) {
     loop {
-        for _ in 0..CHECK_SCHEDULE.1 {
-            sleep(CHECK_SCHEDULE.0).await;
+        for _ in 0..INVARIANT_CHECK_SCHEDULE.1 {
+            sleep(INVARIANT_CHECK_SCHEDULE.0).await;
             if let Err(message) = model.check_proofs() {
                 return (Property::GaplessProofs, message);
             }
@@ -161,7 +162,7 @@ async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis
         let metrics: Vec<_> = (0..provers.count()).map(|number| provers.metrics(number).unwrap_or_default()).collect();
         let has_resumed = states().all(|state| state.earliest_evidence_batch() > batch_after_faults)
             && metrics.iter().all(|it| {
-                it.attested_batch > batch_after_faults && it.stuck_reason.is_none() && it.faulty_nodes.is_empty()
+                it.last_attested_batch > batch_after_faults && it.stuck_reason.is_none() && it.faulty_nodes.is_empty()
             });
         if has_resumed && states().all(|state| state.proof_status().attested_batch == newest) {
             return;
@@ -171,7 +172,7 @@ async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis
             let message = format!(
                 "attestation or pruning does not resume after batch {batch_after_faults}: {coverage:?} {metrics:?}"
             );
-            return world.violation(Property::Recovery, message);
+            return world.record_violation(Property::Recovery, message);
         }
         if !has_resumed {
             client.submit_to_every_node(Instant::now() + RECOVERY_TIMEOUT).await;

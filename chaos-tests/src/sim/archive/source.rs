@@ -9,7 +9,7 @@ use client::{Client, Consistency, LedgerApi, Numbered};
 use futures::future::{BoxFuture, FutureExt};
 use futures::{StreamExt, TryStreamExt};
 use ledger::SignedHead;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use node::api::Api;
 use proto::{Problem, ProblemKind, wire};
@@ -66,7 +66,7 @@ impl BackupNode for SimBackupNode {
         Ok(NodeReport { head, identity, time_ms: cluster.log_time_ms })
     }
 
-    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
+    async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.client.evidence(from_batch).await
     }
 
@@ -74,7 +74,7 @@ impl BackupNode for SimBackupNode {
         Ok(self.client.attestation_page(from).await?.0)
     }
 
-    async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {
+    async fn attestation_number_near_batch(&self, batch: u64) -> Result<u64, Problem> {
         let newest = self.client.proof_status(Consistency::Linearizable).await?.attestations;
         let found = match self.client.attestations_of(batch).await {
             Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(0),
@@ -85,7 +85,7 @@ impl BackupNode for SimBackupNode {
 
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let serve = |api: Api, request: Request<wire::BackupRequest>| async move {
-            let parts = api.backup(request.into_inner().known.into_iter().collect())?;
+            let parts = api.stream_backup(request.into_inner().known.into_iter().collect())?;
             let parts: SnapshotStream = ReceiverStream::new(parts).map_err(Status::from).boxed();
             Ok::<_, Status>(Response::new(parts))
         };
@@ -101,7 +101,7 @@ impl BackupNode for SimBackupNode {
         self.client.subtrees(subtrees).await
     }
 
-    async fn coverage(&self) -> Result<Coverage, Problem> {
+    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
         self.client.coverage(Consistency::Linearizable).await
     }
 
@@ -109,6 +109,6 @@ impl BackupNode for SimBackupNode {
         let serve = |api: Api, request: Request<wire::ConfirmArchiveRequest>| async move {
             api.confirm_archive(request.get_ref()).await.map(Response::new).map_err(Status::from)
         };
-        with_timeout(self.api.clone().ask(request, serve).boxed()).await
+        with_timeout(self.api.clone().call_unary(request, serve).boxed()).await
     }
 }

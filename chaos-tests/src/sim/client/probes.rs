@@ -15,18 +15,18 @@ use crate::workload::{WorkloadMarket, decode_transactions};
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The deadline of a probe, which is the same as in fault tests with real processes.
 const PROBE_DEADLINE: Duration = Duration::from_secs(8);
-const DIRECT_CLIENTS: usize = 2;
+const DIRECT_CLIENT_COUNT: usize = 2;
 
 impl SimClient {
     /// Starts the clients whose commits `monitor` tracks for the availability check, all at this client's address.
     /// Dropping the returned tasks stops them.
     pub(in crate::sim) fn start_probes(&self, market: WorkloadMarket, monitor: &AvailabilityMonitor) -> JoinSet<()> {
         let (client, mut tasks) = (self.with_market(market), JoinSet::new());
-        for _ in 0..DIRECT_CLIENTS {
+        for _ in 0..DIRECT_CLIENT_COUNT {
             tasks.spawn(client.clone().probe_directly(monitor.add_client(ClientRoute::Direct)));
         }
         for node in self.cluster.nodes() {
-            tasks.spawn(client.clone().probe_while_ready(node, monitor.add_client(ClientRoute::LoadBalanced)));
+            tasks.spawn(client.clone().probe_via_load_balancer(node, monitor.add_client(ClientRoute::LoadBalanced)));
         }
         tasks
     }
@@ -37,7 +37,7 @@ impl SimClient {
         loop {
             let (client, sdk, monitored) = (self.clone(), sdk.clone(), monitored.clone());
             calls.spawn(async move {
-                let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                let (submitted_at, (ticket, members)) = (Instant::now(), client.record_new_issuance());
                 let outcomes = sdk.submit_group(&decode_transactions(&members)).await;
                 let reported_outcomes: Vec<_> =
                     outcomes.iter().map(|it| ReportedOutcome::from_outcome(it, false)).collect();
@@ -53,9 +53,9 @@ impl SimClient {
     ///
     /// The client cannot avoid a ready node, so each node must either commit or fail its readiness probe. The probe
     /// takes the same network path as the client's requests.
-    async fn probe_while_ready(self, assigned_node: NodeId, monitored: MonitoredClient) {
+    async fn probe_via_load_balancer(self, assigned_node: NodeId, monitored: MonitoredClient) {
         let is_ready = |id: &NodeId| {
-            self.network.reaches(&self.address, &self.cluster.address(*id))
+            self.network.can_reach(&self.address, &self.cluster.address(*id))
                 && !self.cluster.is_suspended(*id)
                 && self.cluster.api(*id).is_some_and(|(_, api)| api.health() == Health::Ready)
         };
@@ -64,7 +64,7 @@ impl SimClient {
             if let Some(node) = [assigned_node].into_iter().chain(self.cluster.nodes()).find(is_ready) {
                 let (client, monitored) = (self.clone(), monitored.clone());
                 calls.spawn(async move {
-                    let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                    let (submitted_at, (ticket, members)) = (Instant::now(), client.record_new_issuance());
                     client.submit_once(node, ticket, &members, PROBE_DEADLINE).await;
                     client.report_commit(ticket, submitted_at, &monitored);
                 });
@@ -89,7 +89,7 @@ impl SimClient {
         for node in nodes.into_iter().cycle() {
             let (client, monitored) = (self.clone(), monitored.clone());
             calls.spawn(async move {
-                let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                let (submitted_at, (ticket, members)) = (Instant::now(), client.record_new_issuance());
                 client.submit_once(node, ticket, &members, PROBE_DEADLINE + extra_time).await;
                 monitored.inspect(|monitored| client.report_commit(ticket, submitted_at, monitored));
             });
@@ -99,13 +99,13 @@ impl SimClient {
 
     /// Submits one issuance with many receivers to each of `nodes` until its outcome is known. Returns whether a node
     /// reported that it committed.
-    pub(in crate::sim) async fn commits_wide_issue(
+    pub(in crate::sim) async fn try_commit_large_issuance(
         &self,
         receivers: u16,
         nodes: &[NodeId],
         extra_time: Duration,
     ) -> bool {
-        let (ticket, members) = self.invoke_submission(&self.market.wide_issue(receivers));
+        let (ticket, members) = self.record_submission(&self.market.issue_to_many(receivers));
         for node in nodes {
             if self.submit_once(*node, ticket, &members, PROBE_DEADLINE + extra_time).await {
                 break;

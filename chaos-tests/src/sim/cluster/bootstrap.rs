@@ -26,7 +26,9 @@ impl SimCluster {
         let founder = replica.clone();
         let initialize_result = group.spawn(async move { founder.initialize(members).await }).await;
         if !matches!(initialize_result, Ok(Ok(()))) {
-            self.0.world.violation(Property::Recovery, format!("the cluster cannot be founded: {initialize_result:?}"));
+            self.0
+                .world
+                .record_violation(Property::Recovery, format!("the cluster cannot be founded: {initialize_result:?}"));
             return;
         }
         let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
@@ -40,7 +42,7 @@ impl SimCluster {
             };
             let configure_result = group.spawn(configure).await;
             if !matches!(configure_result, Ok(Ok(()))) {
-                self.0.world.violation(
+                self.0.world.record_violation(
                     Property::Recovery,
                     format!("validators and provers cannot be added: {configure_result:?}"),
                 );
@@ -48,13 +50,13 @@ impl SimCluster {
         }
         let founders = self.nodes().len();
         let has_all_registrations = |replica: &Replica| {
-            let registered = replica.state().registry().map_or(0, |registry| registry.disks.len());
+            let registered = replica.state().registry().map_or(0, |registry| registry.disks_by_node.len());
             replica.state().configuration().nodes.len() == founders
                 && (registered == founders || self.0.options.protocol < Protocol::REGISTRY)
         };
         while !self.replicas().iter().all(|(_, replica)| has_all_registrations(replica)) {
             if Instant::now() > deadline {
-                return self.0.world.violation(Property::Recovery, "the nodes do not register");
+                return self.0.world.record_violation(Property::Recovery, "the nodes do not register");
             }
             sleep(Duration::from_millis(50)).await;
         }

@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
 use node::api::Api;
-use node::api::admin::{ChangeResult, MemberChange};
+use node::api::admin::{MemberChange, MemberChangeResult};
 use node::api::governance::Submitter;
 use proto::convert::Consistency;
 use sequencer::NodeId;
@@ -62,12 +62,12 @@ impl SimCluster {
     /// checks that report.
     pub(in crate::sim) async fn submit_change(&self, signed: SignedChange, submitter: Submitter) -> Option<()> {
         let change = signed.change.clone();
-        let submit = move |api: Api| async move { api.submit_change(&signed, submitter).await };
+        let submit = move |api: Api| async move { api.submit_signed_change(&signed, submitter).await };
         let response = self.call(self.random_running_node()?, submit).await?.ok()?;
         self.0.world.count_checks(Property::Governors, 1);
         if self.0.observations.was_change_skipped(&change) {
             let message = format!("a node says \"{response}\" of a change that had no effect: {change:?}");
-            self.0.world.violation(Property::Governors, message);
+            self.0.world.record_violation(Property::Governors, message);
         }
         Some(())
     }
@@ -116,13 +116,13 @@ impl SimCluster {
             }
             sleep(RETRY_PAUSE).await;
         }
-        self.0.world.violation(Property::Recovery, "governors cannot be appointed");
+        self.0.world.record_violation(Property::Recovery, "governors cannot be appointed");
     }
 
     /// Requests a membership change from one node. Returns whether the node reports that it made the change.
     pub(in crate::sim) async fn request_member_change(&self, id: NodeId, change: MemberChange) -> bool {
         let response = self.call(id, |api| async move { api.change_members(&change).await }).await;
-        matches!(response, Some(Ok(ChangeResult::Applied(_))))
+        matches!(response, Some(Ok(MemberChangeResult::Applied(_))))
     }
 
     /// Submits `edit` as a signed change and then requests the membership change, and repeats both until the membership
@@ -186,7 +186,7 @@ impl SimCluster {
     pub async fn accept_offered_states(&self) {
         for id in self.nodes() {
             let warnings = self.replica(id).into_iter().flat_map(|(_, replica)| replica.warnings());
-            let advice: String = warnings.chain(self.integrity(id).and_then(|it| it.repair_activity())).collect();
+            let advice: String = warnings.chain(self.integrity(id).and_then(|it| it.repair_status_message())).collect();
             let offered = advice.split_once("offers the state ").and_then(|(_, rest)| rest.get(..64)?.parse().ok());
             if offered.is_some() && self.crash(id) {
                 self.machine(id).process().accepted_state = offered;

@@ -47,7 +47,7 @@ impl SimCluster {
     /// Starts to replace a node permanently with a spare. Returns false, without any effect, while another node is
     /// being replaced.
     pub fn replace_node(&self, old: NodeId) -> bool {
-        if self.0.is_replacing.swap(true, Ordering::Relaxed) {
+        if self.0.is_replacing_node.swap(true, Ordering::Relaxed) {
             return false;
         }
         let cluster = self.clone();
@@ -63,7 +63,7 @@ impl SimCluster {
                 }
                 cluster.take_out_of_service(old);
             }
-            cluster.0.is_replacing.store(false, Ordering::Relaxed);
+            cluster.0.is_replacing_node.store(false, Ordering::Relaxed);
         }));
         true
     }
@@ -71,7 +71,7 @@ impl SimCluster {
     /// Starts a spare node, if any are left. The node is not yet a cluster member.
     pub(in crate::sim) async fn start_spare(&self) -> Option<NodeId> {
         let new = self.0.spare_nodes.lock().pop()?;
-        self.0.in_service.lock().insert(new);
+        self.0.nodes_in_service.lock().insert(new);
         self.start(new).await;
         Some(new)
     }
@@ -83,7 +83,7 @@ impl SimCluster {
 
     /// Stops a node that was removed from the cluster.
     pub(in crate::sim) fn take_out_of_service(&self, id: NodeId) {
-        self.0.in_service.lock().remove(&id);
+        self.0.nodes_in_service.lock().remove(&id);
         self.crash(id);
     }
 
@@ -93,8 +93,8 @@ impl SimCluster {
     }
 
     /// Whether a node is being replaced.
-    pub fn is_replacing(&self) -> bool {
-        self.0.is_replacing.load(Ordering::Relaxed)
+    pub fn is_replacing_node(&self) -> bool {
+        self.0.is_replacing_node.load(Ordering::Relaxed)
     }
 
     /// Requests a membership change from the current leader, and retries until it succeeds.

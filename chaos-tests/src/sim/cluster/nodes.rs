@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use ledger::protocol::Protocol;
 use node::api::{Api, MemberStatusSource, NodeInfo};
 use node::gateway::GatewayOptions;
-use node::integrity::{Integrity, ScrubOptions};
+use node::integrity::{IntegrityTracker, ScrubOptions};
 use node::network::Channels;
 use node::peers::PeerOptions;
 use node::replica::{Replica, ReplicaDependencies, ReplicaOptions, StopReason};
@@ -42,12 +42,12 @@ impl SimCluster {
 
     /// Starts a node's replica. If the process is restarting the replica for a repair, `repair` is its integrity record
     /// from before the restart.
-    async fn start_replica(&self, id: NodeId, repair: Option<Integrity>) {
+    async fn start_replica(&self, id: NodeId, repair: Option<IntegrityTracker>) {
         let machine = self.machine(id);
         let group = TaskGroup::new();
         let start_count = {
             let mut process = machine.process();
-            if process.group.is_some() || !self.0.in_service.lock().contains(&id) {
+            if process.group.is_some() || !self.0.nodes_in_service.lock().contains(&id) {
                 return;
             }
             process.start_count += 1;
@@ -64,7 +64,8 @@ impl SimCluster {
             _ => {}
         }
         let (log, volume) = machine.disk.mount();
-        let load = || Integrity::load(id, volume, machine.clock.clone()).expect("a simulated record can be read");
+        let load =
+            || IntegrityTracker::load(id, volume, machine.clock.clone()).expect("a simulated record can be read");
         let integrity = repair.unwrap_or_else(load);
         machine.process().integrity = Some(integrity.clone());
         let vote = || LogExtent::read(&*log).ok().map(|extent| extent.vote);
@@ -84,7 +85,7 @@ impl SimCluster {
         if integrity.is_repairing() {
             self.0.network.join_as_node(self.identity_of(id), address, group.clone(), Arc::new(api.clone()));
         }
-        api.set_integrity(integrity);
+        api.set_integrity_tracker(integrity);
         let starting = async move {
             let replica = Replica::start(options, dependencies).await?;
             api.set_replica(replica.clone());
@@ -93,7 +94,9 @@ impl SimCluster {
         };
         let started = group.spawn(starting).await;
         if vote_before_repair.is_some_and(|before| vote().is_some_and(|after| after < before)) {
-            self.0.world.violation(Property::Acknowledgements, format!("a repair has lowered the vote of node {id}"));
+            self.0
+                .world
+                .record_violation(Property::Acknowledgements, format!("a repair has lowered the vote of node {id}"));
         }
         match started {
             Ok(Ok((replica, api))) => self.listen(id, start_count, &group, replica, api),
@@ -157,7 +160,7 @@ impl SimCluster {
     pub fn replica_options(&self, id: NodeId) -> ReplicaOptions {
         let options = &self.0.options;
         let mut sequencer = sequencer::SequencerOptions {
-            heartbeat: options.heartbeat,
+            heartbeat_interval: options.heartbeat,
             election_timeout_min: options.heartbeat * 7,
             election_timeout_max: options.heartbeat * 9,
             append_timeout: Duration::from_secs(1),
@@ -176,7 +179,7 @@ impl SimCluster {
         }
         let gateway = GatewayOptions {
             bundle_transactions_max: 8,
-            bundles_in_flight: options.bundles_in_flight_max.min(2),
+            bundles_in_flight_base: options.bundles_in_flight_max.min(2),
             bundles_in_flight_max: options.bundles_in_flight_max,
             forward_timeout: Duration::from_millis(500) + options.rtt_max.unwrap_or_default() * 2,
             ..GatewayOptions::default()
@@ -187,7 +190,7 @@ impl SimCluster {
             probation_max: Duration::from_secs(2),
             // Simulated bundles are small, and most of them must go to the validators to be exposed to validator
             // faults.
-            local_bytes_max: if id == 3 { 1024 } else { 0 },
+            local_validation_bytes_max: if id == 3 { 1024 } else { 0 },
             ..PoolOptions::default()
         };
         let key = self.machine(id).key.clone();
@@ -209,15 +212,15 @@ impl SimCluster {
             gateway,
             pool,
             validation,
-            flush_size,
-            filter_bytes: state::FILTER_BYTES_DEFAULT,
+            flush_thresholds: flush_size,
+            history_filter_bytes: state::FILTER_BYTES_DEFAULT,
             // Only node 1 processes small entries inline, while the other nodes prepare every entry ahead of applying
             // it. This tests that both code paths give the same result.
-            inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_BYTES_MAX } else { 0 },
+            inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_ENTRY_BYTES_MAX } else { 0 },
             protocol_newest,
-            accepted_day_ms: None,
+            accepted_clock_date_ms: None,
             preferred_leaders: options.preferred_leaders.clone(),
-            accepted_state,
+            accepted_state_hash: accepted_state,
             expects_governors: id > options.nodes && self.has_governors(),
             scrub: ScrubOptions { interval: Some(SCRUB_INTERVAL), ..ScrubOptions::default() },
         }
@@ -263,14 +266,14 @@ impl SimCluster {
             sleep(delay).await;
             let (group, replica) = cluster.replica(node)?;
             let status = group.spawn(async move { replica.sequencer().status() }).await.ok()?;
-            let applied = status.applied?;
+            let applied = status.last_applied?;
             cluster.0.network.transmit(&to, &from, None, &[]).await.then_some(())?;
             Some(NodeStatus {
                 node,
                 applied_index: applied.index,
                 term: status.term,
                 leader: status.leader.map_or(0, |leader| leader.id),
-                last_log_index: status.last_log.unwrap_or_default(),
+                last_log_index: status.last_log_index.unwrap_or_default(),
                 ..NodeStatus::default()
             })
         };
@@ -306,7 +309,7 @@ impl SimCluster {
             process.api = Some(api);
         }
         self.0.network.join_as_node(self.identity_of(id), self.address(id), group.clone(), Arc::new(replica.clone()));
-        drop(group.spawn(self.0.observations.clone().follow(id, replica.clone())));
+        drop(group.spawn(self.0.observations.clone().follow_replica(id, replica.clone())));
         let failed = group.spawn(async move { replica.wait_for_failure().await });
         let cluster = self.clone();
         drop(tokio::spawn(async move {
@@ -329,7 +332,7 @@ impl SimCluster {
         let has_corrupt_log = machine.disk.has_hit_corrupt_log();
         // Allow a repair only if the simulation has corrupted this disk, because any other repair would hide a bug.
         let repair =
-            self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
+            self.integrity(id).filter(|it| machine.disk.table_corruption_count() > 0 && it.try_schedule_repair(stop));
         self.crash(id);
         if reason.contains("was removed from the cluster") && *self.0.leaving_node.lock() == Some(id) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
@@ -352,7 +355,7 @@ impl SimCluster {
             let cluster = self.clone();
             drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
-            self.0.world.violation(Property::NoUnexpectedExits, format!("node {id} stopped: {reason}"));
+            self.0.world.record_violation(Property::NoUnexpectedExits, format!("node {id} stopped: {reason}"));
             self.0.stopped_nodes.lock().insert(id, reason);
         }
     }

@@ -27,15 +27,15 @@ impl SimCluster {
 
     /// Returns the spare node that takes over the ledger after `restores` earlier restores, or `None` if no spare is
     /// left.
-    pub(in crate::sim) fn successor(&self, restores: usize) -> Option<NodeId> {
+    pub(in crate::sim) fn spare_for_restore(&self, restores: usize) -> Option<NodeId> {
         self.all_nodes().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
     }
 
     /// Copies `restored_disk` to the spare node `successor`, and makes that node the cluster's only member. The cluster
     /// must not have started yet.
     pub(in crate::sim) fn restore_as_single_node(&self, successor: NodeId, restored_disk: &SimDisk) {
-        self.disk(successor).fill_from(restored_disk);
-        *self.0.in_service.lock() = BTreeSet::from([successor]);
+        self.disk(successor).copy_from(restored_disk);
+        *self.0.nodes_in_service.lock() = BTreeSet::from([successor]);
         self.0.spare_nodes.lock().clear();
     }
 }

@@ -44,7 +44,7 @@ impl SimCluster {
     }
 
     /// Returns the address of a validator that is always honest.
-    pub(in crate::sim) fn honest_validator(&self) -> Option<&Address> {
+    pub(in crate::sim) fn honest_validator_address(&self) -> Option<&Address> {
         self.0.validators.get(HONEST_VALIDATOR).map(|machine| &machine.address)
     }
 

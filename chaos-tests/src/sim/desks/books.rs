@@ -10,7 +10,7 @@ use ledger::{
 };
 use state::BatchRecord;
 
-use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_number};
+use super::orders::{DecimalAmount, FirmOrder, MINOR_UNITS_PER_UNIT, Trader, asset, order_number};
 
 /// The total amount of each asset, in minor units.
 pub(super) type AssetTotals = BTreeMap<AssetType, i128>;
@@ -18,7 +18,7 @@ pub(super) type AssetTotals = BTreeMap<AssetType, i128>;
 /// A ledger event that belongs to a firm's order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Booking {
-    pub(super) order: u64,
+    pub(super) order_number: u64,
     pub(super) batch: u64,
     /// The event's cursor, as desks report it in the `position` field.
     pub(super) position: u64,
@@ -62,15 +62,15 @@ impl Booking {
 
 impl std::fmt::Display for Booking {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "order {} {} in batch {} at {}", self.order, self.kind.name(), self.batch, self.position)
+        write!(out, "order {} {} in batch {} at {}", self.order_number, self.kind.name(), self.batch, self.position)
     }
 }
 
 /// The reference model of one ledger history. After a restore, it starts with the events that the backup contained.
 #[derive(Debug, Default)]
-pub(super) struct Books {
+pub(super) struct BookingModel {
     /// The number of the last batch that was added.
-    pub(super) batch: u64,
+    pub(super) last_batch: u64,
     pub(super) bookings: Vec<Booking>,
     described_assets: BTreeSet<AssetType>,
     /// For each asset, the factor that converts an amount without a decimal point to minor units. The asset's first
@@ -83,9 +83,9 @@ pub(super) struct Books {
     pub(super) unexplained_events: Vec<String>,
 }
 
-impl Books {
+impl BookingModel {
     pub(super) fn add_batch(&mut self, batch: &BatchRecord) {
-        self.batch = batch.head.batch;
+        self.last_batch = batch.head.batch;
         for (record, transaction) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
             if record.outcome.is_committed() {
                 self.record_asset_use(&transaction.transaction().body);
@@ -112,20 +112,20 @@ impl Books {
     }
 
     fn add_event(&mut self, event: SettlementEvent) {
-        if is_marker(&event) {
+        if is_desk_marker(&event) {
             return;
         }
         let first = event.references.first().filter(|_| event.kind != EventKind::Proposed);
         self.settled_references.extend(first.map(|(_, reference)| reference.clone()));
         let proposal = self.bookings.iter().find(|earlier| event.terms.is_some() && earlier.terms == event.terms);
         let referenced_order = event.references.first().and_then(|(_, reference)| order_number(reference.as_str()));
-        let Some(order) = referenced_order.or(proposal.map(|proposal| proposal.order)) else {
+        let Some(order) = referenced_order.or(proposal.map(|proposal| proposal.order_number)) else {
             return self.unexplained_events.push(format!("{event:?}"));
         };
         let legs = proposal.map_or(event.legs, |proposal| proposal.legs.clone());
         self.bookings.push(Booking {
-            order,
-            batch: self.batch,
+            order_number: order,
+            batch: self.last_batch,
             position: (event.sequence.get() << 16) | u64::from(event.number),
             transaction: event.transaction,
             kind: event.kind,
@@ -136,34 +136,35 @@ impl Books {
     }
 
     fn integer_scale(&self, asset: &AssetType) -> i128 {
-        let current_scale = if self.described_assets.contains(asset) { WHOLE_UNIT } else { 1 };
+        let current_scale = if self.described_assets.contains(asset) { MINOR_UNITS_PER_UNIT } else { 1 };
         self.integer_scales.get(asset).copied().unwrap_or(current_scale)
     }
 
     /// Converts an amount from a firm's notation to minor units, using the asset's decimals in this ledger history.
-    pub(super) fn minor_units(&self, amount: WrittenAmount) -> i128 {
+    pub(super) fn minor_units(&self, amount: DecimalAmount) -> i128 {
         amount.minor_units(self.integer_scale(&asset(amount.symbol)))
     }
 
     /// Whether `legs` have exactly the parties, assets and amounts that `order` specifies.
     pub(super) fn legs_match_order(&self, legs: &[Leg], order: &FirmOrder) -> bool {
-        let expected_leg = |payer: Trader, receiver: Trader, amount: WrittenAmount| {
+        let expected_leg = |payer: Trader, receiver: Trader, amount: DecimalAmount| {
             (payer.party(), receiver.party(), asset(amount.symbol), self.minor_units(amount))
         };
-        let mut expected_legs = BTreeSet::from([expected_leg(order.party, order.counterparty, order.deliver)]);
-        expected_legs.extend(order.receive.map(|receive| expected_leg(order.counterparty, order.party, receive)));
+        let mut expected_legs = BTreeSet::from([expected_leg(order.party, order.counterparty, order.deliver_amount)]);
+        expected_legs
+            .extend(order.receive_amount.map(|receive| expected_leg(order.counterparty, order.party, receive)));
         let booked = legs.iter().map(|leg| (leg.payer, leg.receiver, leg.asset, leg.quantity.minor_units()));
         legs.len() == expected_legs.len() && booked.collect::<BTreeSet<_>>() == expected_legs
     }
 
     /// Returns the ledger events of the order numbered `order`, up to and including `batch`.
     pub(super) fn order_bookings(&self, order: u64, batch: u64) -> impl Iterator<Item = &Booking> {
-        self.bookings.iter().filter(move |booking| booking.order == order && booking.batch <= batch)
+        self.bookings.iter().filter(move |booking| booking.order_number == order && booking.batch <= batch)
     }
 
     /// Returns the latest event of each of an order's settlements, as of `batch`. A trade has two settlements if both
     /// sides propose.
-    pub(super) fn order_state(&self, order: u64, batch: u64) -> Vec<&Booking> {
+    pub(super) fn latest_order_bookings(&self, order: u64, batch: u64) -> Vec<&Booking> {
         let mut last: Vec<&Booking> = Vec::new();
         for booking in self.order_bookings(order, batch) {
             last.retain(|earlier| earlier.moves_money() || !earlier.is_same_settlement(booking));
@@ -174,8 +175,8 @@ impl Books {
 
     /// Returns the latest event of every settlement, as of `batch`.
     pub(super) fn settlements(&self, batch: u64) -> Vec<&Booking> {
-        let orders: BTreeSet<u64> = self.bookings.iter().map(|booking| booking.order).collect();
-        orders.into_iter().flat_map(|order| self.order_state(order, batch)).collect()
+        let orders: BTreeSet<u64> = self.bookings.iter().map(|booking| booking.order_number).collect();
+        orders.into_iter().flat_map(|order| self.latest_order_bookings(order, batch)).collect()
     }
 
     /// Returns a party's balances, including locked funds, after the event at `position`.
@@ -191,6 +192,6 @@ impl Books {
 }
 
 /// Whether an event is a marker, which desks write to the ledger to coordinate with each other.
-pub(super) fn is_marker(event: &SettlementEvent) -> bool {
+pub(super) fn is_desk_marker(event: &SettlementEvent) -> bool {
     event.legs.first().is_some_and(|leg| leg.asset.symbol.as_str() == "seriatim.marker")
 }

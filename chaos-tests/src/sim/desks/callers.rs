@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Account, Outcome};
-use desk_engine::{Caller, Engine, EngineError, Instruction, KeyOwner, SettlementView};
+use desk_engine::{Caller, Engine, EngineError, Instruction, SettlementView, UnrestrictedCaller};
 use futures::future::join_all;
 use ledger::{AssetDescription, Quantity};
 use proto::ProblemKind;
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::orders::{
-    BOND, CASH, DECIMALS, FirmOrder, LATE_DESCRIBED_SYMBOLS, OrderStep, Trader, UNISSUED_SYMBOLS, WrittenAmount, asset,
+    BOND, CASH, DECIMALS, DecimalAmount, FirmOrder, LATE_DESCRIBED_SYMBOLS, OrderStep, Trader, UNISSUED_SYMBOLS, asset,
     symbols,
 };
-use super::responses::{Attempt, Auditor, SettlementJson};
+use super::responses::{Attempt, ResponseAuditor, SettlementJson};
 use super::venue::{HistoryPoint, SimIncarnation};
 use crate::check::Property;
 use crate::rng::SeededRng;
@@ -25,14 +25,14 @@ use crate::rng::SeededRng;
 const INITIAL_FUNDS: u64 = 1_000_000;
 /// The number of most recent orders that are preferred for resubmission. Older orders can still be resubmitted at any
 /// time.
-const RECENT_ORDERS: usize = 6;
+const RECENT_ORDER_COUNT: usize = 6;
 
 type SettlementResult = Result<SettlementView, EngineError>;
 
 /// The simulated applications of both firms, which submit orders to the desks. Clones share the list of orders.
 #[derive(Debug, Clone)]
-pub(super) struct Callers {
-    pub(super) auditor: Auditor,
+pub(super) struct FirmApplications {
+    pub(super) auditor: ResponseAuditor,
     pub(super) rng: SeededRng,
     pub(super) desks: Vec<DeskHost>,
     /// The machine on which Alice runs the wallet.
@@ -40,8 +40,8 @@ pub(super) struct Callers {
     orders: Arc<Mutex<Vec<FirmOrder>>>,
 }
 
-impl Callers {
-    pub(super) fn new(auditor: &Auditor, desks: &[DeskHost], wallet: &DeskHost) -> Self {
+impl FirmApplications {
+    pub(super) fn new(auditor: &ResponseAuditor, desks: &[DeskHost], wallet: &DeskHost) -> Self {
         let (rng, orders) = (auditor.world.fork(), Arc::default());
         Self { auditor: auditor.clone(), rng, desks: desks.to_vec(), wallet: wallet.clone(), orders }
     }
@@ -51,7 +51,7 @@ impl Callers {
         let mut is_done = self.describe_asset(CASH).await;
         for symbol in [CASH, BOND].into_iter().chain(LATE_DESCRIBED_SYMBOLS) {
             for trader in Trader::ALL {
-                let funds = WrittenAmount::integer(INITIAL_FUNDS, symbol);
+                let funds = DecimalAmount::integer(INITIAL_FUNDS, symbol);
                 let order = self.add_order(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
                 is_done &= self.send(&self.desk_of(Trader::Bank), order, OrderStep::Pay).await;
             }
@@ -63,10 +63,10 @@ impl Callers {
     pub(super) async fn run_random_action(self) {
         match self.rng.between(0..=99) {
             0..=13 => self.send_with_retries(self.new_payment(), OrderStep::Pay).await,
-            14..=20 => self.swap(self.new_trade_in_house()).await,
-            21..=32 => self.trade(self.new_trade()).await,
+            14..=20 => self.send_swap(self.new_in_house_trade()).await,
+            21..=32 => self.propose_and_respond(self.new_trade()).await,
             33..=57 => self.resubmit_earlier_order().await,
-            58..=63 => self.send_pair().await,
+            58..=63 => self.send_same_reference_pair().await,
             64..=69 => self.pay_with_wallet().await,
             70..=73 => self.send_dry_run().await,
             74..=85 => self.send_file().await,
@@ -92,20 +92,20 @@ impl Callers {
         let (payer, receiver) = self.random_trader_pair();
         let is_issue = self.rng.chance(if UNISSUED_SYMBOLS.contains(&symbol) { 600 } else { 50 });
         let (payer, receiver) = if is_issue { (Trader::Bank, payer) } else { (payer, receiver) };
-        self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.rng, symbol)))
+        self.add_order(|number| FirmOrder::payment(number, payer, receiver, DecimalAmount::draw(&self.rng, symbol)))
     }
 
     /// Creates an order for a payment so small that it can fail only because of an injected fault.
-    pub(super) fn plain_payment(&self, payer: Trader) -> FirmOrder {
+    pub(super) fn new_small_payment(&self, payer: Trader) -> FirmOrder {
         let receiver = if payer == Trader::Alice { Trader::Bob } else { Trader::Alice };
-        self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::integer(1, CASH)))
+        self.add_order(|number| FirmOrder::payment(number, payer, receiver, DecimalAmount::integer(1, CASH)))
     }
 
     pub(super) fn new_trade(&self) -> FirmOrder {
-        if self.rng.chance(250) { self.new_trade_in_house() } else { self.new_trade_between(self.random_trader_pair()) }
+        if self.rng.chance(250) { self.new_in_house_trade() } else { self.new_trade_between(self.random_trader_pair()) }
     }
 
-    pub(super) fn new_trade_in_house(&self) -> FirmOrder {
+    pub(super) fn new_in_house_trade(&self) -> FirmOrder {
         self.new_trade_between(if self.rng.chance(500) {
             (Trader::Alice, Trader::Bank)
         } else {
@@ -115,21 +115,21 @@ impl Callers {
 
     fn new_trade_between(&self, (party, counterparty): (Trader, Trader)) -> FirmOrder {
         let security = self.rng.pick(&LATE_DESCRIBED_SYMBOLS).copied().filter(|_| self.rng.chance(200)).unwrap_or(BOND);
-        let (deliver, receive) = (WrittenAmount::draw(&self.rng, CASH), WrittenAmount::draw(&self.rng, security));
+        let (deliver, receive) = (DecimalAmount::draw(&self.rng, CASH), DecimalAmount::draw(&self.rng, security));
         let open_seconds = self.rng.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
         self.add_order(|number| FirmOrder {
             number,
             party,
             counterparty,
-            deliver,
-            receive: Some(receive),
+            deliver_amount: deliver,
+            receive_amount: Some(receive),
             expiry_seconds: open_seconds,
         })
     }
 
-    pub(super) fn earlier_order(&self) -> FirmOrder {
+    pub(super) fn random_earlier_order(&self) -> FirmOrder {
         let orders = self.orders.lock();
-        let from = if self.rng.chance(400) { orders.len().saturating_sub(RECENT_ORDERS) } else { 0 };
+        let from = if self.rng.chance(400) { orders.len().saturating_sub(RECENT_ORDER_COUNT) } else { 0 };
         *self.rng.pick(orders.get(from..).unwrap_or_default()).expect("the funds were issued by orders")
     }
 
@@ -157,7 +157,7 @@ impl Callers {
         }
     }
 
-    async fn trade(&self, order: FirmOrder) {
+    async fn propose_and_respond(&self, order: FirmOrder) {
         let response = async {
             sleep(Duration::from_millis(self.rng.between(0..=2_500))).await;
             let steps = [OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
@@ -170,7 +170,7 @@ impl Callers {
 
     /// Sends a swap. Sometimes the counterparty's version of the swap, or a proposal for the same order, is sent
     /// concurrently.
-    async fn swap(&self, order: FirmOrder) {
+    async fn send_swap(&self, order: FirmOrder) {
         let competing_request = async {
             sleep(Duration::from_millis(self.rng.between(0..=40))).await;
             let steps = [OrderStep::Swap(order.counterparty), OrderStep::Propose];
@@ -187,15 +187,17 @@ impl Callers {
 
     /// Resubmits a random step of an earlier order, sometimes with a different amount.
     async fn resubmit_earlier_order(&self) {
-        let order = self.earlier_order();
+        let order = self.random_earlier_order();
         if order.is_in_house() && self.rng.chance(500) {
             let step = OrderStep::Swap(self.random_side(&order));
-            return self.send_with_retries(if self.rng.chance(150) { order.amended() } else { order }, step).await;
+            return self
+                .send_with_retries(if self.rng.chance(150) { order.with_different_amount() } else { order }, step)
+                .await;
         }
         let steps = [OrderStep::Propose, OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
-        let step = self.rng.pick(&steps).copied().filter(|_| order.receive.is_some()).unwrap_or(OrderStep::Pay);
+        let step = self.rng.pick(&steps).copied().filter(|_| order.receive_amount.is_some()).unwrap_or(OrderStep::Pay);
         self.send_with_retries(
-            if step == OrderStep::Pay && self.rng.chance(150) { order.amended() } else { order },
+            if step == OrderStep::Pay && self.rng.chance(150) { order.with_different_amount() } else { order },
             step,
         )
         .await;
@@ -222,7 +224,7 @@ impl Callers {
         let route = format!("at {}", desk.address());
         let attempts: Vec<Attempt> =
             items.iter().map(|(order, step)| self.auditor.begin_attempt(*order, *step, &route)).collect();
-        let instructions = items.iter().map(|(order, step)| order.instruction(*step, &self.rng)).collect();
+        let instructions = items.iter().map(|(order, step)| order.build_instruction(*step, &self.rng)).collect();
         let mut responses = desk.call(|engine| execute_instructions(engine, instructions)).await.into_iter().flatten();
         let results: Vec<_> = attempts.into_iter().map(|attempt| (attempt, responses.next())).collect();
         results.iter().for_each(|(attempt, response)| self.auditor.check_response(attempt, response.as_ref()));
@@ -230,15 +232,18 @@ impl Callers {
     }
 
     /// Sends two instructions with the same reference in one request, and checks that the desk executes them in order.
-    async fn send_pair(&self) {
+    async fn send_same_reference_pair(&self) {
         // Use an order number that is not in `self.orders`, so that no other task resubmits these orders concurrently.
         let number = 1_000_000 + self.rng.between(0..=u64::from(u32::MAX));
         let items = if self.rng.chance(250) {
-            let order = FirmOrder { number, ..self.new_trade_in_house() };
-            [(order, OrderStep::Swap(order.party)), (order.amended(), OrderStep::Swap(order.counterparty))]
+            let order = FirmOrder { number, ..self.new_in_house_trade() };
+            [
+                (order, OrderStep::Swap(order.party)),
+                (order.with_different_amount(), OrderStep::Swap(order.counterparty)),
+            ]
         } else if self.rng.chance(500) {
             let order = FirmOrder { number, ..self.new_payment() };
-            [(order, OrderStep::Pay), (order.amended(), OrderStep::Pay)]
+            [(order, OrderStep::Pay), (order.with_different_amount(), OrderStep::Pay)]
         } else {
             let order = FirmOrder { number, ..self.new_trade() };
             [(order, OrderStep::Propose), (order, OrderStep::Withdraw)]
@@ -250,7 +255,7 @@ impl Callers {
             (first, second),
             (Err(EngineError::ReferenceTaken(_)), _) | (Ok(_), Err(EngineError::NotProposed(_)))
         );
-        let is_restored = self.auditor.venue.now().incarnation != attempt.started_at.incarnation;
+        let is_restored = self.auditor.venue.current_history_point().incarnation != attempt.started_at.incarnation;
         self.auditor.check(Property::AsInstructed, !is_overtaken || is_restored, || {
             format!("{attempt} is overtaken by the next item of its request: {first:?}, {second:?}")
         });
@@ -258,17 +263,17 @@ impl Callers {
 
     /// Sends an instruction as a dry run.
     async fn send_dry_run(&self) {
-        let order = if self.rng.chance(500) { self.new_payment() } else { self.earlier_order() };
-        let step = match order.receive {
+        let order = if self.rng.chance(500) { self.new_payment() } else { self.random_earlier_order() };
+        let step = match order.receive_amount {
             Some(_) if order.is_in_house() && self.rng.chance(700) => OrderStep::Swap(self.random_side(&order)),
             Some(_) => OrderStep::Propose,
             None => OrderStep::Pay,
         };
-        let (desk, instruction) = (self.desk_of(order.party), order.instruction(step, &self.rng));
+        let (desk, instruction) = (self.desk_of(order.party), order.build_instruction(step, &self.rng));
         let attempt = self.auditor.begin_attempt(order, step, &format!("at {}, as a dry run", desk.address()));
         self.auditor.record_no_effect(&attempt);
         let dry_run = desk.call(|engine| async move {
-            engine.dry_runs().begin(Arc::new(KeyOwner)).check(0, instruction).await.result().await
+            engine.dry_runs().begin(Arc::new(UnrestrictedCaller)).check(0, instruction).await.result().await
         });
         match dry_run.await {
             Some(Ok(view)) => self.auditor.check_dry_run(&attempt, view.repeats),
@@ -279,17 +284,23 @@ impl Callers {
 
     /// Makes a payment as `seriatim wallet` would, from a new client that has no journal.
     async fn pay_with_wallet(&self) {
-        let order = if self.rng.chance(300) { self.new_payment() } else { self.earlier_order() };
-        if order.party != Trader::Alice || order.receive.is_some() || ![CASH, BOND].contains(&order.deliver.symbol) {
+        let order = if self.rng.chance(300) { self.new_payment() } else { self.random_earlier_order() };
+        if order.party != Trader::Alice
+            || order.receive_amount.is_some()
+            || ![CASH, BOND].contains(&order.deliver_amount.symbol)
+        {
             return;
         }
         let attempt = self.auditor.begin_attempt(order, OrderStep::Pay, "by the wallet");
-        let quantity =
-            Quantity::new(self.auditor.venue.with_current(|incarnation| incarnation.books.minor_units(order.deliver)));
+        let quantity = Quantity::new(
+            self.auditor
+                .venue
+                .with_current_incarnation(|incarnation| incarnation.books.minor_units(order.deliver_amount)),
+        );
         let reference = order.normalised_reference().parse().expect("a plain reference is valid");
         let payment = async {
             let account = Account::open(&self.wallet.client(), order.party.key()).await?.with_reference(reference);
-            account.transfer(order.counterparty.party(), asset(order.deliver.symbol), quantity).await
+            account.transfer(order.counterparty.party(), asset(order.deliver_amount.symbol), quantity).await
         };
         let group = seams::TaskGroup::new();
         let outcome = group.scope(Box::pin(payment)).await;
@@ -310,14 +321,15 @@ impl Callers {
 
     /// Asks a desk for the settlement of a reference.
     async fn look_up_reference(&self) {
-        let order = self.earlier_order();
-        let trader = if order.receive.is_some() && self.rng.chance(300) { order.counterparty } else { order.party };
+        let order = self.random_earlier_order();
+        let trader =
+            if order.receive_amount.is_some() && self.rng.chance(300) { order.counterparty } else { order.party };
         let (desk, reference, started_at) =
-            (self.desk_of(trader), order.reference(&self.rng), self.auditor.venue.now());
+            (self.desk_of(trader), order.reference(&self.rng), self.auditor.venue.current_history_point());
         let found = desk.call(|engine| async move {
             let found = engine
-                .lookup()
-                .by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
+                .settlement_lookup()
+                .find_by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
                 .await?;
             engine.presenter().lookup_view(&found).await.map(|view| (view, found.warning.is_some()))
         });
@@ -357,7 +369,7 @@ impl Callers {
         let issue = async {
             sleep(Duration::from_millis(self.rng.between(0..=40))).await;
             let order = self.add_order(|number| {
-                FirmOrder::payment(number, Trader::Bank, Trader::Alice, WrittenAmount::integer(70, symbol))
+                FirmOrder::payment(number, Trader::Bank, Trader::Alice, DecimalAmount::integer(70, symbol))
             });
             self.send_with_retries(order, OrderStep::Pay).await;
         };
@@ -369,7 +381,7 @@ impl Callers {
         let description = AssetDescription { asset: asset(symbol), name, decimals: DECIMALS };
         let desk = self.desk_of(Trader::Bank);
         matches!(
-            desk.call(|engine| async move { engine.direct_sender().describe(&description).await }).await,
+            desk.call(|engine| async move { engine.direct_sender().describe_asset(&description).await }).await,
             Some(Ok(()))
         )
     }
@@ -377,7 +389,7 @@ impl Callers {
 
 /// Starts the instructions of a request in order, as the desk's HTTP handler does, and waits for their results.
 async fn execute_instructions(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<SettlementResult> {
-    let (caller, mut in_flight): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
+    let (caller, mut in_flight): (Arc<dyn Caller>, _) = (Arc::new(UnrestrictedCaller), Vec::new());
     for (index, instruction) in instructions.into_iter().enumerate() {
         in_flight.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);
     }

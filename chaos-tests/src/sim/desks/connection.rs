@@ -3,38 +3,38 @@
 use std::sync::Arc;
 
 use client::LedgerApi;
-use client::testkit::{APPLICATION_METHODS, Interceptor, NodeCall, ResponseFuture};
+use client::testkit::{DEFAULT_SUPPORTED_METHODS, Interceptor, NodeCall, ResponseFuture};
 use futures::future::{FutureExt, ready};
 use proto::addressee::Addressee;
 use seams::Address;
 
-use super::venue::Venue;
+use super::venue::SettlementVenue;
 use crate::sim::access::SimNodeApi;
 
 #[derive(Clone)]
-pub(super) struct VenueEndpoint {
-    venue: Venue,
+pub(super) struct CurrentClusterEndpoint {
+    venue: SettlementVenue,
     client_address: Address,
     /// The index of this endpoint in the firm's endpoint list.
     index: usize,
     expected_ledger: Option<Addressee>,
 }
 
-impl std::fmt::Debug for VenueEndpoint {
+impl std::fmt::Debug for CurrentClusterEndpoint {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "Endpoint({} of {})", self.index, self.client_address)
     }
 }
 
-impl VenueEndpoint {
-    pub(super) fn new(venue: &Venue, client_address: &Address, index: usize) -> Self {
+impl CurrentClusterEndpoint {
+    pub(super) fn new(venue: &SettlementVenue, client_address: &Address, index: usize) -> Self {
         Self { venue: venue.clone(), client_address: client_address.clone(), index, expected_ledger: None }
     }
 }
 
-impl Interceptor for VenueEndpoint {
+impl Interceptor for CurrentClusterEndpoint {
     fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
-        let connection = self.venue.with_current(|incarnation| {
+        let connection = self.venue.with_current_incarnation(|incarnation| {
             self.expected_ledger
                 .iter()
                 .try_for_each(|expected_ledger| incarnation.ledger.admit("simulated", expected_ledger))?;
@@ -53,7 +53,7 @@ impl Interceptor for VenueEndpoint {
     }
 
     fn supports(method: &str) -> bool {
-        APPLICATION_METHODS.contains(&method) || matches!(method, "get_signed_description" | "get_proof_status")
+        DEFAULT_SUPPORTED_METHODS.contains(&method) || matches!(method, "get_signed_description" | "get_proof_status")
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {

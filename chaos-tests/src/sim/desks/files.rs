@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use desk_engine::{Engine, FileOptions, KeyOwner, LineReport, LineStatus, SettlementStatus};
+use desk_engine::{Engine, FileOptions, LineReport, LineStatus, SettlementStatus, UnrestrictedCaller};
 use futures::{StreamExt, stream};
 use tokio::time::sleep;
 
 use super::books::Booking;
-use super::callers::Callers;
+use super::callers::FirmApplications;
 use super::hosts::DeskHost;
 use super::orders::{FirmOrder, OrderStep, Trader};
 use super::responses::{Attempt, SettlementJson};
@@ -24,7 +24,7 @@ const NOT_DUE_CELLS: [&str; 2] = ["2099-01-01,", ",on hold"];
 /// How long the wallet may take to catch up before its user interrupts it.
 const WALLET_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Callers {
+impl FirmApplications {
     /// Sends a trade file with a random mix of new and previously submitted orders.
     pub(super) async fn send_file(&self) {
         let trader = if self.rng.chance(600) { Trader::Alice } else { Trader::Bob };
@@ -36,16 +36,16 @@ impl Callers {
             let order = match self.rng.between(0..=6) {
                 0 => self.new_payment(),
                 1 => self.new_trade(),
-                2 => self.new_trade_in_house(),
-                _ => self.earlier_order(),
+                2 => self.new_in_house_trade(),
+                _ => self.random_earlier_order(),
             };
             let side = if order.is_in_house() && !is_for_wallet { self.random_side(&order) } else { trader };
-            let step = match order.receive {
+            let step = match order.receive_amount {
                 _ if self.rng.chance(250) => OrderStep::Hold(side),
                 Some(_) => OrderStep::Side(side),
                 None => OrderStep::Pay,
             };
-            let is_own = order.party == trader || (order.receive.is_some() && order.counterparty == trader);
+            let is_own = order.party == trader || (order.receive_amount.is_some() && order.counterparty == trader);
             if is_own && lines.iter().all(|(other, _)| other.number != order.number) {
                 lines.push((order, step));
             }
@@ -114,7 +114,7 @@ impl Callers {
         }
         let actor = attempt.order.actor(attempt.step).party();
         let is_true = |incarnation: &SimIncarnation, batch| {
-            let mut state = incarnation.books.order_state(number, batch);
+            let mut state = incarnation.books.latest_order_bookings(number, batch);
             let has_moved = state.iter().any(|booking| booking.moves_money());
             state.retain(|booking| !booking.moves_money() || !auditor.may_be_pruned(incarnation, booking));
             let is_own = |booking: &Booking| booking.legs.first().is_some_and(|leg| leg.payer == actor);
@@ -124,7 +124,7 @@ impl Callers {
                 LineStatus::Settled => has_moved,
                 LineStatus::Open => is_offered,
                 LineStatus::NotDue => dry_run || (is_unsettled && !is_offered),
-                LineStatus::Understood => dry_run && if report.has_settled_before { has_moved } else { is_unsettled },
+                LineStatus::DryRunPassed => dry_run && if report.has_settled_before { has_moved } else { is_unsettled },
                 LineStatus::Failed => false,
             }
         };
@@ -138,7 +138,8 @@ impl Callers {
 async fn run_file(engine: Arc<Engine>, file: String, dry_run: bool) -> Result<Vec<LineReport>, String> {
     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(file))])).await;
     let options = FileOptions { dry_run, ..FileOptions::default() };
-    let run = engine.files().run(Arc::new(KeyOwner), spooled.map_err(|fault| fault.to_string())?, options).await;
+    let run =
+        engine.files().run(Arc::new(UnrestrictedCaller), spooled.map_err(|fault| fault.to_string())?, options).await;
     let reports: Vec<_> = run.map_err(|fault| fault.to_string())?.reports.collect().await;
     Ok(reports.into_iter().map_while(Result::ok).collect())
 }

@@ -13,10 +13,10 @@ use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
 
-use super::connection::VenueEndpoint;
+use super::connection::CurrentClusterEndpoint;
 use super::day;
 use super::orders::{Trader, asset, symbols};
-use super::venue::Venue;
+use super::venue::SettlementVenue;
 use crate::check::Property;
 use crate::sim::clock::NodeClock;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -34,7 +34,7 @@ pub(super) struct DeskHost(Arc<DeskHostInner>);
 #[derive(Debug)]
 struct DeskHostInner {
     world: Simulation,
-    venue: Venue,
+    venue: SettlementVenue,
     address: Address,
     keys: Arc<FirmKeys>,
     clock: Arc<NodeClock>,
@@ -50,11 +50,11 @@ struct HostState {
     /// The index of the cluster incarnation in which the journal was created.
     journal_incarnation: usize,
     wants_new_journal: bool,
-    has_had_new_journal: bool,
+    was_journal_replaced: bool,
     process: Option<(TaskGroup, Arc<Engine>)>,
     /// The number of times that the desk has started or crashed. A scheduled restart is skipped if this count has
     /// changed.
-    generation: u64,
+    start_and_crash_count: u64,
 }
 
 #[derive(Debug)]
@@ -90,21 +90,21 @@ impl KeyService for FirmKeys {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        Err(DeskFault::Settings(format!("no key is made for {name} in a simulation")))
+        Err(DeskFault::InvalidSettings(format!("no key is made for {name} in a simulation")))
     }
 }
 
 impl DeskHost {
-    pub(super) fn new(world: &Simulation, venue: &Venue, name: &str, traders: &'static [Trader]) -> Self {
+    pub(super) fn new(world: &Simulation, venue: &SettlementVenue, name: &str, traders: &'static [Trader]) -> Self {
         let disk = MemoryDisk::with_delays(Arc::new(world.fork()));
         let state = HostState {
             disk,
             saved_disk: None,
             journal_incarnation: 0,
             wants_new_journal: false,
-            has_had_new_journal: false,
+            was_journal_replaced: false,
             process: None,
-            generation: 0,
+            start_and_crash_count: 0,
         };
         Self(Arc::new(DeskHostInner {
             world: world.clone(),
@@ -167,18 +167,18 @@ impl DeskHost {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
         let client = client.clock(clock.clone()).entropy(Arc::new(world.fork()));
         (0..ENDPOINT_COUNT)
-            .fold(client, |client, index| client.node(VenueEndpoint::new(venue, address, index).into_node()))
+            .fold(client, |client, index| client.node(CurrentClusterEndpoint::new(venue, address, index).into_node()))
     }
 
     /// Starts the desk unless it is already running.
     pub(super) async fn start(&self) {
-        let (disk, new_journal, generation) = {
+        let (disk, new_journal, start_and_crash_count) = {
             let mut state = self.state();
             if state.process.is_some() {
                 return;
             }
-            state.generation += 1;
-            (state.disk.clone(), std::mem::take(&mut state.wants_new_journal), state.generation)
+            state.start_and_crash_count += 1;
+            (state.disk.clone(), std::mem::take(&mut state.wants_new_journal), state.start_and_crash_count)
         };
         self.0.world.record(&TraceEvent::Started(self.address()));
         let group = TaskGroup::new();
@@ -186,23 +186,23 @@ impl DeskHost {
         let engine = match group.scope(async { self.open(disk, new_journal) }).await {
             Ok(engine) => engine,
             Err(fault) => {
-                return self
-                    .0
-                    .world
-                    .violation(Property::NoUnexpectedExits, format!("{} does not start: {fault}", self.address()));
+                return self.0.world.record_violation(
+                    Property::NoUnexpectedExits,
+                    format!("{} does not start: {fault}", self.address()),
+                );
             }
         };
         let running = group.spawn(Arc::clone(&engine).run());
-        let incarnation = self.0.venue.now().incarnation;
+        let incarnation = self.0.venue.current_history_point().incarnation;
         let mut state = self.state();
         state.process = Some((group, engine));
         if new_journal {
-            (state.journal_incarnation, state.has_had_new_journal) = (incarnation, true);
+            (state.journal_incarnation, state.was_journal_replaced) = (incarnation, true);
         }
         let host = self.clone();
         drop(tokio::spawn(async move {
             if let Ok(fault) = running.await {
-                host.handle_exit(generation, &fault);
+                host.handle_exit(start_and_crash_count, &fault);
             }
         }));
     }
@@ -214,10 +214,10 @@ impl DeskHost {
             keys: self.0.keys.clone(),
             address_book: Path::new(DATA_DIR).join("address-book.toml"),
             strategies: StrategyChoice { default_strategy: self.0.strategy.parse()?, by_asset: Vec::new() },
-            new_journal,
+            rebuild_journal: new_journal,
         };
         let engine = Engine::open(self.client(), options)?;
-        engine.names().update_book(|book| {
+        engine.names().update_address_book(|book| {
             Trader::IN_ADDRESS_BOOK.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
             symbols().chain(day::SYMBOLS).try_for_each(|symbol| book.name_asset(asset(symbol)))
         })?;
@@ -226,18 +226,18 @@ impl DeskHost {
 
     /// Restarts a stopped desk as its error message instructs. Stopping for any reason other than a restore is a
     /// violation.
-    fn handle_exit(&self, generation: u64, fault: &DeskFault) {
-        if self.state().generation != generation {
+    fn handle_exit(&self, start_and_crash_count: u64, fault: &DeskFault) {
+        if self.state().start_and_crash_count != start_and_crash_count {
             return;
         }
         let (world, message) = (&self.0.world, format!("{} stops: {fault}", self.address()));
         world.count_checks(Property::NoUnexpectedExits, 1);
         world.record(&TraceEvent::Note(&message));
         // A desk that starts during a restore may connect to both the old and the new cluster.
-        let needs_new_journal = message.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
+        let needs_new_journal = message.contains("--new-journal") && !matches!(fault, DeskFault::IncarnationChanged(_));
         let is_about_history = message.contains("--new-journal") || message.contains("restored separately");
-        if !is_about_history || self.0.venue.now().incarnation == self.state().journal_incarnation {
-            world.violation(Property::NoUnexpectedExits, message);
+        if !is_about_history || self.0.venue.current_history_point().incarnation == self.state().journal_incarnation {
+            world.record_violation(Property::NoUnexpectedExits, message);
         }
         self.crash();
         self.state().wants_new_journal |= needs_new_journal;
@@ -245,10 +245,10 @@ impl DeskHost {
     }
 
     pub(super) fn start_after(&self, pause: Duration) {
-        let (host, generation) = (self.clone(), self.state().generation);
+        let (host, start_and_crash_count) = (self.clone(), self.state().start_and_crash_count);
         drop(tokio::spawn(async move {
             sleep(pause).await;
-            if host.state().generation == generation {
+            if host.state().start_and_crash_count == start_and_crash_count {
                 host.start().await;
             }
         }));
@@ -258,7 +258,7 @@ impl DeskHost {
     pub(super) fn crash(&self) -> bool {
         let mut state = self.state();
         let Some((group, _)) = state.process.take() else { return false };
-        state.generation += 1;
+        state.start_and_crash_count += 1;
         // Switch to a copy of the durable content, so that any writes made while the tasks are dropped are discarded.
         state.disk = durable_copy(&state.disk);
         self.0.world.record(&TraceEvent::Crashed(self.address()));
@@ -277,7 +277,7 @@ impl DeskHost {
 
     /// Replaces the desk's disk with an empty disk. The desk must not be running.
     pub(super) fn lose_disk(&self) {
-        let (mut state, incarnation) = (self.state(), self.0.venue.now().incarnation);
+        let (mut state, incarnation) = (self.state(), self.0.venue.current_history_point().incarnation);
         (state.disk, state.journal_incarnation) = (MemoryDisk::with_delays(Arc::new(self.0.world.fork())), incarnation);
     }
 
@@ -305,13 +305,13 @@ impl DeskHost {
         self.0.clock.jump(millis, i64::MAX);
     }
 
-    pub(super) fn has_had_new_journal(&self) -> bool {
-        self.state().has_had_new_journal
+    pub(super) fn was_journal_replaced(&self) -> bool {
+        self.state().was_journal_replaced
     }
 
     /// Returns a counter that changes with every start and every crash.
-    pub(super) fn generation(&self) -> u64 {
-        self.state().generation
+    pub(super) fn start_and_crash_count(&self) -> u64 {
+        self.state().start_and_crash_count
     }
 
     /// Whether the desk is accepting requests.

@@ -11,7 +11,7 @@ use seams::Address;
 use tokio::time::sleep;
 
 use super::hosts::DeskHost;
-use super::venue::Venue;
+use super::venue::SettlementVenue;
 use crate::rng::SeededRng;
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
@@ -31,7 +31,7 @@ const CLUSTER_FAULTS: [SimFault; 8] = [
     SimFault::ChangeHistory,
 ];
 /// Probability that a seed uses a kind of fault, in thousandths.
-const KIND_PER_MILLE: u32 = 600;
+const FAULT_KIND_PER_MILLE: u32 = 600;
 /// Time between two faults, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_500;
 /// The range of outages that exceed the minimum history retention period, in milliseconds.
@@ -40,7 +40,7 @@ const LONG_OUTAGE_MILLIS: RangeInclusive<u64> = KEEP_HISTORY_MS_MIN + 1_000..=2 
 #[derive(Debug, Clone)]
 pub(super) struct DeskNemesis {
     world: Simulation,
-    venue: Venue,
+    venue: SettlementVenue,
     desks: Vec<DeskHost>,
     /// The network addresses of the desks and the wallet.
     addresses: Vec<Address>,
@@ -51,7 +51,7 @@ pub(super) struct DeskNemesis {
 impl DeskNemesis {
     pub(super) fn new(
         world: &Simulation,
-        venue: &Venue,
+        venue: &SettlementVenue,
         desks: &[DeskHost],
         wallet: &DeskHost,
         options: &SimulationOptions,
@@ -68,8 +68,8 @@ impl DeskNemesis {
         let desk_faults = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
         let suitable = desk_faults
             .chain(CLUSTER_FAULTS)
-            .filter(|kind| !self.options.settlement_day || kind.applies_to_settlement_day());
-        let drawn = suitable.filter(|_| rng.chance(KIND_PER_MILLE)).collect();
+            .filter(|kind| !self.options.runs_settlement_day || kind.applies_to_settlement_day());
+        let drawn = suitable.filter(|_| rng.chance(FAULT_KIND_PER_MILLE)).collect();
         let kinds: Vec<SimFault> =
             if self.options.fault_kinds.is_empty() { drawn } else { self.options.fault_kinds.clone() };
         let skipped_faults: &BTreeSet<usize> = &self.options.skipped_faults;
@@ -94,8 +94,9 @@ impl DeskNemesis {
     }
 
     fn cluster_nemesis(&self) -> SimNemesis {
-        let (network, cluster) =
-            self.venue.with_current(|incarnation| (incarnation.network.clone(), incarnation.cluster.clone()));
+        let (network, cluster) = self
+            .venue
+            .with_current_incarnation(|incarnation| (incarnation.network.clone(), incarnation.cluster.clone()));
         let provers = Provers::new(&self.world, &network, &cluster);
         SimNemesis::new(&self.world, &network, &cluster, &provers, &self.addresses, &self.options, &self.schedule)
     }
@@ -109,7 +110,7 @@ impl DeskNemesis {
         match kind {
             SimFault::CrashDesk => self.crash_after_polls(desk, rng.between(0..=400), brief),
             SimFault::PauseDesk => restart(desk, long, |_| {}),
-            SimFault::StallDesk => stall(desk, if rng.chance(400) { long } else { brief }),
+            SimFault::StallDesk => stall_desk(desk, if rng.chance(400) { long } else { brief }),
             SimFault::NewJournal => restart(desk, brief, DeskHost::request_new_journal),
             SimFault::LoseDeskDisk => restart(desk, brief, DeskHost::lose_disk),
             SimFault::RollBackDeskDisk => restart(desk, brief, DeskHost::roll_back_disk),
@@ -120,7 +121,7 @@ impl DeskNemesis {
                 self.configure(rng.pick(&retention_periods).copied().map(ConfigurationChange::KeepHistory))
             }
             SimFault::RaiseProtocol => {
-                let replica = self.venue.with_current(|incarnation| incarnation.cluster.replicas().pop());
+                let replica = self.venue.with_current_incarnation(|incarnation| incarnation.cluster.replicas().pop());
                 let next = replica.and_then(|(_, replica)| replica.state().configuration().protocol.next());
                 self.configure(next.filter(|next| *next <= Protocol::NEWEST).map(ConfigurationChange::RaiseProtocol))
             }
@@ -151,7 +152,7 @@ impl DeskNemesis {
         let Self { world, venue, .. } = self.clone();
         drop(tokio::spawn(async move {
             let from = venue
-                .with_current(|incarnation| rng.pick(&incarnation.cluster.nodes()).copied())
+                .with_current_incarnation(|incarnation| rng.pick(&incarnation.cluster.nodes()).copied())
                 .filter(|_| !venue.has_backup())?;
             venue.back_up(from).await?;
             sleep(Duration::from_millis(rng.between(0..=8_000))).await;
@@ -184,7 +185,7 @@ fn restart(desk: &DeskHost, downtime: Duration, change: impl FnOnce(&DeskHost)) 
     has_crashed
 }
 
-fn stall(desk: &DeskHost, pause: Duration) -> bool {
+fn stall_desk(desk: &DeskHost, pause: Duration) -> bool {
     let Some(group) = desk.task_group().filter(seams::TaskGroup::stand_still) else { return false };
     drop(tokio::spawn(async move {
         sleep(pause).await;

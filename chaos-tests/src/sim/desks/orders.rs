@@ -12,7 +12,7 @@ use crate::rng::SeededRng;
 /// The number of decimals in every asset description.
 pub(super) const DECIMALS: u8 = 2;
 /// The number of minor units in one whole unit of an asset that has `DECIMALS` decimals.
-pub(super) const WHOLE_UNIT: i128 = 100;
+pub(super) const MINOR_UNITS_PER_UNIT: i128 = 100;
 
 /// The symbol of the cash asset, whose description (name and decimals) is published before its first issuance.
 pub(super) const CASH: &str = "USD";
@@ -84,14 +84,14 @@ pub(super) fn symbols() -> impl Iterator<Item = &'static str> {
 
 /// An amount as a firm writes it, with or without a decimal point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct WrittenAmount {
+pub(super) struct DecimalAmount {
     pub(super) symbol: &'static str,
     pub(super) integer_part: u64,
     /// The two digits after the decimal point, or `None` if there is no decimal point.
     pub(super) fraction: Option<u64>,
 }
 
-impl WrittenAmount {
+impl DecimalAmount {
     pub(super) const fn integer(integer_part: u64, symbol: &'static str) -> Self {
         Self { symbol, integer_part, fraction: None }
     }
@@ -106,11 +106,12 @@ impl WrittenAmount {
     /// Converts the amount to minor units. An amount without a decimal point is multiplied by `integer_scale`.
     pub(super) fn minor_units(self, integer_scale: i128) -> i128 {
         let integer_part = i128::from(self.integer_part);
-        self.fraction.map_or(integer_part * integer_scale, |cents| integer_part * WHOLE_UNIT + i128::from(cents))
+        self.fraction
+            .map_or(integer_part * integer_scale, |cents| integer_part * MINOR_UNITS_PER_UNIT + i128::from(cents))
     }
 }
 
-impl fmt::Display for WrittenAmount {
+impl fmt::Display for DecimalAmount {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.fraction {
             Some(cents) => write!(out, "{}.{cents:02} {}", self.integer_part, self.symbol),
@@ -127,9 +128,9 @@ pub(super) struct FirmOrder {
     /// The party that pays, issues or proposes.
     pub(super) party: Trader,
     pub(super) counterparty: Trader,
-    pub(super) deliver: WrittenAmount,
+    pub(super) deliver_amount: DecimalAmount,
     /// The amount that `party` receives in a trade, or `None` for a payment or an issuance.
-    pub(super) receive: Option<WrittenAmount>,
+    pub(super) receive_amount: Option<DecimalAmount>,
     /// How long a proposal stays open.
     pub(super) expiry_seconds: u64,
 }
@@ -152,13 +153,18 @@ pub(super) enum OrderStep {
 }
 
 impl FirmOrder {
-    pub(super) const fn payment(number: u64, party: Trader, counterparty: Trader, deliver: WrittenAmount) -> Self {
-        Self { number, party, counterparty, deliver, receive: None, expiry_seconds: 0 }
+    pub(super) const fn payment(
+        number: u64,
+        party: Trader,
+        counterparty: Trader,
+        deliver_amount: DecimalAmount,
+    ) -> Self {
+        Self { number, party, counterparty, deliver_amount, receive_amount: None, expiry_seconds: 0 }
     }
 
     /// Whether the order is a trade between two parties of the same firm.
     pub(super) fn is_in_house(&self) -> bool {
-        self.receive.is_some() && !self.parties().contains(&Trader::Bob)
+        self.receive_amount.is_some() && !self.parties().contains(&Trader::Bob)
     }
 
     pub(super) const fn parties(&self) -> [Trader; 2] {
@@ -166,8 +172,8 @@ impl FirmOrder {
     }
 
     /// Returns an order with the same reference and a different amount.
-    pub(super) const fn amended(mut self) -> Self {
-        self.deliver.integer_part += 1;
+    pub(super) const fn with_different_amount(mut self) -> Self {
+        self.deliver_amount.integer_part += 1;
         self
     }
 
@@ -204,15 +210,15 @@ impl FirmOrder {
     }
 
     /// Returns the counterparty of `trader`, the amount that `trader` delivers, and the amount that it receives.
-    pub(super) fn side_of(&self, trader: Trader) -> (Trader, WrittenAmount, Option<WrittenAmount>) {
-        match self.receive.filter(|_| trader != self.party) {
-            Some(receive) => (self.party, receive, Some(self.deliver)),
-            None => (self.counterparty, self.deliver, self.receive),
+    pub(super) fn side_of(&self, trader: Trader) -> (Trader, DecimalAmount, Option<DecimalAmount>) {
+        match self.receive_amount.filter(|_| trader != self.party) {
+            Some(receive) => (self.party, receive, Some(self.deliver_amount)),
+            None => (self.counterparty, self.deliver_amount, self.receive_amount),
         }
     }
 
     /// Builds the desk instruction for `step` from its JSON form.
-    pub(super) fn instruction(&self, step: OrderStep, rng: &SeededRng) -> Instruction {
+    pub(super) fn build_instruction(&self, step: OrderStep, rng: &SeededRng) -> Instruction {
         let actor = self.actor(step);
         let (other, deliver, receive) = self.side_of(actor);
         let (other, deliver, receive) = (other.name(), deliver.to_string(), receive.map(|it| it.to_string()));

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use desk_engine::{
-    Engine, ReadEvents, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementStatus, Visibility,
+    Engine, EventStreamItem, JournalCursor, ReadPage, ReadRequest, SettlementFilter, SettlementStatus, Visibility,
 };
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-use super::books::{AssetTotals, Booking, Books};
-use super::callers::Callers;
+use super::books::{AssetTotals, Booking, BookingModel};
+use super::callers::FirmApplications;
 use super::hosts::DeskHost;
 use super::orders::Trader;
 use super::responses::SettlementJson;
@@ -30,19 +30,19 @@ fn involves_alices_firm(booking: &Booking) -> bool {
 /// them.
 #[derive(Debug)]
 pub(super) struct EventReader {
-    callers: Callers,
-    cursor: ReaderPosition,
+    callers: FirmApplications,
+    cursor: JournalCursor,
     /// The events that the reader has received, or has copied from the model after a desk reported them as unavailable.
-    seen_bookings: Vec<Booking>,
+    received_bookings: Vec<Booking>,
     balances: BTreeMap<String, i128>,
 }
 
 impl EventReader {
-    pub(super) fn new(callers: &Callers) -> Self {
+    pub(super) fn new(callers: &FirmApplications) -> Self {
         Self {
             callers: callers.clone(),
-            cursor: ReaderPosition::Start,
-            seen_bookings: Vec::new(),
+            cursor: JournalCursor::Start,
+            received_bookings: Vec::new(),
             balances: BTreeMap::new(),
         }
     }
@@ -58,14 +58,15 @@ impl EventReader {
 
     /// Reads all remaining events, and checks that both desks report the balances that the reader has computed.
     pub(super) async fn finish(mut self) {
-        let Callers { auditor, desks, .. } = self.callers.clone();
+        let FirmApplications { auditor, desks, .. } = self.callers.clone();
         for desk in desks.iter().filter(|desk| desk.traders().contains(&Trader::Alice)) {
             let holdings = loop {
                 self.read(desk).await;
                 let holdings =
                     desk.call(|engine| async move { engine.holdings().balances(&Trader::Alice.party()).await }).await;
-                let has_all =
-                    |books: &Books| books.bookings.iter().filter(|it| involves_alices_firm(it)).eq(&self.seen_bookings);
+                let has_all = |books: &BookingModel| {
+                    books.bookings.iter().filter(|it| involves_alices_firm(it)).eq(&self.received_bookings)
+                };
                 match holdings {
                     Some(Ok(holdings))
                         if auditor
@@ -93,7 +94,7 @@ impl EventReader {
     async fn read(&mut self, desk: &DeskHost) {
         let (auditor, after) = (self.callers.auditor.clone(), self.cursor);
         let reads_max = self.callers.rng.between(1..=8);
-        let Some((items, stream_result)) = desk.call(|engine| events_after(engine, after, reads_max)).await else {
+        let Some((items, stream_result)) = desk.call(|engine| read_events_after(engine, after, reads_max)).await else {
             return;
         };
         let match_next = |incarnation: &SimIncarnation| self.match_next_bookings(&incarnation.books, &items);
@@ -105,19 +106,19 @@ impl EventReader {
             format!(
                 "{} continues after {:?} with {positions:?}",
                 desk.address(),
-                self.seen_bookings.last().map(ToString::to_string)
+                self.received_bookings.last().map(ToString::to_string)
             )
         });
         let Some(bookings) = bookings else { return self.resynchronise(desk).await };
-        self.seen_bookings.extend(bookings);
+        self.received_bookings.extend(bookings);
         self.cursor = items.last().and_then(|last| last.text_field("position").parse().ok()).unwrap_or(after);
         items
             .iter()
             .filter(|settlement| settlement.text_field("status") == "settled")
             .for_each(|settlement| self.apply_to_balances(settlement));
         if let Some(refusal) = stream_result.err().filter(|problem| problem.kind == ProblemKind::PositionUnavailable) {
-            let has_reason = auditor.venue.now().incarnation > 0
-                || auditor.venue.with_current(|incarnation| incarnation.first_retained_batch > 1);
+            let has_reason = auditor.venue.current_history_point().incarnation > 0
+                || auditor.venue.with_current_incarnation(|incarnation| incarnation.first_retained_batch > 1);
             auditor
                 .check(Property::Delivery, has_reason, || format!("nothing is pruned or restored, and yet: {refusal}"));
             self.resynchronise(desk).await;
@@ -126,9 +127,10 @@ impl EventReader {
 
     /// Returns the model's events that correspond to `items`, or `None` unless `items` directly follow the previously
     /// received events in `books`.
-    fn match_next_bookings(&self, books: &Books, items: &[SettlementJson]) -> Option<Vec<Booking>> {
+    fn match_next_bookings(&self, books: &BookingModel, items: &[SettlementJson]) -> Option<Vec<Booking>> {
         let mut followed = books.bookings.iter().filter(|booking| involves_alices_firm(booking));
-        (items.is_empty() || followed.by_ref().take(self.seen_bookings.len()).eq(&self.seen_bookings)).then_some(())?;
+        (items.is_empty() || followed.by_ref().take(self.received_bookings.len()).eq(&self.received_bookings))
+            .then_some(())?;
         items
             .iter()
             .map(|settlement| followed.next().filter(|booking| settlement.matches_booking(booking)).cloned())
@@ -145,9 +147,9 @@ impl EventReader {
 
     /// Reconciles the reader with the model and resumes from the desk's current cursor.
     async fn resynchronise(&mut self, desk: &DeskHost) {
-        let started_at = self.callers.auditor.venue.now();
-        let now = desk.call(|engine| async move { engine.reader().events(ReadRequest::default()).await }).await;
-        let Some(Ok(after)) = now.map(|cursor| cursor.map(|cursor| cursor.start())) else { return };
+        let started_at = self.callers.auditor.venue.current_history_point();
+        let now = desk.call(|engine| async move { engine.event_reader().events(ReadRequest::default()).await }).await;
+        let Some(Ok(after)) = now.map(|cursor| cursor.map(|cursor| cursor.start_cursor())) else { return };
         let position = after.journal_position().unwrap_or_default();
         let incarnations = self.callers.auditor.venue.incarnations();
         let Some(books) = incarnations
@@ -160,25 +162,25 @@ impl EventReader {
         let earlier_bookings =
             books.bookings.iter().filter(|booking| involves_alices_firm(booking) && booking.position <= position);
         let sums: AssetTotals = books.holdings(Trader::Alice, position);
-        (self.cursor, self.seen_bookings) = (after, earlier_bookings.cloned().collect());
+        (self.cursor, self.received_bookings) = (after, earlier_bookings.cloned().collect());
         self.balances = sums.into_iter().map(|(asset, sum)| (asset.to_string(), sum)).collect();
     }
 }
 
 /// Reads the paginated list of all settlements, or of open settlements, from Alice's desks and checks it against the
 /// model.
-pub(super) async fn read_list(callers: Callers) {
-    let Callers { auditor, rng, .. } = &callers;
-    let (only_open, started_at) = (rng.chance(500), auditor.venue.now());
+pub(super) async fn check_settlement_list(callers: FirmApplications) {
+    let FirmApplications { auditor, rng, .. } = &callers;
+    let (only_open, started_at) = (rng.chance(500), auditor.venue.current_history_point());
     let (mut listed, mut after, mut is_complete) = (Vec::new(), None, true);
     loop {
         let desk = callers.desk_of(Trader::Alice);
-        let response = desk.call(|engine| list_after(engine, after, only_open)).await;
+        let response = desk.call(|engine| read_settlement_page(engine, after, only_open)).await;
         let Some((items, page)) = response.and_then(Result::ok).filter(|(_, page)| page.warning.is_none()) else {
             return;
         };
         listed.extend(items);
-        (after, is_complete) = (page.next, is_complete && (only_open || page.gaps.is_empty()));
+        (after, is_complete) = (page.next_cursor, is_complete && (only_open || page.gaps.is_empty()));
         if after.is_none() {
             break;
         }
@@ -192,7 +194,7 @@ pub(super) async fn read_list(callers: Callers) {
     else {
         return;
     };
-    let now = books.settlements(books.batch);
+    let now = books.settlements(books.last_batch);
     for (booking, is_unchanged) in books.settlements(started_at.batch).into_iter().map(|it| (it, now.contains(&it))) {
         let matches_filter =
             involves_alices_firm(booking) && (!only_open || booking.status() == SettlementStatus::Open);
@@ -215,12 +217,16 @@ pub(super) async fn read_list(callers: Callers) {
 }
 
 /// Checks that an idle desk returns exactly the bank's settlements to a caller that is scoped to the bank.
-pub(super) async fn check_scoped_read(callers: &Callers) {
+pub(super) async fn check_scoped_read(callers: &FirmApplications) {
     let bank = super::orders::Trader::Bank.party();
     let list = move |engine: Arc<Engine>| async move {
         let page = |visibility| {
             let filter = SettlementFilter { visibility, ..SettlementFilter::default() };
-            engine.reader().page(ReadRequest { filter, after: None, skip_gaps: true }, false, usize::MAX)
+            engine.event_reader().read_page(
+                ReadRequest { filter, after_cursor: None, skip_gaps: true },
+                false,
+                usize::MAX,
+            )
         };
         let scoped = page(Visibility::scoped_to([bank].into())).await.ok()?;
         Some((scoped.records, page(Visibility::ALL).await.ok()?.records))
@@ -235,21 +241,24 @@ pub(super) async fn check_scoped_read(callers: &Callers) {
 
 /// Reads from the event stream up to `reads_max` times, or until it is idle. Returns the events and any error that
 /// ended the stream.
-async fn events_after(
+async fn read_events_after(
     engine: Arc<Engine>,
-    after: ReaderPosition,
+    after: JournalCursor,
     reads_max: u64,
 ) -> (Vec<SettlementJson>, Result<(), Problem>) {
     let mut items = Vec::new();
     let reading = async {
-        let mut cursor = engine.reader().events(ReadRequest { after: Some(after), ..ReadRequest::default() }).await?;
+        let mut cursor =
+            engine.event_reader().events(ReadRequest { after_cursor: Some(after), ..ReadRequest::default() }).await?;
         for _ in 0..reads_max {
             let Ok(next) = timeout(IDLE_TIMEOUT, cursor.next()).await else { break };
             match next? {
-                ReadEvents::Events(records) => {
+                EventStreamItem::Events(records) => {
                     items.extend(engine.presenter().views(&records, None).await?.iter().map(SettlementJson::from_view));
                 }
-                ReadEvents::Gap(gap) => return Err(Problem::new(ProblemKind::PositionUnavailable, format!("{gap:?}"))),
+                EventStreamItem::Gap(gap) => {
+                    return Err(Problem::new(ProblemKind::PositionUnavailable, format!("{gap:?}")));
+                }
             }
         }
         Ok(())
@@ -258,15 +267,17 @@ async fn events_after(
     (items, stream_result)
 }
 
-async fn list_after(
+async fn read_settlement_page(
     engine: Arc<Engine>,
-    after: Option<ReaderPosition>,
+    after: Option<JournalCursor>,
     only_open: bool,
 ) -> Result<(Vec<SettlementJson>, ReadPage), Problem> {
     let filter =
         SettlementFilter { status: only_open.then_some(SettlementStatus::Open), ..SettlementFilter::default() };
-    let page =
-        engine.reader().page(ReadRequest { filter, after, skip_gaps: false }, false, SETTLEMENTS_PER_PAGE).await?;
+    let page = engine
+        .event_reader()
+        .read_page(ReadRequest { filter, after_cursor: after, skip_gaps: false }, false, SETTLEMENTS_PER_PAGE)
+        .await?;
     Ok((
         engine.presenter().views(&page.records, None).await?.iter().map(SettlementJson::from_view).collect(),
         page,

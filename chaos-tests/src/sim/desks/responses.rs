@@ -1,4 +1,4 @@
-//! Checks the firms' requests, and the responses that they receive, against the reference model (`Books`).
+//! Checks the firms' requests, and the responses that they receive, against the reference model (`BookingModel`).
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use seams::saturating;
 use seams::sync::Mutex;
 use serde_json::Value;
 
-use super::books::{Booking, Books};
+use super::books::{Booking, BookingModel};
 use super::orders::{FirmOrder, OrderStep, Trader, order_number};
-use super::venue::{HistoryPoint, SimIncarnation, Venue};
+use super::venue::{HistoryPoint, SettlementVenue, SimIncarnation};
 use crate::check::Property;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -60,7 +60,7 @@ impl SettlementJson {
         let booked_legs = booked_legs
             .map(|leg| [name(leg.payer), name(leg.receiver), leg.asset.to_string(), leg.quantity.to_string()]);
         self.text_field("status") == booking.status().name()
-            && order_number(self.text_field("reference")).is_none_or(|order| order == booking.order)
+            && order_number(self.text_field("reference")).is_none_or(|order| order == booking.order_number)
             && self.text_field("transaction") == booking.transaction.to_string()
             && booked_legs.eq(self.legs().map(|leg| leg.map(str::to_owned)))
     }
@@ -77,16 +77,16 @@ impl std::fmt::Display for SettlementJson {
 /// Records every attempt to submit an order, and checks each response against the model. Clones share the recorded
 /// attempts.
 #[derive(Debug, Clone)]
-pub(super) struct Auditor {
+pub(super) struct ResponseAuditor {
     pub(super) world: Simulation,
-    pub(super) venue: Venue,
+    pub(super) venue: SettlementVenue,
     /// Whether the ledger prunes references together with its history, as it did before protocol 7.
     prunes_references: bool,
     attempts: Arc<Mutex<Vec<Attempt>>>,
 }
 
-impl Auditor {
-    pub(super) fn new(world: &Simulation, venue: &Venue, prunes_references: bool) -> Self {
+impl ResponseAuditor {
+    pub(super) fn new(world: &Simulation, venue: &SettlementVenue, prunes_references: bool) -> Self {
         Self { world: world.clone(), venue: venue.clone(), prunes_references, attempts: Arc::default() }
     }
 
@@ -94,7 +94,7 @@ impl Auditor {
     pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
-            self.world.violation(property, message());
+            self.world.record_violation(property, message());
         }
     }
 
@@ -103,7 +103,7 @@ impl Auditor {
     }
 
     pub(super) fn begin_attempt(&self, order: FirmOrder, step: OrderStep, route: &str) -> Attempt {
-        let started_at = self.venue.now();
+        let started_at = self.venue.current_history_point();
         let mut attempts = self.attempts.lock();
         let attempt = Attempt { index: attempts.len(), order, step, started_at, may_have_effect: true };
         attempts.push(attempt);
@@ -149,7 +149,7 @@ impl Auditor {
             self.check(Property::AsInstructed, !has_amounts || books.legs_match_order(&booking.legs, order), || {
                 format!("{attempt} is confirmed with {settlement}")
             });
-            let is_new_booking = books.batch > started_at.batch && booking.batch > started_at.batch;
+            let is_new_booking = books.last_batch > started_at.batch && booking.batch > started_at.batch;
             let moved_before = books.order_bookings(order.number, started_at.batch).any(Booking::moves_money);
             self.check(
                 Property::AtMostOnce,
@@ -163,7 +163,7 @@ impl Auditor {
     /// instruction for a cluster fault.
     pub(super) fn check_error(&self, attempt: &Attempt, error: &EngineError) {
         self.record_response(attempt, &error.to_string());
-        if error.is_unknown() {
+        if error.is_outcome_unknown() {
             return;
         }
         self.record_no_effect(attempt);
@@ -247,7 +247,7 @@ impl Auditor {
     ) -> bool {
         incarnation
             .books
-            .order_state(order.number, batch)
+            .latest_order_bookings(order.number, batch)
             .into_iter()
             .any(|booking| settlement.matches_booking(booking))
             || (settlement.text_field("status") == SettlementStatus::Unknown.name()
@@ -265,7 +265,7 @@ impl Auditor {
                 .books
                 .order_bookings(order, u64::MAX)
                 .map(|it| format!("{} in batch {}", it.kind.name(), it.batch));
-            format!("[{}] of {} batches", events.collect::<Vec<_>>().join(", "), incarnation.books.batch)
+            format!("[{}] of {} batches", events.collect::<Vec<_>>().join(", "), incarnation.books.last_batch)
         };
         format!(
             "the books have {}",
@@ -274,17 +274,18 @@ impl Auditor {
     }
 
     /// Checks that every ledger event was requested with the same amounts, and that no order has moved money twice.
-    pub(super) fn check_books(&self) {
+    pub(super) fn check_all_bookings(&self) {
         let attempts = self.attempts.lock().clone();
         for (number, incarnation) in self.venue.incarnations().iter().enumerate() {
             for event in &incarnation.books.unexplained_events {
-                self.world.violation(Property::AsInstructed, format!("no order has {event}"));
+                self.world.record_violation(Property::AsInstructed, format!("no order has {event}"));
             }
             for booking in
                 incarnation.books.bookings.iter().filter(|booking| booking.batch > incarnation.restored_at_batch)
             {
                 let before = HistoryPoint { incarnation: number, batch: booking.batch };
-                let earlier = attempts.iter().filter(|it| it.order.number == booking.order && it.started_at < before);
+                let earlier =
+                    attempts.iter().filter(|it| it.order.number == booking.order_number && it.started_at < before);
                 self.check_booking(
                     incarnation,
                     booking,
@@ -295,7 +296,7 @@ impl Auditor {
     }
 
     fn check_booking(&self, incarnation: &SimIncarnation, booking: &Booking, attempts: &[&Attempt]) {
-        let Booking { order, batch, kind, legs, .. } = booking;
+        let Booking { order_number: order, batch, kind, legs, .. } = booking;
         let description = format!("order {order} is {} in batch {batch}", kind.name());
         let is_first = |earlier: &Booking| earlier.position < booking.position && earlier.moves_money();
         let first = incarnation
@@ -340,7 +341,7 @@ impl Attempt {
     }
 
     /// Whether `booking` completely fulfils this attempt, so that a retry must return the same settlement.
-    fn is_fulfilled_by(&self, books: &Books, booking: &Booking) -> bool {
+    fn is_fulfilled_by(&self, books: &BookingModel, booking: &Booking) -> bool {
         let actor = Some(self.order.actor(self.step).party());
         let (is_first, is_last) = (
             booking.reference_owners.first().copied() == actor,
@@ -349,7 +350,8 @@ impl Attempt {
         // Check that the trader first used its reference for this settlement. If both sides proposed, each reference
         // belongs to that side's own proposal.
         let has_reference_of = |trader| {
-            let first = books.order_bookings(booking.order, booking.batch).find(|it| it.uses_reference_of(trader));
+            let first =
+                books.order_bookings(booking.order_number, booking.batch).find(|it| it.uses_reference_of(trader));
             first.is_some_and(|first| first.is_same_settlement(booking))
         };
         let is_complete = match self.step {
@@ -374,7 +376,7 @@ impl std::fmt::Display for Attempt {
         write!(
             out,
             "attempt {index} ({step:?} of order {}, {}, after batch {})",
-            order.number, order.deliver, started_at.batch
+            order.number, order.deliver_amount, started_at.batch
         )
     }
 }

@@ -6,16 +6,16 @@ use futures::future::join_all;
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
 use seams::saturating;
-use state::FlushSize;
+use state::FlushThresholds;
 use tokio::time::{sleep, timeout};
 
-use super::callers::Callers;
+use super::callers::FirmApplications;
 use super::hosts::DeskHost;
 use super::nemesis::DeskNemesis;
 use super::orders::{OrderStep, Trader};
 use super::readers::{self, EventReader};
-use super::responses::Auditor;
-use super::venue::Venue;
+use super::responses::ResponseAuditor;
+use super::venue::SettlementVenue;
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::options::SimulationOptions;
@@ -33,23 +33,27 @@ const OLD_PROTOCOL_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
     let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.prints_trace)).clone();
-    let mut cluster = draw_cluster(&world);
-    if options.private {
+    let mut cluster = draw_cluster_options(&world);
+    if options.is_private {
         cluster.protocol = Protocol::NEWEST;
     }
     let prunes_references = cluster.protocol <= Protocol::REGISTRY;
-    let venue = Venue::open(&world, cluster).await;
-    if options.private {
-        privacy::make_private(venue.with_current(|incarnation| incarnation.cluster.clone()), Duration::ZERO).await;
+    let venue = SettlementVenue::open(&world, cluster).await;
+    if options.is_private {
+        privacy::make_private(
+            venue.with_current_incarnation(|incarnation| incarnation.cluster.clone()),
+            Duration::ZERO,
+        )
+        .await;
     }
-    let auditor = Auditor::new(&world, &venue, prunes_references);
+    let auditor = ResponseAuditor::new(&world, &venue, prunes_references);
     let desks = [
         DeskHost::new(&world, &venue, "alice-1", &[Trader::Alice, Trader::Bank]),
         DeskHost::new(&world, &venue, "alice-2", &[Trader::Alice, Trader::Bank]),
         DeskHost::new(&world, &venue, "bob", &[Trader::Bob]),
     ];
     let wallet = DeskHost::new(&world, &venue, "wallet", &[Trader::Alice]);
-    let callers = Callers::new(&auditor, &desks, &wallet);
+    let callers = FirmApplications::new(&auditor, &desks, &wallet);
     let preparing = async {
         for desk in &desks {
             desk.start().await;
@@ -64,7 +68,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     if is_prepared {
         let until = world.now() + STEP_DURATION * options.steps;
         let nemesis = DeskNemesis::new(&world, &venue, &desks, &wallet, &options, &artifacts.schedule);
-        let faults = options.faults.then(|| tokio::spawn(nemesis.run(until)));
+        let faults = options.injects_faults.then(|| tokio::spawn(nemesis.run(until)));
         let reader = tokio::spawn(EventReader::new(&callers).run(until));
         let mut calls = spawn_calls(&callers, until).await;
         calls.extend(faults);
@@ -82,7 +86,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
             format!("a desk does not pay or respond {RECOVERY_TIMEOUT:?} after the last fault")
         });
     }
-    auditor.check_books();
+    auditor.check_all_bookings();
     venue
         .incarnations()
         .iter()
@@ -95,27 +99,27 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         .iter()
         .for_each(|incarnation| privacy::check_balances_hidden(&world, &incarnation.observations, &hidden_parties));
     desks.iter().chain([&wallet]).for_each(|host| _ = host.crash());
-    let stopped = venue.with_current(|incarnation| incarnation.cluster.stopped_nodes());
-    venue.with_current(|incarnation| incarnation.cluster.shut_down());
+    let stopped = venue.with_current_incarnation(|incarnation| incarnation.cluster.stopped_nodes());
+    venue.with_current_incarnation(|incarnation| incarnation.cluster.shut_down());
     sleep(Duration::from_millis(1)).await;
     let operations = auditor.attempt_count();
     let acknowledged = venue.incarnations().last().map_or(0, |incarnation| incarnation.books.bookings.len());
     SeedReport {
-        operations,
-        acknowledged,
-        batches: venue.now().batch,
+        operation_count: operations,
+        acknowledged_count: acknowledged,
+        batch_count: venue.current_history_point().batch,
         stopped_nodes: stopped,
         ..SeedReport::from_artifacts(&options, artifacts)
     }
 }
 
 /// Starts random calls until the virtual time `until`, without waiting for them to finish.
-async fn spawn_calls(callers: &Callers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
+async fn spawn_calls(callers: &FirmApplications, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let (world, mut calls) = (&callers.auditor.world, Vec::new());
     let pause_max = callers.rng.between(300..=900);
     while world.now() < until {
         calls.push(match callers.rng.chance(60) {
-            true => tokio::spawn(readers::read_list(callers.clone())),
+            true => tokio::spawn(readers::check_settlement_list(callers.clone())),
             false => tokio::spawn(callers.clone().run_random_action()),
         });
         sleep(Duration::from_millis(callers.rng.between(0..=pause_max))).await;
@@ -123,9 +127,9 @@ async fn spawn_calls(callers: &Callers, until: Duration) -> Vec<tokio::task::Joi
     calls
 }
 
-async fn pay_at_every_desk(callers: &Callers) {
+async fn pay_at_every_desk(callers: &FirmApplications) {
     for desk in &callers.desks {
-        let order = callers.plain_payment(desk.traders().first().copied().unwrap_or(Trader::Alice));
+        let order = callers.new_small_payment(desk.traders().first().copied().unwrap_or(Trader::Alice));
         while !callers.send(desk, order, OrderStep::Pay).await {
             sleep(Duration::from_millis(500)).await;
         }
@@ -133,16 +137,16 @@ async fn pay_at_every_desk(callers: &Callers) {
 }
 
 /// Draws the options of a small cluster. Cluster faults are covered by a separate simulation.
-pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
+pub(super) fn draw_cluster_options(world: &Simulation) -> ClusterOptions {
     ClusterOptions {
         nodes: if world.chance(400) { 3 } else { 1 },
         validators: 0,
         clock_skew: Duration::from_millis(500),
         log_bytes_max: world.between(32..=128) * 1024,
-        flush_size: FlushSize {
-            rows: saturating::to_usize(world.between(50..=2_000)),
+        flush_size: FlushThresholds {
+            row_count: saturating::to_usize(world.between(50..=2_000)),
             bytes: usize::MAX,
-            entries: usize::MAX,
+            entry_count: usize::MAX,
         },
         heartbeat: Duration::from_millis(150),
         rtt_max: None,

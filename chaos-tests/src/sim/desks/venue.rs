@@ -9,7 +9,7 @@ use seams::sync::Mutex;
 use sequencer::NodeId;
 use tokio::time::{Duration, Instant};
 
-use super::books::Books;
+use super::books::BookingModel;
 use crate::sim::cluster::{ClusterOptions, SimCluster};
 use crate::sim::disk::SimDisk;
 use crate::sim::network::SimNetwork;
@@ -38,7 +38,7 @@ pub(super) struct SimIncarnation {
     pub(super) restored_at_batch: u64,
     /// The oldest batch that, as far as observed, every replica still retains.
     pub(super) first_retained_batch: u64,
-    pub(super) books: Books,
+    pub(super) books: BookingModel,
 }
 
 /// A backup that has been restored to the disk of the node that will take over the ledger.
@@ -52,14 +52,14 @@ struct PreparedRestore {
 
 /// The ledger on which firms settle, across all incarnations of its cluster. Clones share the state.
 #[derive(Debug, Clone)]
-pub(super) struct Venue {
+pub(super) struct SettlementVenue {
     world: Simulation,
     options: ClusterOptions,
     incarnations: Arc<Mutex<Vec<SimIncarnation>>>,
     backup: Arc<Mutex<Option<PreparedRestore>>>,
 }
 
-impl Venue {
+impl SettlementVenue {
     pub(super) async fn open(world: &Simulation, options: ClusterOptions) -> Self {
         let network = SimNetwork::new(world);
         let observations = Observations::new(world, &Recorder::new(world, &Arc::default()));
@@ -74,7 +74,7 @@ impl Venue {
             observations,
             restored_at_batch: 0,
             first_retained_batch: 1,
-            books: Books::default(),
+            books: BookingModel::default(),
         };
         Self { world: world.clone(), options, incarnations: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
     }
@@ -84,7 +84,7 @@ impl Venue {
         let mut incarnations = self.incarnations.lock();
         if let Some(SimIncarnation { observations, books, cluster, first_retained_batch, .. }) = incarnations.last_mut()
         {
-            while let Some(batch) = observations.batch(books.batch + 1) {
+            while let Some(batch) = observations.batch(books.last_batch + 1) {
                 books.add_batch(&batch);
             }
             let earliest_batches = cluster.replicas().into_iter().map(|(_, replica)| replica.state().earliest_batch());
@@ -94,15 +94,15 @@ impl Venue {
     }
 
     /// Calls `read` with the current incarnation.
-    pub(super) fn with_current<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
+    pub(super) fn with_current_incarnation<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
         read(self.incarnations.lock().last().expect("a venue has at least one incarnation"))
     }
 
-    pub(super) fn now(&self) -> HistoryPoint {
+    pub(super) fn current_history_point(&self) -> HistoryPoint {
         let incarnations = self.incarnations();
         HistoryPoint {
             incarnation: incarnations.len() - 1,
-            batch: incarnations.last().map_or(0, |incarnation| incarnation.books.batch),
+            batch: incarnations.last().map_or(0, |incarnation| incarnation.books.last_batch),
         }
     }
 
@@ -116,7 +116,7 @@ impl Venue {
     }
 
     pub(super) async fn configure(&self, change: ConfigurationChange) -> Option<()> {
-        let cluster = self.with_current(|incarnation| incarnation.cluster.clone());
+        let cluster = self.with_current_incarnation(|incarnation| incarnation.cluster.clone());
         let (group, replica) = cluster.replica(*cluster.leaders().first()?)?;
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok().map(drop)
@@ -124,20 +124,28 @@ impl Venue {
 
     /// Takes a backup from a node, for the next restore.
     pub(super) async fn back_up(&self, from: NodeId) -> Option<()> {
-        let (incarnation, cluster) =
-            (self.now().incarnation, self.with_current(|incarnation| incarnation.cluster.clone()));
-        let successor = cluster.successor(incarnation)?;
+        let (incarnation, cluster) = (
+            self.current_history_point().incarnation,
+            self.with_current_incarnation(|incarnation| incarnation.cluster.clone()),
+        );
+        let successor = cluster.spare_for_restore(incarnation)?;
         let (disk, log, state) = cluster.copy_state(from).await?;
-        node::backup::continue_ledger(&state, &*log, successor, cluster.address(successor), &self.world.fork())
-            .await
-            .ok()?;
+        node::backup::bootstrap_restored_cluster(
+            &state,
+            &*log,
+            successor,
+            cluster.address(successor),
+            &self.world.fork(),
+        )
+        .await
+        .ok()?;
         let ledger = Addressee::new(cluster.identity().cluster, Some(*state.registry()?.incarnation.as_bytes()));
         *self.backup.lock() = Some(PreparedRestore { incarnation, batch: state.head().batch, disk, ledger });
         Some(())
     }
 
     pub(super) fn has_backup(&self) -> bool {
-        self.backup.lock().as_ref().is_some_and(|backup| backup.incarnation == self.now().incarnation)
+        self.backup.lock().as_ref().is_some_and(|backup| backup.incarnation == self.current_history_point().incarnation)
     }
 
     /// Shuts the cluster down and starts a single node from the backup. Everything since the backup is lost.
@@ -147,12 +155,12 @@ impl Venue {
         let old = incarnations.last().filter(|_| incarnation + 1 == incarnations.len())?;
         let (network, observations) = (SimNetwork::new(&self.world), old.observations.truncated_after(batch));
         let cluster = SimCluster::new(&self.world, &network, &observations, self.options.clone());
-        let successor = cluster.successor(incarnation)?;
+        let successor = cluster.spare_for_restore(incarnation)?;
         old.cluster.shut_down();
         cluster.restore_as_single_node(successor, &disk);
         let started = cluster.clone();
         drop(tokio::spawn(async move { started.start(successor).await }));
-        let books = Books::default();
+        let books = BookingModel::default();
         incarnations.push(SimIncarnation {
             network,
             cluster,

@@ -54,10 +54,10 @@ impl Corruption {
     pub(super) fn check_row(&self, disk: &str, row_table: Table, key: &[u8]) -> Result<(), StorageFault> {
         let group = 1 << (key.last().copied().unwrap_or_default() % 8);
         let is_hit = matches!(self, Self::Rows { table, row_group_mask } if table == row_table.name() && row_group_mask & group != 0);
-        if is_hit { Err(self.fault(disk)) } else { Ok(()) }
+        if is_hit { Err(self.to_storage_fault(disk)) } else { Ok(()) }
     }
 
-    pub(super) fn fault(&self, disk: &str) -> StorageFault {
+    pub(super) fn to_storage_fault(&self, disk: &str) -> StorageFault {
         StorageFault::corruption(disk.as_ref(), "a file", format!("{self:?}"))
     }
 }

@@ -23,42 +23,42 @@ type KvRows = BTreeMap<(Table, Bytes), Bytes>;
 
 /// The simulated storage for a node's key-value tables. Clones share the same data.
 #[derive(Debug, Clone)]
-pub struct KvMedium {
+pub struct SimKvStorage {
     world: Simulation,
     name: Arc<str>,
     conditions: DiskConditions,
     bug: Option<EnvironmentBug>,
-    state: Arc<Mutex<KvMediumState>>,
+    state: Arc<Mutex<SimKvStorageState>>,
 }
 
 #[derive(Debug, Default)]
-struct KvMediumState {
+struct SimKvStorageState {
     /// The id of the currently valid store handle. Every open and power cut increments the id, which invalidates older
     /// handles.
-    generation: u64,
+    current_handle_id: u64,
     durable_rows: KvRows,
     /// The rows that reads return: the durable rows with all unsynced writes applied.
     visible_rows: KvRows,
-    unsynced: Vec<KvBatch>,
+    unsynced_batches: Vec<KvBatch>,
     snapshots: VecDeque<Arc<SimSnapshot>>,
     /// The durable rows and the snapshots at the time of the last rollback.
     rollback_content: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
     /// The corruption that has been injected into the current tables, if any.
     corruption: Option<Corruption>,
-    was_hashed: bool,
-    corrupts_incoming: bool,
+    was_hashed_before_corruption: bool,
+    corrupts_incoming_snapshot: bool,
     /// The number of corruptions that have been injected.
     corruption_count: u32,
-    staged: Option<KvMedium>,
+    staged_replacement: Option<SimKvStorage>,
     integrity_record: Option<Vec<u8>>,
     /// The cache files, by name. They survive restores and rollbacks, and are then stale.
     cache_files: BTreeMap<String, Vec<u8>>,
 }
 
-impl KvMediumState {
+impl SimKvStorageState {
     /// Durably replaces all rows and their injected corruption, and discards the unsynced writes.
     fn replace(&mut self, rows: KvRows, corruption: Option<Corruption>) {
-        self.unsynced.clear();
+        self.unsynced_batches.clear();
         (self.durable_rows, self.visible_rows, self.corruption) = (rows.clone(), rows, corruption);
     }
 }
@@ -77,7 +77,7 @@ impl KvChanges for KvBatch {
     }
 }
 
-fn write(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
+fn apply_batch(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
     for (row_key, value) in changes {
         match value {
             Some(value) => drop(rows.insert(row_key.clone(), value.clone())),
@@ -86,7 +86,7 @@ fn write(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
     }
 }
 
-impl KvMedium {
+impl SimKvStorage {
     /// Creates table storage that contains no rows or snapshots.
     #[must_use]
     pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
@@ -97,8 +97,8 @@ impl KvMedium {
     /// Erases all tables, snapshots and cache files, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
-        let generation = state.generation;
-        *state = KvMediumState { generation, ..KvMediumState::default() };
+        let current_handle_id = state.current_handle_id;
+        *state = SimKvStorageState { current_handle_id, ..SimKvStorageState::default() };
     }
 
     /// Rolls the tables and snapshots back to the content saved by the previous call of this method.
@@ -110,10 +110,10 @@ impl KvMedium {
         }
     }
 
-    pub(super) fn fill_from(&self, other: &Self) {
+    pub(super) fn copy_from(&self, other: &Self) {
         let (mut state, other) = (self.state(), other.state());
         state.replace(other.durable_rows.clone(), other.corruption.clone());
-        state.snapshots = other.snapshots.iter().map(|stored| Arc::new(stored.reopened())).collect();
+        state.snapshots = other.snapshots.iter().map(|stored| Arc::new(stored.reopen())).collect();
         state.integrity_record.clone_from(&other.integrity_record);
     }
 
@@ -125,9 +125,10 @@ impl KvMedium {
         }
         match file {
             CorruptFile::New | CorruptFile::Shared => {
-                (state.corruption, state.was_hashed) = (Some(corruption), file == CorruptFile::Shared);
+                (state.corruption, state.was_hashed_before_corruption) =
+                    (Some(corruption), file == CorruptFile::Shared);
             }
-            CorruptFile::Incoming => state.corrupts_incoming = true,
+            CorruptFile::Incoming => state.corrupts_incoming_snapshot = true,
             CorruptFile::SnapshotOnly => {}
         }
     }
@@ -159,19 +160,19 @@ impl KvMedium {
     /// Opens the store, which invalidates any store that was opened earlier.
     pub fn open_store(&self) -> Arc<dyn KvStore> {
         let mut state = self.state();
-        state.generation += 1;
-        state.snapshots.iter_mut().for_each(|stored| *stored = Arc::new(stored.reopened()));
-        Arc::new(SimKvStore { medium: self.clone(), generation: state.generation })
+        state.current_handle_id += 1;
+        state.snapshots.iter_mut().for_each(|stored| *stored = Arc::new(stored.reopen()));
+        Arc::new(SimKvStore { storage: self.clone(), handle_id: state.current_handle_id })
     }
 
     /// Simulates a power cut. Returns how many unsynced writes survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
-        state.generation += 1;
-        let unsynced = std::mem::take(&mut state.unsynced);
+        state.current_handle_id += 1;
+        let unsynced = std::mem::take(&mut state.unsynced_batches);
         let survived = surviving_write_count(&self.world, unsynced.len());
         for batch in unsynced.iter().take(survived) {
-            write(&mut state.durable_rows, batch);
+            apply_batch(&mut state.durable_rows, batch);
         }
         state.visible_rows = state.durable_rows.clone();
         // Derive the corruption of the cache files from the row count, because drawing a random number would change the
@@ -188,12 +189,12 @@ impl KvMedium {
         (survived, unsynced.len() - survived)
     }
 
-    fn state(&self) -> MutexGuard<'_, KvMediumState> {
+    fn state(&self) -> MutexGuard<'_, SimKvStorageState> {
         self.state.lock()
     }
 
-    pub(super) fn has_unsynced(&self) -> bool {
-        !self.state().unsynced.is_empty()
+    pub(super) fn has_unsynced_write(&self) -> bool {
+        !self.state().unsynced_batches.is_empty()
     }
 
     fn has_bug(&self, bug: EnvironmentBug) -> bool {
@@ -208,31 +209,31 @@ impl KvMedium {
 /// A handle to the simulated tables, valid until the node crashes or reopens them.
 #[derive(Debug)]
 struct SimKvStore {
-    medium: KvMedium,
-    generation: u64,
+    storage: SimKvStorage,
+    handle_id: u64,
 }
 
 impl SimKvStore {
-    fn lock_if_alive(&self) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
-        lock_if_alive(&self.medium, self.generation)
+    fn lock_if_alive(&self) -> Result<MutexGuard<'_, SimKvStorageState>, StorageFault> {
+        lock_if_alive(&self.storage, self.handle_id)
     }
 
-    fn lock_for_write(&self) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
-        self.medium.conditions.check_write(&self.medium.name)?;
+    fn lock_for_write(&self) -> Result<MutexGuard<'_, SimKvStorageState>, StorageFault> {
+        self.storage.conditions.check_write(&self.storage.name)?;
         self.lock_if_alive()
     }
 }
 
-fn lock_if_alive(medium: &KvMedium, generation: u64) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
+fn lock_if_alive(medium: &SimKvStorage, handle_id: u64) -> Result<MutexGuard<'_, SimKvStorageState>, StorageFault> {
     let state = medium.state();
-    let dead = state.generation != generation || medium.conditions.is_dead();
+    let dead = state.current_handle_id != handle_id || medium.conditions.is_dead();
     if dead { Err(StorageFault::Stopped) } else { Ok(state) }
 }
 
 impl KvStore for SimKvStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
         let state = self.lock_if_alive()?;
-        state.corruption.iter().try_for_each(|corruption| corruption.check_row(&self.medium.name, table, key))?;
+        state.corruption.iter().try_for_each(|corruption| corruption.check_row(&self.storage.name, table, key))?;
         Ok(state.visible_rows.get(&(table, Bytes::copy_from_slice(key))).cloned())
     }
 
@@ -248,35 +249,35 @@ impl KvStore for SimKvStore {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         let state = self.lock_if_alive()?;
-        self.medium.scan(&state.visible_rows, state.corruption.as_ref(), (table, prefix, from), limit)
+        self.storage.scan(&state.visible_rows, state.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, _options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         let mut batch = KvBatch::default();
         emit(&mut batch);
-        if self.medium.has_bug(EnvironmentBug::LoseUnspentOutput) {
+        if self.storage.has_bug(EnvironmentBug::LoseUnspentOutput) {
             batch = without_one_unspent_output(batch);
         }
         let mut state = self.lock_for_write()?;
-        write(&mut state.visible_rows, &batch);
-        state.unsynced.push(batch);
+        apply_batch(&mut state.visible_rows, &batch);
+        state.unsynced_batches.push(batch);
         Ok(())
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
         let mut state = self.lock_for_write()?;
         if state.corruption == Some(Corruption::Compaction) {
-            return Err(Corruption::Compaction.fault(&self.medium.name));
+            return Err(Corruption::Compaction.to_storage_fault(&self.storage.name));
         }
-        let sync_result = self.medium.conditions.check_sync(&self.medium.name, DiskPart::Tables);
-        let unsynced = std::mem::take(&mut state.unsynced);
+        let sync_result = self.storage.conditions.check_sync(&self.storage.name, DiskPart::Tables);
+        let unsynced = std::mem::take(&mut state.unsynced_batches);
         let survived = if sync_result.is_ok() {
             unsynced.len()
         } else {
-            surviving_write_count(&self.medium.world, unsynced.len())
+            surviving_write_count(&self.storage.world, unsynced.len())
         };
         for batch in unsynced.iter().take(survived) {
-            write(&mut state.durable_rows, batch);
+            apply_batch(&mut state.durable_rows, batch);
         }
         sync_result
     }
@@ -289,7 +290,7 @@ impl KvStore for SimKvStore {
         // every regression seed.
         if state.visible_rows.len().is_multiple_of(2) {
             for rows in [&mut state.visible_rows, &mut state.durable_rows] {
-                rows.retain(|(row_table, key), value| *row_table != table || !expiry.includes(key, value));
+                rows.retain(|(row_table, key), value| *row_table != table || !expiry.is_expired(key, value));
             }
         }
         Ok(())
@@ -301,21 +302,22 @@ impl KvStore for SimKvStore {
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let mut state = self.lock_for_write()?;
-        let omits_transactions = self.medium.has_bug(EnvironmentBug::SnapshotOmitsTransactions);
+        let omits_transactions = self.storage.has_bug(EnvironmentBug::SnapshotOmitsTransactions);
         let included_rows =
             state.visible_rows.iter().filter(|((table, _), _)| !(omits_transactions && *table == Table::Transactions));
-        let stale = state.snapshots.back().filter(|_| self.medium.has_bug(EnvironmentBug::SnapshotAheadOfContent));
+        let stale = state.snapshots.back().filter(|_| self.storage.has_bug(EnvironmentBug::SnapshotAheadOfContent));
         let intact = stale.map_or_else(|| snapshot::encode(included_rows), |before| before.content());
         let content = state.corruption.as_ref().map_or(intact.clone(), |it| snapshot::with_corruption(&intact, it));
         // Reuse the hash from the previous snapshot, as the real store does, so later corruption of the file is not
         // noticed here.
-        let is_known = state.was_hashed && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
+        let is_known = state.was_hashed_before_corruption
+            && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
         let hash = match state.corruption {
-            Some(_) if self.medium.has_bug(EnvironmentBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
-            Some(_) if !is_known => FileEntry::CORRUPT,
+            Some(_) if self.storage.has_bug(EnvironmentBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
+            Some(_) if !is_known => FileEntry::CORRUPT_FILE_HASH,
             Some(_) | None => blake3::hash(&intact),
         };
-        state.was_hashed = is_known;
+        state.was_hashed_before_corruption = is_known;
         let snapshot = Arc::new(SimSnapshot::new(label, content, hash));
         state.snapshots.push_back(Arc::clone(&snapshot));
         if state.snapshots.len() > SNAPSHOTS_RETAINED {
@@ -333,10 +335,10 @@ impl KvStore for SimKvStore {
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
         drop(self.lock_for_write()?);
-        Ok(Box::new(SimSnapshotSink::new(self.medium.clone(), self.generation, manifest)))
+        Ok(Box::new(SimSnapshotSink::new(self.storage.clone(), self.handle_id, manifest)))
     }
 
-    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         let state = self.lock_for_write()?;
         let (rows, corruption) = match content {
             DetachedContent::Empty => (KvRows::new(), None),
@@ -345,12 +347,12 @@ impl KvStore for SimKvStore {
                 // Release the lock first, because a failed read writes the node's integrity record.
                 drop(state);
                 let content = source.read(CONTENT_FILE, 0, usize::MAX)?;
-                snapshot::decode(&content).ok_or_else(|| self.medium.snapshot_mismatch("unreadable content"))?
+                snapshot::decode(&content).ok_or_else(|| self.storage.snapshot_mismatch("unreadable content"))?
             }
         };
         Ok(Box::new(SimDetachedTables {
-            medium: self.medium.clone(),
-            generation: self.generation,
+            storage: self.storage.clone(),
+            store_handle_id: self.handle_id,
             rows: Mutex::new(rows),
             corruption,
         }))
@@ -358,17 +360,24 @@ impl KvStore for SimKvStore {
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
         let item = |kind| {
-            let (medium, generation) = (self.medium.clone(), self.generation);
+            let (medium, handle_id) = (self.storage.clone(), self.handle_id);
             let step = move || {
-                let state = lock_if_alive(&medium, generation)?;
+                let state = lock_if_alive(&medium, handle_id)?;
                 let newest = state.snapshots.back().filter(|newest| !newest.is_discarded());
                 let found = match kind {
                     DataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
                     DataKind::Tables | DataKind::Log => state.corruption.clone(),
                 };
-                found.map_or(Ok(ScrubStep::last(SCRUB_ITEM_BYTES)), |corruption| Err(corruption.fault(&medium.name)))
+                found.map_or(Ok(ScrubStep::final_step(SCRUB_ITEM_BYTES)), |corruption| {
+                    Err(corruption.to_storage_fault(&medium.name))
+                })
             };
-            ScrubItem { kind, name: format!("{kind:?}"), bytes: SCRUB_ITEM_BYTES, step: Box::new(step) }
+            ScrubItem {
+                kind,
+                name: format!("{kind:?}"),
+                size_bytes: SCRUB_ITEM_BYTES,
+                verify_next_chunk: Box::new(step),
+            }
         };
         Ok([DataKind::Tables, DataKind::Snapshot].map(item).into())
     }
@@ -404,8 +413,8 @@ impl KvStore for SimKvStore {
 /// store crashes or is reopened.
 #[derive(Debug)]
 struct SimDetachedTables {
-    medium: KvMedium,
-    generation: u64,
+    storage: SimKvStorage,
+    store_handle_id: u64,
     rows: Mutex<KvRows>,
     corruption: Option<Corruption>,
 }
@@ -418,26 +427,26 @@ impl DetachedTables for SimDetachedTables {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        drop(lock_if_alive(&self.medium, self.generation)?);
-        self.medium.scan(&self.rows.lock(), self.corruption.as_ref(), (table, prefix, from), limit)
+        drop(lock_if_alive(&self.storage, self.store_handle_id)?);
+        self.storage.scan(&self.rows.lock(), self.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.prepare()?;
         let mut batch = KvBatch::default();
         emit(&mut batch);
-        write(&mut self.rows.lock(), &batch);
+        apply_batch(&mut self.rows.lock(), &batch);
         Ok(())
     }
 
     fn prepare(&self) -> Result<(), StorageFault> {
-        self.medium.conditions.check_write(&self.medium.name)?;
-        lock_if_alive(&self.medium, self.generation).map(drop)
+        self.storage.conditions.check_write(&self.storage.name)?;
+        lock_if_alive(&self.storage, self.store_handle_id).map(drop)
     }
 
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        let (mut state, rows) = (self.medium.state(), std::mem::take(&mut *self.rows.lock()));
+        let (mut state, rows) = (self.storage.state(), std::mem::take(&mut *self.rows.lock()));
         state.replace(rows, self.corruption.clone());
         Ok(())
     }
@@ -446,11 +455,11 @@ impl DetachedTables for SimDetachedTables {
 /// Drops one new unspent output from a write batch, to inject a bug. The output's row in the owner index is dropped
 /// too.
 fn without_one_unspent_output(KvBatch(mut changes): KvBatch) -> KvBatch {
-    let put = changes.iter().filter(|((table, _), value)| *table == Table::Live && value.is_some());
+    let put = changes.iter().filter(|((table, _), value)| *table == Table::Unspent && value.is_some());
     // Choose the smallest key for determinism, because the batch is in hash map order.
     if let Some(lost) = put.map(|((_, key), _)| key.clone()).min() {
         let is_lost_row =
-            |table: Table, key: &Bytes| matches!(table, Table::Live | Table::Owners) && key.ends_with(&lost);
+            |table: Table, key: &Bytes| matches!(table, Table::Unspent | Table::Owners) && key.ends_with(&lost);
         changes.retain(|((table, key), value)| value.is_none() || !is_lost_row(*table, key));
     }
     KvBatch(changes)

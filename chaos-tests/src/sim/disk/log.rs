@@ -21,26 +21,26 @@ const LATE_SYNC_DELAY: Duration = Duration::from_millis(300);
 
 /// The simulated storage for a node's Raft log. Clones share the same data.
 #[derive(Debug, Clone)]
-pub struct LogMedium {
+pub struct SimLogStorage {
     world: Simulation,
     name: Arc<str>,
     conditions: DiskConditions,
     bug: Option<EnvironmentBug>,
-    state: Arc<Mutex<LogMediumState>>,
+    state: Arc<Mutex<SimLogStorageState>>,
 }
 
 #[derive(Debug, Default)]
-struct LogMediumState {
+struct SimLogStorageState {
     /// The id of the currently valid log handle. Every open and power cut increments the id, which invalidates older
     /// handles.
-    generation: u64,
-    durable: LogContent,
+    current_handle_id: u64,
+    durable_content: LogContent,
     /// The log content including unsynced writes: the durable content with all queued batches applied.
     written_content: LogContent,
     /// The durable content that the last rollback saved, and that the next rollback restores.
     rollback_content: Option<LogContent>,
     queue: VecDeque<QueuedBatch>,
-    syncing: bool,
+    is_syncing: bool,
     metrics: LogMetrics,
 }
 
@@ -72,7 +72,7 @@ impl LogContent {
                 LogOp::Put { index, .. } => {
                     if !bounds.map_or(*index >= index_min, |(_, last)| *index == last + 1) {
                         let (begin, end) = bounds.map_or((index_min, index_min), |(first, last)| (first, last + 1));
-                        return Err(StorageFault::OutOfOrder { index: *index, begin, end });
+                        return Err(StorageFault::OutOfOrder { index: *index, first_index: begin, end_index: end });
                     }
                     bounds = Some((bounds.map_or(*index, |(first, _)| first), *index));
                 }
@@ -117,7 +117,7 @@ impl LogContent {
     }
 }
 
-impl LogMedium {
+impl SimLogStorage {
     /// Creates storage with an empty log.
     #[must_use]
     pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
@@ -132,42 +132,42 @@ impl LogMedium {
     /// Erases the log's entries and metadata, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
-        let generation = state.generation;
-        *state = LogMediumState { generation, ..LogMediumState::default() };
+        let current_handle_id = state.current_handle_id;
+        *state = SimLogStorageState { current_handle_id, ..SimLogStorageState::default() };
     }
 
     /// Rolls the log back to the content saved by the previous call of this method.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
-        let current = state.durable.clone();
+        let current = state.durable_content.clone();
         if let Some(rollback_content) = state.rollback_content.replace(current) {
-            state.durable = rollback_content;
+            state.durable_content = rollback_content;
         }
     }
 
-    pub(super) fn fill_from(&self, other: &Self) {
-        self.state().durable = other.state().durable.clone();
+    pub(super) fn copy_from(&self, other: &Self) {
+        self.state().durable_content = other.state().durable_content.clone();
     }
 
     pub(super) fn end_index(&self) -> u64 {
         let state = self.state();
-        state.durable.bounds().map_or(state.durable.index_min, |(_, last)| last + 1)
+        state.durable_content.bounds().map_or(state.durable_content.index_min, |(_, last)| last + 1)
     }
 
     /// Opens the log, which invalidates any engine that was opened earlier.
     pub fn open(&self) -> Arc<dyn LogEngine> {
         let mut state = self.state();
-        state.generation += 1;
-        state.written_content = state.durable.clone();
+        state.current_handle_id += 1;
+        state.written_content = state.durable_content.clone();
         state.metrics = LogMetrics::default();
-        Arc::new(SimLogEngine { medium: self.clone(), generation: state.generation })
+        Arc::new(SimLogEngine { storage: self.clone(), handle_id: state.current_handle_id })
     }
 
     /// Simulates a power cut. Returns how many queued batches survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
-        state.generation += 1;
-        state.syncing = false;
+        state.current_handle_id += 1;
+        state.is_syncing = false;
         let waiting = state.queue.len();
         let survived = surviving_write_count(&self.world, waiting);
         for (position, queued) in std::mem::take(&mut state.queue).into_iter().enumerate() {
@@ -176,14 +176,14 @@ impl LogMedium {
             if position < survived || (position == survived && self.survives_torn_write(&queued.batch)) {
                 state.make_durable(&queued.batch);
             } else if self.has_bug(EnvironmentBug::CommittedAheadOfLog) {
-                state.durable.apply_meta(&queued.batch, MetaKey::Committed);
+                state.durable_content.apply_meta(&queued.batch, MetaKey::Committed);
             }
         }
         if self.has_bug(EnvironmentBug::VoteNotDurable) {
-            state.durable.meta.remove(&MetaKey::Vote);
+            state.durable_content.meta.remove(&MetaKey::Vote);
         }
         if self.has_bug(EnvironmentBug::TornTail) {
-            state.durable.entries.pop_last();
+            state.durable_content.entries.pop_last();
         }
         (survived, waiting - survived)
     }
@@ -193,7 +193,7 @@ impl LogMedium {
     fn survives_torn_write(&self, batch: &LogBatch) -> bool {
         let (salt, written_sectors) = (self.world.between(0..=u64::MAX), self.world.between(0..=u64::MAX));
         let found =
-            storage::log::recover_torn_write(batch.ops(), salt, |sector| written_sectors >> (sector % 64) & 1 == 1);
+            storage::log::simulate_torn_write(batch.ops(), salt, |sector| written_sectors >> (sector % 64) & 1 == 1);
         assert!(
             found.as_deref().is_none_or(|found| found == batch.ops()),
             "a torn write was read back as a different batch: {found:?}"
@@ -201,21 +201,21 @@ impl LogMedium {
         found.is_some()
     }
 
-    fn state(&self) -> MutexGuard<'_, LogMediumState> {
+    fn state(&self) -> MutexGuard<'_, SimLogStorageState> {
         self.state.lock()
     }
 
-    pub(super) fn has_unsynced(&self, predicate: impl Fn(&LogOp) -> bool) -> bool {
+    pub(super) fn has_unsynced_write(&self, predicate: impl Fn(&LogOp) -> bool) -> bool {
         self.state().queue.iter().flat_map(|queued| queued.batch.ops()).any(predicate)
     }
 
     /// Syncs queued batches until the queue is empty, the power is cut, or the log is reopened.
-    async fn sync(self, generation: u64) {
+    async fn sync(self, handle_id: u64) {
         loop {
             let batch_count = {
                 let mut state = self.state();
-                if state.generation != generation || state.queue.is_empty() {
-                    state.syncing &= state.generation != generation;
+                if state.current_handle_id != handle_id || state.queue.is_empty() {
+                    state.is_syncing &= state.current_handle_id != handle_id;
                     return;
                 }
                 state.queue.len()
@@ -224,13 +224,13 @@ impl LogMedium {
             let late = if late { LATE_SYNC_DELAY } else { Duration::ZERO };
             sleep(self.world.duration_between(&self.conditions.sync_latency()) + late).await;
             let mut state = self.state();
-            if state.generation != generation {
+            if state.current_handle_id != handle_id {
                 return;
             }
             if let Err(fault) = self.conditions.check_sync(&self.name, DiskPart::Log) {
                 return state.fail_queued(surviving_write_count(&self.world, batch_count), &fault);
             }
-            state.metrics.syncs += 1;
+            state.metrics.sync_count += 1;
             for _ in 0..batch_count {
                 let Some(queued) = state.queue.pop_front() else { break };
                 state.make_durable(&queued.batch);
@@ -238,7 +238,7 @@ impl LogMedium {
                 drop(queued.completion.send(Ok(())));
             }
             drop(state);
-            self.world.record(&TraceEvent::Synced { disk: &self.name, batches: batch_count });
+            self.world.record(&TraceEvent::Synced { disk: &self.name, batch_count });
         }
     }
 
@@ -254,12 +254,12 @@ impl LogMedium {
     }
 
     /// Whether an injected bug lets readers see writes that are not durable yet.
-    fn shows_unsynced(&self) -> bool {
+    fn exposes_unsynced_writes(&self) -> bool {
         self.has_bug(EnvironmentBug::AcknowledgeBeforeSync) || self.has_bug(EnvironmentBug::SyncErrorSwallowed)
     }
 }
 
-impl LogMediumState {
+impl SimLogStorageState {
     /// Fails all queued batches after a failed sync. The first `survived` batches become durable nevertheless.
     fn fail_queued(&mut self, survived: usize, fault: &StorageFault) {
         for (position, queued) in std::mem::take(&mut self.queue).into_iter().enumerate() {
@@ -271,16 +271,16 @@ impl LogMediumState {
     }
 
     fn make_durable(&mut self, batch: &LogBatch) {
-        self.durable.apply(batch);
-        self.metrics.batches += 1;
+        self.durable_content.apply(batch);
+        self.metrics.batch_count += 1;
         self.metrics.payload_bytes += u64::try_from(batch.payload_bytes()).expect("lengths fit in 64 bits");
         let puts = batch.ops().iter().filter(|op| matches!(op, LogOp::Put { .. })).count();
-        self.metrics.entries += u64::try_from(puts).expect("counts fit in 64 bits");
+        self.metrics.entry_count += u64::try_from(puts).expect("counts fit in 64 bits");
     }
 }
 
 /// Returns a copy of `record` with one bit of its last byte flipped.
-fn with_a_byte_changed(record: &Bytes) -> Bytes {
+fn corrupt_last_byte(record: &Bytes) -> Bytes {
     let mut bytes = record.to_vec();
     bytes.last_mut().into_iter().for_each(|byte| *byte ^= 1);
     bytes.into()
@@ -289,22 +289,22 @@ fn with_a_byte_changed(record: &Bytes) -> Bytes {
 /// A handle to the simulated log, valid until the node crashes or reopens it.
 #[derive(Debug)]
 struct SimLogEngine {
-    medium: LogMedium,
-    generation: u64,
+    storage: SimLogStorage,
+    handle_id: u64,
 }
 
 impl SimLogEngine {
-    fn lock_if_alive(&self) -> Result<MutexGuard<'_, LogMediumState>, StorageFault> {
-        let state = self.medium.state();
-        let failed = self.medium.conditions.is_dead() && !self.medium.has_bug(EnvironmentBug::SyncErrorSwallowed);
-        let dead = state.generation != self.generation || failed;
+    fn lock_if_alive(&self) -> Result<MutexGuard<'_, SimLogStorageState>, StorageFault> {
+        let state = self.storage.state();
+        let failed = self.storage.conditions.is_dead() && !self.storage.has_bug(EnvironmentBug::SyncErrorSwallowed);
+        let dead = state.current_handle_id != self.handle_id || failed;
         if dead { Err(StorageFault::Stopped) } else { Ok(state) }
     }
 
     fn enqueue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
-        let write_result = self.medium.conditions.check_write(&self.medium.name);
+        let write_result = self.storage.conditions.check_write(&self.storage.name);
         let fault = write_result.err();
-        if let Some(fault) = fault.as_ref().filter(|_| !self.medium.has_bug(EnvironmentBug::SyncErrorSwallowed)) {
+        if let Some(fault) = fault.as_ref().filter(|_| !self.storage.has_bug(EnvironmentBug::SyncErrorSwallowed)) {
             return Err(fault.clone());
         }
         let mut state = self.lock_if_alive()?;
@@ -317,8 +317,8 @@ impl SimLogEngine {
             return Ok(durable);
         }
         state.queue.push_back(QueuedBatch { batch, completion });
-        if !std::mem::replace(&mut state.syncing, true) {
-            drop(seams::tasks::spawn(self.medium.clone().sync(self.generation)));
+        if !std::mem::replace(&mut state.is_syncing, true) {
+            drop(seams::tasks::spawn(self.storage.clone().sync(self.handle_id)));
         }
         Ok(durable)
     }
@@ -326,7 +326,7 @@ impl SimLogEngine {
 
 impl LogEngine for SimLogEngine {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
-        let early = self.medium.acknowledges_early(&batch);
+        let early = self.storage.acknowledges_early(&batch);
         let queued = self.enqueue(batch);
         Box::pin(async move {
             let durable = queued?;
@@ -339,17 +339,18 @@ impl LogEngine for SimLogEngine {
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
         let state = self.lock_if_alive()?;
-        let content = if self.medium.shows_unsynced() { &state.written_content } else { &state.durable };
+        let content =
+            if self.storage.exposes_unsynced_writes() { &state.written_content } else { &state.durable_content };
         let mut found = Vec::new();
         let mut bytes = 0;
         if range.is_empty() {
             return Ok(found);
         }
         for (index, record) in content.entries.range(range) {
-            self.medium.conditions.check_read(&self.medium.name, *index)?;
+            self.storage.conditions.check_read(&self.storage.name, *index)?;
             bytes += record.len();
-            let is_corrupt = self.medium.has_bug(EnvironmentBug::LogRot) && index % 16 == 15;
-            found.push((*index, if is_corrupt { with_a_byte_changed(record) } else { record.clone() }));
+            let is_corrupt = self.storage.has_bug(EnvironmentBug::LogRot) && index % 16 == 15;
+            found.push((*index, if is_corrupt { corrupt_last_byte(record) } else { record.clone() }));
             if bytes >= bytes_max {
                 break;
             }
@@ -357,26 +358,31 @@ impl LogEngine for SimLogEngine {
         Ok(found)
     }
 
-    fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
-        Ok(self.lock_if_alive()?.durable.bounds())
+    fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
+        Ok(self.lock_if_alive()?.durable_content.bounds())
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.lock_if_alive()?.durable.meta.get(&key).cloned())
+        Ok(self.lock_if_alive()?.durable_content.meta.get(&key).cloned())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        let bytes: usize = self.lock_if_alive()?.durable.entries.values().map(Bytes::len).sum();
+        let bytes: usize = self.lock_if_alive()?.durable_content.entries.values().map(Bytes::len).sum();
         Ok(u64::try_from(bytes).expect("lengths fit in 64 bits"))
     }
 
     fn scrub_items(&self) -> Vec<ScrubItem> {
-        let log = Self { medium: self.medium.clone(), generation: self.generation };
-        let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::last(SCRUB_ITEM_BYTES));
-        vec![ScrubItem { kind: DataKind::Log, name: "Log".to_owned(), bytes: SCRUB_ITEM_BYTES, step: Box::new(step) }]
+        let log = Self { storage: self.storage.clone(), handle_id: self.handle_id };
+        let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::final_step(SCRUB_ITEM_BYTES));
+        vec![ScrubItem {
+            kind: DataKind::Log,
+            name: "Log".to_owned(),
+            size_bytes: SCRUB_ITEM_BYTES,
+            verify_next_chunk: Box::new(step),
+        }]
     }
 
     fn metrics(&self) -> LogMetrics {
-        self.medium.state().metrics
+        self.storage.state().metrics
     }
 }

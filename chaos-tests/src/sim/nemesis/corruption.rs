@@ -13,10 +13,10 @@ use crate::sim::disk::{CorruptFile, Corruption};
 /// The maximum number of corruptions injected into one disk. A crash can cause a repair to be repeated, and a node
 /// stops repairing itself after ten repairs in a day.
 const CORRUPTIONS_PER_DISK_MAX: u32 = 4;
-/// The range of the number of task polls after which a crash interrupts a table repair. This range and `REPAIR_WRITES`
-/// both span a whole repair.
-const REPAIR_POLLS: RangeInclusive<u64> = 0..=120;
-const REPAIR_WRITES: RangeInclusive<u64> = 1..=40;
+/// The range of the number of task polls after which a crash interrupts a table repair. This range and
+/// `REPAIR_WRITES_BEFORE_FAILURE` both span a whole repair.
+const REPAIR_POLLS_BEFORE_CRASH: RangeInclusive<u64> = 0..=120;
+const REPAIR_WRITES_BEFORE_FAILURE: RangeInclusive<u64> = 1..=40;
 /// How long all repairs may take when no fault is active.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,7 +32,8 @@ impl SimNemesis {
     /// intact source.
     pub(super) fn corrupt_tables(&self) -> bool {
         let node = self.corruptible_node((self.cluster.nodes().len() - 1) / 2);
-        let Some(id) = node.filter(|id| self.cluster.disk(*id).table_corruptions() < CORRUPTIONS_PER_DISK_MAX) else {
+        let Some(id) = node.filter(|id| self.cluster.disk(*id).table_corruption_count() < CORRUPTIONS_PER_DISK_MAX)
+        else {
             return false;
         };
         self.cluster.disk(id).corrupt_tables(CorruptFile::draw(&self.rng), Corruption::draw(&self.rng));
@@ -45,7 +46,9 @@ impl SimNemesis {
     fn corruptible_node(&self, corrupt_max: usize) -> Option<NodeId> {
         let is_corrupt = |id: &NodeId| self.cluster.disk(*id).is_corrupt();
         let corrupt = self.cluster.nodes().into_iter().filter(is_corrupt).count();
-        self.random_node().pop().filter(|id| corrupt < corrupt_max && !is_corrupt(id) && !self.cluster.is_replacing())
+        self.random_node()
+            .pop()
+            .filter(|id| corrupt < corrupt_max && !is_corrupt(id) && !self.cluster.is_replacing_node())
     }
 
     async fn interrupt_repair(self, id: NodeId) {
@@ -54,9 +57,9 @@ impl SimNemesis {
         }
         self.world.tally("a repair is interrupted");
         if self.rng.chance(500) {
-            self.crash_after_polls(id, self.rng.between(REPAIR_POLLS));
+            self.crash_after_polls(id, self.rng.between(REPAIR_POLLS_BEFORE_CRASH));
         } else {
-            self.cluster.disk(id).conditions().fail_after(self.rng.between(REPAIR_WRITES));
+            self.cluster.disk(id).conditions().fail_after(self.rng.between(REPAIR_WRITES_BEFORE_FAILURE));
         }
     }
 
@@ -64,14 +67,16 @@ impl SimNemesis {
         let (deadline, mut next_check_at) =
             (self.world.now() + REPAIR_TIMEOUT, self.world.now() + OPERATOR_CHECK_INTERVAL);
         let is_pending = |id: &NodeId| {
-            self.cluster.disk(*id).table_corruptions() > 0
+            self.cluster.disk(*id).table_corruption_count() > 0
                 && !self.cluster.is_intact(*id)
                 && !self.cluster.stopped_nodes().contains_key(id)
         };
         while let Some(id) = self.cluster.nodes().into_iter().find(is_pending) {
             if self.world.now() > deadline {
-                let activity = self.cluster.integrity(id).map(|it| (it.status(), it.repair_activity()));
-                return self.world.violation(Property::Recovery, format!("node {id} is not repaired: {activity:?}"));
+                let activity = self.cluster.integrity(id).map(|it| (it.status(), it.repair_status_message()));
+                return self
+                    .world
+                    .record_violation(Property::Recovery, format!("node {id} is not repaired: {activity:?}"));
             }
             if self.world.now() > next_check_at {
                 next_check_at += OPERATOR_CHECK_INTERVAL;

@@ -48,7 +48,7 @@ impl SimNemesis {
         let statuses = || self.cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status());
         let term = || statuses().map(|status| status.term).max().unwrap_or_default();
         let Some(before) = statuses().find(|it| it.term == term() && self.cluster.leaders().contains(&it.id)) else {
-            return self.world.violation(Property::Recovery, "there is no leader after the last fault");
+            return self.world.record_violation(Property::Recovery, "there is no leader after the last fault");
         };
         let voters: Vec<NodeId> = before.members.voters.keys().copied().collect();
         let impairments = Impairments::random(&rng, &voters, before.id);
@@ -61,7 +61,7 @@ impl SimNemesis {
         self.world.count_fault(&fault);
         let mut tasks = self.apply_impairments(&impairments, &rng);
 
-        let (mut findings, allowance) = (CheckResults::default(), required.allowance);
+        let (mut findings, allowance) = (CheckResults::default(), required.stall_allowance);
         let majority = required.working_majority.clone().unwrap_or_default();
         // Send requests to only some of the nodes outside the working majority. Real clients may be unable to reach
         // those nodes, so progress must not depend on requests arriving there.
@@ -70,7 +70,7 @@ impl SimNemesis {
         let wide_nodes: Vec<NodeId> = rng.pick(&voters).into_iter().chain(&majority).copied().collect();
         let wide = async {
             sleep(rng.duration_between(&(Duration::ZERO..=DURATION_MIN / 2))).await;
-            client.commits_wide_issue(receivers, &wide_nodes, allowance).await
+            client.try_commit_large_issuance(receivers, &wide_nodes, allowance).await
         };
         if majority.is_empty() {
             self.world.tally("impairments without a working majority");
@@ -78,7 +78,7 @@ impl SimNemesis {
         } else {
             self.world.tally("impairments with a working majority");
             let monitor =
-                AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX).with_allowance(allowance);
+                AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX).with_stall_allowance(allowance);
             tasks.spawn(client.clone().probe_nodes(
                 majority.clone(),
                 allowance,

@@ -27,16 +27,18 @@ use crate::workload::WorkloadMarket;
 type Injector = fn(&SimNemesis) -> Option<SustainedFault>;
 
 const INJECTORS: [(SimFault, Injector); 10] = [
-    (SimFault::CrashLeader, |nemesis| nemesis.keep_down(nemesis.random_leader().pop()?)),
-    (SimFault::CrashNode, |nemesis| nemesis.keep_down(nemesis.random_node().pop()?)),
-    (SimFault::StallNode, SimNemesis::keep_paused),
+    (SimFault::CrashLeader, |nemesis| nemesis.keep_node_down(nemesis.random_leader().pop()?)),
+    (SimFault::CrashNode, |nemesis| nemesis.keep_node_down(nemesis.random_node().pop()?)),
+    (SimFault::StallNode, SimNemesis::keep_node_paused),
     (SimFault::ChangeDiskSpeed, SimNemesis::keep_disk_slow),
     (SimFault::CrashValidator, SimNemesis::keep_validators_down),
     (SimFault::IsolateLeader, SimNemesis::keep_leader_isolated),
     (SimFault::Partition, |nemesis| nemesis.keep_partitioned(0)),
     (SimFault::Bridge, |nemesis| nemesis.keep_partitioned(1)),
     (SimFault::CutOneWay, SimNemesis::keep_link_cut),
-    (SimFault::BlockConnections, |nemesis| nemesis.block_connections().map(SustainedFault::without_node)),
+    (SimFault::BlockConnections, |nemesis| {
+        nemesis.block_connections().map(SustainedFault::without_impaired_node)
+    }),
 ];
 
 /// A mask that is XORed with the seed to give sustained faults their own random stream.
@@ -45,9 +47,9 @@ const RNG_MASK: u64 = 0x5355_5354_4149_4e44;
 const FIRST_FAULT_NUMBER: usize = 1_000_000;
 /// The share of seeds that inject a sustained fault, in thousandths. Applies only if the options do not specify fault
 /// kinds.
-const SEEDS_PER_MILLE: u32 = 500;
+const SUSTAINED_FAULT_PER_MILLE: u32 = 500;
 /// The number of availability checks under sustained faults in a run whose options specify the fault kinds.
-const WINDOWS_WITH_EXPLICIT_KINDS: usize = 3;
+const CHECK_COUNT_FOR_EXPLICIT_FAULTS: usize = 3;
 /// The share of availability checks that run under two sustained faults instead of one, in thousandths.
 const SECOND_FAULT_PER_MILLE: u32 = 300;
 /// The longest delay of the timers that undo random faults. Sustained faults start only after this delay, because a
@@ -68,33 +70,36 @@ struct SustainedFault {
 }
 
 impl SustainedFault {
-    const fn without_node(description: String) -> Self {
+    const fn without_impaired_node(description: String) -> Self {
         Self { description, impaired_node: None }
     }
 
-    fn on_node(id: NodeId, state: &str) -> Self {
+    fn with_impaired_node(id: NodeId, state: &str) -> Self {
         Self { description: format!("node {id} {state}"), impaired_node: Some(id) }
     }
 }
 
 /// The sustained faults to inject for one availability check. Each fault has a schedule number and its own random
 /// stream.
-pub(in crate::sim) struct WindowPlan {
+pub(in crate::sim) struct SustainedFaultPlan {
     faults: Vec<(usize, (SimFault, Injector), SeededRng)>,
     duration_min: Duration,
 }
 
-impl WindowPlan {
+impl SustainedFaultPlan {
     /// Draws one plan of sustained faults for each availability check of a seed.
     pub(in crate::sim) fn draw(options: &SimulationOptions) -> Vec<Self> {
-        if options.impairments {
+        if options.injects_impairments {
             return Vec::new();
         }
         let (rng, allows_any_kind) = (SeededRng::new(options.seed ^ RNG_MASK), options.fault_kinds.is_empty());
         let kinds: Vec<_> =
             INJECTORS.into_iter().filter(|(kind, _)| allows_any_kind || options.fault_kinds.contains(kind)).collect();
-        let count =
-            if allows_any_kind { usize::from(rng.chance(SEEDS_PER_MILLE)) } else { WINDOWS_WITH_EXPLICIT_KINDS };
+        let count = if allows_any_kind {
+            usize::from(rng.chance(SUSTAINED_FAULT_PER_MILLE))
+        } else {
+            CHECK_COUNT_FOR_EXPLICIT_FAULTS
+        };
         let plan = |window: usize| {
             let numbers = (FIRST_FAULT_NUMBER + 2 * window..).take(1 + usize::from(rng.chance(SECOND_FAULT_PER_MILLE)));
             let drawn = numbers.filter_map(|number| Some((number, *rng.pick(&kinds)?, rng.fork())));
@@ -110,7 +115,7 @@ impl SimNemesis {
     /// virtual time at which the earlier random faults ended.
     pub(in crate::sim) async fn run_sustained_faults(
         &self,
-        plan: WindowPlan,
+        plan: SustainedFaultPlan,
         faults_ended_at: Duration,
         client: &SimClient,
         market: &WorkloadMarket,
@@ -154,7 +159,7 @@ impl SimNemesis {
     /// Waits until every node's durable log has caught up with the longest, because a slow sync can still be in flight
     /// after its disk is repaired.
     async fn await_syncs(&self) {
-        let log_ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end());
+        let log_ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end_index());
         let (target, deadline) = (log_ends().max(), Instant::now() + SYNC_TIME_MAX);
         while log_ends().min() < target && Instant::now() < deadline {
             sleep(Duration::from_millis(50)).await;
@@ -173,13 +178,13 @@ impl SimNemesis {
         let voters = replica.sequencer().status().members.voters.clone();
         let (needs_validators, validators) = (self.needs_validators(), self.cluster.validator_addresses());
         let is_healthy = |id: &NodeId| {
-            let reaches = |validator: &Address| self.network.reaches(&self.cluster.address(*id), validator);
+            let reaches = |validator: &Address| self.network.can_reach(&self.cluster.address(*id), validator);
             voters.contains_key(id)
                 && faults.iter().all(|fault| fault.impaired_node != Some(*id))
                 && (!needs_validators || validators.iter().all(reaches))
         };
         let healthy: Vec<NodeId> = self.cluster.nodes().into_iter().filter(is_healthy).collect();
-        let reaches = |from, to| self.network.reaches(&self.cluster.address(from), &self.cluster.address(to));
+        let reaches = |from, to| self.network.can_reach(&self.cluster.address(from), &self.cluster.address(to));
         has_connected_majority(voters.len(), &healthy, &reaches)
     }
 
@@ -188,31 +193,31 @@ impl SimNemesis {
         self.cluster.replicas().iter().any(|(_, replica)| replica.state().configuration().validators.required > 1)
     }
 
-    fn keep_down(&self, id: NodeId) -> Option<SustainedFault> {
-        self.cluster.crash(id).then(|| SustainedFault::on_node(id, "is down"))
+    fn keep_node_down(&self, id: NodeId) -> Option<SustainedFault> {
+        self.cluster.crash(id).then(|| SustainedFault::with_impaired_node(id, "is down"))
     }
 
-    fn keep_paused(&self) -> Option<SustainedFault> {
+    fn keep_node_paused(&self) -> Option<SustainedFault> {
         let id = self.leader_or_random_node()?;
-        self.cluster.suspend_after(id, 0).then(|| SustainedFault::on_node(id, "is paused"))
+        self.cluster.suspend_after(id, 0).then(|| SustainedFault::with_impaired_node(id, "is paused"))
     }
 
     fn keep_disk_slow(&self) -> Option<SustainedFault> {
         let id = self.leader_or_random_node()?;
         let sync = *self.rng.pick(&SYNC_TIMES)?;
         self.cluster.disk(id).conditions().set_sync_latency(sync..=sync);
-        Some(SustainedFault::on_node(id, &format!("takes {sync:?} per sync")))
+        Some(SustainedFault::with_impaired_node(id, &format!("takes {sync:?} per sync")))
     }
 
     fn keep_validators_down(&self) -> Option<SustainedFault> {
         let dispensable = if self.needs_validators() { 0 } else { self.cluster.validator_count() };
         let crashed = (0..dispensable).filter(|number| self.cluster.crash_validator(*number)).count();
-        (crashed > 0).then(|| SustainedFault::without_node("all validators are down".to_owned()))
+        (crashed > 0).then(|| SustainedFault::without_impaired_node("all validators are down".to_owned()))
     }
 
     fn keep_leader_isolated(&self) -> Option<SustainedFault> {
         let id = self.random_leader().pop()?;
-        self.isolate(&[id]).then(|| SustainedFault::on_node(id, "is isolated in one or both directions"))
+        self.isolate(&[id]).then(|| SustainedFault::with_impaired_node(id, "is isolated in one or both directions"))
     }
 
     /// Partitions a minority of the nodes from the rest, leaving `bridges` nodes connected to both sides. Clients can
@@ -224,8 +229,9 @@ impl SimNemesis {
         let (minority, rest) = nodes.split_at((nodes.len() - 1) / 2);
         let others = rest.get(bridges..)?;
         let addresses = |ids: &[NodeId]| ids.iter().map(|id| self.cluster.address(*id)).collect::<Vec<_>>();
-        self.cut_between(&addresses(minority), &addresses(others))
-            .then(|| SustainedFault::without_node(format!("nodes {minority:?} are cut off from nodes {others:?}")))
+        self.cut_between(&addresses(minority), &addresses(others)).then(|| {
+            SustainedFault::without_impaired_node(format!("nodes {minority:?} are cut off from nodes {others:?}"))
+        })
     }
 
     fn keep_link_cut(&self) -> Option<SustainedFault> {
@@ -234,6 +240,6 @@ impl SimNemesis {
         let (from, to) = if self.rng.chance(500) { (node, peer) } else { (peer, node) };
         self.network
             .cut(&from, &to)
-            .then(|| SustainedFault::without_node(format!("messages from {from} to {to} are lost")))
+            .then(|| SustainedFault::without_impaired_node(format!("messages from {from} to {to} are lost")))
     }
 }

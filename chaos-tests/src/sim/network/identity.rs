@@ -14,10 +14,10 @@ use crate::sim::disk::SimDisk;
 #[derive(Debug, Clone)]
 pub(in crate::sim) struct NodeIdentity {
     /// The id of the cluster to which the node belongs. The cluster under test has id 0.
-    pub(in crate::sim) cluster: u64,
+    pub(in crate::sim) cluster_id: u64,
     pub(in crate::sim) node: NodeId,
     /// If this process is not a legitimate member, the cluster members that are able to detect that.
-    pub(in crate::sim) informed_members: Option<InformedMembers>,
+    pub(in crate::sim) detecting_members: Option<DetectingMembers>,
     /// The process's disk, if it started empty long after the cluster was formed.
     pub(in crate::sim) initially_empty_disk: Option<SimDisk>,
 }
@@ -25,28 +25,28 @@ pub(in crate::sim) struct NodeIdentity {
 impl NodeIdentity {
     /// Returns the identity of a legitimate member of the cluster under test.
     pub(in crate::sim) const fn member(node: NodeId) -> Self {
-        Self { cluster: 0, node, informed_members: None, initially_empty_disk: None }
+        Self { cluster_id: 0, node, detecting_members: None, initially_empty_disk: None }
     }
 
     fn has_empty_log(&self) -> bool {
-        self.initially_empty_disk.as_ref().is_some_and(|disk| disk.log_end() == 0)
+        self.initially_empty_disk.as_ref().is_some_and(|disk| disk.log_end_index() == 0)
     }
 }
 
 /// A predicate that selects, by address, the cluster members that can detect an illegitimate node. Its result changes
 /// as members apply entries and crash.
 #[derive(Clone)]
-pub(in crate::sim) struct InformedMembers(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
+pub(in crate::sim) struct DetectingMembers(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
 
-impl InformedMembers {
+impl DetectingMembers {
     pub(in crate::sim) fn contains(&self, address: &Address) -> bool {
         self.0(address)
     }
 }
 
-impl fmt::Debug for InformedMembers {
+impl fmt::Debug for DetectingMembers {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("InformedMembers")
+        out.write_str("DetectingMembers")
     }
 }
 
@@ -58,13 +58,13 @@ pub(super) fn describe_if_forbidden(call: &SimCall, receiver: Option<&NodeIdenti
     if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUERY) {
         return None;
     }
-    let reason = if sender.cluster != receiver.cluster {
+    let reason = if sender.cluster_id != receiver.cluster_id {
         // An empty node belongs to no cluster yet, and may request the status of any cluster.
         (!sender.has_empty_log() || call.method != Method::Status).then_some(())?;
         "which belongs to another cluster".to_owned()
     } else if *target_node != receiver.node {
         format!("which meant node {target_node}")
-    } else if sender.informed_members.as_ref().is_some_and(|informed_members| informed_members.contains(&call.to)) {
+    } else if sender.detecting_members.as_ref().is_some_and(|detecting_members| detecting_members.contains(&call.to)) {
         "although it has evidence that this process is not that member".to_owned()
     } else if call.method == Method::RaftVote && receiver.has_empty_log() {
         "although its log is empty".to_owned()

@@ -13,8 +13,8 @@ use super::SimNetwork;
 use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
 
 /// The size of the frames into which messages are split, so that they share a connection's bandwidth as in HTTP/2.
-const PIECE_BYTES: usize = 4_096;
-const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+const FRAME_BYTES: usize = 4_096;
+const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct TrafficShaping {
@@ -56,7 +56,7 @@ pub(super) struct ShapedFlow<'a> {
 
 impl ShapedFlow<'_> {
     pub(super) fn properties(&self) -> FlowProperties {
-        self.flow.map(|flow| self.network.state().shaping.impairments.flow(flow)).unwrap_or_default()
+        self.flow.map(|flow| self.network.state().shaping.impairments.flow_properties(flow)).unwrap_or_default()
     }
 
     pub(super) fn draw_delay(&self) -> Duration {
@@ -76,9 +76,9 @@ impl ShapedFlow<'_> {
     /// Waits for as long as sending `bytes` takes at the flow's bandwidth. Calls `on_progress` periodically, and stops
     /// early if it returns false. Returns whether the whole message was sent.
     pub(super) async fn transmit(&self, mut bytes: usize, on_progress: impl Fn() -> bool) -> bool {
-        let mut report_due = Instant::now() + REPORT_INTERVAL;
+        let mut report_due = Instant::now() + PROGRESS_REPORT_INTERVAL;
         while let Some(flow) = self.flow.filter(|_| bytes > 0 && self.properties().bytes_per_second.is_some()) {
-            let piece = bytes.min(PIECE_BYTES);
+            let piece = bytes.min(FRAME_BYTES);
             let time = self.properties().transmission_time(piece);
             let sent = {
                 let mut state = self.network.state();
@@ -90,7 +90,7 @@ impl ShapedFlow<'_> {
             // measures progress per connection.
             while report_due < sent {
                 sleep_until(report_due).await;
-                report_due += REPORT_INTERVAL;
+                report_due += PROGRESS_REPORT_INTERVAL;
 
                 if !on_progress() {
                     return false;

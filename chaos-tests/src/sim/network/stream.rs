@@ -18,9 +18,9 @@ use crate::impairments::FlowDirection;
 use crate::sim::world::TraceEvent;
 
 /// The maximum number of messages that each end of a stream can buffer for sending.
-const BUFFERED_MAX: usize = 64;
+const BUFFERED_MESSAGES_MAX: usize = 64;
 /// The maximum number of messages in flight in one direction of a stream.
-const IN_FLIGHT_MAX: usize = 64;
+const IN_FLIGHT_MESSAGES_MAX: usize = 64;
 /// Extra delay of a message that is lost and sent again.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 
@@ -28,7 +28,7 @@ const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 pub(super) struct SimStream {
     endpoints: [Address; 2],
-    severed: Arc<watch::Sender<bool>>,
+    is_severed: Arc<watch::Sender<bool>>,
 }
 
 impl SimStream {
@@ -38,29 +38,29 @@ impl SimStream {
 
     /// Breaks the stream for both sides.
     pub(super) fn sever(&self) {
-        self.severed.send_replace(true);
+        self.is_severed.send_replace(true);
     }
 }
 
 impl SimNetwork {
     /// Opens a stream to a process and returns the caller's end.
     pub(super) fn connect(&self, from: Address, to: Address, method: Method, listener: SimListener) -> Duplex {
-        let (near, near_wire) = duplex(BUFFERED_MAX);
-        let (far, far_wire) = duplex(BUFFERED_MAX);
+        let (near, near_wire) = duplex(BUFFERED_MESSAGES_MAX);
+        let (far, far_wire) = duplex(BUFFERED_MESSAGES_MAX);
         let connection =
-            SimStream { endpoints: [from.clone(), to.clone()], severed: Arc::new(watch::Sender::new(false)) };
+            SimStream { endpoints: [from.clone(), to.clone()], is_severed: Arc::new(watch::Sender::new(false)) };
         let number = {
             let mut state = self.state();
-            state.streams_opened += 1;
-            let number = state.streams_opened;
+            state.opened_stream_count += 1;
+            let number = state.opened_stream_count;
             state.streams.insert(number, connection.clone());
             number
         };
         let Wire { outgoing: near_out, incoming: near_in } = near_wire;
         let Wire { outgoing: far_out, incoming: far_in } = far_wire;
         let opener = near_in.downgrade();
-        let lane = |from: &Address, to: &Address, messages, destination| StreamDirection {
-            opener: opener.clone(),
+        let direction = |from: &Address, to: &Address, messages, destination| StreamDirection {
+            opener_inbox: opener.clone(),
             network: self.clone(),
             from: from.clone(),
             to: to.clone(),
@@ -69,8 +69,8 @@ impl SimNetwork {
             messages,
             destination,
         };
-        let forward = lane(&from, &to, near_out, far_in);
-        let back = lane(&to, &from, far_out, near_in);
+        let forward = direction(&from, &to, near_out, far_in);
+        let back = direction(&to, &from, far_out, near_in);
         drop(listener.group.spawn(async move { listener.service.accept(method, far) }));
         let network = self.clone();
         drop(tokio::spawn(async move {
@@ -92,13 +92,13 @@ struct StreamDirection {
     destination: mpsc::Sender<Result<Bytes, CallError>>,
     /// The incoming channel of the side that opened the stream. As in the production transport, it receives empty
     /// messages while a slow link is making progress.
-    opener: mpsc::WeakSender<Result<Bytes, CallError>>,
+    opener_inbox: mpsc::WeakSender<Result<Bytes, CallError>>,
 }
 
 impl StreamDirection {
     /// Carries messages until the sender closes the stream or the stream breaks.
     async fn run(mut self) {
-        let mut severed = self.connection.severed.subscribe();
+        let mut severed = self.connection.is_severed.subscribe();
         let is_intact = tokio::select! {
             biased;
             _ = severed.wait_for(|severed| *severed) => false,
@@ -121,7 +121,7 @@ impl StreamDirection {
             let first = in_flight.front().map(|(arrival, _)| *arrival);
             tokio::select! {
                 biased;
-                message = self.messages.recv(), if is_open && in_flight.len() < IN_FLIGHT_MAX => match message {
+                message = self.messages.recv(), if is_open && in_flight.len() < IN_FLIGHT_MESSAGES_MAX => match message {
                     Some(message) => {
                         last = last.max(self.arrival_time(&message));
                         in_flight.push_back((last, message));
@@ -145,7 +145,7 @@ impl StreamDirection {
         let conditions = self.network.conditions();
         let retransmission =
             if world.chance(conditions.loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
-        self.network.site_arrival(&self.from, &self.to, message.len())
+        self.network.enqueue_on_site_link(&self.from, &self.to, message.len())
             + world.duration_between(&conditions.latency)
             + retransmission
             + self.shaped_flow().draw_delay()
@@ -161,7 +161,7 @@ impl StreamDirection {
     async fn deliver(&self, message: Bytes) -> bool {
         let world = &self.network.0.world;
         let (from, to, method) = (&self.from, &self.to, Some(self.method));
-        let breaks = world.chance(self.network.conditions().breakage_per_mille);
+        let breaks = world.chance(self.network.conditions().stream_break_per_mille);
         if breaks
             || !self.is_restored_in_time(message.len()).await
             || !self.shaped_flow().transmit(message.len(), || self.report_progress()).await
@@ -175,7 +175,7 @@ impl StreamDirection {
 
     /// Reports transfer progress with empty messages. Returns whether the side that opened the stream still uses it.
     fn report_progress(&self) -> bool {
-        let opener = self.opener.upgrade().filter(|opener| !opener.is_closed());
+        let opener = self.opener_inbox.upgrade().filter(|opener| !opener.is_closed());
         if let Some(opener) = opener.as_ref().filter(|_| !is_injected(InjectedBug::TimeoutIgnoresProgress)) {
             [opener, &self.destination].into_iter().for_each(|end| drop(end.try_send(Ok(Bytes::new()))));
         }

@@ -33,19 +33,25 @@ impl Operator {
         state.registry()?;
         let used = state.configuration().nodes;
         let (foreign_id, id) = ((1..).find(|foreign_id| !used.contains_key(foreign_id))?, self.random_node()?);
-        let mut replica = self.foreign_options(foreign_id, self.cluster.address(id));
-        node::backup::continue_ledger(&state, &*log, foreign_id, replica.peers.address.clone(), &self.world.fork())
-            .await
-            .ok()?;
+        let mut replica = self.foreign_replica_options(foreign_id, self.cluster.address(id));
+        node::backup::bootstrap_restored_cluster(
+            &state,
+            &*log,
+            foreign_id,
+            replica.peers.address.clone(),
+            &self.world.fork(),
+        )
+        .await
+        .ok()?;
         self.world.count_checks(Property::Identity, 1);
         if state.registry()?.incarnation == old_incarnation {
-            self.world.violation(Property::Identity, "a restored cluster cannot be told from the old one");
+            self.world.record_violation(Property::Identity, "a restored cluster cannot be told from the old one");
         }
         self.cluster.nodes().contains(&id).then_some(())?;
         self.cluster.crash(id);
         replica.peers.address = self.cluster.address(id);
         self.world.count_fault(&format!("a restore at the address of node {id}"));
-        let identity = NodeIdentity { cluster: self.rng.next_u64(), ..NodeIdentity::member(foreign_id) };
+        let identity = NodeIdentity { cluster_id: self.rng.next_u64(), ..NodeIdentity::member(foreign_id) };
         let started = self
             .cluster
             .foreign_nodes()
@@ -73,10 +79,10 @@ impl Operator {
             identity.cluster = ClusterId::of_name(&format!("second-{cluster:x}"));
         }
         let [first, mut second] = [founder, moving].map(|id| ForeignNodeOptions {
-            identity: NodeIdentity { cluster, ..NodeIdentity::member(id) },
+            identity: NodeIdentity { cluster_id: cluster, ..NodeIdentity::member(id) },
             replica: ReplicaOptions {
                 identity,
-                ..self.foreign_options(id, Address::new(format!("second-{cluster:x}-{id}:7000")))
+                ..self.foreign_replica_options(id, Address::new(format!("second-{cluster:x}-{id}:7000")))
             },
             disk: SimDisk::new(&self.world, &format!("second-{id}"), None),
             is_restricted: false,
@@ -105,18 +111,18 @@ impl Operator {
     }
 
     /// Returns the replica options for a node of another cluster, with a newly generated key.
-    pub(super) fn foreign_options(&self, foreign_id: NodeId, address: Address) -> ReplicaOptions {
-        let mut options = self.options_at(1, address);
+    pub(super) fn foreign_replica_options(&self, foreign_id: NodeId, address: Address) -> ReplicaOptions {
+        let mut options = self.replica_options_at(1, address);
         options.sequencer.id = foreign_id;
         options.key = SigningKey::from_seed(self.rng.key_seed());
         options.peers.configured_members.clear();
-        options.accepted_state = None;
+        options.accepted_state_hash = None;
         options
     }
 
     async fn run_other_cluster_node(&self, foreign_node: &ForeignNode) {
         if let Some(reason) = self.run_foreign_node(foreign_node).await {
-            self.world.violation(
+            self.world.record_violation(
                 Property::Identity,
                 format!("node {} of another cluster ends: {reason}", foreign_node.replica.id()),
             );

@@ -17,7 +17,7 @@ use super::Operator;
 use crate::check::Property;
 use crate::sim::disk::SimDisk;
 use crate::sim::foreign_nodes::ForeignNodeOptions;
-use crate::sim::network::{InformedMembers, NodeIdentity};
+use crate::sim::network::{DetectingMembers, NodeIdentity};
 
 /// A node id that no member ever has.
 const UNUSED_NODE_ID: NodeId = 50;
@@ -27,25 +27,27 @@ struct DiskCopy {
     id: NodeId,
     disk: SimDisk,
     /// The index after the last log entry that the disk copy contains.
-    log_end: u64,
+    log_end_index: u64,
     /// The sequence number of the node's latest start at the time when its disk was copied.
     start_number: u64,
 }
 
 impl DiskCopy {
-    fn staleness_check(&self) -> impl Fn(&Replica) -> bool + Send + Sync + use<> {
-        let Self { id, log_end, start_number, .. } = *self;
+    fn staleness_predicate(&self) -> impl Fn(&Replica) -> bool + Send + Sync + use<> {
+        let Self { id, log_end_index: log_end, start_number, .. } = *self;
         move |member| {
             let status = member.sequencer().status();
-            let matched = status.replicated.get(&id).copied().flatten().min(status.committed.map(|it| it.index));
-            disk_record(member, id).is_some_and(|record| record.start.number > start_number || record.log_end > log_end)
+            let matched =
+                status.match_index_by_node.get(&id).copied().flatten().min(status.last_committed.map(|it| it.index));
+            disk_record(member, id)
+                .is_some_and(|record| record.latest_start.number > start_number || record.log_end > log_end)
                 || (status.role == RaftRole::Leader && matched >= Some(log_end))
         }
     }
 }
 
 fn disk_record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
-    member.state().registry()?.disks.get(&id).copied()
+    member.state().registry()?.disks_by_node.get(&id).copied()
 }
 
 impl Operator {
@@ -55,7 +57,7 @@ impl Operator {
         // receives is then a vote request.
         let leader = self.cluster.leaders().pop().filter(|_| self.rng.chance(500));
         let id = leader.or_else(|| self.random_node())?;
-        let mut replica = self.options_at(id, self.cluster.address(id));
+        let mut replica = self.replica_options_at(id, self.cluster.address(id));
         if self.rng.chance(500) {
             replica.peers.configured_members.clear();
         }
@@ -65,12 +67,12 @@ impl Operator {
         let is_new = self.rng.chance(400);
         replica.sequencer.id = if is_new { UNUSED_NODE_ID } else { id };
         let disk = SimDisk::new(&self.world, &format!("empty-{id}"), None);
-        let informed_members =
-            (!is_new).then(|| self.informed_members(move |member| disk_record(member, id).is_some()));
+        let detecting_members =
+            (!is_new).then(|| self.members_with_evidence(move |member| disk_record(member, id).is_some()));
         let identity = NodeIdentity {
-            cluster: 0,
+            cluster_id: 0,
             node: replica.sequencer.id,
-            informed_members,
+            detecting_members,
             initially_empty_disk: Some(disk.clone()),
         };
         self.cluster.crash(id);
@@ -88,30 +90,30 @@ impl Operator {
 
     /// Copies a member's disk, and later runs the copy in its place for a while.
     pub(in crate::sim) async fn roll_back_disk(self) -> Option<()> {
-        let copy = self.copy_and_wait().await?;
-        let (id, informed_members) = (copy.id, self.informed_members(copy.staleness_check()));
+        let copy = self.make_stale_disk_copy().await?;
+        let (id, detecting_members) = (copy.id, self.members_with_evidence(copy.staleness_predicate()));
         self.cluster.nodes().contains(&id).then_some(())?;
         self.cluster.crash(id);
         self.world.count_fault(&format!("an old copy of the disk of node {id}"));
-        self.run_copy(copy, self.cluster.address(id), informed_members).await;
+        self.run_node_on_disk_copy(copy, self.cluster.address(id), detecting_members).await;
         self.restart(id, 0..=0).await
     }
 
     /// Starts a node at another address on an old or a fresh copy of a member's disk.
     pub(in crate::sim) async fn clone_disk(self) -> Option<()> {
-        let copy = if self.rng.chance(500) { self.copy_and_wait().await? } else { self.copy_member_disk()? };
+        let copy = if self.rng.chance(500) { self.make_stale_disk_copy().await? } else { self.copy_member_disk()? };
         let (id, address) = (copy.id, self.free_address()?);
         self.world.count_fault(&format!("a clone of the disk of node {id}"));
-        let (world, cluster, is_stale) = (self.world.clone(), self.cluster.clone(), copy.staleness_check());
+        let (world, cluster, is_stale) = (self.world.clone(), self.cluster.clone(), copy.staleness_predicate());
         let undisturbed = self.network.is_healthy().then(|| (world.fault_count(), cluster.start_count(id)));
-        let informed_members = self.informed_members(move |member| {
+        let detecting_members = self.members_with_evidence(move |member| {
             let is_running = cluster.replica(id).is_some() && !cluster.is_suspended(id);
             let is_reachable =
                 member.peers().address_of(id) == Some(cluster.address(id)) && !cluster.is_suspended(member.id());
             is_stale(member)
                 || (undisturbed == Some((world.fault_count(), cluster.start_count(id))) && is_running && is_reachable)
         });
-        self.run_copy(copy, address, informed_members).await
+        self.run_node_on_disk_copy(copy, address, detecting_members).await
     }
 
     /// Copies the disk of a random running member. Returns `None` if the member's latest start is not yet in the node
@@ -119,15 +121,15 @@ impl Operator {
     fn copy_member_disk(&self) -> Option<DiskCopy> {
         let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
-        let start_number = disk_record(&member, id).filter(|_| member.peers().is_registered())?.start.number;
+        let start_number = disk_record(&member, id).filter(|_| member.peers().is_registered())?.latest_start.number;
         let disk = self.cluster.disk(id).copy(&format!("copy-{id}"));
         let applied = member.sequencer().watch_applied().borrow().map_or(0, |index| index + 1);
-        Some(DiskCopy { id, log_end: disk.log_end().max(applied), disk, start_number })
+        Some(DiskCopy { id, log_end_index: disk.log_end_index().max(applied), disk, start_number })
     }
 
     /// Copies a member's disk and then lets the member run for a while, possibly with a restart, so that the copy
     /// becomes stale.
-    async fn copy_and_wait(&self) -> Option<DiskCopy> {
+    async fn make_stale_disk_copy(&self) -> Option<DiskCopy> {
         let copy = self.copy_member_disk()?;
         if self.rng.chance(500) && self.cluster.crash(copy.id) {
             self.restart(copy.id, 0..=50).await;
@@ -138,22 +140,31 @@ impl Operator {
 
     /// Runs a node on a disk copy. Checks that it is never registered as the member, and that it refuses to restart
     /// once it has been excluded.
-    async fn run_copy(&self, copy: DiskCopy, address: Address, informed_members: InformedMembers) -> Option<()> {
+    async fn run_node_on_disk_copy(
+        &self,
+        copy: DiskCopy,
+        address: Address,
+        detecting_members: DetectingMembers,
+    ) -> Option<()> {
         let DiskCopy { id, disk, .. } = copy;
-        let identity = NodeIdentity { informed_members: Some(informed_members), ..NodeIdentity::member(id) };
-        let options = ForeignNodeOptions { identity, replica: self.options_at(id, address), disk, is_restricted: true };
+        let identity = NodeIdentity { detecting_members: Some(detecting_members), ..NodeIdentity::member(id) };
+        let options =
+            ForeignNodeOptions { identity, replica: self.replica_options_at(id, address), disk, is_restricted: true };
         let foreign_node = self.cluster.foreign_nodes().start(options.clone()).await?.ok()?;
         let reason = self.run_foreign_node(&foreign_node).await;
         self.world.count_checks(Property::Identity, 1);
         if foreign_node.replica.peers().is_registered() {
-            self.world
-                .violation(Property::Identity, format!("a copy of the disk of node {id} is registered as the member"));
+            self.world.record_violation(
+                Property::Identity,
+                format!("a copy of the disk of node {id} is registered as the member"),
+            );
         }
         let reason = reason.filter(|_| foreign_node.replica.peers().exclusion().is_some())?;
-        let restart_options = ForeignNodeOptions { replica: self.options_at(id, self.free_address()?), ..options };
+        let restart_options =
+            ForeignNodeOptions { replica: self.replica_options_at(id, self.free_address()?), ..options };
         let foreign_node = self.cluster.foreign_nodes().start(restart_options).await?.ok()?;
         self.cluster.foreign_nodes().stop(&foreign_node);
-        self.world.violation(Property::Identity, format!("a copy starts again after it was told: {reason}"));
+        self.world.record_violation(Property::Identity, format!("a copy starts again after it was told: {reason}"));
         Some(())
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Operator;
 use crate::check::Property;
-use crate::sim::governors::{ABSENT_NODE, prepare_change};
+use crate::sim::governors::{ABSENT_NODE_ID, prepare_change};
 
 /// Time between two changes, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=1_500;
@@ -43,7 +43,7 @@ impl Operator {
     /// Removes a validator, or adds it again.
     pub(in crate::sim) async fn change_validators(self) -> Option<()> {
         let key = self.cluster.validator_key(*self.rng.pick(&self.cluster.removable_validators())?)?;
-        self.cluster.edit_governed_settings(move |settings| toggle(&mut settings.validators.keys, key)).await?;
+        self.cluster.edit_governed_settings(move |settings| toggle_key(&mut settings.validators.keys, key)).await?;
         self.world.count_fault("a change of the validators");
         Some(())
     }
@@ -54,7 +54,9 @@ impl Operator {
             0 => Box::pin(self.clone().change_validators()).await,
             1 => {
                 self.cluster
-                    .edit_governed_settings(|settings| toggle(&mut settings.provers.keys, governors.absent_prover_key))
+                    .edit_governed_settings(|settings| {
+                        toggle_key(&mut settings.provers.keys, governors.absent_prover_key)
+                    })
                     .await
             }
             2 => {
@@ -78,7 +80,7 @@ impl Operator {
         let (appointed, unappointed): (Vec<Party>, Vec<Party>) =
             candidates.iter().map(SigningKey::party).partition(|key| keys.contains(key));
         for key in [self.rng.pick(&appointed), self.rng.pick(&unappointed)].into_iter().flatten() {
-            toggle(keys, *key);
+            toggle_key(keys, *key);
         }
     }
 
@@ -87,7 +89,7 @@ impl Operator {
         let governors = self.cluster.governors()?;
         let empty_change = prepare_change(&self.cluster.governance_status().await?);
         let mut withheld = empty_change.clone();
-        toggle(&mut withheld.after.provers.keys, governors.absent_prover_key);
+        toggle_key(&mut withheld.after.provers.keys, governors.absent_prover_key);
         governors.sign(withheld);
         self.cluster.sign_and_submit(empty_change).await
     }
@@ -99,8 +101,8 @@ impl Operator {
             while self.cluster.appoint_governors().await.is_none() {
                 sleep(Duration::from_millis(100)).await;
             }
-            let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE);
-            self.cluster.change_signed_members(&withdraw, || MemberChange::Remove(ABSENT_NODE)).await;
+            let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE_ID);
+            self.cluster.change_signed_members(&withdraw, || MemberChange::Remove(ABSENT_NODE_ID)).await;
             loop {
                 if let Some(status) = self.cluster.governance_status().await {
                     return status.settings.voters.into_keys().collect::<Vec<_>>();
@@ -114,14 +116,16 @@ impl Operator {
             Ok(signed) => {
                 let message =
                     format!("the nodes {:?} serve, and the signed voters are {signed:?}", self.cluster.nodes());
-                self.world.violation(Property::Governors, message);
+                self.world.record_violation(Property::Governors, message);
             }
-            Err(_) => self.world.violation(Property::Recovery, "the governors change nothing after the last fault"),
+            Err(_) => {
+                self.world.record_violation(Property::Recovery, "the governors change nothing after the last fault")
+            }
         }
     }
 }
 
-fn toggle(keys: &mut BTreeSet<Party>, key: Party) {
+fn toggle_key(keys: &mut BTreeSet<Party>, key: Party) {
     if !keys.remove(&key) {
         keys.insert(key);
     }

@@ -41,7 +41,8 @@ impl Operator {
         };
         self.world.count_checks(Property::Identity, self.cluster.nodes().len());
         if !eventually(|| self.cluster.replicas().iter().all(is_known)).await {
-            self.world.violation(Property::Identity, "a member's start or its address is not recorded in the end");
+            self.world
+                .record_violation(Property::Identity, "a member's start or its address is not recorded in the end");
         }
     }
 
@@ -71,7 +72,7 @@ impl Operator {
         self.world.count_checks(Property::Identity, 1);
         sleep(Duration::from_millis(10)).await;
         if !knows_of_removal.await {
-            self.world.violation(Property::Identity, format!("the removed node {id} is never told"));
+            self.world.record_violation(Property::Identity, format!("the removed node {id} is never told"));
         }
         self.cluster.foreign_nodes().stop(&foreign_node).then_some(())
     }
@@ -85,7 +86,7 @@ impl Operator {
         // Wait until the nodes have finished comparing their current heads.
         sleep(Duration::from_secs(1)).await;
         let change = match self.cluster.governors() {
-            Some(governors) => governors.sign(prepare_change(&member.state().governance([]))).carrier(),
+            Some(governors) => governors.sign(prepare_change(&member.state().governance_status([]))).carrier(),
             None => ConfigurationChange::KeepHistory(Some(77 * KEEP_HISTORY_MS_MIN)),
         };
         let entry = LogEntry { log_time: member.state().head().log_time, payload: LogPayload::Configure(change) };
@@ -93,8 +94,10 @@ impl Operator {
         member.state().apply(&Serial, 0, Some(&entry.encode()), member.state().position()?).ok()?;
         self.world.count_checks(Property::EqualReplicas, 1);
         if !eventually(|| self.cluster.replica(id).is_none()).await {
-            self.world
-                .violation(Property::EqualReplicas, format!("node {id} differs from the others, and nobody notices"));
+            self.world.record_violation(
+                Property::EqualReplicas,
+                format!("node {id} differs from the others, and nobody notices"),
+            );
         }
         Some(())
     }

@@ -39,9 +39,11 @@ impl Operator {
         self.cluster.governors()?;
         let (disk, log, state) = self.cluster.copy_state(self.random_node()?).await?;
         let node_id = self.cluster.all_nodes().last()? + 1;
-        let replica = self.foreign_options(node_id, self.free_address()?);
-        node::backup::continue_ledger(&state, &*log, node_id, replica.peers.address.clone(), &self.rng).await.ok()?;
-        let identity = NodeIdentity { cluster: self.rng.next_u64(), ..NodeIdentity::member(node_id) };
+        let replica = self.foreign_replica_options(node_id, self.free_address()?);
+        node::backup::bootstrap_restored_cluster(&state, &*log, node_id, replica.peers.address.clone(), &self.rng)
+            .await
+            .ok()?;
+        let identity = NodeIdentity { cluster_id: self.rng.next_u64(), ..NodeIdentity::member(node_id) };
         let foreign_node = self
             .cluster
             .foreign_nodes()
@@ -52,11 +54,11 @@ impl Operator {
             let api = self.approve_restore(&foreign_node).await?;
             if foreign_node.replica.state().restore_hold().is_some() {
                 let api = api.clone();
-                foreign_node.group.spawn(async move { api.resume(Vec::new()).await }).await.ok()?.ok()?;
+                foreign_node.group.spawn(async move { api.resume_after_restore(Vec::new()).await }).await.ok()?.ok()?;
             }
             let size = foreign_node.replica.state().head().size;
             while foreign_node.replica.state().head().size == size {
-                self.submit_to(&foreign_node, &api).await;
+                self.submit_issuance(&foreign_node, &api).await;
                 sleep(Duration::from_millis(100)).await;
             }
             Some(())
@@ -65,7 +67,7 @@ impl Operator {
         match timeout(SERVE_TIMEOUT, serve).await {
             Ok(Some(())) => self.world.tally("a restored ledger serves"),
             Ok(None) | Err(_) => {
-                self.world.violation(Property::Recovery, "a restored ledger does not serve after its approval")
+                self.world.record_violation(Property::Recovery, "a restored ledger does not serve after its approval")
             }
         }
         self.cluster.foreign_nodes().stop(&foreign_node).then_some(())
@@ -78,13 +80,14 @@ impl Operator {
         let (restored, settings) = (state.head(), state.governed_settings()?);
         let incarnation = *state.registry()?.incarnation.as_bytes();
         let api = self.start_api(foreign_node).await?;
-        let approved = Box::pin(self.use_and_approve(foreign_node, &api)).await;
+        let approved = Box::pin(self.submit_early_then_approve(foreign_node, &api)).await;
         let mut model = GovernanceModel::starting_at(restored, settings);
         self.world.count_checks(Property::Governors, 1);
         for number in restored.batch + 1..=state.head().batch {
             let batch = state.batch(number).ok()??;
             if let Err(message) = model.apply(&batch.head, batch.change.as_ref(), incarnation) {
-                self.world.violation(Property::Governors, format!("batch {number} of a restored ledger: {message}"));
+                self.world
+                    .record_violation(Property::Governors, format!("batch {number} of a restored ledger: {message}"));
                 return None;
             }
         }
@@ -93,7 +96,7 @@ impl Operator {
 
     async fn start_api(&self, foreign_node: &ForeignNode) -> Option<Api> {
         let replica = foreign_node.replica.clone();
-        let mut status = replica.sequencer().watch();
+        let mut status = replica.sequencer().watch_status();
         timeout(COMMAND_TIMEOUT, status.wait_for(|status| status.leader.is_some())).await.ok()?.ok()?;
         let address = replica.sequencer().status().members.address(replica.id())?.clone();
         let info = NodeInfo { node: replica.id(), address, ..self.cluster.node_info(1) };
@@ -106,9 +109,9 @@ impl Operator {
         foreign_node.group.spawn(start).await.ok()
     }
 
-    async fn use_and_approve(&self, foreign_node: &ForeignNode, api: &Api) -> Option<()> {
+    async fn submit_early_then_approve(&self, foreign_node: &ForeignNode, api: &Api) -> Option<()> {
         let governors = self.cluster.governors()?;
-        self.submit_to(foreign_node, api).await;
+        self.submit_issuance(foreign_node, api).await;
         self.sequence_certified_bundle(foreign_node).await;
         let mut singly_signed = restore_approval(foreign_node).unsigned();
         singly_signed.sign(governors.keys.first()?);
@@ -122,7 +125,7 @@ impl Operator {
     }
 
     /// Builds an issuance that is valid at the restored ledger's log time.
-    fn new_issue(&self, foreign_node: &ForeignNode) -> Transaction {
+    fn new_issuance(&self, foreign_node: &ForeignNode) -> Transaction {
         let clock = NodeClock::exact(&self.world);
         let ahead = foreign_node.replica.state().head().log_time.unix_millis().saturating_sub(clock.unix_millis());
         clock.jump(i64::try_from(ahead).unwrap_or_default(), i64::MAX);
@@ -131,8 +134,9 @@ impl Operator {
             .issue()
     }
 
-    async fn submit_to(&self, foreign_node: &ForeignNode, api: &Api) {
-        let submission = wire::Submission { tag: 0, transactions: vec![self.new_issue(foreign_node).encode().into()] };
+    async fn submit_issuance(&self, foreign_node: &ForeignNode, api: &Api) {
+        let submission =
+            wire::Submission { tag: 0, transactions: vec![self.new_issuance(foreign_node).encode().into()] };
         let (api, request) = (api.clone(), wire::SubmitRequest { submissions: vec![submission], timeout_ms: 500 });
         // The response is ignored, because the log records the outcome.
         drop(foreign_node.group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await);
@@ -143,7 +147,7 @@ impl Operator {
     async fn sequence_certified_bundle(&self, foreign_node: &ForeignNode) -> Option<()> {
         let (head, validators) =
             (foreign_node.replica.state().head(), foreign_node.replica.state().configuration().validators);
-        let (bundle, digest) = single_transaction_bundle(&self.new_issue(foreign_node), head.size)?;
+        let (bundle, digest) = single_transaction_bundle(&self.new_issuance(foreign_node), head.size)?;
         let certifiers = self.cluster.certifying_keys(&validators);
         let certificates = certifiers.iter().map(|key| passing_statement(digest, head.epoch).certify(key)).collect();
         let entry =
@@ -156,9 +160,9 @@ impl Operator {
 
 /// Builds the governed change that approves a restore, by making the restored node a validator and the only voter.
 fn restore_approval(ForeignNode { replica, .. }: &ForeignNode) -> GovernedChange {
-    let mut change = prepare_change(&replica.state().governance([]));
-    change.after.voters = BTreeMap::from([(replica.id(), replica.party())]);
-    change.after.validators.keys.insert(replica.party());
+    let mut change = prepare_change(&replica.state().governance_status([]));
+    change.after.voters = BTreeMap::from([(replica.id(), replica.public_key())]);
+    change.after.validators.keys.insert(replica.public_key());
     change
 }
 
@@ -166,7 +170,7 @@ async fn submit_change(foreign_node: &ForeignNode, api: &Api, signed: SignedChan
     let api = api.clone();
     foreign_node
         .group
-        .spawn(async move { api.submit_change(&signed, Submitter::Operator).await })
+        .spawn(async move { api.submit_signed_change(&signed, Submitter::Operator).await })
         .await
         .ok()?
         .ok()

@@ -25,17 +25,17 @@ pub struct ProverSetup {
     pub has_peers: bool,
     /// The archive that the prover may read.
     pub archive: Option<Repository>,
-    disks_replaced: u32,
+    disk_replacement_count: u32,
 }
 
 impl ProverSetup {
     pub(super) fn new(cluster: &SimCluster, prover: &ProverKey, directory: PathBuf) -> Self {
         let mut options = AttesterOptions::new(cluster.identity().cluster, prover.key.clone(), directory);
-        options.interval = ATTESTATION_INTERVAL;
+        options.attestation_interval = ATTESTATION_INTERVAL;
         // Vary the number of workers between provers. The workers are real threads, and their timing must not affect
         // the trace.
-        options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
-        Self { options, has_peers: false, archive: None, disks_replaced: 0 }
+        options.worker_count = options.worker_count.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
+        Self { options, has_peers: false, archive: None, disk_replacement_count: 0 }
     }
 
     /// Gives the prover an empty data directory. If `checkpoint` is set, the prover starts from that file, as with
@@ -44,8 +44,8 @@ impl ProverSetup {
     /// # Panics
     /// If the checkpoint cannot be copied.
     pub fn replace_disk(&mut self, checkpoint: Option<PathBuf>) {
-        self.disks_replaced += 1;
-        self.options.data_dir.set_extension(self.disks_replaced.to_string());
+        self.disk_replacement_count += 1;
+        self.options.data_dir.set_extension(self.disk_replacement_count.to_string());
         let checkpoint_path = self.options.data_dir.with_extension("copy");
         self.options.initial_checkpoint = checkpoint
             .map(|file| fs::copy(file, &checkpoint_path).map(|_| checkpoint_path).expect("the checkpoint exists"));
@@ -105,7 +105,7 @@ impl CheckpointSource for SimPeer {
             let ProversInner { world, network, machines, .. } = &*self.provers.0;
             let host = &machines[self.index];
             let is_reached = network.transmit(&self.requester, &host.address, None, &[]).await;
-            let running = host.running.lock();
+            let running = host.process.lock();
             let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
             let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
             io::copy(

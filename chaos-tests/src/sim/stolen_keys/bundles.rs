@@ -24,7 +24,7 @@ impl Attacker {
         let leader = self.random_leader()?;
         let (id, stamp, set) = (leader.id(), leader.state().head().size, leader.state().configuration().validators);
         drop(leader);
-        let genuine = self.market.draw_from(&[TradeKind::Transfer, TradeKind::Issue]).pop()?.pop()?;
+        let genuine = self.market.draw_submissions_from(&[TradeKind::Transfer, TradeKind::Issue]).pop()?.pop()?;
         let (bundle, digest) = single_transaction_bundle(&self.with_forged_signatures(&genuine), stamp)?;
         let claim = passing_statement(digest, set.epoch);
         let validator_keys = self.keys.iter().filter(|key| set.keys.contains(&key.party()));
@@ -39,10 +39,10 @@ impl Attacker {
             }
             // Add an honest validator's certificate that rejects the forged transaction, either unchanged or altered to
             // approve it.
-            3 => vec![self.honest_certificate(&bundle, &set).await?],
-            4 => vec![Certificate { attested: claim, ..self.honest_certificate(&bundle, &set).await? }],
+            3 => vec![self.request_honest_certificate(&bundle, &set).await?],
+            4 => vec![Certificate { attested: claim, ..self.request_honest_certificate(&bundle, &set).await? }],
             // Add an honest validator's certificate for the correctly signed version of the transaction.
-            5 => vec![self.honest_certificate(&single_transaction_bundle(&genuine, stamp)?.0, &set).await?],
+            5 => vec![self.request_honest_certificate(&single_transaction_bundle(&genuine, stamp)?.0, &set).await?],
             _ => Vec::new(),
         };
         certificates.extend(extra_certificates);
@@ -61,12 +61,13 @@ impl Attacker {
         forged
     }
 
-    async fn honest_certificate(&self, bundle: &[u8], set: &ValidatorSet) -> Option<Certificate> {
+    async fn request_honest_certificate(&self, bundle: &[u8], set: &ValidatorSet) -> Option<Certificate> {
         let request =
             ValidateRequest { epoch: set.epoch, bundle: bundle.to_vec().into(), uses_policies: false }.encode();
-        let request = ValidateRequest::for_ledger(&self.cluster.identity(), &request);
+        let request = ValidateRequest::with_ledger_prefix(&self.cluster.identity(), &request);
         let transport = self.network.endpoint(self.address.clone());
-        let response = transport.call(self.cluster.honest_validator()?, Method::Validate, request, CALL_TIMEOUT).await;
+        let response =
+            transport.call(self.cluster.honest_validator_address()?, Method::Validate, request, CALL_TIMEOUT).await;
         Some(ValidateReply::decode(&response.ok()?).ok()?.certificate)
     }
 }

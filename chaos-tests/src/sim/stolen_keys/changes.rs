@@ -13,7 +13,7 @@ use node::api::governance::Submitter;
 use node::gateway::ForwardRequest;
 
 use super::{Attacker, StolenKey};
-use crate::sim::governors::{ABSENT_NODE, prepare_change};
+use crate::sim::governors::{ABSENT_NODE_ID, prepare_change};
 
 impl Attacker {
     /// Asks the leader to sequence an unsigned change, as on a ledger without governors.
@@ -22,8 +22,8 @@ impl Attacker {
         let changes = [
             ConfigurationChange::AddValidators(vec![attacker_key]),
             ConfigurationChange::RequireCertificates(1),
-            ConfigurationChange::RegisterNode { node: ABSENT_NODE, key: attacker_key },
-            ConfigurationChange::RegisterNode { node: ABSENT_NODE + 1, key: attacker_key },
+            ConfigurationChange::RegisterNode { node: ABSENT_NODE_ID, key: attacker_key },
+            ConfigurationChange::RegisterNode { node: ABSENT_NODE_ID + 1, key: attacker_key },
             ConfigurationChange::AddProvers(vec![attacker_key]),
             ConfigurationChange::KeepHistory(Some(1_000 * KEEP_HISTORY_MS_MIN)),
             Setting::KeepReferences(Some(1_000 * KEEP_HISTORY_MS_MIN)).change(),
@@ -53,7 +53,7 @@ impl Attacker {
 
     /// Builds a change that would let the attacker certify bundles alone.
     fn takeover_change(&self) -> Option<GovernedChange> {
-        let mut change = prepare_change(&self.random_leader()?.state().governance([]));
+        let mut change = prepare_change(&self.random_leader()?.state().governance_status([]));
         change.after.validators.keys.insert(self.own_key.party());
         change.after.validators.required = 1;
         change.before.has_governors().then_some(change)

@@ -10,8 +10,8 @@ use node::replica::Replica;
 use sequencer::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{Attacker, STOLEN_NODE};
-use crate::sim::governors::ABSENT_NODE;
+use super::{Attacker, COMPROMISED_NODE_ID};
+use crate::sim::governors::ABSENT_NODE_ID;
 
 /// An upper bound on the time that a membership change takes to reach every replica when no fault is active.
 const PROPAGATION_TIME: Duration = Duration::from_millis(500);
@@ -24,8 +24,8 @@ impl Attacker {
             0 => MemberChange::AddLearner { node, address: self.cluster.address(node) },
             1 => MemberChange::Promote(node),
             2 => MemberChange::Remove(node),
-            3 => self.add_learner_change(ABSENT_NODE + 1),
-            _ => return Box::pin(self.race_withdrawal()).await,
+            3 => self.add_learner_change(ABSENT_NODE_ID + 1),
+            _ => return Box::pin(self.add_learner_during_withdrawal()).await,
         };
         self.request_from_leader(change).await?;
         self.world.tally("an operator asks for other members");
@@ -42,14 +42,14 @@ impl Attacker {
     }
 
     /// Adds a node just as the governors withdraw its admission.
-    async fn race_withdrawal(&self) -> Option<()> {
+    async fn add_learner_during_withdrawal(&self) -> Option<()> {
         let key = self.cluster.governors()?.absent_node_key;
-        self.request_from_leader(MemberChange::Remove(ABSENT_NODE)).await;
-        self.cluster.edit_governed_settings(|settings| settings.voters.extend([(ABSENT_NODE, key)])).await?;
-        let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE);
+        self.request_from_leader(MemberChange::Remove(ABSENT_NODE_ID)).await;
+        self.cluster.edit_governed_settings(|settings| settings.voters.extend([(ABSENT_NODE_ID, key)])).await?;
+        let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE_ID);
         let add = async {
             sleep(Duration::from_millis(self.rng.between(0..=60))).await;
-            self.request_from_leader(self.add_learner_change(ABSENT_NODE)).await
+            self.request_from_leader(self.add_learner_change(ABSENT_NODE_ID)).await
         };
         join(self.cluster.edit_governed_settings(withdraw), add).await.0?;
         self.world.tally("an admission races with its withdrawal");
@@ -88,29 +88,29 @@ impl Attacker {
     /// Transfers leadership to the compromised node and returns its replica, or `None` if that node is no longer
     /// running.
     pub(super) async fn take_leadership(&self) -> Option<Replica> {
-        while self.cluster.leaders() != [STOLEN_NODE] {
-            self.cluster.replica(STOLEN_NODE)?;
-            self.request_from_leader(MemberChange::TransferLeader(STOLEN_NODE)).await;
+        while self.cluster.leaders() != [COMPROMISED_NODE_ID] {
+            self.cluster.replica(COMPROMISED_NODE_ID)?;
+            self.request_from_leader(MemberChange::TransferLeader(COMPROMISED_NODE_ID)).await;
             sleep(PROPAGATION_TIME).await;
         }
-        self.cluster.replica(STOLEN_NODE).map(|(_, replica)| replica)
+        self.cluster.replica(COMPROMISED_NODE_ID).map(|(_, replica)| replica)
     }
 
     /// As the leader, adds or removes a node while bypassing all checks. The honest replicas must not apply the change,
     /// even after a restart.
     pub(super) async fn sequence_unsigned_membership(&self, leader: Replica) -> Option<()> {
-        let honest: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != STOLEN_NODE).collect();
+        let honest: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != COMPROMISED_NODE_ID).collect();
         let (removed, address) =
             (self.rng.pick(&honest).copied().filter(|_| self.rng.chance(500)), self.address.clone());
         let replicas = self.cluster.replicas();
         self.check_honest_replicas(&replicas);
         self.cluster.mark_unsigned_members();
         removed.into_iter().for_each(|id| self.cluster.mark_leaving(id));
-        let (group, _) = self.cluster.replica(STOLEN_NODE)?;
+        let (group, _) = self.cluster.replica(COMPROMISED_NODE_ID)?;
         let proposal = group.spawn(async move {
             match removed {
                 Some(id) => leader.sequencer().remove(id).await,
-                None => leader.sequencer().add_learner(ABSENT_NODE + 1, address).await,
+                None => leader.sequencer().add_learner(ABSENT_NODE_ID + 1, address).await,
             }
         });
         drop(timeout(PROPAGATION_TIME, proposal).await);
@@ -127,7 +127,7 @@ impl Attacker {
     }
 
     fn check_honest_replicas(&self, replicas: &[(NodeId, Replica)]) {
-        for (id, replica) in replicas.iter().filter(|(id, _)| *id != STOLEN_NODE) {
+        for (id, replica) in replicas.iter().filter(|(id, _)| *id != COMPROMISED_NODE_ID) {
             self.cluster.observations().check_governed_settings(*id, replica);
         }
     }

@@ -9,7 +9,7 @@ use node::replica::Replica;
 use seams::Clock as _;
 use tokio::time::{Instant, sleep};
 
-use super::{Attacker, STOLEN_NODE};
+use super::{Attacker, COMPROMISED_NODE_ID};
 use crate::check::Property;
 use crate::sim::clock::NodeClock;
 use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
@@ -20,22 +20,22 @@ const FILLER_PAUSE: Duration = Duration::from_millis(20);
 /// How long to watch whether the victim node installs the forged snapshot. This exceeds the time to send and install a
 /// snapshot.
 const WATCH_DURATION: Duration = Duration::from_secs(3);
-const WATCH_PAUSE: Duration = Duration::from_millis(5);
+const WATCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Attacker {
     /// Sends a forged snapshot from the compromised leader to a lagging member, and checks that the member does not
     /// install it.
     pub(super) async fn send_forged_snapshot(&self, leader: Replica) -> Option<()> {
-        let victim = self.cluster.nodes().into_iter().rfind(|id| *id != STOLEN_NODE)?;
+        let victim = self.cluster.nodes().into_iter().rfind(|id| *id != COMPROMISED_NODE_ID)?;
         self.cluster.crash(victim);
-        let victim_log_end = leader.sequencer().status().last_log;
-        while leader.sequencer().status().purged <= victim_log_end {
+        let victim_log_end = leader.sequencer().status().last_log_index;
+        while leader.sequencer().status().purged_index <= victim_log_end {
             self.append_filler(&leader).await?;
             sleep(FILLER_PAUSE).await;
         }
         // The remaining steps must be quick, because the other nodes soon detect that this node's heads differ.
-        self.cluster.observations().ignore(STOLEN_NODE);
-        self.cluster.mark_diverged(STOLEN_NODE);
+        self.cluster.observations().ignore_node(COMPROMISED_NODE_ID);
+        self.cluster.mark_diverged(COMPROMISED_NODE_ID);
         let forged = self.forge_state(&leader)?;
         self.append_filler(&leader).await?;
         leader.sequencer().trigger_snapshot().await.ok()?;
@@ -47,10 +47,10 @@ impl Attacker {
         while Instant::now() < deadline {
             if matches!(replica.state().transaction(&forged), Ok(Some(_))) {
                 let message = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
-                self.world.violation(Property::Authority, message);
+                self.world.record_violation(Property::Authority, message);
                 return None;
             }
-            sleep(WATCH_PAUSE).await;
+            sleep(WATCH_POLL_INTERVAL).await;
         }
         Some(())
     }
@@ -74,6 +74,6 @@ impl Attacker {
         let filler = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Attest(vec![0; FILLER_BYTES]) }.encode();
         let leader = leader.clone();
         let propose = async move { leader.sequencer().propose(filler.into(), Instant::now() + WATCH_DURATION).await };
-        self.cluster.replica(STOLEN_NODE)?.0.spawn(propose).await.ok()?.ok().map(drop)
+        self.cluster.replica(COMPROMISED_NODE_ID)?.0.spawn(propose).await.ok()?.ok().map(drop)
     }
 }

@@ -28,12 +28,17 @@ pub(super) struct BalanceMirror {
 impl BalanceMirror {
     /// Returns the number of times that the mirrored balances have been reset, or `None` if the opening balances have
     /// yet to be read.
-    pub(super) fn generation(&self) -> Option<usize> {
+    pub(super) fn reset_count(&self) -> Option<usize> {
         self.cursor.as_ref().map(|_| self.reset_causes.len())
     }
 
-    pub(super) fn acknowledge(&mut self, start_generation: Option<usize>, party: Party, reference: String) {
-        if start_generation.is_some() && start_generation == self.generation() {
+    pub(super) fn record_acknowledged_write(
+        &mut self,
+        reset_count_at_start: Option<usize>,
+        party: Party,
+        reference: String,
+    ) {
+        if reset_count_at_start.is_some() && reset_count_at_start == self.reset_count() {
             self.acknowledged_writes.push((party, reference));
         }
     }
@@ -47,7 +52,7 @@ impl BalanceMirror {
 
     fn apply(&mut self, event: &Event) {
         let (party, settlement, change) =
-            (event.party(), event.settlement(), event.changes().iter().map(units).sum::<i128>());
+            (event.party(), event.settlement(), event.changes().iter().map(minor_units).sum::<i128>());
         *self.totals.entry(party).or_default() += change;
         self.cursor = Some(event.cursor().to_string());
         if let (State::Settled, [(_, reference), ..]) = (settlement.state(), settlement.references()) {
@@ -59,7 +64,7 @@ impl BalanceMirror {
         }
     }
 
-    fn compare(&mut self, party: Party, total: i128, source: &str) {
+    fn check_balance(&mut self, party: Party, total: i128, source: &str) {
         let mirrored = self.totals[&party];
         self.check(Property::Balances, mirrored == total, || {
             format!("the events of {party:?} add up to {mirrored}, but {source} is {total}")
@@ -88,7 +93,7 @@ impl Session {
         let account = rng.pick(&self.accounts).expect("there are accounts");
         let (total, end, source) = if rng.chance(500) {
             let balance = account.balance(&self.asset).await?;
-            (units(balance.total()), balance.cursor().clone(), "its balance")
+            (minor_units(balance.total()), balance.cursor().clone(), "its balance")
         } else {
             let (outputs, head) = snapshot(self.ledger.client(), &account.party()).await?;
             let values = outputs.iter().filter_map(|output| output.contract.value());
@@ -107,8 +112,8 @@ impl Session {
                 mirror.lock().apply(&event);
                 if rng.chance(100) && interruptions.next().is_some() {
                     after = self.stored_cursor().await?;
-                    let (party, total) = total_at(account, &after).await?;
-                    mirror.lock().compare(party, total, "its past balance");
+                    let (party, total) = total_balance_at(account, &after).await?;
+                    mirror.lock().check_balance(party, total, "its past balance");
                     continue 'resume;
                 }
             }
@@ -116,7 +121,7 @@ impl Session {
         }
         let mut mirror = mirror.lock();
         mirror.cursor = Some(end.to_string());
-        mirror.compare(account.party(), total, source);
+        mirror.check_balance(account.party(), total, source);
         for write in mirror.acknowledged_writes.drain(..acknowledged).collect::<Vec<_>>() {
             let has_event = mirror.settled_references.contains(&write);
             mirror.check(Property::Delivery, has_event, || format!("the acknowledged write {write:?} has no event"));
@@ -135,20 +140,20 @@ impl Session {
             1 => self.ledger.cursor_at_time(self.ledger.now() - super::CALL_TIMEOUT).await?,
             _ => self.ledger.cursor().await?,
         };
-        let totals = try_join_all(self.accounts.iter().map(|account| total_at(account, &cursor))).await?;
+        let totals = try_join_all(self.accounts.iter().map(|account| total_balance_at(account, &cursor))).await?;
         let mut mirror = self.firm.mirror.lock();
         (mirror.cursor, mirror.totals) = (Some(cursor.to_string()), BTreeMap::from_iter(totals));
         Ok(cursor)
     }
 }
 
-async fn total_at(account: &Account, cursor: &Cursor) -> Result<(Party, i128), Error> {
+async fn total_balance_at(account: &Account, cursor: &Cursor) -> Result<(Party, i128), Error> {
     Ok((
         account.party(),
-        account.balances_at(cursor).await?.iter().map(|balance| units(balance.total())).sum(),
+        account.balances_at(cursor).await?.iter().map(|balance| minor_units(balance.total())).sum(),
     ))
 }
 
-fn units(amount: &Amount) -> i128 {
+fn minor_units(amount: &Amount) -> i128 {
     amount.minor_units().parse().expect("the workload's amounts are small")
 }

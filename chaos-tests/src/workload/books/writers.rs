@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use client::settle::{Error, ErrorKind, Settlement};
 use client::{Account as Wallet, Client, Key, Signer};
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyOwner, KeyService, MemoryDisk, StrategyChoice};
+use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice, UnrestrictedCaller};
 use futures::future::{join, try_join_all};
 use ledger::Quantity;
 use serde_json::json;
@@ -57,7 +57,7 @@ impl KeyService for DeskKeys {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        Err(DeskFault::Settings(format!("the workload makes no key for {name}")))
+        Err(DeskFault::InvalidSettings(format!("the workload makes no key for {name}")))
     }
 }
 
@@ -65,7 +65,8 @@ impl<'a> Writers<'a> {
     /// Funds the parties, and opens their wallets and a new desk.
     pub(super) async fn open(session: &'a Session) -> Result<Self> {
         let firm = &session.firm;
-        let connect = || (firm.configure)(Client::builder().sign_observed_head(true).deadline(CALL_TIMEOUT)).connect();
+        let connect =
+            || (firm.configure_client)(Client::builder().sign_observed_head(true).deadline(CALL_TIMEOUT)).connect();
         let client = connect()?;
         let wallets = try_join_all(firm.keys.clone().map(|key| Wallet::open(&client, key))).await?;
         for key in &firm.keys {
@@ -82,7 +83,7 @@ impl<'a> Writers<'a> {
             keys: Arc::new(DeskKeys(firm.keys.clone())),
             address_book: "/desk/address-book.toml".into(),
             strategies: StrategyChoice { default_strategy: "shards:2:20".parse()?, by_asset: Vec::new() },
-            new_journal: false,
+            rebuild_journal: false,
         };
         let desk = Engine::open(connect()?, options)?;
         drop(seams::tasks::spawn(Arc::clone(&desk).run()));
@@ -102,14 +103,14 @@ impl<'a> Writers<'a> {
         let (units, reference) = (i128::from(firm.rng.between(1..=20)), &format!("B-{}", firm.rng.next_u64()));
         let (amount, quantity, wallet, to) =
             (asset.minor_units(units)?, Quantity::new(units), &self.wallets[first], receiver.party());
-        let start_generation = {
+        let reset_count_at_start = {
             let mut mirror = firm.mirror.lock();
             let paid = if matches!(kind, WriteKind::PayMany) { 2 * units } else { units };
             let changes = [(payer, -paid), (receiver, units), (third, units)];
             mirror
                 .expected_changes
                 .extend(changes.map(|(account, change)| ((account.party(), reference.clone()), change)));
-            mirror.generation()
+            mirror.reset_count()
         };
         let expires_in = Duration::from_secs(firm.rng.between(1..=20));
         let hold = || payer.hold(reference, to, amount.clone(), expires_in);
@@ -122,8 +123,11 @@ impl<'a> Writers<'a> {
                     "action": "pay", "reference": reference, "deliver": format!("{units} {asset}"),
                     "party": payer.party().address(), "counterparty": to.address(),
                 });
-                self.desk.until_started().await;
-                self.desk.settler().settle(Arc::new(KeyOwner), 0, serde_json::from_value(instruction)?).await?;
+                self.desk.wait_until_started().await;
+                self.desk
+                    .settler()
+                    .settle(Arc::new(UnrestrictedCaller), 0, serde_json::from_value(instruction)?)
+                    .await?;
             }
             WriteKind::PayMany => {
                 let payments = [(to, amount.clone()), (third.party(), amount.clone())];
@@ -145,7 +149,7 @@ impl<'a> Writers<'a> {
                 return Ok(withdrawn.or(captured).map(drop)?);
             }
         }
-        firm.mirror.lock().acknowledge(start_generation, payer.party(), reference.clone());
+        firm.mirror.lock().record_acknowledged_write(reset_count_at_start, payer.party(), reference.clone());
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::THINK_TIME;
 use super::connection::{PolicyConnection, asset};
 use super::keys::PartyKeys;
-use super::owner::Owner;
+use super::owner::PolicyOwner;
 
 const INITIAL_FUNDS: Quantity = Quantity::new(1_000_000_000);
 /// The validity period of an offer. It is short, so that an offer that a rotation has invalidated expires within a run.
@@ -28,13 +28,14 @@ pub(super) struct Trader {
 
 impl Trader {
     /// Funds a party that has no policy yet, and opens its account.
-    pub(super) async fn open(connection: &Arc<PolicyConnection>, owner: &Owner) -> anyhow::Result<Self> {
+    pub(super) async fn open(connection: &Arc<PolicyConnection>, owner: &PolicyOwner) -> anyhow::Result<Self> {
         let (ledger, ring, party) = (&connection.ledger, &connection.key_ring, owner.party);
-        let (founding, [cash, bond]) = (PartyKeys::founding(party), ["CASH", "BOND"].map(|it| asset(party, it)));
+        let (founding, [cash, bond]) =
+            (PartyKeys::with_founding_key(party), ["CASH", "BOND"].map(|it| asset(party, it)));
         loop {
             let funding =
                 connection.builder().issue(cash, party, INITIAL_FUNDS).issue(bond, party, INITIAL_FUNDS).prepare()?;
-            if connection.send(vec![ring.transaction(funding.body(), &[&founding])]).await[0].is_some() {
+            if connection.send(vec![ring.sign_transaction(funding.body(), &[&founding])]).await[0].is_some() {
                 break;
             }
             connection.back_off("funding").await;
@@ -62,7 +63,7 @@ impl Trader {
                 }
                 self.connection.back_off(&error.to_string()).await;
             };
-            self.record(reference, &settlement, "an account with rotating keys pays");
+            self.record_settlement(reference, &settlement, "an account with rotating keys pays");
         }
     }
 
@@ -75,7 +76,7 @@ impl Trader {
                     Err(error) => self.connection.back_off(&error.to_string()).await,
                 }
             };
-            self.record(reference, &settlement, "accounts with rotating keys swap");
+            self.record_settlement(reference, &settlement, "accounts with rotating keys swap");
         }
     }
 
@@ -106,8 +107,8 @@ impl Trader {
         Some(reference)
     }
 
-    fn record(&self, reference: String, settlement: &Settlement, tally: &'static str) {
+    fn record_settlement(&self, reference: String, settlement: &Settlement, tally: &'static str) {
         self.connection.journal.history.lock().settlements.insert(reference, Some(settlement.transaction()));
-        self.connection.tally(tally);
+        self.connection.increment_tally(tally);
     }
 }

@@ -37,13 +37,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(150);
 const STREAM_DURATION: Duration = Duration::from_secs(8);
 /// The validity period of a transaction. It is counted from a past log time, so every ledger accepts it regardless of
 /// clock skew.
-const VALIDITY_MS: u64 = ledger::entry::KEEP_HISTORY_MS_MIN;
+const TRANSACTION_VALIDITY_MS: u64 = ledger::entry::KEEP_HISTORY_MS_MIN;
 const CREDENTIAL_VALIDITY_MS: u64 = 12 * 3_600_000;
 
 /// The settings of the key rotation workload that differ between simulated and real clusters.
 pub(crate) struct PolicyEnvironment {
     /// The SDK's settings, without endpoints.
-    pub(crate) ledger: LedgerBuilder,
+    pub(crate) ledger_builder: LedgerBuilder,
     pub(crate) nodes: Vec<Arc<dyn LedgerApi>>,
     pub(crate) rng: SeededRng,
     /// The instant from which all times in the recorded history are measured.
@@ -74,7 +74,7 @@ pub(crate) struct PolicyConnection {
     /// The highest batch number, log size and log time observed in any response.
     newest_position: Mutex<(u64, Sequence, LogTime)>,
     /// The time of the latest retry, keyed by a description of the request.
-    retries: Mutex<BTreeMap<String, Instant>>,
+    last_retry_by_request: Mutex<BTreeMap<String, Instant>>,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(super) struct PolicyJournal {
 impl SubmissionJournal for PolicyJournal {
     fn record_sent(&self, members: &[Bytes]) {
         for member in decode_transactions(members) {
-            let first = || SentTransaction { first_sent: self.started_at.elapsed(), ..SentTransaction::default() };
+            let first = || SentTransaction { first_sent_at: self.started_at.elapsed(), ..SentTransaction::default() };
             self.history
                 .lock()
                 .transactions
@@ -127,7 +127,7 @@ impl PolicyJournal {
 
 impl PolicyConnection {
     pub(crate) async fn open(environment: PolicyEnvironment) -> anyhow::Result<Arc<Self>> {
-        let PolicyEnvironment { ledger, nodes, rng, started_at, has_p256, is_private } = environment;
+        let PolicyEnvironment { ledger_builder: ledger, nodes, rng, started_at, has_p256, is_private } = environment;
         let journal =
             Arc::new(PolicyJournal { started_at, history: Mutex::default(), ignores_responses: false.into() });
         let recorded = |node| -> Arc<dyn LedgerApi> { RecordingNode { node, journal: journal.clone() }.into_node() };
@@ -148,7 +148,7 @@ impl PolicyConnection {
             ledger,
             rng,
             key_ring,
-            counterparty: PartyKeys::founding(counterparty),
+            counterparty: PartyKeys::with_founding_key(counterparty),
             used_keys: Mutex::default(),
             journal,
             is_stopping: AtomicBool::new(false),
@@ -157,7 +157,7 @@ impl PolicyConnection {
             nodes,
             incarnation,
             newest_position: Mutex::new((head.batch, head.size, head.log_time)),
-            retries: Mutex::default(),
+            last_retry_by_request: Mutex::default(),
         }))
     }
 
@@ -167,7 +167,7 @@ impl PolicyConnection {
 
     /// Lists up to five recently retried requests, for a failure message.
     pub(crate) fn describe_retries(&self) -> String {
-        let retries = self.retries.lock();
+        let retries = self.last_retry_by_request.lock();
         let recent = retries.iter().filter(|(_, at)| at.elapsed() < SDK_TIMEOUT * 3);
         recent.map(|(request, _)| request.as_str()).take(5).collect::<Vec<_>>().join("; ")
     }
@@ -176,19 +176,19 @@ impl PolicyConnection {
         !self.is_stopping.load(Ordering::Relaxed)
     }
 
-    pub(super) fn tally(&self, label: &'static str) {
+    pub(super) fn increment_tally(&self, label: &'static str) {
         *self.tallies.lock().entry(label).or_default() += 1;
     }
 
     /// Waits before a request is repeated.
     pub(super) async fn back_off(&self, request: &str) {
-        self.retries.lock().insert(request.to_owned(), Instant::now());
+        self.last_retry_by_request.lock().insert(request.to_owned(), Instant::now());
         sleep(RETRY_PAUSE).await;
     }
 
     /// Commits a transaction, so that log time is current even on an idle ledger.
     pub(crate) async fn advance_log_time(&self) {
-        self.commit(&self.counterparty).await;
+        self.commit_issuance(&self.counterparty).await;
     }
 
     pub(super) fn builder(&self) -> TransactionBuilder {
@@ -197,7 +197,7 @@ impl PolicyConnection {
 
     /// Builds a transaction body in which each of `signers` issues an asset. It has no inputs, so it cannot conflict
     /// with other transactions.
-    pub(super) fn body(&self, signers: &[Party]) -> Body {
+    pub(super) fn issuance_body(&self, signers: &[Party]) -> Body {
         let mut builder = self.builder();
         for issuer in signers {
             builder.issue(asset(*issuer, "NOTE"), self.counterparty.party, Quantity::new(1));
@@ -206,7 +206,7 @@ impl PolicyConnection {
     }
 
     pub(super) fn issuance(&self, signer: &PartyKeys) -> ReceivedTransaction {
-        self.key_ring.transaction(&self.body(&[signer.party]), &[signer])
+        self.key_ring.sign_transaction(&self.issuance_body(&[signer.party]), &[signer])
     }
 
     pub(super) fn policy_change_transaction(&self, signed: &SignedPolicyChange) -> ReceivedTransaction {
@@ -215,7 +215,7 @@ impl PolicyConnection {
     }
 
     /// Submits new issuances signed by `signer` until one commits, and returns that transaction.
-    pub(super) async fn commit(&self, signer: &PartyKeys) -> ReceivedTransaction {
+    pub(super) async fn commit_issuance(&self, signer: &PartyKeys) -> ReceivedTransaction {
         loop {
             let transaction = self.issuance(signer);
             if self.send(vec![transaction.clone()]).await[0].is_some() {
@@ -257,7 +257,7 @@ impl PolicyConnection {
             };
             batches.extend(responses.iter().map(|member_response| {
                 let Decision::Sequenced { record, batch } = &member_response.decision else { return None };
-                self.observe((*batch, record.sequence.plus(1), record.log_time));
+                self.observe_position((*batch, record.sequence.plus(1), record.log_time));
                 record.outcome.is_committed().then_some(*batch)
             }));
             let members = unit
@@ -265,7 +265,11 @@ impl PolicyConnection {
                 .cloned()
                 .zip(responses.into_iter().map(|member_response| member_response.decision))
                 .collect();
-            let attempt = SubmissionAttempt { members, known_size, responded_at: self.journal.started_at.elapsed() };
+            let attempt = SubmissionAttempt {
+                members,
+                log_size_before_request: known_size,
+                responded_at: self.journal.started_at.elapsed(),
+            };
             self.journal.history.lock().attempts.push(attempt);
         }
         batches
@@ -280,14 +284,14 @@ impl PolicyConnection {
         let response = self.call(|node| node.get_policies(request.clone())).await?;
         let head: Box<Head> = from_slice(&response.head).ok()?;
         let (state, clock_ms) = (from_slice::<PolicyState>(response.states.first()?).ok(), response.recovery_clock_ms);
-        self.observe((head.batch, head.size, head.log_time));
+        self.observe_position((head.batch, head.size, head.log_time));
         self.journal.record_read(PolicyRead::State { party, state: state.clone(), head, clock_ms, size_min });
         Some((state?, clock_ms))
     }
 
     /// Reads the party's policy change number `revision`, and then a node's signed statement of the policy at or just
     /// after that change's log position. Returns `None` on failure.
-    pub(super) async fn read_change(&self, party: Party, revision: u64) -> Option<()> {
+    pub(super) async fn read_policy_change(&self, party: Party, revision: u64) -> Option<()> {
         let consistency = Some(Consistency::Linearizable.into());
         let request =
             wire::ListPolicyChangesRequest { party: encode(&party), after_revision: revision - 1, consistency };
@@ -357,14 +361,14 @@ impl PolicyConnection {
     fn credential(&self, signer: &PartyKeys) -> Option<ReadCredential> {
         let valid_until = self.context.valid_until.plus_millis(CREDENTIAL_VALIDITY_MS);
         let content = UnsignedPass::new(self.context.identity.cluster, self.incarnation?, signer.party, valid_until);
-        Some(self.key_ring.credential(content, signer))
+        Some(self.key_ring.sign_credential(content, signer))
     }
 
     fn valid_until(&self) -> LogTime {
-        self.newest_position.lock().2.plus_millis(VALIDITY_MS)
+        self.newest_position.lock().2.plus_millis(TRANSACTION_VALIDITY_MS)
     }
 
-    fn observe(&self, position: (u64, Sequence, LogTime)) {
+    fn observe_position(&self, position: (u64, Sequence, LogTime)) {
         let mut newest_position = self.newest_position.lock();
         *newest_position = position.max(*newest_position);
     }

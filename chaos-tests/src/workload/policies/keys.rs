@@ -23,7 +23,7 @@ pub(super) struct PartyKeys {
 }
 
 impl PartyKeys {
-    pub(super) fn founding(party: Party) -> Self {
+    pub(super) fn with_founding_key(party: Party) -> Self {
         Self { party, policy: None, keys: vec![party.into()] }
     }
 }
@@ -89,12 +89,12 @@ impl KeyRing {
     }
 
     /// Signs `body` as a transaction. `signers` must be in the order of the body's signers.
-    pub(super) fn transaction(&self, body: &Body, signers: &[&PartyKeys]) -> ReceivedTransaction {
+    pub(super) fn sign_transaction(&self, body: &Body, signers: &[&PartyKeys]) -> ReceivedTransaction {
         let authorizations = signers.iter().map(|signer| self.authorization(body, signer)).collect();
         ReceivedTransaction::encode_authorized(body.clone(), authorizations).0
     }
 
-    pub(super) fn credential(&self, content: UnsignedPass, signer: &PartyKeys) -> ReadCredential {
+    pub(super) fn sign_credential(&self, content: UnsignedPass, signer: &PartyKeys) -> ReadCredential {
         let key = signer.keys[0];
         match signer.policy {
             Some(id) => ReadCredential::new(content, id, key, self.sign(&key, &ReadCredential::message(&content, &id))),

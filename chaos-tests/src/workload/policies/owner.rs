@@ -41,7 +41,7 @@ impl OwnerStep {
     ];
 }
 
-pub(crate) struct Owner {
+pub(crate) struct PolicyOwner {
     /// The key recovery delay of the signing policies that the owner creates from now on.
     pub(crate) recovery_delay: Duration,
     pub(super) party: Party,
@@ -53,7 +53,7 @@ pub(crate) struct Owner {
     committed_changes: Vec<SignedPolicyChange>,
 }
 
-impl Owner {
+impl PolicyOwner {
     pub(crate) fn new(connection: &Arc<PolicyConnection>) -> Self {
         let ring = &connection.key_ring;
         // Generate a party id that sorts after the counterparty's. Signers are sorted by id, and the signer without a
@@ -62,7 +62,7 @@ impl Owner {
         while party < connection.counterparty.party {
             party = ring.new_party();
         }
-        connection.used_keys.lock().push(PartyKeys::founding(party));
+        connection.used_keys.lock().push(PartyKeys::with_founding_key(party));
         Self {
             recovery_delay: Duration::from_secs(1),
             party,
@@ -107,20 +107,21 @@ impl Owner {
         bundle.insert(2, connection.policy_change_transaction(&change));
         let batches = connection.send(bundle).await;
         if batches[2].is_some() && batches[2] == batches[4] {
-            connection.tally("old keys share a bundle with their rotation");
+            connection.increment_tally("old keys share a bundle with their rotation");
         }
         self.commit(change).await;
         connection.try_keys(&old).await;
-        connection.tally("a rotation commits");
+        connection.increment_tally("a rotation commits");
     }
 
     pub(crate) async fn start_recovery(&mut self) {
-        let action = PolicyAction::StartRecovery { attempt: self.recovery_attempts() + 1, policy: self.next_policy() };
+        let action =
+            PolicyAction::StartRecovery { attempt: self.recovery_attempt_count() + 1, policy: self.next_policy() };
         self.commit(self.sign(action, &self.recovery_quorum())).await;
     }
 
     /// Submits one request to complete the most recently started key recovery.
-    pub(crate) async fn try_completion(&self) {
+    pub(crate) async fn try_complete_recovery(&self) {
         self.connection.send(vec![self.connection.policy_change_transaction(&self.recovery_completion())]).await;
     }
 
@@ -130,12 +131,12 @@ impl Owner {
         self.connection.watch(&old).await;
         self.commit(self.recovery_completion()).await;
         self.connection.try_keys(&old).await;
-        self.connection.commit(&self.spend_signers()).await;
-        self.connection.tally("a recovery completes");
+        self.connection.commit_issuance(&self.spend_signers()).await;
+        self.connection.increment_tally("a recovery completes");
     }
 
     pub(crate) async fn try_founding_key(&self) {
-        self.connection.try_keys(&PartyKeys::founding(self.party)).await;
+        self.connection.try_keys(&PartyKeys::with_founding_key(self.party)).await;
     }
 
     /// Starts and vetoes a key recovery, resubmits both changes, and tries to complete the vetoed recovery after its
@@ -144,7 +145,7 @@ impl Owner {
         let connection = Arc::clone(&self.connection);
         self.start_recovery().await;
         let due_ms = self.state.as_ref().and_then(|state| state.pending.as_ref()).map_or(0, |it| it.due_ms);
-        let veto = PolicyAction::Veto { attempt: self.recovery_attempts() };
+        let veto = PolicyAction::Veto { attempt: self.recovery_attempt_count() };
         connection
             .send(vec![connection.policy_change_transaction(&self.sign(veto.clone(), &self.policy().spend))])
             .await;
@@ -159,10 +160,10 @@ impl Owner {
         connection.send(replays).await;
         while connection.read_policy(self.party, Consistency::Local).await.is_none_or(|(_, now_ms)| now_ms < due_ms) {
             connection.back_off("waiting for the recovery clock").await;
-            connection.commit(&self.spend_signers()).await;
+            connection.commit_issuance(&self.spend_signers()).await;
         }
-        self.try_completion().await;
-        connection.tally("a recovery is vetoed");
+        self.try_complete_recovery().await;
+        connection.increment_tally("a recovery is vetoed");
     }
 
     async fn send_invalid_changes(&self) {
@@ -179,7 +180,7 @@ impl Owner {
             .sign_all(&connection.key_ring.choose_signers(&current.admin), &outdated.change.message());
         let mut forged = set(&current, &current.admin);
         forged.signatures.clone_from(&outdated.signatures);
-        let recovery = PolicyAction::StartRecovery { attempt: self.recovery_attempts() + 1, policy: next.clone() };
+        let recovery = PolicyAction::StartRecovery { attempt: self.recovery_attempt_count() + 1, policy: next.clone() };
         let changes = [
             set(&next, &current.spend),
             set(&next, &self.recovery_quorum()),
@@ -200,16 +201,17 @@ impl Owner {
     async fn send_invalid_spends(&self) {
         let (connection, valid) = (&self.connection, self.spend_signers());
         let (ring, other) = (&connection.key_ring, &connection.counterparty);
-        let (single_signer, joint) = (connection.body(&[self.party]), connection.body(&[other.party, self.party]));
-        let foreign = self.signing_with(vec![ring.new_key(), ring.new_key()]);
+        let (single_signer, joint) =
+            (connection.issuance_body(&[self.party]), connection.issuance_body(&[other.party, self.party]));
+        let foreign = self.party_keys(vec![ring.new_key(), ring.new_key()]);
         let transactions = vec![
-            ring.transaction(&single_signer, &[&self.signing_with(vec![valid.keys[0]])]),
-            ring.transaction(&single_signer, &[&self.signing_with(ring.choose_signers(&self.policy().admin))]),
-            ring.transaction(&single_signer, &[&PartyKeys::founding(self.party)]),
+            ring.sign_transaction(&single_signer, &[&self.party_keys(vec![valid.keys[0]])]),
+            ring.sign_transaction(&single_signer, &[&self.party_keys(ring.choose_signers(&self.policy().admin))]),
+            ring.sign_transaction(&single_signer, &[&PartyKeys::with_founding_key(self.party)]),
             ReceivedTransaction::encode_authorized(single_signer.clone(), vec![ring.authorization(&joint, &valid)]).0,
-            ring.transaction(&joint, &[other, &foreign]),
-            ring.transaction(&single_signer, &[&valid]),
-            ring.transaction(&joint, &[other, &valid]),
+            ring.sign_transaction(&joint, &[other, &foreign]),
+            ring.sign_transaction(&single_signer, &[&valid]),
+            ring.sign_transaction(&joint, &[other, &valid]),
         ];
         connection.send(transactions).await;
     }
@@ -217,10 +219,10 @@ impl Owner {
     /// Resubmits a committed transaction with another subset of keys and with a foreign key, before and after a rotation.
     async fn send_duplicates(&mut self) {
         let connection = Arc::clone(&self.connection);
-        let original = connection.commit(&self.spend_signers()).await;
-        let signers = [self.spend_signers(), self.signing_with(vec![connection.key_ring.new_key()])];
+        let original = connection.commit_issuance(&self.spend_signers()).await;
+        let signers = [self.spend_signers(), self.party_keys(vec![connection.key_ring.new_key()])];
         let mut copies =
-            Vec::from(signers.map(|it| connection.key_ring.transaction(&original.transaction().body, &[&it])));
+            Vec::from(signers.map(|it| connection.key_ring.sign_transaction(&original.transaction().body, &[&it])));
         copies.push(original);
         connection.send(copies.clone()).await;
         self.rotate().await;
@@ -232,33 +234,33 @@ impl Owner {
     async fn co_sign(&mut self) {
         let (connection, old) = (Arc::clone(&self.connection), self.spend_signers());
         let (ring, other) = (&connection.key_ring, &connection.counterparty);
-        let joint = connection.body(&[other.party, self.party]);
-        let members = [other.party, self.party].map(|party| connection.body(&[party]));
+        let joint = connection.issuance_body(&[other.party, self.party]);
+        let members = [other.party, self.party].map(|party| connection.issuance_body(&[party]));
         let atomic = Some(AtomicGroupId::of(&members.each_ref().map(Body::id)));
         let [first, second] = members.map(|body| Body { atomic, ..body });
         self.rotate().await;
         for owner_keys in [old, self.spend_signers()] {
             let transactions = vec![
-                ring.transaction(&joint, &[other, &owner_keys]),
-                ring.transaction(&first, &[other]),
-                ring.transaction(&second, &[&owner_keys]),
+                ring.sign_transaction(&joint, &[other, &owner_keys]),
+                ring.sign_transaction(&first, &[other]),
+                ring.sign_transaction(&second, &[&owner_keys]),
             ];
             if connection.send(transactions).await.iter().all(Option::is_some) {
-                connection.tally("a rotated co-signer signs again");
+                connection.increment_tally("a rotated co-signer signs again");
             }
         }
     }
 
     async fn read(&self) {
         let (connection, policy) = (&self.connection, self.policy());
-        connection.read_holdings(&self.signing_with(connection.key_ring.choose_signers(&self.recovery_quorum()))).await;
+        connection.read_holdings(&self.party_keys(connection.key_ring.choose_signers(&self.recovery_quorum()))).await;
         for keys in [policy.readers, policy.admin.keys] {
-            let reader = self.signing_with(Vec::from_iter(keys));
+            let reader = self.party_keys(Vec::from_iter(keys));
             while connection.read_holdings(&reader).await.is_none() {
                 connection.back_off("a read with a current credential").await;
             }
         }
-        while connection.read_change(self.party, connection.rng.between(1..=self.revision())).await.is_none() {
+        while connection.read_policy_change(self.party, connection.rng.between(1..=self.revision())).await.is_none() {
             connection.back_off("a read of a policy change and its statement").await;
         }
     }
@@ -295,7 +297,7 @@ impl Owner {
     }
 
     fn recovery_completion(&self) -> SignedPolicyChange {
-        self.sign(PolicyAction::CompleteRecovery { attempt: self.recovery_attempts() }, &Quorum::new(0, []))
+        self.sign(PolicyAction::CompleteRecovery { attempt: self.recovery_attempt_count() }, &Quorum::new(0, []))
     }
 
     /// A policy with new admin, recovery and read-only keys.
@@ -320,10 +322,10 @@ impl Owner {
     }
 
     fn spend_signers(&self) -> PartyKeys {
-        self.signing_with(self.connection.key_ring.choose_signers(&self.policy().spend))
+        self.party_keys(self.connection.key_ring.choose_signers(&self.policy().spend))
     }
 
-    fn signing_with(&self, keys: Vec<PublicKey>) -> PartyKeys {
+    fn party_keys(&self, keys: Vec<PublicKey>) -> PartyKeys {
         PartyKeys { party: self.party, policy: self.state.as_ref().map(|state| state.id), keys }
     }
 
@@ -335,7 +337,7 @@ impl Owner {
         self.policy().recovery.expect("the owner has set a policy, which always has recovery keys").quorum
     }
 
-    fn recovery_attempts(&self) -> u64 {
+    fn recovery_attempt_count(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.attempts)
     }
 

@@ -13,9 +13,9 @@ use crate::rng::SeededRng;
 
 const FAULT_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
 /// How long a process is paused. The upper end exceeds the timeout of a call.
-const PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(4);
+const PAUSE_DURATION: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(4);
 /// How long to wait for the target process to have a write in flight before the fault is injected anyway.
-const WRITE_WAIT: Duration = Duration::from_secs(1);
+const WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A fault of an application process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl ClientFault {
         }
         let writes = await_writes(pool, &target).await;
         let (started_at, detail) =
-            (Instant::now(), format!("process {}; writes in flight: {}", target.number, writes.len()));
+            (Instant::now(), format!("process {}; writes in flight: {}", target.id, writes.len()));
         match self {
             Self::Kill => {
                 pool.kill(host);
@@ -57,7 +57,7 @@ impl ClientFault {
             }
             Self::Pause => {
                 target.driver.signal(Signal::STOP);
-                sleep(rng.duration_between(&PAUSE)).await;
+                sleep(rng.duration_between(&PAUSE_DURATION)).await;
                 target.driver.signal(Signal::CONT);
             }
             Self::Duplicate => {
@@ -74,7 +74,7 @@ impl ClientFault {
 }
 
 async fn await_writes(pool: &ClientPool, process: &ClientProcess) -> Vec<SdkRequest> {
-    let deadline = Instant::now() + WRITE_WAIT;
+    let deadline = Instant::now() + WRITE_WAIT_MAX;
     loop {
         let writes = pool.in_flight_writes(process);
         if !writes.is_empty() || Instant::now() >= deadline {

@@ -53,7 +53,7 @@ pub(crate) trait RunningDriver: Send + Sync {
 }
 
 pub(super) struct ClientProcess {
-    pub(super) number: u64,
+    pub(super) id: u64,
     pub(super) driver: Box<dyn RunningDriver>,
     /// The indexes of the calls that wait for a response.
     in_flight_calls: Mutex<Vec<usize>>,
@@ -68,9 +68,9 @@ pub(super) struct ClientPool {
     pub(super) unexpected_failure: OnceLock<String>,
     rng: SeededRng,
     /// The key seed of each party, in hexadecimal.
-    seeds: BTreeMap<String, String>,
+    key_seeds_by_party: BTreeMap<String, String>,
     processes: Mutex<BTreeMap<usize, Arc<ClientProcess>>>,
-    next_process: AtomicU64,
+    next_process_id: AtomicU64,
     /// A logical clock that orders requests and responses, even within one instant of simulated time.
     logical_clock: AtomicU64,
 }
@@ -78,7 +78,7 @@ pub(super) struct ClientPool {
 impl ClientProcess {
     /// Sends a setup request, and retries it until it succeeds or definitely fails. The request is not recorded in the
     /// history.
-    pub(super) async fn set_up(&self, request: Value) -> anyhow::Result<Value> {
+    pub(super) async fn send_setup_request(&self, request: Value) -> anyhow::Result<Value> {
         loop {
             let failure = match self.driver.call(request.clone()).await? {
                 Ok(value) => return Ok(value),
@@ -102,9 +102,9 @@ impl ClientPool {
             calls: Mutex::default(),
             unexpected_failure: OnceLock::new(),
             rng,
-            seeds,
+            key_seeds_by_party: seeds,
             processes: Mutex::default(),
-            next_process: AtomicU64::new(1),
+            next_process_id: AtomicU64::new(1),
             logical_clock: AtomicU64::new(1),
         }
     }
@@ -112,15 +112,17 @@ impl ClientPool {
     /// Starts a process without any saved state, and waits until it has opened all accounts.
     pub(super) async fn start(&self, host: usize) -> anyhow::Result<Arc<ClientProcess>> {
         let process = Arc::new(ClientProcess {
-            number: self.next_process.fetch_add(1, Ordering::Relaxed),
+            id: self.next_process_id.fetch_add(1, Ordering::Relaxed),
             driver: self.environment.spawn(host)?,
             in_flight_calls: Mutex::default(),
             is_killed: AtomicBool::new(false),
         });
-        process.set_up(self.environment.connect_request()).await?;
-        for (party, seed) in &self.seeds {
+        process.send_setup_request(self.environment.connect_request()).await?;
+        for (party, seed) in &self.key_seeds_by_party {
             let external = self.rng.chance(250);
-            process.set_up(json!({ "op": "account", "account": party, "seed": seed, "external": external })).await?;
+            process
+                .send_setup_request(json!({ "op": "account", "account": party, "seed": seed, "external": external }))
+                .await?;
         }
         self.processes.lock().insert(host, Arc::clone(&process));
         Ok(process)
@@ -183,14 +185,14 @@ impl ClientPool {
         let pool = Arc::clone(self);
         self.tasks.spawn(async move {
             let (method, message) = (request.method, request.to_json());
-            let index = pool.record_request(process.number, request);
+            let index = pool.record_request(process.id, request);
             process.in_flight_calls.lock().push(index);
             let response = process.driver.call(message).await;
             process.in_flight_calls.lock().retain(|open| *open != index);
             if let Err(reason) = &response
                 && !process.is_killed.load(Ordering::SeqCst)
             {
-                pool.unexpected_failure.get_or_init(|| format!("process {}: {reason}", process.number));
+                pool.unexpected_failure.get_or_init(|| format!("process {}: {reason}", process.id));
             }
             let result = SdkResult::parse(method, response.ok()?);
             pool.record_result(index, result.clone());
@@ -215,12 +217,12 @@ impl ClientPool {
 
     /// Describes the calls in flight and the last completed writes, to show why the applications have not finished.
     pub(super) fn describe_activity(&self) -> String {
-        const LISTED_MAX: usize = 4;
+        const LISTED_CALLS_MAX: usize = 4;
         let open: Vec<usize> =
             self.processes.lock().values().flat_map(|it| it.in_flight_calls.lock().clone()).collect();
         let calls = self.calls.lock();
         let last = calls.iter().rev().filter(|call| call.result.is_some() && call.request.method.is_write());
-        let listed = open.iter().take(LISTED_MAX).map(|index| &calls[*index]).chain(last.take(LISTED_MAX));
+        let listed = open.iter().take(LISTED_CALLS_MAX).map(|index| &calls[*index]).chain(last.take(LISTED_CALLS_MAX));
         listed.map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 }

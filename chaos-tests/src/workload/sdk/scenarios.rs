@@ -31,7 +31,7 @@ pub(super) struct Scenarios {
     pub(super) traders: [String; 2],
     /// A party that receives payments and never spends.
     pub(super) merchant: String,
-    pub(super) next_reference: AtomicU64,
+    pub(super) next_reference_number: AtomicU64,
 }
 
 impl Scenarios {
@@ -39,7 +39,7 @@ impl Scenarios {
     pub(super) async fn fund(&self) {
         for trader in &self.traders {
             for symbol in [CASH, BOND] {
-                self.pool.call_until_definite(&self.issue(trader, symbol, INITIAL_HOLDING)).await;
+                self.pool.call_until_definite(&self.issue_request(trader, symbol, INITIAL_HOLDING)).await;
             }
         }
     }
@@ -81,7 +81,7 @@ impl Scenarios {
     /// Makes a final payment and reads events until it arrives, so that a stalled stream fails the check.
     pub(super) async fn read_to_end(&self, party: &str, mut cursor: Option<String>) {
         loop {
-            let last = self.payment(party, &self.merchant, CASH, 1);
+            let last = self.payment_request(party, &self.merchant, CASH, 1);
             if !matches!(self.pool.call_until_definite(&last).await, SdkResult::Settlement(_)) {
                 // Give up if the payment failed. The history checker reports that failure.
                 return;
@@ -95,19 +95,20 @@ impl Scenarios {
     }
 
     async fn pay_concurrently(&self, party: &str, other: &str) {
-        let payments = (0..self.rng.between(1..=4)).map(|_| self.payment(party, other, CASH, self.quantity()));
+        let payments =
+            (0..self.rng.between(1..=4)).map(|_| self.payment_request(party, other, CASH, self.random_quantity()));
         join_all(payments.map(|payment| self.write(payment))).await;
     }
 
     /// Two writes with different content race for one reference.
     async fn reuse_reference(&self, party: &str, other: &str) {
-        let quantity = self.quantity();
-        let first = self.payment(party, other, CASH, quantity);
+        let quantity = self.random_quantity();
+        let first = self.payment_request(party, other, CASH, quantity);
         let second = match self.rng.between(0..=3) {
-            0 => self.payment(party, other, CASH, quantity + 1),
-            1 => self.payment(party, other, BOND, quantity),
-            2 => self.payment(party, &self.merchant, CASH, quantity),
-            _ => self.trade(Propose, party, other),
+            0 => self.payment_request(party, other, CASH, quantity + 1),
+            1 => self.payment_request(party, other, BOND, quantity),
+            2 => self.payment_request(party, &self.merchant, CASH, quantity),
+            _ => self.trade_request(Propose, party, other),
         };
         let second = SdkRequest { reference: first.reference.clone(), ..second };
         join(self.write_after_delay(first), self.write_after_delay(second)).await;
@@ -116,16 +117,19 @@ impl Scenarios {
     /// Tries to pay more than the party's balance, so that some payments fail and successful payments are repeated when
     /// no funds are left.
     async fn exhaust_funds(&self, party: &str) {
-        let quantity = self.quantity();
-        self.write(self.issue(party, GOLD, 3 * quantity)).await;
-        join_all([2, 2, 1].map(|share| self.write(self.payment(party, &self.merchant, GOLD, share * quantity)))).await;
+        let quantity = self.random_quantity();
+        self.write(self.issue_request(party, GOLD, 3 * quantity)).await;
+        join_all(
+            [2, 2, 1].map(|share| self.write(self.payment_request(party, &self.merchant, GOLD, share * quantity))),
+        )
+        .await;
     }
 
     async fn write_with_deadline(&self, party: &str, other: &str) {
         let mut request = match self.rng.between(0..=3) {
-            0 => self.issue(party, CASH, self.quantity()),
-            1 => self.trade(Propose, party, other),
-            _ => self.payment(party, other, CASH, self.quantity()),
+            0 => self.issue_request(party, CASH, self.random_quantity()),
+            1 => self.trade_request(Propose, party, other),
+            _ => self.payment_request(party, other, CASH, self.random_quantity()),
         };
         request.options.not_after_ms = Some(self.clock.unix_millis() + self.rng.between(0..=2_000) - 1_000);
         self.write(request).await;
@@ -133,7 +137,7 @@ impl Scenarios {
 
     /// Proposes a trade, and lets acceptance, rejection, withdrawal and expiry race to end it.
     async fn propose(&self, party: &str, other: &str) {
-        let mut proposal = self.trade(Propose, party, other);
+        let mut proposal = self.trade_request(Propose, party, other);
         proposal.options.expires_in_ms = self.rng.chance(200).then(|| self.rng.between(100..=2_000));
         if !matches!(self.write(proposal.clone()).await, SdkResult::Settlement(_)) {
             return;
@@ -153,7 +157,7 @@ impl Scenarios {
 
     /// Swaps in one transaction, and starts again whenever the offer expires. Some swaps are abandoned or repeated.
     async fn swap(&self, party: &str, other: &str) {
-        let mut offer = self.trade(Offer, party, other);
+        let mut offer = self.trade_request(Offer, party, other);
         offer.options.expires_in_ms = Some(OFFER_VALIDITY_MS);
         loop {
             let mut result = self.pool.call_until_definite(&offer).await;
@@ -177,7 +181,7 @@ impl Scenarios {
 
     /// Reads the balances and looks up an earlier reference, which may be unused or in flight.
     async fn read(&self, party: &str) {
-        let number = self.rng.between(1..=self.next_reference.load(Ordering::Relaxed));
+        let number = self.rng.between(1..=self.next_reference_number.load(Ordering::Relaxed));
         self.pool.call_until_definite(&SdkRequest::new(Lookup, party, &reference(number), &[])).await;
         self.pool.call_until_definite(&SdkRequest::new(Balances, party, "", &[])).await;
     }
@@ -201,17 +205,19 @@ impl Scenarios {
         result
     }
 
-    fn issue(&self, to: &str, symbol: &str, quantity: u64) -> SdkRequest {
-        SdkRequest { method: Issue, ..self.payment(&self.issuer, to, symbol, quantity) }
+    fn issue_request(&self, to: &str, symbol: &str, quantity: u64) -> SdkRequest {
+        SdkRequest { method: Issue, ..self.payment_request(&self.issuer, to, symbol, quantity) }
     }
 
-    fn payment(&self, party: &str, to: &str, symbol: &str, quantity: u64) -> SdkRequest {
+    fn payment_request(&self, party: &str, to: &str, symbol: &str, quantity: u64) -> SdkRequest {
         SdkRequest::new(Pay, party, &self.new_reference(), &[self.transfer(party, to, symbol, quantity)])
     }
 
-    fn trade(&self, method: SdkMethod, party: &str, other: &str) -> SdkRequest {
-        let legs =
-            [self.transfer(party, other, BOND, self.quantity()), self.transfer(other, party, CASH, self.quantity())];
+    fn trade_request(&self, method: SdkMethod, party: &str, other: &str) -> SdkRequest {
+        let legs = [
+            self.transfer(party, other, BOND, self.random_quantity()),
+            self.transfer(other, party, CASH, self.random_quantity()),
+        ];
         SdkRequest::new(method, party, &self.new_reference(), &legs)
     }
 
@@ -221,12 +227,12 @@ impl Scenarios {
     }
 
     /// Draws one of only a few quantities, so that different references often have the same content.
-    fn quantity(&self) -> u64 {
+    fn random_quantity(&self) -> u64 {
         25 * self.rng.between(1..=5)
     }
 
     fn new_reference(&self) -> String {
-        reference(self.next_reference.fetch_add(1, Ordering::Relaxed))
+        reference(self.next_reference_number.fetch_add(1, Ordering::Relaxed))
     }
 }
 

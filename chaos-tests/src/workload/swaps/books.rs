@@ -12,7 +12,7 @@ use ledger::{
 use crate::check::{CheckResults, Property};
 
 #[derive(Debug, Default)]
-pub(super) struct SwapBooks {
+pub(super) struct SwapModel {
     honest_parties: BTreeSet<Party>,
     agreed_terms: BTreeSet<TermsId>,
     references: BTreeSet<(TermsId, Party, SettlementReference)>,
@@ -22,7 +22,7 @@ pub(super) struct SwapBooks {
     failed_swaps: Vec<(TermsId, Option<TransactionId>, String)>,
 }
 
-impl SwapBooks {
+impl SwapModel {
     pub(super) fn new(honest_parties: impl Iterator<Item = Party>) -> Self {
         Self { honest_parties: honest_parties.collect(), ..Self::default() }
     }

@@ -53,7 +53,7 @@ fn is_committed(operation: &Operation) -> bool {
     reported_outcome(&mut operation.clone()).is_some_and(|outcome| outcome.is_committed())
 }
 
-fn lost_a_race(operation: &Operation) -> bool {
+fn has_lost_race(operation: &Operation) -> bool {
     reported_outcome(&mut operation.clone())
         .is_some_and(|outcome| matches!(outcome, RecordedOutcome::Rejected(Rejection::InputSpent { .. })))
 }
@@ -81,7 +81,7 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, rng: &SeededRng) -> b
     };
     match kind {
         Corruption::LoserReportedCommitted => {
-            let Some(index) = pick_index(&|index| lost_a_race(&operations[index])) else { return false };
+            let Some(index) = pick_index(&|index| has_lost_race(&operations[index])) else { return false };
             let Some(outcome) = reported_outcome(&mut operations[index]) else { return false };
             *outcome = RecordedOutcome::Committed { chosen: Vec::new() };
         }
@@ -89,7 +89,7 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, rng: &SeededRng) -> b
             let Some(index) = pick_index(&|index| index > 0 && is_committed(&operations[index])) else { return false };
             let lost = operations
                 .iter()
-                .position(lost_a_race)
+                .position(has_lost_race)
                 .and_then(|lost| reported_outcome(&mut operations[lost]).cloned());
             let Some((outcome, lost)) = reported_outcome(&mut operations[index]).zip(lost) else { return false };
             *outcome = lost;
@@ -137,7 +137,7 @@ fn with_overlapping_calls(operations: &[Operation], rng: &SeededRng) -> Vec<Oper
 
 /// Returns whether the responses in one register's history are consistent with the log. Ignores violations caused by
 /// transactions that are in the log but not in this history.
-fn log_explains(run: &RecordedRun, operations: &[Operation]) -> bool {
+fn is_consistent_with_log(run: &RecordedRun, operations: &[Operation]) -> bool {
     let findings = order::check(&run.batches, operations, &Limits::V1);
     findings.violations().iter().all(|violation| violation.property == Property::Authority)
 }
@@ -152,7 +152,7 @@ fn is_linearizable(operations: &[Operation], register: Party) -> bool {
 fn register_operations(run: &RecordedRun, register: Party) -> Vec<Operation> {
     let only = BTreeSet::from([register]);
     let uses_register =
-        |operation: &&Operation| !registers::histories(std::slice::from_ref(*operation), &only).is_empty();
+        |operation: &&Operation| !registers::histories_by_party(std::slice::from_ref(*operation), &only).is_empty();
     run.journal.operations().iter().filter(uses_register).cloned().collect()
 }
 
@@ -165,14 +165,14 @@ async fn the_total_order_check_and_the_linearizability_search_agree_on_every_reg
     let (mut correct, mut explained_otherwise) = (0_u32, 0_u32);
     let mut falsified: BTreeMap<Corruption, u32> = BTreeMap::new();
     for seed in 0..RUN_COUNT {
-        let run = RecordedRun::contended(seed, 80).await;
+        let run = RecordedRun::record_with_contention(seed, 80).await;
         let rng = SeededRng::new(seed);
         for register in run.registers.iter().copied() {
             let recorded = register_operations(&run, register);
             for history in
                 [recorded.clone(), with_overlapping_calls(&recorded, &rng), with_overlapping_calls(&recorded, &rng)]
             {
-                let agreed = (log_explains(&run, &history), is_linearizable(&history, register));
+                let agreed = (is_consistent_with_log(&run, &history), is_linearizable(&history, register));
                 assert_eq!(agreed, (true, true), "seed {seed}: what happened is explained by both");
                 correct += 1;
             }
@@ -181,11 +181,11 @@ async fn the_total_order_check_and_the_linearizability_search_agree_on_every_reg
                 if !corrupt(&mut history, kind, &rng) {
                     continue;
                 }
-                let agreed = (log_explains(&run, &history), is_linearizable(&history, register));
+                let agreed = (is_consistent_with_log(&run, &history), is_linearizable(&history, register));
                 assert_eq!(agreed, (false, false), "seed {seed}: {kind:?} is explained by neither: {history:#?}");
                 *falsified.entry(kind).or_default() += 1;
                 let overlapping = with_overlapping_calls(&history, &rng);
-                let by_order = log_explains(&run, &overlapping);
+                let by_order = is_consistent_with_log(&run, &overlapping);
                 let by_search = is_linearizable(&overlapping, register);
                 assert!(by_search || !by_order, "seed {seed}: {kind:?} is refused by the search alone");
                 explained_otherwise += u32::from(by_search && !by_order);

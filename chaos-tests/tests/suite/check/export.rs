@@ -9,7 +9,7 @@ use super::recorded_run::RecordedRun;
 
 #[tokio::test]
 async fn an_exported_history_pairs_each_invocation_with_one_completion() {
-    let run = RecordedRun::play(3, 60).await;
+    let run = RecordedRun::record(3, 60).await;
     let operations = run.journal.operations();
     let text = to_json_lines(operations);
     let events: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -31,8 +31,8 @@ async fn an_exported_history_pairs_each_invocation_with_one_completion() {
 }
 
 #[tokio::test]
-async fn edn_is_balanced_and_has_the_same_events() {
-    let run = RecordedRun::play(3, 20).await;
+async fn the_edn_export_has_balanced_brackets_and_two_events_per_operation() {
+    let run = RecordedRun::record(3, 20).await;
     let text = to_edn(run.journal.operations());
     assert_eq!(text.lines().count(), 2 * run.journal.operations().len());
     for line in text.lines() {
@@ -123,13 +123,13 @@ impl Edn {
     }
 
     /// Returns the key and the value of a `[key value]` vector, as used by `jepsen.independent`.
-    fn tuple(&self) -> (&str, &Self) {
+    fn key_and_value(&self) -> (&str, &Self) {
         let Self::Vector(items) = self else { panic!("{self:?} is no tuple") };
         let [Self::Text(key), value] = items.as_slice() else { panic!("{self:?} is no tuple") };
         (key, value)
     }
 
-    fn pair(&self) -> (u64, u64) {
+    fn integer_pair(&self) -> (u64, u64) {
         let Self::Vector(items) = self else { panic!("{self:?} is no pair") };
         let [old, new] = items.as_slice() else { panic!("{self:?} is no pair") };
         (old.integer(), new.integer())
@@ -138,7 +138,7 @@ impl Edn {
 
 /// Returns a recorded run in which some submissions have no response.
 async fn run_with_unknown_outcomes() -> (RecordedRun, Vec<Operation>) {
-    let run = RecordedRun::contended(3, 200).await;
+    let run = RecordedRun::record_with_contention(3, 200).await;
     let mut operations = run.journal.operations().to_vec();
     for operation in operations.iter_mut().skip(20).step_by(7) {
         if let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call {
@@ -154,7 +154,7 @@ async fn the_register_history_has_the_format_of_knossos() {
     let (run, operations) = run_with_unknown_outcomes().await;
     let text = to_registers_edn(&operations, &run.registers);
     let events: Vec<Edn> = text.lines().map(Edn::parse).collect();
-    let calls: usize = registers::histories(&operations, &run.registers).values().map(Vec::len).sum();
+    let calls: usize = registers::histories_by_party(&operations, &run.registers).values().map(Vec::len).sum();
     assert_eq!(events.len(), 2 * calls);
     let mut open: BTreeMap<u64, &Edn> = BTreeMap::new();
     let (mut last_time, mut lost) = (0, BTreeSet::new());
@@ -166,7 +166,7 @@ async fn the_register_history_has_the_format_of_knossos() {
         last_time = time;
         let (kind, function) = (event.field("type").keyword(), event.field("f").keyword());
         *kinds.entry((function, kind)).or_default() += 1;
-        let (key, value) = event.field("value").tuple();
+        let (key, value) = event.field("value").key_and_value();
         if kind == "invoke" {
             assert!(!lost.contains(&process), "a process that does not know what happened calls no more");
             assert!(open.insert(process, event).is_none(), "one call of a process at a time");
@@ -175,13 +175,13 @@ async fn the_register_history_has_the_format_of_knossos() {
         }
         let invoked = open.remove(&process).expect("a completion has its invocation");
         assert_eq!(invoked.field("f"), event.field("f"));
-        assert_eq!(invoked.field("value").tuple().0, key, "it is about the same register");
+        assert_eq!(invoked.field("value").key_and_value().0, key, "it is about the same register");
         match function {
             "read" => assert!(kind == "ok" && matches!(value, Edn::Integer(_)), "{event:?}"),
-            "write" => assert_eq!((value, value.integer() > 0), (invoked.field("value").tuple().1, true)),
+            "write" => assert_eq!((value, value.integer() > 0), (invoked.field("value").key_and_value().1, true)),
             "cas" => {
-                assert_eq!(value, invoked.field("value").tuple().1);
-                assert!(value.pair().0 != value.pair().1, "{event:?}");
+                assert_eq!(value, invoked.field("value").key_and_value().1);
+                assert!(value.integer_pair().0 != value.integer_pair().1, "{event:?}");
             }
             other => panic!("{other} is none of a register's functions"),
         }
@@ -199,11 +199,11 @@ async fn the_register_history_has_the_format_of_knossos() {
 fn replay_events(events: &[Edn]) -> Result<(), String> {
     let mut values: BTreeMap<&str, u64> = BTreeMap::new();
     for event in events {
-        let (key, value) = event.field("value").tuple();
+        let (key, value) = event.field("value").key_and_value();
         let current = values.entry(key).or_default();
         match (event.field("type").keyword(), event.field("f").keyword()) {
             ("ok", "write") => *current = value.integer(),
-            ("ok", "cas") if value.pair().0 == *current => *current = value.pair().1,
+            ("ok", "cas") if value.integer_pair().0 == *current => *current = value.integer_pair().1,
             ("ok", "read") if value.integer() == *current => {}
             ("fail" | "invoke", _) => {}
             _ => return Err(format!("{event:?} where {current} is held")),
@@ -215,7 +215,7 @@ fn replay_events(events: &[Edn]) -> Result<(), String> {
 /// A recorded run makes its calls sequentially, so the exported lines must replay correctly in file order.
 #[tokio::test]
 async fn the_exported_register_values_replay_in_order() {
-    let run = RecordedRun::play(5, 150).await;
+    let run = RecordedRun::record(5, 150).await;
     let text = to_registers_edn(run.journal.operations(), &run.registers);
     let mut events: Vec<Edn> = text.lines().map(Edn::parse).collect();
     assert_eq!(replay_events(&events), Ok(()));

@@ -7,7 +7,7 @@ use chaos_tests::check::registers::{Register, RegisterCall};
 use chaos_tests::rng::SeededRng;
 use ledger::OutputId;
 
-fn value(number: u64) -> OutputId {
+fn register_value(number: u64) -> OutputId {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     OutputId::from_bytes(bytes)
@@ -29,13 +29,13 @@ fn random_history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<Regis
     }
     timings.sort_unstable();
     let mut state = None;
-    let mut last_seen = value(0);
+    let mut last_seen = register_value(0);
     let at = Duration::from_millis;
     timings
         .into_iter()
         .enumerate()
         .map(|(number, (_, invoked, responded))| {
-            let to = value(u64::try_from(number).unwrap() + 1);
+            let to = register_value(u64::try_from(number).unwrap() + 1);
             let call = match (state, rng.between(0..=2)) {
                 (None, _) => RegisterCall::Create { to },
                 (Some(_), 0) => RegisterCall::Read(state),
@@ -61,7 +61,7 @@ fn random_history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<Regis
 
 /// Returns whether `order` is a valid linearization of `history`: it respects real time and register semantics, and
 /// omits only calls without a response.
-fn explains(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
+fn is_valid_linearization(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
     let mut state = Register.initial_state();
     let mut latest = Duration::ZERO;
     for interval in order.iter().map(|call| &history[*call]) {
@@ -78,14 +78,14 @@ fn explains(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
     missing.map(|call| &history[call]).all(|interval| interval.responded_at.is_none())
 }
 
-fn any_order_explains(history: &[CallInterval<RegisterCall>], order: &mut Vec<usize>) -> bool {
-    if explains(history, order) {
+fn has_valid_linearization(history: &[CallInterval<RegisterCall>], order: &mut Vec<usize>) -> bool {
+    if is_valid_linearization(history, order) {
         return true;
     }
     for call in 0..history.len() {
         if !order.contains(&call) {
             order.push(call);
-            let found = any_order_explains(history, order);
+            let found = has_valid_linearization(history, order);
             order.pop();
             if found {
                 return true;
@@ -100,7 +100,7 @@ fn corrupt(history: &mut [CallInterval<RegisterCall>], rng: &SeededRng) {
     let position = usize::try_from(rng.between(0..=u64::try_from(history.len() - 1).unwrap())).unwrap();
     match &mut history[position].call {
         RegisterCall::Replace { succeeded: Some(happened), .. } => *happened = !*happened,
-        RegisterCall::Read(found) => *found = Some(value(rng.between(1..=8))),
+        RegisterCall::Read(found) => *found = Some(register_value(rng.between(1..=8))),
         RegisterCall::Create { .. } | RegisterCall::Replace { .. } => {}
     }
 }
@@ -110,9 +110,9 @@ fn the_search_finds_a_valid_order_for_a_linearizable_history() {
     for seed in 0..200 {
         let history = random_history(seed, 60, 5);
         let order: Vec<usize> = (0..history.len()).collect();
-        assert!(explains(&history, &order), "seed {seed}: the history was made in this order");
+        assert!(is_valid_linearization(&history, &order), "seed {seed}: the history was made in this order");
         match search(&Register, &history, 1_000_000) {
-            SearchResult::Linearizable(order) => assert!(explains(&history, &order), "seed {seed}"),
+            SearchResult::Linearizable(order) => assert!(is_valid_linearization(&history, &order), "seed {seed}"),
             other @ (SearchResult::NotLinearizable { .. } | SearchResult::Undecided) => {
                 panic!("seed {seed}: {other:?}")
             }
@@ -127,7 +127,7 @@ fn the_search_agrees_with_trying_every_order() {
         let mut history = random_history(seed, 6, 3);
         corrupt(&mut history, &SeededRng::new(seed + 10_000));
         let found = search(&Register, &history, 1_000_000);
-        let possible = any_order_explains(&history, &mut Vec::new());
+        let possible = has_valid_linearization(&history, &mut Vec::new());
         assert_eq!(matches!(found, SearchResult::Linearizable(_)), possible, "seed {seed}: {found:?} {history:?}");
         impossible += u64::from(!possible);
     }

@@ -8,7 +8,7 @@ use ledger::{Limits, RecordedOutcome, Rejection};
 use super::recorded_run::RecordedRun;
 
 async fn recorded_run() -> (RecordedRun, Vec<Operation>) {
-    let run = RecordedRun::play(7, 150).await;
+    let run = RecordedRun::record(7, 150).await;
     let operations = run.journal.operations().to_vec();
     (run, operations)
 }
@@ -24,7 +24,7 @@ fn violated_properties(findings: &CheckResults) -> Vec<Property> {
 }
 
 /// Applies the change to the first operation for which it succeeds.
-fn change_first(operations: &mut [Operation], mut change: impl FnMut(&mut Operation) -> bool) {
+fn change_first_matching(operations: &mut [Operation], mut change: impl FnMut(&mut Operation) -> bool) {
     assert!(operations.iter_mut().any(&mut change), "there is something to change");
 }
 
@@ -50,7 +50,7 @@ async fn a_lost_acknowledgement_is_found() {
 #[tokio::test]
 async fn a_changed_acknowledgement_is_found() {
     let (run, mut operations) = recorded_run().await;
-    change_first(&mut operations, |operation| {
+    change_first_matching(&mut operations, |operation| {
         let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call else { return false };
         let Some(ReportedOutcome::Sequenced(record)) = outcomes.iter_mut().flatten().next() else { return false };
         record.outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
@@ -108,7 +108,7 @@ async fn a_stale_read_is_a_violation_only_if_its_level_forbids_it() {
 #[tokio::test]
 async fn a_read_of_a_state_that_never_existed_is_found() {
     let (run, mut operations) = recorded_run().await;
-    change_first(&mut operations, |operation| {
+    change_first_matching(&mut operations, |operation| {
         let ClientCall::Read { result: Some(found), .. } = &mut operation.call else { return false };
         found.outputs.pop_first().is_some()
     });
@@ -120,7 +120,7 @@ async fn a_refused_or_unsubmitted_transaction_in_the_log_is_found() {
     let (run, mut operations) = recorded_run().await;
     let refused = {
         let mut operations = operations.clone();
-        change_first(&mut operations, |operation| {
+        change_first_matching(&mut operations, |operation| {
             let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call else { return false };
             outcomes.fill(Some(ReportedOutcome::NotAccepted));
             true

@@ -19,8 +19,8 @@ fn replay_after_first_batch(batches: &[OrderedBatch], keep_history_ms: Option<u6
 }
 
 #[tokio::test]
-async fn other_traffic_hides_no_lost_transaction() {
-    let RecordedRun { mut batches, journal, .. } = RecordedRun::shared(7, 150).await;
+async fn a_lost_transaction_is_detected_despite_traffic_from_other_clients() {
+    let RecordedRun { mut batches, journal, .. } = RecordedRun::record_with_other_client(7, 150).await;
     let violated = |batches: &[OrderedBatch]| {
         let mut findings = CheckResults::default();
         order::check_with_model(
@@ -40,8 +40,8 @@ async fn other_traffic_hides_no_lost_transaction() {
 }
 
 #[tokio::test]
-async fn pruning_explains_an_unknown_input_only_after_the_retention_period_and_never_a_double_spend() {
-    let RecordedRun { batches, .. } = RecordedRun::shared(7, 150).await;
+async fn replay_allows_an_unknown_input_only_after_the_retention_period_and_never_a_double_spend() {
+    let RecordedRun { batches, .. } = RecordedRun::record_with_other_client(7, 150).await;
     let lost_race = |(index, batch): (usize, &OrderedBatch)| {
         let [record] = batch.records.as_slice() else { return None };
         let RecordedOutcome::Rejected(Rejection::InputSpent { input, output, .. }) = record.outcome else {

@@ -30,7 +30,7 @@ enum RunKind {
 }
 
 /// Returns the timestamp that is `millis` after the start of the run.
-fn at(millis: u64) -> Duration {
+fn timestamp(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
@@ -47,22 +47,22 @@ fn reported_outcome(outcome: &Outcome) -> ReportedOutcome {
 
 impl RecordedRun {
     /// Records a run of `submissions` sequential rounds. Each submission is followed by a read.
-    pub(crate) async fn play(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, RunKind::Plain).await
+    pub(crate) async fn record(seed: u64, submissions: u64) -> Self {
+        Self::record_with_kind(seed, submissions, RunKind::Plain).await
     }
 
     /// Records a run in which two writes sometimes compete for the same register.
-    pub(crate) async fn contended(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, RunKind::Contended).await
+    pub(crate) async fn record_with_contention(seed: u64, submissions: u64) -> Self {
+        Self::record_with_kind(seed, submissions, RunKind::Contended).await
     }
 
     /// Records a run on a ledger that is shared with a second client, which submits once per second. That client's
     /// transactions are omitted from the recorded batches.
-    pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, RunKind::Shared).await
+    pub(crate) async fn record_with_other_client(seed: u64, submissions: u64) -> Self {
+        Self::record_with_kind(seed, submissions, RunKind::Shared).await
     }
 
-    async fn play_with(seed: u64, submissions: u64, kind: RunKind) -> Self {
+    async fn record_with_kind(seed: u64, submissions: u64, kind: RunKind) -> Self {
         let ledger = LocalLedger::new("scene");
         let client = ledger.client();
         let identity = client.cluster().await.unwrap().identity;
@@ -88,34 +88,35 @@ impl RecordedRun {
                 let bytes: Vec<Bytes> = signed.iter().map(|member| member.bytes().clone()).collect();
                 let ids = signed.iter().map(SignedTransaction::id).collect();
                 let unknown_outcomes = vec![None; members.len()];
-                let ticket = journal.invoke(
+                let ticket = journal.record_invocation(
                     1,
-                    at(now),
+                    timestamp(now),
                     ClientCall::Submission { members: bytes, ids, responses: unknown_outcomes },
                 );
                 let outcomes = client.submit_group(&signed).await;
                 let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported_outcome).map(Some).collect();
-                assert!(journal.record_outcomes(ticket, at(now + 5), &reported).unwrap());
+                assert!(journal.record_outcomes(ticket, timestamp(now + 5), &reported).unwrap());
                 market.record_outcomes(&members, &reported);
                 submitted
                     .extend(members.into_iter().map(|member| (member.id(), ReceivedTransaction::encode(member).0)));
                 let party = market.random_holder();
                 let call = ClientCall::Read { party, level: ConsistencyLevel::Linearizable, result: None };
-                let ticket = journal.invoke(2, at(now + 6), call);
+                let ticket = journal.record_invocation(2, timestamp(now + 6), call);
                 let holdings = client.holdings(&party, None, 1_000, Consistency::Linearizable).await.unwrap();
                 let outputs = holdings.outputs.iter().map(|output| output.id).collect();
                 journal.record_read(
                     ticket,
-                    at(now + 8),
-                    ReadResult { head: holdings.head, outputs, complete: holdings.next.is_none() },
+                    timestamp(now + 8),
+                    ReadResult { head: holdings.head, outputs, is_complete: holdings.next.is_none() },
                 );
                 now += 10;
             }
-            next = market.draw();
+            next = market.draw_submissions();
             if kind == RunKind::Contended && round % 10 == 9 {
                 // Create one more write than there are registers before any of them completes, so that two spend the
                 // same position.
-                (0..=market.registers().len()).for_each(|_| next.extend(market.draw_from(&[TradeKind::Register])));
+                (0..=market.registers().len())
+                    .for_each(|_| next.extend(market.draw_submissions_from(&[TradeKind::Register])));
             }
         }
         let head = client.position(Consistency::Local).await.unwrap();

@@ -8,45 +8,46 @@ use chaos_tests::sim::disk::SimDisk;
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
 use node::api::admin::MemberChange;
-use node::integrity::Integrity;
+use node::integrity::IntegrityTracker;
 use node::replica::{Replica, ReplicaDependencies};
-use node::restore_guard::RestoreObstacle;
+use node::restore_guard::RestoreBlockReason;
 use seams::{Inline, TaskGroup};
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, require, scenarios};
 
 scenarios! {
     a_restored_node_is_not_added, JoinUnchecked => "is added";
-    a_restored_learner_stops_no_voter, RemovalOnOneClaim => "was removed from the cluster";
-    a_removal_needs_a_majority_of_the_other_voters, RemovalOnOneClaim => "on one claim";
+    a_learner_restored_from_a_backup_does_not_stop_any_voter, SinglePeerRemovalClaimAccepted => "was removed from the cluster";
+    a_removal_needs_a_majority_of_the_other_voters, SinglePeerRemovalClaimAccepted => "on one claim";
     parallel_restores_accept_no_writes, ParallelRestoreUnchecked => "accepts writes";
-    the_original_disk_returns_after_an_old_copy, OriginalDiskRejected => "rolled-back or cloned disk";
+    a_node_rejoins_with_its_original_disk_after_running_on_a_stale_copy, OriginalDiskRejected => "rolled-back or cloned disk";
 }
 
 impl Scenario {
     /// Restores a backup of node 1 onto a new disk for node `id`, and returns that disk.
     pub(super) async fn restore(&self, id: NodeId) -> SimDisk {
         let (disk, log, state) = self.cluster.copy_state(1).await.unwrap();
-        let (address, entropy) = (self.cluster.address(id), self.fixture.world.fork());
-        node::backup::continue_ledger(&state, &*log, id, address, &entropy).await.unwrap();
+        let (address, entropy) = (self.cluster.address(id), self.fixture.simulation.fork());
+        node::backup::bootstrap_restored_cluster(&state, &*log, id, address, &entropy).await.unwrap();
         disk
     }
 
     /// Starts a node that the simulated cluster does not manage, with `members` as its `--members` setting.
-    async fn start_outsider(&self, id: NodeId, disk: &SimDisk, members: &[NodeId]) -> (TaskGroup, Replica) {
-        self.start_outsider_with(id, disk, members, Arc::new(NodeClock::exact(&self.fixture.world))).await
+    async fn start_unmanaged_node(&self, id: NodeId, disk: &SimDisk, members: &[NodeId]) -> (TaskGroup, Replica) {
+        self.start_unmanaged_node_with_clock(id, disk, members, Arc::new(NodeClock::exact(&self.fixture.simulation)))
+            .await
     }
 
-    pub(super) async fn start_outsider_with(
+    pub(super) async fn start_unmanaged_node_with_clock(
         &self,
         id: NodeId,
         disk: &SimDisk,
         members: &[NodeId],
         clock: Arc<NodeClock>,
     ) -> (TaskGroup, Replica) {
-        let (world, network, address) = (&self.fixture.world, &self.fixture.network, self.cluster.address(id));
+        let (world, network, address) = (&self.fixture.simulation, &self.fixture.network, self.cluster.address(id));
         let mut options = self.cluster.replica_options(id);
         options.peers.configured_members =
             members.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
@@ -55,7 +56,7 @@ impl Scenario {
             link_activity: Default::default(),
             transport: network.endpoint(address.clone()),
             compute: Arc::new(Inline),
-            integrity: Integrity::load(id, volume, clock.clone()).unwrap(),
+            integrity: IntegrityTracker::load(id, volume, clock.clone()).unwrap(),
             entropy: Arc::new(world.fork()),
             clock,
             log,
@@ -76,16 +77,16 @@ impl Scenario {
             let change = ConfigurationChange::RaiseProtocol(version);
             scenario.run_on(1, async |it| it.configure(change, Instant::now() + SECOND).await.unwrap()).await;
         }
-        scenario.start_outsider(4, &disk, &[1, 2, 3]).await;
+        scenario.start_unmanaged_node(4, &disk, &[1, 2, 3]).await;
         sleep(SECOND).await;
         scenario
     }
 }
 
-async fn a_restored_node_is_not_added(seed: u64) -> Verdict {
+async fn a_restored_node_is_not_added(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_restored_node(seed).await;
     let [leader, ..] = scenario.leader_and_followers;
-    scenario.start_outsider(5, &SimDisk::new(&scenario.fixture.world, "empty", None), &[]).await;
+    scenario.start_unmanaged_node(5, &SimDisk::new(&scenario.fixture.simulation, "empty", None), &[]).await;
     let add = async |node| {
         let (_, api) = scenario.cluster.api(leader).unwrap();
         let change = MemberChange::AddLearner { node, address: scenario.cluster.address(node) };
@@ -100,63 +101,66 @@ async fn a_restored_node_is_not_added(seed: u64) -> Verdict {
 }
 
 /// Adds the restored node directly at the sequencer, as if it had been added before it was started.
-async fn a_restored_learner_stops_no_voter(seed: u64) -> Verdict {
+async fn a_learner_restored_from_a_backup_does_not_stop_any_voter(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_restored_node(seed).await;
     let ([leader, ..], address) = (scenario.leader_and_followers, scenario.cluster.address(4));
     let (group, replica) = scenario.cluster.replica(leader).unwrap();
     drop(group.spawn(async move { replica.sequencer().add_learner(4, address).await }));
-    scenario.never("a voter stops", || scenario.cluster.replicas().len() < 3).await?;
-    scenario.commit_marker(leader).await
+    scenario.require_never("a voter stops", || scenario.cluster.replicas().len() < 3).await?;
+    scenario.commit_sentinel_write(leader).await
 }
 
-async fn a_removal_needs_a_majority_of_the_other_voters(seed: u64) -> Verdict {
+async fn a_removal_needs_a_majority_of_the_other_voters(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, other, removed] = scenario.leader_and_followers;
     scenario.cluster.crash(removed);
     scenario.run_on(leader, async move |it| it.sequencer().remove(removed).await.unwrap()).await;
     sleep(SECOND).await;
-    scenario.cut(removed, other);
-    let (_, replica) = scenario.start_outsider(removed, scenario.cluster.disk(removed), &[]).await;
-    scenario.never("the node stops on one claim", || replica.is_removed()).await?;
+    scenario.cut_link(removed, other);
+    let (_, replica) = scenario.start_unmanaged_node(removed, scenario.cluster.disk(removed), &[]).await;
+    scenario.require_never("the node stops on one claim", || replica.is_removed()).await?;
     require(replica.peers().warnings().concat().contains("claims that node"), "the claim is not shown")?;
     scenario.fixture.network.heal();
-    scenario.eventually("the node never stops", || replica.is_removed()).await
+    scenario.require_eventually("the node never stops", || replica.is_removed()).await
 }
 
-async fn parallel_restores_accept_no_writes(seed: u64) -> Verdict {
+async fn parallel_restores_accept_no_writes(seed: u64) -> ScenarioResult {
     let protocol = if seed == 2 { Protocol::NOTES } else { Protocol::NEWEST };
     let scenario = Scenario::begin(seed, |options| options.protocol = protocol).await;
     let (disks, members) = ([scenario.restore(4).await, scenario.restore(5).await], [1, 2, 3, 4, 5, 6]);
-    let (_, first) = scenario.start_outsider(4, &disks[0], &members).await;
-    scenario.eventually("the old cluster or a silent member blocks", || first.restore_obstacle().is_none()).await?;
-    let (group, second) = scenario.start_outsider(5, &disks[1], &members).await;
-    scenario.never("the second restore accepts writes", || second.restore_obstacle().is_none()).await?;
+    let (_, first) = scenario.start_unmanaged_node(4, &disks[0], &members).await;
+    scenario
+        .require_eventually("the old cluster or a silent member blocks", || first.restore_block_reason().is_none())
+        .await?;
+    let (group, second) = scenario.start_unmanaged_node(5, &disks[1], &members).await;
+    scenario.require_never("the second restore accepts writes", || second.restore_block_reason().is_none()).await?;
     group.abort_all();
     scenario.fixture.network.leave(&scenario.cluster.address(5));
-    let has_conflict = || matches!(first.restore_obstacle(), Some(RestoreObstacle::Conflict { other: 5, .. }));
-    scenario.never("silence ends the conflict", || !has_conflict()).await?;
-    scenario.start_outsider(5, &SimDisk::new(&scenario.fixture.world, "empty", None), &members).await;
-    scenario.eventually("an empty member blocks", || first.restore_obstacle().is_none()).await
+    let has_conflict =
+        || matches!(first.restore_block_reason(), Some(RestoreBlockReason::Conflict { other_node: 5, .. }));
+    scenario.require_never("silence ends the conflict", || !has_conflict()).await?;
+    scenario.start_unmanaged_node(5, &SimDisk::new(&scenario.fixture.simulation, "empty", None), &members).await;
+    scenario.require_eventually("an empty member blocks", || first.restore_block_reason().is_none()).await
 }
 
-async fn the_original_disk_returns_after_an_old_copy(seed: u64) -> Verdict {
+async fn a_node_rejoins_with_its_original_disk_after_running_on_a_stale_copy(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |options| options.first_election_grace = SECOND * 2).await;
     let (cluster, [leader, unaware, id]) = (&scenario.cluster, scenario.leader_and_followers);
     let old = cluster.disk(id).copy("old");
     cluster.crash(unaware);
-    scenario.commit_marker(leader).await?;
+    scenario.commit_sentinel_write(leader).await?;
     cluster.crash(id);
     let original = cluster.disk(id).copy("original");
     scenario.isolate(leader);
     cluster.start(unaware).await;
     for disk in [old, original] {
         cluster.crash(id);
-        cluster.disk(id).fill_from(&disk);
+        cluster.disk(id).copy_from(&disk);
         cluster.start(id).await;
         sleep(SECOND).await;
     }
     scenario.fixture.network.heal();
     let is_registered = || cluster.replica(id).is_some_and(|(_, it)| it.peers().is_registered());
-    scenario.eventually("the original is not registered", is_registered).await?;
+    scenario.require_eventually("the original is not registered", is_registered).await?;
     scenario.await_convergence(&scenario.leader_and_followers).await
 }

@@ -8,7 +8,7 @@ use node::api::admin::MemberChange;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, TICK, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_leaving_leader_skips_dead_slow_and_corrupt_voters, SuccessorUnchecked => "does not lead";
@@ -20,7 +20,7 @@ scenarios! {
     a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one;
 }
 
-const SLOW_SYNC: Duration = Duration::from_millis(400);
+const SLOW_SYNC_LATENCY: Duration = Duration::from_millis(400);
 
 impl Scenario {
     /// A cluster with production timers, in which the first preferred node leads.
@@ -39,28 +39,28 @@ impl Scenario {
         self.cluster.disk(node).conditions().set_sync_latency(time..=time);
     }
 
-    async fn transfer(&self, from: NodeId, to: NodeId) {
+    async fn transfer_leadership(&self, from: NodeId, to: NodeId) {
         assert_eq!(self.run_on(from, async move |it| it.sequencer().transfer_leader(to, SECOND).await).await, Ok(to));
     }
 
     /// Asks `leader` to remove itself from the cluster, which runs only the first step of the removal: the leadership
     /// transfer.
-    async fn begin_removal(&self, leader: NodeId) -> Verdict {
+    async fn begin_removal(&self, leader: NodeId) -> ScenarioResult {
         let (group, api) = self.cluster.api(leader).unwrap();
         let removal = group.spawn(async move { api.change_members(&MemberChange::Remove(leader)).await });
         removal.await.unwrap().map(drop).map_err(|problem| problem.to_string())
     }
 }
 
-async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdict {
+async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> ScenarioResult {
     for is_removed in [false, true] {
         let scenario = Scenario::with_preferred_leaders(seed, 5, &[1, 5, 3]).await;
         match seed % 3 {
             0 => scenario.isolate(5),
-            1 => scenario.set_sync_time(5, SLOW_SYNC),
+            1 => scenario.set_sync_time(5, SLOW_SYNC_LATENCY),
             _ => {
                 scenario.corrupt(5, Corruption::Latent);
-                scenario.eventually("no finding", || scenario.replica(5).integrity().has_findings()).await?;
+                scenario.require_eventually("no finding", || scenario.replica(5).integrity().has_corruption()).await?;
             }
         }
         let term = scenario.term();
@@ -71,17 +71,17 @@ async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdi
         }
         let outcome = (scenario.cluster.leaders(), scenario.term() - term);
         require(outcome == (vec![3], 1), &format!("node 3 does not lead after one election: {outcome:?}"))?;
-        scenario.commit_marker(2).await?;
+        scenario.commit_sentinel_write(2).await?;
     }
     Ok(())
 }
 
-async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> Verdict {
+async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     for node in [2, 3] {
-        scenario.set_sync_time(node, SLOW_SYNC);
+        scenario.set_sync_time(node, SLOW_SYNC_LATENCY);
     }
-    let mut transfers = scenario.replica(1).sequencer().watch_transfers();
+    let mut transfers = scenario.replica(1).sequencer().watch_leadership_transfers();
     let recover = async {
         drop(timeout(SECOND * 5, transfers.changed()).await);
         for node in [2, 3] {
@@ -92,34 +92,34 @@ async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> Verdict {
     require(scenario.cluster.leaders() == [3], "the preferred voter does not lead")
 }
 
-async fn a_preferred_node_leads_only_while_its_disk_is_fast(seed: u64) -> Verdict {
+async fn a_preferred_node_leads_only_while_its_disk_is_fast(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
-    scenario.transfer(1, 2).await;
-    scenario.set_sync_time(1, SLOW_SYNC);
+    scenario.transfer_leadership(1, 2).await;
+    scenario.set_sync_time(1, SLOW_SYNC_LATENCY);
     let term = scenario.term();
     require(
         !becomes_true_within(SECOND * 50, || scenario.term() != term).await,
         "the slow node caused an election",
     )?;
     scenario.set_sync_time(1, TICK);
-    scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
+    scenario.require_eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
 }
 
-async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> Verdict {
+async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     for other in [1, 2] {
         scenario.fixture.network.block_connections(&scenario.cluster.address(3), &scenario.cluster.address(other));
     }
     sleep(SECOND * 10).await;
-    let transfers = scenario.replica(2).sequencer().watch_transfers();
+    let transfers = scenario.replica(2).sequencer().watch_leadership_transfers();
     scenario.begin_removal(1).await?;
     require(*transfers.borrow() == Some(2), "node 3 was chosen")
 }
 
-async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
+async fn failed_transfers_back_off_under_every_leader(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
-    scenario.transfer(1, 2).await;
-    let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_transfers(), 0);
+    scenario.transfer_leadership(1, 2).await;
+    let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_leadership_transfers(), 0);
     // Stall node 1's disk whenever a leadership transfer starts, after the node has passed every health check.
     let sabotage = async {
         while transfers.changed().await.is_ok() {
@@ -131,34 +131,34 @@ async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
     };
     drop(timeout(SECOND * 60, sabotage).await);
     require(attempts == 1, &format!("{attempts} attempts in a minute"))?;
-    scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
+    scenario.require_eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
 }
 
-async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
+async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     scenario.set_sync_time(1, SECOND * 20);
     if seed == 2 {
         // Cut the link to node 2, so that the leader needs its own slow disk for a quorum.
-        scenario.cut(1, 2);
+        scenario.cut_link(1, 2);
     }
     expect_handover_to_node_3(&scenario).await
 }
 
-async fn a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one(seed: u64) -> Verdict {
+async fn a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 5, &[1]).await;
     scenario.set_sync_time(5, SECOND * 2);
     for (from, to) in [(1, 2), (1, 4), (5, 2), (5, 4)] {
-        scenario.cut(from, to);
+        scenario.cut_link(from, to);
     }
     expect_handover_to_node_3(&scenario).await
 }
 
-async fn expect_handover_to_node_3(scenario: &Scenario) -> Verdict {
+async fn expect_handover_to_node_3(scenario: &Scenario) -> ScenarioResult {
     let started_at = Instant::now();
     while !scenario.cluster.leaders().contains(&3) {
         require(started_at.elapsed() < SECOND * 10, "the slow node still leads")?;
         scenario.propose(1, SECOND).await;
         sleep(SECOND / 10).await;
     }
-    scenario.commit_marker(2).await
+    scenario.commit_sentinel_write(2).await
 }

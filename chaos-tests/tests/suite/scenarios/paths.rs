@@ -18,17 +18,17 @@ use seams::traces::Arrival;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, becomes_true_within, require, scenarios};
 
 scenarios! {
-    a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing;
+    a_healthy_cluster_uses_no_fallback_and_its_probes_write_nothing;
     a_follower_relays_writes_and_reads_to_the_leader, NoRelayToLeader => "does not settle";
     a_relayed_read_reflects_every_acknowledged_write, ReadWithoutMajority => "stale read";
     another_relay_takes_over_among_five_nodes, NoRelayToLeader => "does not settle";
     an_idle_node_that_can_connect_to_nobody_is_not_ready;
     a_node_without_validators_gets_certificates_from_peers, NoPeerCertificates => "does not settle";
     a_governed_ledger_settles_without_validators_and_over_a_relay, NoPeerCertificates => "does not settle";
-    an_idle_node_that_alone_cannot_get_certificates_is_not_ready;
+    an_idle_node_is_not_ready_if_only_its_peers_can_get_certificates;
     nodes_stay_ready_and_warn_if_none_can_get_certificates;
     slow_validators_never_make_every_node_unready;
 }
@@ -55,14 +55,14 @@ impl Scenario {
     async fn without_node_certificates(seed: u64) -> Self {
         let scenario = Self::begin(seed, |options| options.validators = 1).await;
         let change = ConfigurationChange::RemoveValidators(
-            scenario.leader_and_followers.map(|id| scenario.replica(id).party()).into(),
+            scenario.leader_and_followers.map(|id| scenario.replica(id).public_key()).into(),
         );
         scenario.run_on(1, async move |it| it.configure(change, Instant::now() + SECOND).await).await.unwrap();
         sleep(SECOND * 2).await;
         scenario
     }
 
-    fn block_dialling(&self, from: NodeId, to: NodeId) {
+    fn block_connections(&self, from: NodeId, to: NodeId) {
         self.fixture.network.block_connections(&self.cluster.address(from), &self.cluster.address(to));
     }
 
@@ -71,17 +71,17 @@ impl Scenario {
     }
 
     /// Submits a new transaction through a node's API.
-    pub(super) async fn write_at(&self, id: NodeId) -> Result<(), ProblemKind> {
-        self.submit_at(id, WorkloadMarket::issue, 5_000).await
+    pub(super) async fn write_via_node(&self, id: NodeId) -> Result<(), ProblemKind> {
+        self.submit_via_node(id, WorkloadMarket::issue, 5_000).await
     }
 
-    pub(super) async fn submit_at(
+    pub(super) async fn submit_via_node(
         &self,
         id: NodeId,
         build: fn(&WorkloadMarket) -> ledger::Transaction,
         timeout_ms: u32,
     ) -> Result<(), ProblemKind> {
-        let (world, (group, api)) = (&self.fixture.world, self.cluster.api(id).unwrap());
+        let (world, (group, api)) = (&self.fixture.simulation, self.cluster.api(id).unwrap());
         let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
         let submission = wire::Submission { tag: 0, transactions: vec![build(&market).encode().into()] };
         let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms };
@@ -91,7 +91,7 @@ impl Scenario {
     }
 
     /// Returns the number of transactions in the ledger, using a linearizable read at node `id`.
-    async fn read_at(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
+    async fn read_log_size(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
         let (group, api) = self.cluster.api(id).unwrap();
         let fresh = group.spawn(async move { api.await_freshness(Consistency::Linearizable).await }).await.unwrap();
         fresh.map(|()| self.replica(id).state().head().size).map_err(|problem| problem.kind)
@@ -99,12 +99,12 @@ impl Scenario {
 
     /// Checks that concurrent writes and a read at node `id` succeed at the first attempt, and that each write is
     /// sequenced once.
-    async fn check_settles_at(&self, id: NodeId) -> Verdict {
-        let before = self.read_at(self.leader_and_followers[0]).await.unwrap();
-        let (writes, read) = join(join_all((0..4).map(|_| self.write_at(id))), self.read_at(id)).await;
+    async fn check_serves_requests(&self, id: NodeId) -> ScenarioResult {
+        let before = self.read_log_size(self.leader_and_followers[0]).await.unwrap();
+        let (writes, read) = join(join_all((0..4).map(|_| self.write_via_node(id))), self.read_log_size(id)).await;
         require(writes.iter().all(Result::is_ok), &format!("node {id} does not settle: {writes:?}"))?;
         require(read.is_ok_and(|size| size >= before), &format!("node {id} reads {read:?}"))?;
-        require(self.read_at(id).await == Ok(before.plus(4)), "a write is not sequenced exactly once")?;
+        require(self.read_log_size(id).await == Ok(before.plus(4)), "a write is not sequenced exactly once")?;
         self.check_no_violation()
     }
 
@@ -126,7 +126,7 @@ impl Scenario {
 
     /// Checks that the `affected` nodes promptly report the health condition `condition` and keep reporting it. No
     /// other condition may be reported, and no node may fail its readiness probe needlessly.
-    async fn check_reports_condition(&self, affected: &[NodeId], condition: &str) -> Verdict {
+    async fn check_reports_condition(&self, affected: &[NodeId], condition: &str) -> ScenarioResult {
         let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
         let stays_ready = |id: &NodeId| !affected.contains(id) || !UNREADY_CONDITIONS.contains(&condition);
         let is_reported = || {
@@ -145,82 +145,85 @@ impl Scenario {
 
     /// Heals all faults, and checks that all health conditions clear in time and that every node commits writes without
     /// a relay or a standby validator.
-    async fn recovers_from_path_faults(&self) -> Verdict {
+    async fn heal_and_check_recovery(&self) -> ScenarioResult {
         self.fixture.network.heal();
         self.cluster.start_all().await;
         let is_healthy = || self.cluster.nodes().into_iter().all(|id| self.active_conditions(id).is_empty());
         require(becomes_true_within(RECOVERY_TIMEOUT, is_healthy).await, "a condition outlasts its fault")?;
         sleep(SECOND).await;
-        let before = self.workaround_count();
+        let before = self.fallback_use_count();
         for id in self.cluster.nodes() {
-            self.check_settles_at(id).await?;
+            self.check_serves_requests(id).await?;
         }
-        require(self.workaround_count() == before, "a workaround is used without a fault")
+        require(self.fallback_use_count() == before, "a workaround is used without a fault")
     }
 
-    fn workaround_count(&self) -> u64 {
+    fn fallback_use_count(&self) -> u64 {
         let replicas = self.cluster.replicas();
-        replicas.iter().map(|(_, it)| it.connectivity().relayed_calls() + it.pool().metrics().standby_bundles).sum()
+        replicas
+            .iter()
+            .map(|(_, it)| it.connectivity().relayed_call_count() + it.validator_pool().metrics().standby_bundle_count)
+            .sum()
     }
 }
 
-async fn a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing(seed: u64) -> Verdict {
+async fn a_healthy_cluster_uses_no_fallback_and_its_probes_write_nothing(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_two_certificates(seed, None).await;
-    let last_log = || scenario.replica(1).sequencer().status().last_log;
+    let last_log = || scenario.replica(1).sequencer().status().last_log_index;
     let before = last_log();
-    scenario.never("the log grows", || last_log() != before).await?;
-    scenario.recovers_from_path_faults().await
+    scenario.require_never("the log grows", || last_log() != before).await?;
+    scenario.heal_and_check_recovery().await
 }
 
-async fn a_follower_relays_writes_and_reads_to_the_leader(seed: u64) -> Verdict {
+async fn a_follower_relays_writes_and_reads_to_the_leader(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, _, follower] = scenario.leader_and_followers;
-    scenario.block_dialling(follower, leader);
-    scenario.check_settles_at(follower).await?;
+    scenario.block_connections(follower, leader);
+    scenario.check_serves_requests(follower).await?;
     scenario.check_reports_condition(&[follower], "leader_relayed").await?;
-    scenario.commit_marker(follower).await?;
-    scenario.recovers_from_path_faults().await
+    scenario.commit_sentinel_write(follower).await?;
+    scenario.heal_and_check_recovery().await
 }
 
-async fn a_relayed_read_reflects_every_acknowledged_write(seed: u64) -> Verdict {
+async fn a_relayed_read_reflects_every_acknowledged_write(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, _, follower] = scenario.leader_and_followers;
-    scenario.block_dialling(follower, leader);
+    scenario.block_connections(follower, leader);
     for _ in 0..20 {
-        scenario.write_at(leader).await.unwrap();
+        scenario.write_via_node(leader).await.unwrap();
         let acknowledged = scenario.replica(leader).state().head().size;
-        require(scenario.read_at(follower).await == Ok(acknowledged), "a stale read")?;
+        require(scenario.read_log_size(follower).await == Ok(acknowledged), "a stale read")?;
     }
-    require(scenario.workaround_count() >= 20, "the reads were not relayed")
+    require(scenario.fallback_use_count() >= 20, "the reads were not relayed")
 }
 
-async fn another_relay_takes_over_among_five_nodes(seed: u64) -> Verdict {
+async fn another_relay_takes_over_among_five_nodes(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |options| options.nodes = 5).await;
     let leader = scenario.leader_and_followers[0];
     let [follower, unfit, first, second] = [0, 1, 2, 3].map(|offset| (leader + offset) % 5 + 1);
     for unreachable in [second, first] {
         scenario.fixture.network.heal();
         for (from, to) in [(follower, leader), (unfit, leader), (follower, unreachable)] {
-            scenario.block_dialling(from, to);
+            scenario.block_connections(from, to);
         }
-        scenario.check_settles_at(follower).await?;
+        scenario.check_serves_requests(follower).await?;
         scenario.check_reports_condition(&[follower, unfit], "leader_relayed").await?;
     }
-    scenario.recovers_from_path_faults().await
+    scenario.heal_and_check_recovery().await
 }
 
-async fn an_idle_node_that_can_connect_to_nobody_is_not_ready(seed: u64) -> Verdict {
+async fn an_idle_node_that_can_connect_to_nobody_is_not_ready(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, other, follower] = scenario.leader_and_followers;
-    [leader, other].into_iter().for_each(|to| scenario.block_dialling(follower, to));
+    [leader, other].into_iter().for_each(|to| scenario.block_connections(follower, to));
     scenario.check_reports_condition(&[follower], "leader_unreachable").await?;
-    let refusals = [scenario.write_at(follower).await.err(), scenario.read_at(follower).await.err()];
+    let refusals = [scenario.write_via_node(follower).await.err(), scenario.read_log_size(follower).await.err()];
     require(refusals == [Some(ProblemKind::NoLeader); 2], "clients are not sent elsewhere")?;
-    scenario.check_settles_at(other).await?;
-    scenario.recovers_from_path_faults().await
+    scenario.check_serves_requests(other).await?;
+    scenario.heal_and_check_recovery().await
 }
 
-async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Verdict {
+async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_two_certificates(seed, None).await;
     let ([leader, _, follower], validator) = (scenario.leader_and_followers, scenario.validator_address());
     // Cut two nodes off from the validator: let the validator's announcement to the follower expire, and block the
@@ -228,46 +231,49 @@ async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Ve
     scenario.fixture.network.block_connections(&validator, &scenario.cluster.address(follower));
     sleep(SECOND * 10).await;
     scenario.fixture.network.block_connections(&scenario.cluster.address(leader), &validator);
-    scenario.check_settles_at(leader).await?;
-    scenario.check_settles_at(follower).await?;
+    scenario.check_serves_requests(leader).await?;
+    scenario.check_serves_requests(follower).await?;
     scenario.check_reports_condition(&[leader, follower], "standby_validators").await?;
-    scenario.recovers_from_path_faults().await
+    scenario.heal_and_check_recovery().await
 }
 
-async fn a_governed_ledger_settles_without_validators_and_over_a_relay(seed: u64) -> Verdict {
+async fn a_governed_ledger_settles_without_validators_and_over_a_relay(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_two_certificates(seed, Some(AppointmentTime::AtStart)).await;
     let [leader, _, follower] = scenario.leader_and_followers;
     scenario.cluster.crash_validator(1);
-    scenario.check_settles_at(leader).await?;
+    scenario.check_serves_requests(leader).await?;
     scenario.check_reports_condition(&scenario.leader_and_followers, "standby_validators").await?;
-    scenario.block_dialling(follower, leader);
-    scenario.check_settles_at(follower).await?;
-    scenario.recovers_from_path_faults().await
+    scenario.block_connections(follower, leader);
+    scenario.check_serves_requests(follower).await?;
+    scenario.heal_and_check_recovery().await
 }
 
-async fn an_idle_node_that_alone_cannot_get_certificates_is_not_ready(seed: u64) -> Verdict {
+async fn an_idle_node_is_not_ready_if_only_its_peers_can_get_certificates(seed: u64) -> ScenarioResult {
     let scenario = Scenario::without_node_certificates(seed).await;
     let [leader, other, follower] = scenario.leader_and_followers;
     for node in [follower, leader] {
         scenario.fixture.network.block_connections(&scenario.cluster.address(node), &scenario.validator_address());
         scenario.check_reports_condition(&[node], "no_validator").await?;
         require(!scenario.replica(node).can_get_certificates(), "the node claims to have certificates")?;
-        require(scenario.write_at(node).await == Err(ProblemKind::NoValidators), "clients are not sent elsewhere")?;
-        scenario.check_settles_at(other).await?;
-        scenario.recovers_from_path_faults().await?;
+        require(
+            scenario.write_via_node(node).await == Err(ProblemKind::NoValidators),
+            "clients are not sent elsewhere",
+        )?;
+        scenario.check_serves_requests(other).await?;
+        scenario.heal_and_check_recovery().await?;
     }
     Ok(())
 }
 
-async fn nodes_stay_ready_and_warn_if_none_can_get_certificates(seed: u64) -> Verdict {
+async fn nodes_stay_ready_and_warn_if_none_can_get_certificates(seed: u64) -> ScenarioResult {
     let scenario = Scenario::without_node_certificates(seed).await;
     scenario.cluster.crash_validator(0);
     scenario.check_reports_condition(&scenario.leader_and_followers, "cannot_settle").await?;
-    require(scenario.write_at(1).await == Err(ProblemKind::NoValidators), "clients are not told the cause")?;
-    scenario.recovers_from_path_faults().await
+    require(scenario.write_via_node(1).await == Err(ProblemKind::NoValidators), "clients are not told the cause")?;
+    scenario.heal_and_check_recovery().await
 }
 
-async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
+async fn slow_validators_never_make_every_node_unready(seed: u64) -> ScenarioResult {
     let scenario = &Scenario::without_node_certificates(seed).await;
     let none_is_ready = || !scenario.leader_and_followers.into_iter().any(|id| scenario.passes_readiness(id));
     // Increase the validator's delay, so that a growing share of calls times out, at different times on each node.
@@ -275,11 +281,11 @@ async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
         scenario.cluster.set_validator_delay(0, Duration::ZERO..=SECOND * delay_max);
         let load = join_all((0..15).map(|second| async move {
             sleep(SECOND * second).await;
-            join_all(scenario.leader_and_followers.map(|id| scenario.write_at(id))).await
+            join_all(scenario.leader_and_followers.map(|id| scenario.write_via_node(id))).await
         }));
-        join(scenario.never("no node is ready", none_is_ready), load).await.0?;
+        join(scenario.require_never("no node is ready", none_is_ready), load).await.0?;
     }
     scenario.cluster.set_validator_delay(0, Duration::ZERO..=Duration::ZERO);
     sleep(RECOVERY_TIMEOUT).await;
-    scenario.recovers_from_path_faults().await
+    scenario.heal_and_check_recovery().await
 }

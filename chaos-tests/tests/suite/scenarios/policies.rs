@@ -5,16 +5,16 @@ use chaos_tests::sim::policies::run_script;
 use chaos_tests::sim::provers::Provers;
 use ledger::signature::SigningKey;
 
-use super::{Scenario, Verdict, require, scenarios};
-use crate::policies::OWNER_TALLIES;
-use crate::three_nodes::ThreeNodes;
+use super::{Scenario, ScenarioResult, require, scenarios};
+use crate::policies::POLICY_TALLY_LABELS;
+use crate::three_nodes::ClusterFixture;
 
 scenarios! {
     only_current_keys_spend_read_and_change_a_policy,
         FoundingKeyNotRetired => "its founding key is retired",
         RetiredPolicyAccepted => "signed under a policy that is not in force",
         RotationWaitsForNextBatch => "its founding key is retired",
-        ShortQuorumAccepted => "too few admin keys have signed",
+        QuorumThresholdIgnored => "too few admin keys have signed",
         ForeignKeysAccepted => "signer 0 has not authorised it: a key is not a spend key",
         SignerCheckEndsEarly => "has not authorised it",
         PolicySignatureUnchecked => "took effect with invalid signatures",
@@ -24,26 +24,26 @@ scenarios! {
         PolicyChangeReplayed => "changes a policy that is not in force",
         RecoveryReplayed => "the recovery does not have the next number",
         RecoveryDelayIgnored => "the recovery delay has not elapsed",
-        LeapCompletesRecovery => "the recovery delay has not elapsed",
+        ClockJumpCompletesRecovery => "the recovery delay has not elapsed",
         VetoIgnored => "the recovery is not pending",
         RetiredCredentialAccepted => "ListHoldings served a revoked credential",
         StreamOutlivesRotation => "WatchUpdates served a revoked credential",
         UnauthorisedDuplicateDisclosed => "revealed its outcome",
-        UnauthorisedIsFinal => "got a definite rejection, but is in the log",
+        RetiredKeyRejectionReportedAsFinal => "got a definite rejection, but is in the log",
         StoredPoliciesOverlooked => "its founding key is retired";
 }
 
-async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> Verdict {
+async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |options| {
-        options.flush_size.entries = 4;
+        options.flush_size.entry_count = 4;
         options.provers.push(ProverKey { key: SigningKey::from_seed([7; 32]), behaviour: ProverBehaviour::Honest });
     })
     .await;
-    let ThreeNodes { world, network, cluster, .. } = &scenario.fixture;
+    let ClusterFixture { simulation: world, network, cluster, .. } = &scenario.fixture;
     Box::pin(run_script(world, network, cluster)).await;
     let violations: Vec<String> = world.findings().violations().iter().map(ToString::to_string).collect();
     require(violations.is_empty(), &violations.join("\n"))?;
-    for tally in OWNER_TALLIES {
+    for tally in POLICY_TALLY_LABELS {
         require(world.tallies().contains_key(tally), &format!("the script missed a step: {tally}"))?;
     }
 

@@ -14,12 +14,12 @@ use ledger::signature::SigningKey;
 use state::BatchRecord;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, require, scenarios};
 
 scenarios! {
-    a_prover_catches_up_from_repaired_nodes_after_a_long_outage, UnattestedPruned => "the provers still need batch";
+    a_prover_catches_up_from_repaired_nodes_after_a_long_outage, UnattestedBatchesPruned => "the provers still need batch";
     an_idle_ledger_warns_about_an_old_unattested_batch;
-    a_failed_proof_raises_a_warning_that_outlasts_its_key;
+    a_failed_proof_warning_persists_after_the_prover_key_is_removed;
 }
 
 fn prover_key() -> SigningKey {
@@ -32,7 +32,7 @@ impl Scenario {
         let provers = vec![ProverKey { key: prover_key(), behaviour: ProverBehaviour::Honest }];
         let scenario =
             Self::with_purged_logs(seed, |options| (options.provers, options.protocol) = (provers, protocol)).await;
-        let provers = Provers::new(&scenario.fixture.world, &scenario.fixture.network, &scenario.cluster);
+        let provers = Provers::new(&scenario.fixture.simulation, &scenario.fixture.network, &scenario.cluster);
         (scenario, provers)
     }
 
@@ -42,7 +42,7 @@ impl Scenario {
     }
 
     /// Adds one batch per second under a short retention period, and checks every replica after each.
-    async fn add_batches(&self, count: usize, log: &mut Vec<Arc<BatchRecord>>) -> Verdict {
+    async fn add_batches(&self, count: usize, log: &mut Vec<Arc<BatchRecord>>) -> ScenarioResult {
         for _ in 0..count {
             let state = Arc::clone(self.replica(1).state());
             self.change_setting(ConfigurationChange::KeepHistory(Some(KEEP_HISTORY_MS_MIN + state.head().batch))).await;
@@ -52,13 +52,13 @@ impl Scenario {
         Ok(())
     }
 
-    async fn await_full_attestation(&self) -> Verdict {
+    async fn await_full_attestation(&self) -> ScenarioResult {
         let is_attested = |state: &state::LedgerState| state.proof_status().attested_batch == state.head().batch;
-        self.eventually("the prover does not catch up", || is_attested(self.replica(1).state())).await
+        self.require_eventually("the prover does not catch up", || is_attested(self.replica(1).state())).await
     }
 
     /// Waits until every node is ready and has exactly these warnings about proofs and pruning.
-    async fn await_warnings(&self, expected: &[&str]) -> Verdict {
+    async fn await_warnings(&self, expected: &[&str]) -> ScenarioResult {
         let has_expected_warnings = |id| {
             let report = self.cluster.api(id).unwrap().1.health_monitor().report();
             let names = report.active_conditions().map(|condition| condition.name);
@@ -66,14 +66,14 @@ impl Scenario {
                 names.filter(|name| name.starts_with("proof_") || name.starts_with("pruning_")).collect();
             report.is_ready() && names == expected
         };
-        self.eventually(&format!("the warnings are not {expected:?}"), || {
+        self.require_eventually(&format!("the warnings are not {expected:?}"), || {
             self.leader_and_followers.into_iter().all(has_expected_warnings)
         })
         .await
     }
 }
 
-async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) -> Verdict {
+async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) -> ScenarioResult {
     let ((scenario, provers), mut log) = (Scenario::with_prover(seed, Protocol::NEWEST).await, Vec::new());
     provers.start_all().await;
     scenario.add_batches(15, &mut log).await?;
@@ -82,8 +82,8 @@ async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) 
     scenario.add_batches(40, &mut log).await?;
     scenario.purge_logs().await;
     for id in scenario.leader_and_followers {
-        scenario.restart_corrupt(id).await;
-        scenario.eventually("a node is not repaired", || scenario.cluster.is_intact(id)).await?;
+        scenario.restart_with_corrupt_tables(id).await;
+        scenario.require_eventually("a node is not repaired", || scenario.cluster.is_intact(id)).await?;
         scenario.await_warnings(&["pruning_held_back"]).await?;
     }
     scenario.add_batches(1, &mut log).await?;
@@ -98,7 +98,7 @@ async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) 
     )
 }
 
-async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdict {
+async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> ScenarioResult {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::NEWEST).await;
     scenario.await_warnings(&[]).await?;
     scenario.leader_and_followers.into_iter().for_each(|id| scenario.cluster.clock(id).jump(290_000, 290_000));
@@ -110,7 +110,7 @@ async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdic
 }
 
 /// The test records the failed proof before protocol 10 is activated, as an earlier release would have recorded it.
-async fn a_failed_proof_raises_a_warning_that_outlasts_its_key(seed: u64) -> Verdict {
+async fn a_failed_proof_warning_persists_after_the_prover_key_is_removed(seed: u64) -> ScenarioResult {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::PRIVACY).await;
     provers.start_all().await;
     scenario.await_full_attestation().await?;
@@ -123,10 +123,13 @@ async fn a_failed_proof_raises_a_warning_that_outlasts_its_key(seed: u64) -> Ver
         _ => ("proof_inconclusive", checker::Verdict::Inconclusive("timeout".to_owned())),
     };
     let [faulty, successor] = [8, 9].map(|number| SigningKey::from_seed([number; 32]));
-    let (_, proof) = scenario.replica(1).state().attestations_of(1).unwrap().remove(0);
+    let (_, proof) = scenario.replica(1).state().attestations_for_batch(1).unwrap().remove(0);
     let attest = async |findings: Findings, key: &SigningKey| {
         let bytes = canonical_bytes(&findings.sign(key));
-        scenario.run_on(1, async move |it| it.attest(bytes, Instant::now() + SECOND * 10).await).await.unwrap();
+        scenario
+            .run_on(1, async move |it| it.commit_attestation(bytes, Instant::now() + SECOND * 10).await)
+            .await
+            .unwrap();
     };
     scenario.change_setting(ConfigurationChange::AddProvers(vec![faulty.party(), successor.party()])).await;
     scenario.change_setting(ConfigurationChange::RequireProvers(2)).await;

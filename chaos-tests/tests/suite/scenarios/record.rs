@@ -14,18 +14,18 @@ use proto::wire;
 use state::LedgerState;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, require, scenarios};
 
 scenarios! {
     a_skipped_batch_holds_back_attestation_and_pruning, SkippedBatchesAttested => "counts as attested";
-    an_old_hole_is_closed_from_the_nodes;
-    an_old_hole_is_closed_from_the_archive;
-    a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged;
+    a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_nodes;
+    a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_archive;
+    a_proof_gap_with_lost_batches_blocks_pruning_until_it_is_acknowledged;
     pruning_waits_until_a_late_archive_has_backfilled,
-        UnarchivedPruned => "the archive does not have it", ArchiveGapConfirmed => "the archive does not have it";
+        UnarchivedBatchesPruned => "the archive does not have it", ArchiveGapConfirmed => "the archive does not have it";
     the_model_detects_pruning_that_ignores_the_archive;
-    the_model_detects_a_false_confirmation;
-    a_successor_recovers_from_its_peer_during_an_archive_outage;
+    the_model_detects_a_false_archive_confirmation;
+    a_replacement_prover_recovers_from_its_peer_during_an_archive_outage;
     a_long_attestation_interval_does_not_cap_throughput;
 }
 
@@ -43,10 +43,14 @@ struct ArchivedLedger {
 }
 
 /// Runs a script on a ledger whose provers and backup process have not started yet.
-async fn run_script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut ArchivedLedger) -> Verdict) -> Verdict {
+async fn run_script(
+    seed: u64,
+    protocol: Protocol,
+    steps: impl AsyncFnOnce(&mut ArchivedLedger) -> ScenarioResult,
+) -> ScenarioResult {
     let keys = [7, 8].map(|it| ProverKey { key: SigningKey::from_seed([it; 32]), behaviour: ProverBehaviour::Honest });
     let scenario = Scenario::begin(seed, |options| (options.provers, options.protocol) = (keys.into(), protocol)).await;
-    let (world, network, cluster) = (&scenario.fixture.world, &scenario.fixture.network, &scenario.cluster);
+    let (world, network, cluster) = (&scenario.fixture.simulation, &scenario.fixture.network, &scenario.cluster);
     let (provers, archive) = (Provers::new(world, network, cluster), SimArchive::new(world, network, cluster).await);
     let mut ledger = ArchivedLedger { scenario, provers, model: ArchiveModel::new(&archive), archive: archive.clone() };
     let verdict = archive.run_backup_during(Box::pin(steps(&mut ledger))).await;
@@ -76,7 +80,7 @@ impl ArchivedLedger {
 
     /// Adds `count` batches, one per second. From protocol 12 on, checks after each batch that no unproved batch counts
     /// as attested (invariant 13).
-    async fn add_batches(&mut self, count: u64) -> Verdict {
+    async fn add_batches(&mut self, count: u64) -> ScenarioResult {
         for _ in 0..count {
             self.add_burst(1).await;
             sleep(SECOND).await;
@@ -90,7 +94,7 @@ impl ArchivedLedger {
 
     /// Creates a proof gap, and returns the skipped batch. Removes the old prover's key, and starts the new prover from
     /// a checkpoint that is ahead of the attestations. Afterwards the old prover is down and the archive is unreadable.
-    async fn skip_a_batch(&mut self) -> Result<u64, String> {
+    async fn create_proof_gap(&mut self) -> Result<u64, String> {
         self.provers.start(OLD_PROVER).await;
         self.add_batches(RETENTION_BATCHES + 5).await?;
         let stolen = self.provers.with_setup(OLD_PROVER, |setup| setup.options.key.party());
@@ -102,21 +106,21 @@ impl ArchivedLedger {
             setup.replace_disk(checkpoint);
             (setup.has_peers, setup.archive) = (true, Some(self.archive.repository()));
         });
-        self.archive.set_storage(StoreCondition::Refusing);
+        self.archive.set_storage_condition(StoreCondition::Refusing);
         self.provers.start(NEW_PROVER).await;
         self.add_batches(1).await.map(|()| skipped)
     }
 
     /// Checks that the unproved batch wrongly counts as attested (invariant 13), activates protocol 12, and checks that
     /// the batch is then reported as a proof gap.
-    async fn upgrade(&mut self, hole: u64) -> Verdict {
-        expect_model_error(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
+    async fn upgrade_and_check_gap(&mut self, gap: u64) -> ScenarioResult {
+        expect_model_error(self.model.check_proofs(), &format!("batch {gap} counts as attested"))?;
         self.configure(ConfigurationChange::RaiseProtocol(Protocol::COVERAGE)).await;
         sleep(SECOND).await;
-        self.check_gap_reported(hole)
+        self.check_gap_reported(gap)
     }
 
-    fn warns_of_gap(&self) -> bool {
+    fn has_proof_gap_warning(&self) -> bool {
         self.scenario
             .cluster
             .api(1)
@@ -128,26 +132,26 @@ impl ArchivedLedger {
             .any(|it| it.name == "proof_gap")
     }
 
-    fn check_gap_reported(&mut self, batch: u64) -> Verdict {
+    fn check_gap_reported(&mut self, batch: u64) -> ScenarioResult {
         self.model.check_proofs()?;
-        let gaps = self.state().coverage().gaps;
+        let gaps = self.state().coverage().proof_gaps;
         require(gaps == (batch..=batch).into(), &format!("the gaps are {gaps} instead of batch {batch}"))?;
-        require(self.warns_of_gap(), "the gap raises no warning")
+        require(self.has_proof_gap_warning(), "the gap raises no warning")
     }
 
     /// Waits until the latest batch is attested, and checks that it is pruned after the retention period.
-    async fn check_pruning_resumes(&mut self) -> Verdict {
+    async fn check_pruning_resumes(&mut self) -> ScenarioResult {
         let state = self.state();
         let is_attested = || state.proof_status().attested_batch == state.head().batch;
-        self.scenario.eventually("attestation does not reach the head", is_attested).await?;
+        self.scenario.require_eventually("attestation does not reach the head", is_attested).await?;
         let head = state.head().batch;
         self.add_batches(RETENTION_BATCHES + 5).await?;
-        require(!self.warns_of_gap(), "the warning remains")?;
+        require(!self.has_proof_gap_warning(), "the warning remains")?;
         require(state.earliest_evidence_batch() > head, "pruning does not resume")
     }
 
     /// Makes pruning wait for an archive that has not started, for longer than the retention period.
-    async fn wait_for_archive(&mut self) -> Verdict {
+    async fn make_pruning_wait_for_archive(&mut self) -> ScenarioResult {
         self.configure(Setting::PruneUnarchived(false).change()).await;
         self.provers.start(OLD_PROVER).await;
         self.add_batches(RETENTION_BATCHES + 5).await?;
@@ -155,16 +159,16 @@ impl ArchivedLedger {
     }
 }
 
-fn expect_model_error(result: Verdict, expected_message: &str) -> Verdict {
+fn expect_model_error(result: ScenarioResult, expected_message: &str) -> ScenarioResult {
     require(
         result.as_ref().is_err_and(|message| message.contains(expected_message)),
         &format!("the model reports {result:?}"),
     )
 }
 
-async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> Verdict {
+async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
-        let gap = ledger.skip_a_batch().await?;
+        let gap = ledger.create_proof_gap().await?;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
         ledger.check_gap_reported(gap)?;
         require(ledger.state().earliest_evidence_batch() <= gap, "the gap is pruned")?;
@@ -174,10 +178,10 @@ async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> Verdic
     .await
 }
 
-async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
+async fn a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_nodes(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::POLICIES, async |ledger| {
-        let hole = ledger.skip_a_batch().await?;
-        ledger.upgrade(hole).await?;
+        let gap = ledger.create_proof_gap().await?;
+        ledger.upgrade_and_check_gap(gap).await?;
         // Restart the old prover only so that it serves an earlier checkpoint. It cannot attest, because its key is
         // removed.
         ledger.provers.start(OLD_PROVER).await;
@@ -186,18 +190,18 @@ async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
     .await
 }
 
-async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
+async fn a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_archive(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::POLICIES, async |ledger| {
         ledger.archive.set_running(true);
-        let hole = ledger.skip_a_batch().await?;
-        ledger.archive.set_storage(StoreCondition::Healthy);
+        let gap = ledger.create_proof_gap().await?;
+        ledger.archive.set_storage_condition(StoreCondition::Healthy);
         ledger.add_batches(RETENTION_BATCHES + 5).await?;
-        require(ledger.state().earliest_evidence_batch() > hole, "the hole is not pruned")?;
-        expect_model_error(ledger.model.audit(1).await, &format!("lacks proofs of batch {hole}:"))?;
-        ledger.archive.set_storage(StoreCondition::Refusing);
-        ledger.upgrade(hole).await?;
+        require(ledger.state().earliest_evidence_batch() > gap, "the hole is not pruned")?;
+        expect_model_error(ledger.model.audit(1).await, &format!("lacks proofs of batch {gap}:"))?;
+        ledger.archive.set_storage_condition(StoreCondition::Refusing);
+        ledger.upgrade_and_check_gap(gap).await?;
         ledger.configure(Setting::PruneUnarchived(false).change()).await;
-        ledger.archive.set_storage(StoreCondition::Healthy);
+        ledger.archive.set_storage_condition(StoreCondition::Healthy);
         ledger.check_pruning_resumes().await?;
         ledger.model.check_retention().await?;
         ledger.model.audit(1).await
@@ -205,27 +209,27 @@ async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
     .await
 }
 
-async fn a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged(seed: u64) -> Verdict {
+async fn a_proof_gap_with_lost_batches_blocks_pruning_until_it_is_acknowledged(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::POLICIES, async |ledger| {
-        let hole = ledger.skip_a_batch().await?;
+        let gap = ledger.create_proof_gap().await?;
         ledger.add_batches(RETENTION_BATCHES + 5).await?;
-        ledger.upgrade(hole).await?;
+        ledger.upgrade_and_check_gap(gap).await?;
         let boundary = ledger.state().earliest_evidence_batch();
-        require(boundary > hole, "the hole is not pruned")?;
+        require(boundary > gap, "the hole is not pruned")?;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
-        ledger.check_gap_reported(hole)?;
+        ledger.check_gap_reported(gap)?;
         require(ledger.state().earliest_evidence_batch() == boundary, "pruning ignores the gap")?;
         let (group, api) = ledger.scenario.cluster.api(1).unwrap();
-        group.spawn(async move { api.acknowledge_gap(hole, hole).await }).await.unwrap().map_err(|it| it.message)?;
+        group.spawn(async move { api.acknowledge_gap(gap, gap).await }).await.unwrap().map_err(|it| it.message)?;
         ledger.check_pruning_resumes().await?;
-        require(ledger.state().coverage().acknowledged == (hole..=hole).into(), "the gap is no longer listed")
+        require(ledger.state().coverage().acknowledged_gaps == (gap..=gap).into(), "the gap is no longer listed")
     })
     .await
 }
 
-async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict {
+async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.wait_for_archive().await?;
+        ledger.make_pruning_wait_for_archive().await?;
         ledger.archive.set_running(true);
         // Check the invariants frequently. The backup process archives the batches after its first snapshot before it
         // backfills the earlier batches, and it could be killed at any time.
@@ -242,18 +246,18 @@ async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict
     .await
 }
 
-async fn the_model_detects_pruning_that_ignores_the_archive(seed: u64) -> Verdict {
+async fn the_model_detects_pruning_that_ignores_the_archive(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.wait_for_archive().await?;
+        ledger.make_pruning_wait_for_archive().await?;
         ledger.configure(Setting::PruneUnarchived(true).change()).await;
         expect_model_error(ledger.model.check_retention().await, "batch 1 is pruned")
     })
     .await
 }
 
-async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
+async fn the_model_detects_a_false_archive_confirmation(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.wait_for_archive().await?;
+        ledger.make_pruning_wait_for_archive().await?;
         // The ledger ignores the first confirmation, because that one does not start at batch 1.
         for first_batch in [2, 1] {
             ledger.model.check_retention().await?;
@@ -269,7 +273,7 @@ async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
 
 /// A replacement prover must recover from the other prover, because its predecessor's key, attestations and disk are
 /// all gone.
-async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) -> Verdict {
+async fn a_replacement_prover_recovers_from_its_peer_during_an_archive_outage(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.start_all().await;
         ledger.add_batches(2).await?;
@@ -288,10 +292,10 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
         sleep(SECOND).await;
         ledger.provers.with_setup(OLD_PROVER, |setup| {
             setup.replace_disk(None);
-            (setup.options.key, setup.options.predecessor) = (key, Some(old));
+            (setup.options.key, setup.options.previous_key) = (key, Some(old));
             (setup.has_peers, setup.archive) = (true, Some(ledger.archive.repository()));
         });
-        ledger.archive.set_storage(StoreCondition::Unavailable);
+        ledger.archive.set_storage_condition(StoreCondition::Unavailable);
         ledger.provers.start(OLD_PROVER).await;
         ledger.add_batches(3).await?;
         ledger.provers.stop(NEW_PROVER).await;
@@ -300,11 +304,11 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
     .await
 }
 
-async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdict {
+async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> ScenarioResult {
     /// The number of batches after which a prover attests without waiting for its interval.
     const ATTESTATION_BATCHES_MAX: u64 = 256;
     run_script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.provers.with_setup(OLD_PROVER, |setup| setup.options.interval = SECOND * 3_600);
+        ledger.provers.with_setup(OLD_PROVER, |setup| setup.options.attestation_interval = SECOND * 3_600);
         ledger.provers.start(OLD_PROVER).await;
         // Add batches that set long retention periods. With a short period, the prover would attest early in order to
         // write checkpoints.
@@ -317,7 +321,10 @@ async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdi
             head - status.attested_batch < ATTESTATION_BATCHES_MAX,
             &format!("{} of {head} batches are attested", status.attested_batch),
         )?;
-        require(status.attestations <= 4, &format!("{} attestations ignore the interval", status.attestations))
+        require(
+            status.attestation_count <= 4,
+            &format!("{} attestations ignore the interval", status.attestation_count),
+        )
     })
     .await
 }

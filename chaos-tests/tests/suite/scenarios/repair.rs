@@ -9,30 +9,30 @@ use ledger::protocol::Protocol;
 use storage::Table;
 use tokio::time::sleep;
 
-use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, run_seed, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, TICK, becomes_true_within, require, run_seed, scenarios};
 
 scenarios! {
     each_node_repairs_itself_in_turn, ScrubFindingIgnored => "not repaired";
     a_failed_read_reports_corruption, CorruptReadUnreported => "not reported";
     a_corrupt_snapshot_is_replaced_and_never_sent, SnapshotSentUnverified => "is sent";
     a_receiver_rejects_a_corrupt_snapshot_and_keeps_running, SnapshotReceivedUnverified => "does not match its manifest";
-    a_needed_voter_hands_over_and_keeps_voting, CorruptLeaderStays => "still leads", RepairIgnoresQuorum => "stops voting";
+    a_corrupt_leader_needed_for_quorum_steps_down_but_keeps_voting, CorruptLeaderStays => "still leads", RepairIgnoresQuorum => "stops voting";
     nodes_repair_one_at_a_time, RepairsOverlap => "at once";
-    without_a_source_nodes_keep_voting_and_keep_their_tables, RepairWithoutSource => "stops voting";
-    a_source_behind_the_purged_log_is_not_used, RepairFromStaleSource => "were purged";
+    corrupt_nodes_without_a_healthy_peer_keep_voting_and_retain_their_tables, RepairWithoutSource => "stops voting";
+    a_repair_does_not_use_a_peer_that_lags_behind_the_purged_log, RepairFromStaleSource => "were purged";
     a_conflicting_log_tail_is_dropped, RepairKeepsConflictingLog => "does not start";
-    acknowledged_entries_after_the_new_state_survive, RepairDropsLogTail => "a commit is lost";
-    a_later_vote_survives, RepairLowersVote => "lowered the vote";
+    a_repair_preserves_acknowledged_entries_newer_than_the_copied_state, RepairDropsLogTail => "a commit is lost";
+    a_repair_preserves_a_vote_from_a_newer_term, RepairLowersVote => "lowered the vote";
     a_rolled_back_disk_is_not_repaired, RepairHidesRollback => "takes part";
-    under_governors_one_source_needs_the_operator, RepairFromOneMember => "one member's word";
+    a_repair_from_one_peer_needs_operator_approval_on_a_governed_ledger, RepairFromOneMember => "one member's word";
     a_single_node_repairs_itself_when_it_restarts;
     a_corrupt_log_is_reported_and_not_repaired;
 }
 
-async fn each_node_repairs_itself_in_turn(seed: u64) -> Verdict {
+async fn each_node_repairs_itself_in_turn(seed: u64) -> ScenarioResult {
     let protocol = if seed == 2 { Protocol::FIRST } else { Protocol::NEWEST };
     let scenario = Scenario::with_purged_logs(seed, |options| options.protocol = protocol).await;
-    scenario.commit_marker(1).await?;
+    scenario.commit_sentinel_write(1).await?;
     for (id, corruption) in scenario.leader_and_followers.into_iter().zip([
         Corruption::Latent,
         Corruption::Metadata,
@@ -48,7 +48,7 @@ async fn each_node_repairs_itself_in_turn(seed: u64) -> Verdict {
     Ok(())
 }
 
-async fn a_failed_read_reports_corruption(seed: u64) -> Verdict {
+async fn a_failed_read_reports_corruption(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let replica = scenario.replica(2);
     // Flush again so that the read below goes to disk, because the changes of the most recent flush stay cached in
@@ -60,7 +60,7 @@ async fn a_failed_read_reports_corruption(seed: u64) -> Verdict {
     require(scenario.cluster.copy_state(2).await.is_none(), "the node supplies a backup")
 }
 
-async fn a_corrupt_snapshot_is_replaced_and_never_sent(seed: u64) -> Verdict {
+async fn a_corrupt_snapshot_is_replaced_and_never_sent(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let [leader, ..] = scenario.leader_and_followers;
     let can_send = async || {
@@ -71,43 +71,43 @@ async fn a_corrupt_snapshot_is_replaced_and_never_sent(seed: u64) -> Verdict {
     scenario.cluster.disk(leader).corrupt_tables(CorruptFile::SnapshotOnly, Corruption::Latent);
     require(!can_send().await, "the corrupt snapshot is sent")?;
     require(can_send().await, "no new snapshot is made")?;
-    scenario.never("intact tables are repaired", || scenario.is_repairing(leader)).await
+    scenario.require_never("intact tables are repaired", || scenario.is_repairing(leader)).await
 }
 
-async fn a_receiver_rejects_a_corrupt_snapshot_and_keeps_running(seed: u64) -> Verdict {
+async fn a_receiver_rejects_a_corrupt_snapshot_and_keeps_running(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let [leader, _, offline] = scenario.leader_and_followers;
     scenario.cluster.crash(offline);
-    scenario.commit_marker(leader).await?;
+    scenario.commit_sentinel_write(leader).await?;
     scenario.purge_logs().await;
     scenario.corrupt(leader, Corruption::Latent);
     scenario.cluster.disk(offline).corrupt_tables(CorruptFile::Incoming, Corruption::Latent);
     scenario.cluster.start(offline).await;
     scenario.await_convergence(&scenario.leader_and_followers).await?;
     require(
-        scenario.fixture.world.tallies().contains_key("a corrupt snapshot is rejected"),
+        scenario.fixture.simulation.tallies().contains_key("a corrupt snapshot is rejected"),
         "nothing was rejected",
     )?;
     require(scenario.cluster.start_count(offline) == 2, "the receiver has restarted")
 }
 
-async fn a_needed_voter_hands_over_and_keeps_voting(seed: u64) -> Verdict {
+async fn a_corrupt_leader_needed_for_quorum_steps_down_but_keeps_voting(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let [corrupt, healthy, offline] = scenario.leader_and_followers;
     scenario.cluster.crash(offline);
     scenario.corrupt(corrupt, Corruption::Latent);
-    scenario.never("the node stops voting", || scenario.cluster.start_count(corrupt) > 1).await?;
+    scenario.require_never("the node stops voting", || scenario.cluster.start_count(corrupt) > 1).await?;
     require(scenario.cluster.leaders() == [healthy], "the corrupt node still leads")?;
-    scenario.commit_marker(corrupt).await?;
+    scenario.commit_sentinel_write(corrupt).await?;
     // Log compaction must not stop the corrupt node either.
     scenario.purge_logs().await;
     scenario.cluster.start(offline).await;
     scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
-async fn nodes_repair_one_at_a_time(seed: u64) -> Verdict {
+async fn nodes_repair_one_at_a_time(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |options| options.nodes = 5).await;
-    scenario.commit_marker(1).await?;
+    scenario.commit_sentinel_write(1).await?;
     let corrupt = [2, 3, 4, 5];
     for id in corrupt {
         // slow disks make each repair take seconds
@@ -120,40 +120,40 @@ async fn nodes_repair_one_at_a_time(seed: u64) -> Verdict {
             .set(corrupt.iter().filter(|id| scenario.is_repairing(**id)).count().max(concurrent_repairs_max.get()));
         corrupt.iter().all(|id| scenario.cluster.is_intact(*id))
     };
-    let verdict = scenario.eventually("a node is not repaired", are_repaired).await;
+    let verdict = scenario.require_eventually("a node is not repaired", are_repaired).await;
     require(concurrent_repairs_max.get() == 1, "several nodes repair at once").and(verdict)?;
     scenario.await_convergence(&corrupt).await
 }
 
-async fn without_a_source_nodes_keep_voting_and_keep_their_tables(seed: u64) -> Verdict {
+async fn corrupt_nodes_without_a_healthy_peer_keep_voting_and_retain_their_tables(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     for id in scenario.leader_and_followers {
         scenario.corrupt(id, Corruption::Latent);
         scenario.replica(id).integrity().request_scrub();
     }
     scenario
-        .never("a node stops voting", || {
+        .require_never("a node stops voting", || {
             scenario.leader_and_followers.iter().any(|id| scenario.cluster.start_count(*id) > 1)
         })
         .await?;
-    scenario.commit_marker(1).await?;
-    scenario.restart_corrupt(1).await;
-    scenario.never("the tables are replaced", || !scenario.cluster.disk(1).is_corrupt()).await?;
+    scenario.commit_sentinel_write(1).await?;
+    scenario.restart_with_corrupt_tables(1).await;
+    scenario.require_never("the tables are replaced", || !scenario.cluster.disk(1).is_corrupt()).await?;
     let point_to_backup =
         scenario.leader_and_followers.iter().all(|id| scenario.repair_activity(*id).contains("restore a backup"));
     require(point_to_backup, "a node does not point to the backup")
 }
 
-async fn a_source_behind_the_purged_log_is_not_used(seed: u64) -> Verdict {
+async fn a_repair_does_not_use_a_peer_that_lags_behind_the_purged_log(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let [current, corrupt, stale] = scenario.leader_and_followers;
     scenario.cluster.crash(stale);
-    scenario.commit_marker(current).await?;
+    scenario.commit_sentinel_write(current).await?;
     scenario.purge_logs().await;
     scenario.cluster.crash(current);
-    scenario.restart_corrupt(corrupt).await;
+    scenario.restart_with_corrupt_tables(corrupt).await;
     scenario.cluster.start(stale).await;
-    scenario.never("the node starts", || scenario.cluster.replica(corrupt).is_some()).await?;
+    scenario.require_never("the node starts", || scenario.cluster.replica(corrupt).is_some()).await?;
     scenario.cluster.start(current).await;
     scenario.await_convergence(&scenario.leader_and_followers).await
 }
@@ -167,20 +167,20 @@ async fn with_conflicting_tail(seed: u64) -> Result<Scenario, String> {
     for _ in 0..40 {
         scenario.propose(old, Duration::from_millis(1)).await;
     }
-    scenario.commit_marker(other).await?;
+    scenario.commit_sentinel_write(other).await?;
     scenario.cluster.crash(old);
     sleep(SECOND).await;
     scenario.fixture.network.heal();
     require(
-        scenario.cluster.disk(old).log_end() > scenario.cluster.disk(other).log_end() + 10,
+        scenario.cluster.disk(old).log_end_index() > scenario.cluster.disk(other).log_end_index() + 10,
         "the tail is short",
     )?;
     Ok(scenario)
 }
 
-async fn a_conflicting_log_tail_is_dropped(seed: u64) -> Verdict {
+async fn a_conflicting_log_tail_is_dropped(seed: u64) -> ScenarioResult {
     let scenario = with_conflicting_tail(seed).await?;
-    scenario.restart_corrupt(scenario.leader_and_followers[0]).await;
+    scenario.restart_with_corrupt_tables(scenario.leader_and_followers[0]).await;
     scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
@@ -212,7 +212,7 @@ fn assert_interrupted_repairs_finish(stride: usize) {
 async fn interrupt_repair(seed: u64, step: u64, fails_disk: bool) -> Result<bool, String> {
     let scenario = with_conflicting_tail(seed).await?;
     let (cluster, [id, ..]) = (&scenario.cluster, scenario.leader_and_followers);
-    scenario.restart_corrupt(id).await;
+    scenario.restart_with_corrupt_tables(id).await;
     while !scenario.is_repairing(id) {
         tokio::task::yield_now().await;
     }
@@ -224,78 +224,82 @@ async fn interrupt_repair(seed: u64, step: u64, fails_disk: bool) -> Result<bool
     }
     let is_hit =
         || cluster.is_suspended(id) || cluster.integrity(id).is_none() || cluster.start_count(id) != start_count;
-    scenario.eventually("the repair hangs", || is_hit() || cluster.replica(id).is_some()).await?;
+    scenario.require_eventually("the repair hangs", || is_hit() || cluster.replica(id).is_some()).await?;
     let was_interrupted = is_hit();
     cluster.crash(id);
     cluster.start(id).await;
     scenario.await_convergence(&scenario.leader_and_followers).await.map(|()| was_interrupted)
 }
 
-async fn acknowledged_entries_after_the_new_state_survive(seed: u64) -> Verdict {
+async fn a_repair_preserves_acknowledged_entries_newer_than_the_copied_state(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, corrupt, source] = scenario.leader_and_followers;
     scenario.cluster.crash(source);
-    scenario.commit_marker(leader).await?;
+    scenario.commit_sentinel_write(leader).await?;
     scenario.cluster.crash(leader);
-    scenario.restart_corrupt(corrupt).await;
+    scenario.restart_with_corrupt_tables(corrupt).await;
     scenario.cluster.start(source).await;
     scenario.await_convergence(&[corrupt, source]).await
 }
 
-async fn a_later_vote_survives(seed: u64) -> Verdict {
+async fn a_repair_preserves_a_vote_from_a_newer_term(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [leader, voter, candidate] = scenario.leader_and_followers;
-    scenario.cut(leader, voter);
-    scenario.commit_marker(leader).await?;
+    scenario.cut_link(leader, voter);
+    scenario.commit_sentinel_write(leader).await?;
     sleep(SECOND).await;
     scenario.cluster.crash(leader);
     scenario.cluster.disk(voter).conditions().set_sync_latency(TICK * 4..=TICK * 4);
-    scenario.eventually("there is no election", || scenario.cluster.disk(voter).has_unsynced(CrashPoint::Vote)).await?;
+    scenario
+        .require_eventually("there is no election", || {
+            scenario.cluster.disk(voter).has_unsynced_write(CrashPoint::Vote)
+        })
+        .await?;
     // Cut the link from the candidate, so that the vote becomes durable but no entry of the new term reaches the voter.
-    scenario.cut(candidate, voter);
+    scenario.cut_link(candidate, voter);
     sleep(SECOND / 10).await;
-    scenario.restart_corrupt(voter).await;
+    scenario.restart_with_corrupt_tables(voter).await;
     scenario.fixture.network.heal();
     scenario.await_convergence(&[voter, candidate]).await
 }
 
-async fn a_rolled_back_disk_is_not_repaired(seed: u64) -> Verdict {
+async fn a_rolled_back_disk_is_not_repaired(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let (cluster, [leader, id, _]) = (&scenario.cluster, scenario.leader_and_followers);
     let copy = cluster.disk(id).copy("copy");
-    scenario.commit_marker(leader).await?;
+    scenario.commit_sentinel_write(leader).await?;
     sleep(SECOND).await;
     cluster.crash(id);
-    cluster.disk(id).fill_from(&copy);
-    scenario.restart_corrupt(id).await;
+    cluster.disk(id).copy_from(&copy);
+    scenario.restart_with_corrupt_tables(id).await;
     let is_refused =
         || cluster.stopped_nodes().get(&id).is_some_and(|reason| reason.contains("rolled-back or cloned disk"));
     require(becomes_true_within(SECOND * 15, is_refused).await, "the rolled-back disk takes part")
 }
 
-async fn under_governors_one_source_needs_the_operator(seed: u64) -> Verdict {
+async fn a_repair_from_one_peer_needs_operator_approval_on_a_governed_ledger(seed: u64) -> ScenarioResult {
     let scenario =
         Scenario::with_purged_logs(seed, |options| options.governor_appointment = Some(AppointmentTime::AtStart)).await;
     let (cluster, [_, id, other]) = (&scenario.cluster, scenario.leader_and_followers);
-    scenario.restart_corrupt(id).await;
-    scenario.eventually("two sources are not enough", || cluster.is_intact(id)).await?;
+    scenario.restart_with_corrupt_tables(id).await;
+    scenario.require_eventually("two sources are not enough", || cluster.is_intact(id)).await?;
     cluster.crash(other);
-    scenario.restart_corrupt(id).await;
-    scenario.never("the node repairs on one member's word", || !cluster.disk(id).is_corrupt()).await?;
+    scenario.restart_with_corrupt_tables(id).await;
+    scenario.require_never("the node repairs on one member's word", || !cluster.disk(id).is_corrupt()).await?;
     cluster.accept_offered_states().await;
-    scenario.eventually("--accept-state is not enough", || cluster.is_intact(id)).await
+    scenario.require_eventually("--accept-state is not enough", || cluster.is_intact(id)).await
 }
 
-async fn a_single_node_repairs_itself_when_it_restarts(seed: u64) -> Verdict {
+async fn a_single_node_repairs_itself_when_it_restarts(seed: u64) -> ScenarioResult {
     // The node rebuilds its tables from its complete log in the first case, and from its snapshot in the second.
     for is_purged in [false, true] {
         let scenario = match is_purged {
             true => Scenario::with_purged_logs(seed, |options| options.nodes = 1).await,
             false => Scenario::begin(seed, |options| options.nodes = 1).await,
         };
-        scenario.commit_marker(1).await?;
+        scenario.commit_sentinel_write(1).await?;
         scenario.cluster.disk(1).corrupt_tables(CorruptFile::New, Corruption::Latent);
-        scenario.never("the only voter stops", || scenario.cluster.start_count(1) > 1).await?;
+        scenario.require_never("the only voter stops", || scenario.cluster.start_count(1) > 1).await?;
         require(scenario.repair_activity(1).contains("Restart the node"), "it does not advise a restart")?;
         scenario.cluster.crash(1);
         scenario.cluster.start(1).await;
@@ -304,12 +308,12 @@ async fn a_single_node_repairs_itself_when_it_restarts(seed: u64) -> Verdict {
     Ok(())
 }
 
-async fn a_corrupt_log_is_reported_and_not_repaired(seed: u64) -> Verdict {
+async fn a_corrupt_log_is_reported_and_not_repaired(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [id, ..] = scenario.leader_and_followers;
     scenario.cluster.disk(id).corrupt_log();
     scenario.corrupt(id, Corruption::Latent);
-    scenario.never("the node restarts", || scenario.cluster.start_count(id) > 1).await?;
+    scenario.require_never("the node restarts", || scenario.cluster.start_count(id) > 1).await?;
     require(!scenario.cluster.leaders().contains(&id), "the corrupt node still leads")?;
     require(scenario.repair_activity(id).contains("Replace the node"), "it does not ask for a replacement")
 }

@@ -26,19 +26,19 @@ use sequencer::NodeId;
 use storage::{Table, WriteOptions};
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, becomes_true_within, require, scenarios};
 
 scenarios! {
-    a_restore_revives_no_revoked_key, RestoreNotHeld => "a revoked key";
-    conflicting_copies_are_refused_and_an_operator_can_unblock;
-    a_conflict_or_a_gap_keeps_the_party_blocked;
+    a_restore_revives_no_revoked_key, RestoredClusterOpensEarly => "a revoked key";
+    conflicting_policy_changes_are_refused_and_an_operator_can_unblock_a_party;
+    a_conflicting_or_missing_policy_change_keeps_the_party_blocked;
     a_node_with_a_deleted_policy_repairs_itself, StoredPoliciesOverlooked => "the policy is lost";
     peers_detect_policies_that_match_a_forged_digest;
 }
 
 const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 const TWO_DAYS_MS: i64 = 2 * 86_400_000;
-const RECOVERY_KEY: u8 = 99;
+const RECOVERY_KEY_SEED: u8 = 99;
 
 fn key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
@@ -46,42 +46,51 @@ fn key(number: u8) -> SigningKey {
 
 fn policy(number: u8) -> Policy {
     Policy::single(key(number).party().into())
-        .with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), RECOVERY_DELAY)
+        .with_recovery(Quorum::new(1, [key(RECOVERY_KEY_SEED).party().into()]), RECOVERY_DELAY)
 }
 
 /// A signer that acts for a party with one key, under one version of the party's signing policy.
 #[derive(Debug, Clone, Copy)]
 struct KeyHolder {
     cluster: ClusterId,
-    party: u8,
-    key: u8,
+    party_seed: u8,
+    key_seed: u8,
     policy: Option<PolicyId>,
 }
 
 impl KeyHolder {
-    fn founder(scenario: &Scenario, party: u8) -> Self {
-        Self { cluster: scenario.cluster.identity().cluster, party, key: party, policy: None }
+    fn with_founding_key(scenario: &Scenario, party: u8) -> Self {
+        Self { cluster: scenario.cluster.identity().cluster, party_seed: party, key_seed: party, policy: None }
     }
 
-    fn change(self, action: PolicyAction, signers: &[u8]) -> SignedPolicyChange {
-        let mut signed =
-            SignedPolicyChange::from(PolicyChange::new(self.cluster, key(self.party).party(), self.policy, action));
+    fn sign_change(self, action: PolicyAction, signers: &[u8]) -> SignedPolicyChange {
+        let mut signed = SignedPolicyChange::from(PolicyChange::new(
+            self.cluster,
+            key(self.party_seed).party(),
+            self.policy,
+            action,
+        ));
         let message = signed.change.message();
         signed.signatures = signers.iter().map(|it| (key(*it).party().into(), key(*it).sign(&message))).collect();
         signed
     }
 
-    fn successor(self, new: u8) -> Self {
-        Self { key: new, policy: Some(PolicyId::of(&key(self.party).party(), self.policy, &policy(new))), ..self }
+    fn with_rotated_key(self, new: u8) -> Self {
+        Self {
+            key_seed: new,
+            policy: Some(PolicyId::of(&key(self.party_seed).party(), self.policy, &policy(new))),
+            ..self
+        }
     }
 
-    fn rotation(self, new: u8) -> SignedPolicyChange {
-        self.change(PolicyAction::Set(policy(new)), &[self.key, new, RECOVERY_KEY])
+    fn sign_rotation(self, new: u8) -> SignedPolicyChange {
+        self.sign_change(PolicyAction::Set(policy(new)), &[self.key_seed, new, RECOVERY_KEY_SEED])
     }
 
-    fn recovery(self, new: u8) -> Vec<SignedPolicyChange> {
-        let start = self.change(PolicyAction::StartRecovery { attempt: 1, policy: policy(new) }, &[RECOVERY_KEY, new]);
-        vec![start, self.change(PolicyAction::CompleteRecovery { attempt: 1 }, &[])]
+    fn sign_recovery(self, new: u8) -> Vec<SignedPolicyChange> {
+        let start = self
+            .sign_change(PolicyAction::StartRecovery { attempt: 1, policy: policy(new) }, &[RECOVERY_KEY_SEED, new]);
+        vec![start, self.sign_change(PolicyAction::CompleteRecovery { attempt: 1 }, &[])]
     }
 }
 
@@ -97,7 +106,7 @@ impl ApiNode {
         LogTime::from_unix_millis(self.1.replica().unwrap().clocks().unix_millis() + 30_000)
     }
 
-    async fn commits(&self, bytes: Vec<u8>) -> bool {
+    async fn try_commit(&self, bytes: Vec<u8>) -> bool {
         let submissions = vec![wire::Submission { tag: 0, transactions: vec![bytes.into()] }];
         let request = wire::SubmitRequest { submissions, timeout_ms: 0 };
         let results = self.call(async move |api| api.submit(None, request, &Arrival::default()).await).await;
@@ -105,12 +114,12 @@ impl ApiNode {
         responses.any(|response| matches!(response.decision, Decision::Sequenced { .. }))
     }
 
-    async fn commits_policy_change(&self, signed: SignedPolicyChange) -> bool {
-        self.commits(ReceivedTransaction::encode_policy_change(signed, 0, self.expiry(), 0).1).await
+    async fn try_commit_policy_change(&self, signed: SignedPolicyChange) -> bool {
+        self.try_commit(ReceivedTransaction::encode_policy_change(signed, 0, self.expiry(), 0).1).await
     }
 
     async fn allows_issue(&self, holder: KeyHolder) -> bool {
-        let (party, signer, quantity) = (key(holder.party).party(), key(holder.key), Quantity::new(1));
+        let (party, signer, quantity) = (key(holder.party_seed).party(), key(holder.key_seed), Quantity::new(1));
         let asset = AssetType { issuer: party, symbol: "X".parse().unwrap() };
         let outputs = vec![Contract::Position(Position { asset, owner: party, quantity })];
         let movements = Movements { outputs, supply: vec![SupplyChange { asset, quantity }], ..Movements::default() };
@@ -118,7 +127,7 @@ impl ApiNode {
             cluster: holder.cluster,
             group: 0,
             valid_until: self.expiry(),
-            nonce: holder.key.into(),
+            nonce: holder.key_seed.into(),
             seen_head: None,
             signers: vec![party],
             notes: Vec::new(),
@@ -129,13 +138,13 @@ impl ApiNode {
             let signature = signer.sign(&authorization_message(&body.id(), None, &party, &id));
             Authorization::Policy { id, signatures: [(signer.party().into(), signature)].into() }
         });
-        self.commits(ReceivedTransaction::encode_authorized(body, vec![authorization]).1).await
+        self.try_commit(ReceivedTransaction::encode_authorized(body, vec![authorization]).1).await
     }
 
     async fn allows_read(&self, holder: KeyHolder) -> bool {
-        let (registry, signer) = (self.1.replica().unwrap().state().registry(), key(holder.key));
+        let (registry, signer) = (self.1.replica().unwrap().state().registry(), key(holder.key_seed));
         let incarnation = registry.map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
-        let content = UnsignedPass::new(holder.cluster, incarnation, key(holder.party).party(), self.expiry());
+        let content = UnsignedPass::new(holder.cluster, incarnation, key(holder.party_seed).party(), self.expiry());
         let credential = holder.policy.map_or(canonical_bytes(&content.sign(&signer)), |id| {
             ReadCredential::new(
                 content,
@@ -145,54 +154,58 @@ impl ApiNode {
             )
             .encode()
         });
-        self.call(async move |api| api.authenticate_reader(tls::Peer::Unknown, &[credential.into()]).await.is_ok())
-            .await
+        self.call(async move |api| {
+            api.authenticate_reader(tls::Peer::WithoutCertificate, &[credential.into()]).await.is_ok()
+        })
+        .await
     }
 
-    async fn check_refuses(&self, revoked: &[KeyHolder], context: &str) -> Verdict {
+    async fn check_keys_refused(&self, revoked: &[KeyHolder], context: &str) -> ScenarioResult {
         for holder in revoked.iter().copied() {
-            let failure = |action| format!("a revoked key ({}) {action} {context}", holder.key);
+            let failure = |action| format!("a revoked key ({}) {action} {context}", holder.key_seed);
             require(!self.allows_issue(holder).await, &failure("issues"))?;
             require(!self.allows_read(holder).await, &failure("reads"))?;
             require(
-                !self.commits_policy_change(holder.change(PolicyAction::Veto { attempt: 1 }, &[holder.key])).await,
+                !self
+                    .try_commit_policy_change(holder.sign_change(PolicyAction::Veto { attempt: 1 }, &[holder.key_seed]))
+                    .await,
                 &failure("vetoes"),
             )?;
-            require(!self.commits_policy_change(holder.rotation(66)).await, &failure("rotates"))?;
+            require(!self.try_commit_policy_change(holder.sign_rotation(66)).await, &failure("rotates"))?;
         }
         Ok(())
     }
 
-    async fn check_serves(&self, holder: KeyHolder) -> Verdict {
-        require(self.allows_issue(holder).await, &format!("the current key {} cannot issue", holder.key))?;
-        require(self.allows_read(holder).await, &format!("the current key {} cannot read", holder.key))
+    async fn check_key_accepted(&self, holder: KeyHolder) -> ScenarioResult {
+        require(self.allows_issue(holder).await, &format!("the current key {} cannot issue", holder.key_seed))?;
+        require(self.allows_read(holder).await, &format!("the current key {} cannot read", holder.key_seed))
     }
 
     async fn reapply(&self, changes: Vec<SignedPolicyChange>) -> wire::ReapplyResponse {
-        self.call(async move |api| api.reapply(changes).await).await.unwrap()
+        self.call(async move |api| api.reapply_policy_changes(changes).await).await.unwrap()
     }
 
     async fn resume(&self, unblock: &[KeyHolder]) {
-        let unblock = unblock.iter().map(|holder| key(holder.party).party()).collect();
-        self.call(async move |api| api.resume(unblock).await).await.unwrap();
+        let unblock = unblock.iter().map(|holder| key(holder.party_seed).party()).collect();
+        self.call(async move |api| api.resume_after_restore(unblock).await).await.unwrap();
     }
 }
 
 impl Scenario {
     /// Sets a party's first signing policy, with test key `party + 1`, and returns the holder of that key.
-    async fn with_policy(&self, party: u8) -> KeyHolder {
+    async fn set_first_policy(&self, party: u8) -> KeyHolder {
         let ((group, api), founder) =
-            (self.cluster.api(self.leader_and_followers[0]).unwrap(), KeyHolder::founder(self, party));
-        assert!(ApiNode(group, api).commits_policy_change(founder.rotation(party + 1)).await);
+            (self.cluster.api(self.leader_and_followers[0]).unwrap(), KeyHolder::with_founding_key(self, party));
+        assert!(ApiNode(group, api).try_commit_policy_change(founder.sign_rotation(party + 1)).await);
         sleep(SECOND).await;
-        founder.successor(party + 1)
+        founder.with_rotated_key(party + 1)
     }
 
     /// Starts a node of the restored cluster, two days after the backup.
     async fn start_restored(&self, id: NodeId, disk: &SimDisk) -> ApiNode {
-        let clock = Arc::new(NodeClock::exact(&self.fixture.world));
+        let clock = Arc::new(NodeClock::exact(&self.fixture.simulation));
         clock.jump(TWO_DAYS_MS, TWO_DAYS_MS);
-        let (group, replica) = self.start_outsider_with(id, disk, &[4], clock).await;
+        let (group, replica) = self.start_unmanaged_node_with_clock(id, disk, &[4], clock).await;
         let info = self.cluster.node_info(id);
         let api =
             group.scope(async { Api::new(info, Channels::default(), &self.cluster.replica_options(id).gateway) }).await;
@@ -214,7 +227,7 @@ impl Scenario {
     async fn restart_without_policies(&self, forges_summary: bool) -> NodeId {
         let id = self.leader_and_followers[1];
         let empty = self.replica(id).state().policy_summary();
-        self.with_policy(10).await;
+        self.set_first_policy(10).await;
         self.replica(id).state().flush().unwrap();
         self.cluster.crash(id);
         let (_, kv) = self.cluster.disk(id).open();
@@ -238,63 +251,66 @@ impl Scenario {
 
 /// Covers three key changes made after the backup: Alice rotates her key, Bob recovers and then rotates his key, and
 /// Carol sets her first signing policy.
-async fn a_restore_revives_no_revoked_key(seed: u64) -> Verdict {
+async fn a_restore_revives_no_revoked_key(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     scenario
         .run_on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
         .await;
-    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
-    let (carol, recovered) = (KeyHolder::founder(&scenario, 30), bob.successor(22));
+    let (alice, bob) = (scenario.set_first_policy(10).await, scenario.set_first_policy(20).await);
+    let (carol, recovered) = (KeyHolder::with_founding_key(&scenario, 30), bob.with_rotated_key(22));
     let (revoked, bob_changes) =
-        ([alice, bob, recovered, carol], [vec![recovered.rotation(23)], bob.recovery(22)].concat());
+        ([alice, bob, recovered, carol], [vec![recovered.sign_rotation(23)], bob.sign_recovery(22)].concat());
     let disk = scenario.restore(4).await;
     scenario.cluster.shut_down();
 
     let first = scenario.start_restored(4, &disk).await;
-    first.check_refuses(&revoked, "after the restore").await?;
-    let second = scenario.start_restored(5, &SimDisk::new(&scenario.fixture.world, "empty", None)).await;
+    first.check_keys_refused(&revoked, "after the restore").await?;
+    let second = scenario.start_restored(5, &SimDisk::new(&scenario.fixture.simulation, "empty", None)).await;
     let change = MemberChange::AddLearner { node: 5, address: scenario.cluster.address(5) };
     first.call(async move |api| api.change_members(&change).await).await.unwrap();
-    second.check_refuses(&revoked, "on a joining node").await?;
+    second.check_keys_refused(&revoked, "on a joining node").await?;
     sleep(SECOND * 3).await;
-    second.check_refuses(&revoked, "on a node that has joined").await?;
+    second.check_keys_refused(&revoked, "on a node that has joined").await?;
     for expected in [1, 0] {
-        for changes in [vec![alice.rotation(12)], bob_changes.clone(), vec![carol.rotation(31)]] {
+        for changes in [vec![alice.sign_rotation(12)], bob_changes.clone(), vec![carol.sign_rotation(31)]] {
             let response = second.reapply(changes).await;
             require(response.applied == expected && response.refusal.is_empty(), &format!("reapply: {response:?}"))?;
         }
     }
     let first = scenario.restart_restored(first, &disk).await;
-    require(!first.allows_issue(alice.successor(12)).await, "a restart opens the cluster")?;
+    require(!first.allows_issue(alice.with_rotated_key(12)).await, "a restart opens the cluster")?;
 
     second.resume(&[]).await;
     let first = scenario.restart_restored(first, &disk).await;
     for node in [&first, &second] {
-        node.check_refuses(&revoked, "after the resume").await?;
-        node.check_serves(alice.successor(12)).await?;
-        node.check_serves(carol.successor(31)).await?;
+        node.check_keys_refused(&revoked, "after the resume").await?;
+        node.check_key_accepted(alice.with_rotated_key(12)).await?;
+        node.check_key_accepted(carol.with_rotated_key(31)).await?;
     }
     require(first.reapply(bob_changes.clone()).await.is_blocked, "the recovery does not wait again")?;
     sleep(RECOVERY_DELAY).await;
-    second.check_refuses(&revoked, "after the delay").await?;
+    second.check_keys_refused(&revoked, "after the delay").await?;
     require(second.reapply(bob_changes).await.applied == 2, "the recovery does not complete")?;
-    second.check_refuses(&revoked, "in the end").await?;
-    second.check_serves(recovered.successor(23)).await?;
+    second.check_keys_refused(&revoked, "in the end").await?;
+    second.check_key_accepted(recovered.with_rotated_key(23)).await?;
     require(first.1.replica().unwrap().state().restore_hold().is_none(), "the hold never ends")
 }
 
-async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -> Verdict {
+async fn conflicting_policy_changes_are_refused_and_an_operator_can_unblock_a_party(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
+    let (alice, bob) = (scenario.set_first_policy(10).await, scenario.set_first_policy(20).await);
     let disk = scenario.restore(4).await;
     scenario.cluster.shut_down();
     let node = scenario.start_restored(4, &disk).await;
-    let mut forged = alice.rotation(12);
+    let mut forged = alice.sign_rotation(12);
     forged.signatures.values_mut().for_each(|signature| *signature = key(66).sign(&[0; 48]));
     for (changes, expected_message) in [
-        (vec![alice.rotation(12), alice.rotation(66)], "conflicting"),
-        (vec![alice.successor(12).rotation(13)], "does not continue"),
-        (vec![KeyHolder { cluster: ClusterId::of_name("other"), ..alice }.rotation(12)], "another ledger"),
+        (vec![alice.sign_rotation(12), alice.sign_rotation(66)], "conflicting"),
+        (vec![alice.with_rotated_key(12).sign_rotation(13)], "does not continue"),
+        (
+            vec![KeyHolder { cluster: ClusterId::of_name("other"), ..alice }.sign_rotation(12)],
+            "another ledger",
+        ),
         (vec![forged], "signature"),
     ] {
         let response = node.reapply(changes).await;
@@ -303,44 +319,49 @@ async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -
             &format!("{expected_message}: {response:?}"),
         )?;
     }
-    node.reapply(alice.recovery(12)).await;
-    node.reapply(bob.recovery(22)).await;
+    node.reapply(alice.sign_recovery(12)).await;
+    node.reapply(bob.sign_recovery(22)).await;
     node.resume(&[alice]).await;
-    require(!node.reapply(alice.recovery(12)).await.is_blocked, "an operator blocks a party that has access")?;
-    node.check_serves(alice).await?;
+    require(
+        !node.reapply(alice.sign_recovery(12)).await.is_blocked,
+        "an operator blocks a party that has access",
+    )?;
+    node.check_key_accepted(alice).await?;
     sleep(RECOVERY_DELAY).await;
     require(
-        node.commits_policy_change(bob.recovery(22).remove(1)).await,
+        node.try_commit_policy_change(bob.sign_recovery(22).remove(1)).await,
         "a blocked party cannot complete its recovery",
     )?;
-    node.check_serves(bob.successor(22)).await
+    node.check_key_accepted(bob.with_rotated_key(22)).await
 }
 
-async fn a_conflict_or_a_gap_keeps_the_party_blocked(seed: u64) -> Verdict {
+async fn a_conflicting_or_missing_policy_change_keeps_the_party_blocked(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     scenario
         .run_on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
         .await;
-    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
-    let carol = KeyHolder::founder(&scenario, 30);
+    let (alice, bob) = (scenario.set_first_policy(10).await, scenario.set_first_policy(20).await);
+    let carol = KeyHolder::with_founding_key(&scenario, 30);
     let disk = scenario.restore(4).await;
     scenario.cluster.shut_down();
     let node = scenario.start_restored(4, &disk).await;
-    for changes in [vec![alice.rotation(12), alice.rotation(66)], vec![bob.successor(22).rotation(23)]] {
+    for changes in
+        [vec![alice.sign_rotation(12), alice.sign_rotation(66)], vec![bob.with_rotated_key(22).sign_rotation(23)]]
+    {
         require(node.reapply(changes).await.is_blocked, "a refusal does not block the party")?;
     }
-    node.reapply(vec![KeyHolder { cluster: ClusterId::of_name("other"), ..carol }.rotation(31)]).await;
+    node.reapply(vec![KeyHolder { cluster: ClusterId::of_name("other"), ..carol }.sign_rotation(31)]).await;
     node.resume(&[]).await;
-    node.check_refuses(&[alice, bob], "after its changes were refused").await?;
-    node.reapply(vec![carol.rotation(31), carol.rotation(66)]).await;
-    node.check_serves(carol).await?;
-    node.reapply(vec![alice.rotation(12)]).await;
+    node.check_keys_refused(&[alice, bob], "after its changes were refused").await?;
+    node.reapply(vec![carol.sign_rotation(31), carol.sign_rotation(66)]).await;
+    node.check_key_accepted(carol).await?;
+    node.reapply(vec![alice.sign_rotation(12)]).await;
     node.resume(&[alice]).await;
-    node.check_serves(alice.successor(12)).await?;
-    node.check_refuses(&[alice, bob], "after another party was unblocked").await
+    node.check_key_accepted(alice.with_rotated_key(12)).await?;
+    node.check_keys_refused(&[alice, bob], "after another party was unblocked").await
 }
 
-async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> Verdict {
+async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let id = scenario.restart_without_policies(false).await;
     let has_returned = becomes_true_within(SECOND * 60, || scenario.cluster.replica(id).is_some()).await;
@@ -351,7 +372,7 @@ async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> Verdict {
     )
 }
 
-async fn peers_detect_policies_that_match_a_forged_digest(seed: u64) -> Verdict {
+async fn peers_detect_policies_that_match_a_forged_digest(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let id = scenario.restart_without_policies(true).await;
     sleep(SECOND * 10).await;

@@ -13,17 +13,17 @@ use relay::Topology;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
+use super::{SECOND, Scenario, ScenarioResult, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_healthy_cluster_holds_no_election, HeartbeatTimeoutIsInterval => "election";
-    writes_do_not_wait_for_each_other, WindowIgnoresDelay => "round trips";
+    writes_do_not_wait_for_each_other, InFlightLimitIgnoresLatency => "round trips";
     a_distant_or_slow_follower_does_not_delay_commits;
     writes_take_the_shortest_path_over_random_links;
     a_receipt_takes_one_round_trip_to_a_majority, ReceiptWaitsForAll => "receipt took";
     commits_resume_within_two_seconds_without_the_leaders_site, WholeLogBisected => "outage lasted";
-    a_node_names_the_setting_for_a_distant_peer;
-    leadership_returns_to_a_preferred_node_once_it_is_stable, PreferenceWithoutDelay => "unstable";
+    a_node_suggests_a_higher_max_rtt_setting_for_a_distant_peer;
+    leadership_returns_to_a_preferred_node_once_it_is_stable, PreferredLeaderReturnsImmediately => "unstable";
     a_preferred_node_with_corrupt_data_does_not_lead;
 }
 
@@ -54,8 +54,8 @@ impl Scenario {
 
     /// Submits 100 writes to `node`, 4 ms apart. Returns the commit latencies and the latencies from commit to receipt,
     /// both sorted in ascending order.
-    async fn latencies(&self, node: NodeId) -> (Vec<Duration>, Vec<Duration>) {
-        let (world, replica) = (&self.fixture.world, &self.replica(node));
+    async fn measure_latencies(&self, node: NodeId) -> (Vec<Duration>, Vec<Duration>) {
+        let (world, replica) = (&self.fixture.simulation, &self.replica(node));
         let market = &WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
         let write = |number: u64| async move {
             sleep(Duration::from_millis(4 * number)).await;
@@ -76,11 +76,11 @@ impl Scenario {
     }
 
     async fn median_latency(&self, node: NodeId) -> Duration {
-        self.latencies(node).await.0[50]
+        self.measure_latencies(node).await.0[50]
     }
 }
 
-async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> Verdict {
+async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> ScenarioResult {
     let links = RandomSiteLinks::from_seed(seed);
     let scenario = Scenario::with_topology(seed, 100, links.topology()).await;
     let ([to_second, to_third, _], term) = (links.rtt_ms.map(Duration::from_millis), scenario.term());
@@ -93,27 +93,27 @@ async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> Verdict {
     require(scenario.term() == term, "an election")
 }
 
-async fn a_receipt_takes_one_round_trip_to_a_majority(seed: u64) -> Verdict {
+async fn a_receipt_takes_one_round_trip_to_a_majority(seed: u64) -> ScenarioResult {
     for (rtt, is_site_lost) in [("70", false), ("150,1-2=70", false), ("70", true)] {
         let scenario = Scenario::across_sites(seed, 100, rtt, None).await;
         if is_site_lost {
             scenario.isolate(3);
-            scenario.latencies(1).await;
+            scenario.measure_latencies(1).await;
         }
-        let slow = scenario.latencies(1).await.1[90];
+        let slow = scenario.measure_latencies(1).await.1[90];
         require(slow <= Duration::from_millis(105), &format!("a receipt took {slow:?} ({rtt}, {is_site_lost})"))?;
     }
     Ok(())
 }
 
-async fn a_healthy_cluster_holds_no_election(seed: u64) -> Verdict {
+async fn a_healthy_cluster_holds_no_election(seed: u64) -> ScenarioResult {
     let scenario = Scenario::across_sites(seed, seed * 100, &(seed * 100).to_string(), None).await;
     let term = scenario.term();
-    scenario.never("an election", || scenario.term() != term).await?;
+    scenario.require_never("an election", || scenario.term() != term).await?;
     require(scenario.replica(1).round_trip_warning().is_none(), "a needless warning")
 }
 
-async fn writes_do_not_wait_for_each_other(seed: u64) -> Verdict {
+async fn writes_do_not_wait_for_each_other(seed: u64) -> ScenarioResult {
     let rtt_ms = seed * 100;
     let scenario = Scenario::across_sites(seed, rtt_ms, &rtt_ms.to_string(), None).await;
     for (node, limit) in [(1, 1.25), (2, 2.25)] {
@@ -123,7 +123,7 @@ async fn writes_do_not_wait_for_each_other(seed: u64) -> Verdict {
     scenario.check_no_violation()
 }
 
-async fn a_distant_or_slow_follower_does_not_delay_commits(seed: u64) -> Verdict {
+async fn a_distant_or_slow_follower_does_not_delay_commits(seed: u64) -> ScenarioResult {
     let usual = Scenario::across_sites(seed, 100, "70", None).await.median_latency(1).await;
     for (rtt, bandwidth) in [("250,1-2=70", None), ("70", Some("1-3=100kB/s"))] {
         let latency = Scenario::across_sites(seed, 100, rtt, bandwidth).await.median_latency(1).await;
@@ -132,13 +132,13 @@ async fn a_distant_or_slow_follower_does_not_delay_commits(seed: u64) -> Verdict
     Ok(())
 }
 
-async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -> Verdict {
+async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -> ScenarioResult {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
     for _ in 0..20 {
         join_all((0..100).map(|_| scenario.propose(1, SECOND))).await;
     }
     // Replicate the last entry only to node 2, so that it must search for the end of node 3's log once it is elected.
-    scenario.cut(1, 3);
+    scenario.cut_link(1, 3);
     scenario.propose(1, Duration::from_millis(60)).await;
     scenario.isolate(1);
     let lost_at = Instant::now();
@@ -147,20 +147,20 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
         "node 2 is not elected",
     )?;
     let elected = Instant::now();
-    scenario.commit_marker(2).await?;
+    scenario.commit_sentinel_write(2).await?;
     // Check that the new leader does not bisect the whole log, which would take eleven round trips for 2,000 entries.
     let trips = elected.elapsed().div_duration_f64(Duration::from_millis(70));
     require(trips < 8.0, &format!("the outage lasted {trips} round trips after the election"))?;
     require(lost_at.elapsed() < SECOND * 2, &format!("the outage lasted {:?}", lost_at.elapsed()))
 }
 
-async fn a_node_names_the_setting_for_a_distant_peer(seed: u64) -> Verdict {
+async fn a_node_suggests_a_higher_max_rtt_setting_for_a_distant_peer(seed: u64) -> ScenarioResult {
     let scenario = Scenario::across_sites(seed, 100, "20,1-3=230", None).await;
     let [far, near] = [1, 2].map(|id| scenario.replica(id).round_trip_warning().unwrap_or_default());
     require(far.contains("node 3") && far.contains("--max-rtt-ms 250") && near.is_empty(), &far)
 }
 
-async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> Verdict {
+async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> ScenarioResult {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
     let leads = || scenario.cluster.leaders() == [1];
     for _ in 0..4 {
@@ -169,15 +169,15 @@ async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> 
         scenario.cluster.start(1).await;
         require(!becomes_true_within(SECOND * 4, leads).await, "an unstable node leads")?;
     }
-    scenario.eventually("leadership does not return", leads).await?;
-    scenario.never("leadership moves again", || !leads()).await
+    scenario.require_eventually("leadership does not return", leads).await?;
+    scenario.require_never("leadership moves again", || !leads()).await
 }
 
-async fn a_preferred_node_with_corrupt_data_does_not_lead(seed: u64) -> Verdict {
+async fn a_preferred_node_with_corrupt_data_does_not_lead(seed: u64) -> ScenarioResult {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
     // Crash node 3, so that node 1 is needed for a quorum and cannot go offline to repair itself.
     scenario.cluster.crash(3);
     scenario.corrupt(1, chaos_tests::sim::disk::Corruption::Metadata);
-    scenario.eventually("it keeps leading", || scenario.cluster.leaders() == [2]).await?;
-    scenario.never("it leads again", || scenario.cluster.leaders() != [2]).await
+    scenario.require_eventually("it keeps leading", || scenario.cluster.leaders() == [2]).await?;
+    scenario.require_never("it leads again", || scenario.cluster.leaders() != [2]).await
 }

@@ -17,11 +17,11 @@ use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
 use seams::{Address, TaskGroup};
 use tokio::time::{Instant, sleep};
 
-use super::{MARKER_RETENTION_MS, SECOND, Scenario, TICK, Verdict, require, scenarios};
+use super::{SECOND, SENTINEL_RETENTION_MS, Scenario, ScenarioResult, TICK, require, scenarios};
 
 scenarios! {
-    a_verdict_is_superseded_by_a_proof_and_then_a_removal, SupersededWithoutApproval => "before the recovery is complete";
-    a_verdict_is_superseded_by_a_removal_and_then_a_proof;
+    a_false_refutation_is_superseded_by_a_new_proof_and_then_key_removal, SupersededWithoutApproval => "before the recovery is complete";
+    a_false_refutation_is_superseded_by_key_removal_and_then_a_new_proof;
 }
 
 const OLD_KEY_SEED: u8 = 71;
@@ -33,28 +33,31 @@ enum RecoveryStep {
     Remove,
 }
 
-async fn a_verdict_is_superseded_by_a_proof_and_then_a_removal(seed: u64) -> Verdict {
-    Box::pin(recover(seed, [RecoveryStep::Prove, RecoveryStep::Remove])).await
+async fn a_false_refutation_is_superseded_by_a_new_proof_and_then_key_removal(seed: u64) -> ScenarioResult {
+    Box::pin(recover_from_false_refutation(seed, [RecoveryStep::Prove, RecoveryStep::Remove])).await
 }
 
-async fn a_verdict_is_superseded_by_a_removal_and_then_a_proof(seed: u64) -> Verdict {
-    Box::pin(recover(seed, [RecoveryStep::Remove, RecoveryStep::Prove])).await
+async fn a_false_refutation_is_superseded_by_key_removal_and_then_a_new_proof(seed: u64) -> ScenarioResult {
+    Box::pin(recover_from_false_refutation(seed, [RecoveryStep::Remove, RecoveryStep::Prove])).await
 }
 
-async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
+async fn recover_from_false_refutation(seed: u64, steps: [RecoveryStep; 2]) -> ScenarioResult {
     let (scenario, directory) = (Scenario::begin(seed, |_| {}).await, tempfile::tempdir().unwrap());
     let [leader, survivor, _] = scenario.leader_and_followers;
     let configure = async |change| {
         let deadline = Instant::now() + SECOND * 30;
         scenario.run_on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
     };
-    let progress = |number| scenario.replica(survivor).state().proof_status().provers.remove(&key(number).party())?;
+    let progress =
+        |number| scenario.replica(survivor).state().proof_status().progress_by_prover.remove(&key(number).party())?;
     configure(ConfigurationChange::AddProvers(vec![key(OLD_KEY_SEED).party(), key(NEW_KEY_SEED).party()])).await;
-    scenario.commit_marker(survivor).await?;
+    scenario.commit_sentinel_write(survivor).await?;
     let old = start_prover(&scenario, OLD_KEY_SEED, directory.path()).await;
-    scenario.eventually("no alarm is raised", || progress(OLD_KEY_SEED).is_some_and(|it| it.alarm.is_some())).await?;
+    scenario
+        .require_eventually("no alarm is raised", || progress(OLD_KEY_SEED).is_some_and(|it| it.alarm.is_some()))
+        .await?;
     let batch = progress(OLD_KEY_SEED).unwrap().last_batch;
-    crash(old).await;
+    crash_prover(old).await;
     for step in steps {
         require(!audit_passes(&scenario, batch).await, "an audit passes before the recovery is complete")?;
         match step {
@@ -63,14 +66,14 @@ async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
             }
             RecoveryStep::Prove => {
                 let interrupted = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
-                sleep(TICK * u32::try_from(scenario.fixture.world.next_u64() % 8).unwrap()).await;
+                sleep(TICK * u32::try_from(scenario.fixture.simulation.next_u64() % 8).unwrap()).await;
                 scenario.cluster.crash(leader);
-                crash(interrupted).await;
+                crash_prover(interrupted).await;
                 let new = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
                 scenario.cluster.start(leader).await;
-                let is_proved = || progress(NEW_KEY_SEED).is_some_and(|it| it.proved_batch >= batch);
-                scenario.eventually("the batch is never proved", is_proved).await?;
-                crash(new).await;
+                let is_proved = || progress(NEW_KEY_SEED).is_some_and(|it| it.last_proved_batch >= batch);
+                scenario.require_eventually("the batch is never proved", is_proved).await?;
+                crash_prover(new).await;
             }
         }
     }
@@ -83,43 +86,46 @@ fn key(number: u8) -> SigningKey {
 
 /// Removes the test's retention change from the batch record that contains it, so that the prover finds that batch
 /// invalid.
-fn drop_marker(record: Bytes) -> Bytes {
+fn tamper_with_batch_record(record: Bytes) -> Bytes {
     let mut record: BatchRecord = borsh::from_slice(&record).unwrap();
-    record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(MARKER_RETENTION_MS));
+    record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(SENTINEL_RETENTION_MS));
     record.encode().into()
 }
 
 fn nodes(scenario: &Scenario, is_tampered: bool) -> Vec<(String, Arc<dyn LedgerApi>)> {
     let node = |id| -> (String, Arc<dyn LedgerApi>) {
         let api = SimNodeApi::new(&scenario.fixture.network, &scenario.cluster, &Address::new("prover:7600"), id);
-        (format!("node-{id}"), Arc::new(if is_tampered { api.with_tampering(drop_marker) } else { api }))
+        (
+            format!("node-{id}"),
+            Arc::new(if is_tampered { api.with_tampering(tamper_with_batch_record) } else { api }),
+        )
     };
     scenario.cluster.nodes().into_iter().map(node).collect()
 }
 
 async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (TaskGroup, Attester) {
-    let (world, group) = (&scenario.fixture.world, TaskGroup::new());
+    let (world, group) = (&scenario.fixture.simulation, TaskGroup::new());
     let mut options = AttesterOptions::new(scenario.cluster.identity().cluster, key(number), directory.to_owned());
-    options.predecessor = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
+    options.previous_key = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
     let dependencies = AttesterDependencies {
         nodes: nodes(scenario, number == OLD_KEY_SEED),
         clock: Arc::new(NodeClock::exact(world)),
         entropy: Arc::new(world.fork()),
         checks_synchronously: true,
-        peers: Vec::new(),
+        checkpoint_sources: Vec::new(),
         archive: None,
     };
     let attester = group.spawn(async move { Attester::start(options, dependencies) }).await.unwrap().unwrap();
     (group, attester)
 }
 
-async fn crash((group, _attester): (TaskGroup, Attester)) {
+async fn crash_prover((group, _attester): (TaskGroup, Attester)) {
     group.abort_all();
     sleep(TICK).await;
 }
 
 async fn audit_passes(scenario: &Scenario, batch: u64) -> bool {
-    let world = &scenario.fixture.world;
+    let world = &scenario.fixture.simulation;
     let builder = Client::builder().clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.fork()));
     let client = nodes(scenario, false).into_iter().fold(builder, |it, (_, node)| it.node(node)).connect().unwrap();
     let options = AuditOptions {

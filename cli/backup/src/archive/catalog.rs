@@ -14,8 +14,8 @@ use ledger::merkle::empty_root;
 use seams::saturating;
 
 use super::ArchivedTransaction;
-use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, frontiers_path};
-use crate::log::{self, LogObject, batches_of, contiguous_objects_after};
+use crate::index::{FrontiersBySize, IndexEntry, IndexSegment, KeyPage, SearchKey, frontiers_path};
+use crate::log::{self, LogObject, batches_in_objects, contiguous_objects_after};
 use crate::{Repository, RepositoryFault};
 
 /// The read-ahead limits for downloading consecutive log objects together: a number of objects, and a total size in
@@ -29,46 +29,53 @@ const CACHED_MANIFESTS_MAX: usize = 4;
 /// A range of consecutive batches in the archive, covered either by one segment of the index or by one log object that
 /// is not indexed yet.
 #[derive(Debug, Clone, Copy)]
-enum Extent {
-    Indexed(IndexRun),
+enum LogExtent {
+    Indexed(IndexSegment),
     Unindexed((u64, u64)),
 }
 
-impl Extent {
-    const fn range(&self) -> (u64, u64) {
+impl LogExtent {
+    const fn batch_range(&self) -> (u64, u64) {
         match self {
-            Self::Indexed(run) => (run.first, run.last),
+            Self::Indexed(segment) => (segment.first_batch, segment.last_batch),
             Self::Unindexed(range) => *range,
         }
     }
 }
 
 /// Locates objects in the archived log for a reader, and caches recently used index entries and log objects.
-pub(super) struct Catalog {
+pub(super) struct LogCatalog {
     repository: Repository,
     /// The batch ranges of the log objects found by listing the storage. This is `Some` only if the index may still
     /// refer to deleted objects.
-    listing: Option<Vec<(u64, u64)>>,
-    extents: Vec<Extent>,
-    unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
-    manifests: VecDeque<(IndexRun, Arc<[IndexEntry]>)>,
-    objects: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
+    existing_objects: Option<Vec<(u64, u64)>>,
+    extents: Vec<LogExtent>,
+    unindexed_entries: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
+    manifest_cache: VecDeque<(IndexSegment, Arc<[IndexEntry]>)>,
+    object_cache: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
 }
 
-impl std::fmt::Debug for Catalog {
+impl std::fmt::Debug for LogCatalog {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Catalog").finish_non_exhaustive()
+        formatter.debug_struct("LogCatalog").finish_non_exhaustive()
     }
 }
 
-impl Catalog {
+impl LogCatalog {
     pub(super) fn new(repository: Repository, listing: Option<Vec<(u64, u64)>>) -> Self {
         let (extents, unindexed, manifests, objects) = Default::default();
-        Self { repository, listing, extents, unindexed, manifests, objects }
+        Self {
+            repository,
+            existing_objects: listing,
+            extents,
+            unindexed_entries: unindexed,
+            manifest_cache: manifests,
+            object_cache: objects,
+        }
     }
 
-    fn exists(&self, entry: &IndexEntry) -> bool {
-        self.listing.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
+    fn object_exists(&self, entry: &IndexEntry) -> bool {
+        self.existing_objects.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -77,18 +84,20 @@ impl Catalog {
 
     /// Reloads the list of index segments, and the list of log objects that are not indexed yet.
     pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
-        let (runs, _) = self.repository.runs().await?;
-        let indexed: BatchSet = runs.iter().map(|run| run.first..=run.last).collect();
-        let mut extents: Vec<_> = runs.into_iter().map(Extent::Indexed).collect();
-        for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed).ranges()) {
+        let (segments, _) = self.repository.list_index_segments().await?;
+        let indexed_batches: BatchSet =
+            segments.iter().map(|segment| segment.first_batch..=segment.last_batch).collect();
+        let mut extents: Vec<_> = segments.into_iter().map(LogExtent::Indexed).collect();
+        for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed_batches).ranges()) {
             let log = self.repository.list_log_within(unindexed_range).await?;
-            for contiguous in batches_of(&log).ranges() {
-                extents
-                    .extend(contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(Extent::Unindexed));
+            for contiguous in batches_in_objects(&log).ranges() {
+                extents.extend(
+                    contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(LogExtent::Unindexed),
+                );
             }
         }
-        extents.sort_unstable_by_key(|extent| extent.range().1);
-        self.unindexed.retain(|(first, _), _| !indexed.contains(*first));
+        extents.sort_unstable_by_key(|extent| extent.batch_range().1);
+        self.unindexed_entries.retain(|(first, _), _| !indexed_batches.contains(*first));
         self.extents = extents;
         Ok(())
     }
@@ -96,25 +105,26 @@ impl Catalog {
     pub(super) async fn contents(&mut self) -> Result<ArchiveContents, RepositoryFault> {
         self.refresh().await?;
         let newest = match self.extents.last().copied() {
-            Some(extent) => self.entries(extent).await?.last().cloned(),
+            Some(extent) => self.index_entries(extent).await?.last().cloned(),
             None => None,
         };
-        let mut batches: BatchSet = self.extents.iter().map(Extent::range).map(|(first, last)| first..=last).collect();
-        if let Some(Extent::Indexed(oldest)) = self.extents.first().copied()
+        let mut batches: BatchSet =
+            self.extents.iter().map(LogExtent::batch_range).map(|(first, last)| first..=last).collect();
+        if let Some(LogExtent::Indexed(oldest)) = self.extents.first().copied()
             && self.repository.log_retention().await? != Some(crate::LogRetention::Forever)
         {
             // Exclude expired batches. The oldest index segment may still list them, because a segment is deleted only
             // after all its log objects have expired.
             let first_retained = self
                 .repository
-                .list_log_within(1..=oldest.last)
+                .list_log_within(1..=oldest.last_batch)
                 .await?
                 .first()
-                .map_or(oldest.last + 1, |(first, _)| *first);
+                .map_or(oldest.last_batch + 1, |(first, _)| *first);
             batches = batches.intersection(&(first_retained..=u64::MAX).into());
         }
         Ok(ArchiveContents {
-            last_attestation: newest.map_or(0, |entry| entry.last_attestation),
+            last_attestation: newest.map_or(0, |entry| entry.last_attestation_number),
             incarnation: self.repository.recorded_identity().await?.unwrap_or_default().incarnation,
             restores: self.repository.restores().await?,
             batches,
@@ -129,10 +139,10 @@ impl Catalog {
             && let Some(entry) = self.entry_for_batch(next).await?
         {
             needed.push(entry.batch_range);
-            (next, bytes) = (entry.batch_range.1 + 1, bytes + entry.bytes);
+            (next, bytes) = (entry.batch_range.1 + 1, bytes + entry.size_bytes);
         }
         let mut batches = Vec::<BatchRecord>::new();
-        for object in self.load(needed).await? {
+        for object in self.load_objects(needed).await? {
             let next = batches.last().map_or(first, |record| record.head.batch + 1);
             batches.extend(object.batches.iter().filter(|record| record.head.batch >= next).cloned());
         }
@@ -140,24 +150,28 @@ impl Catalog {
     }
 
     pub(super) async fn attestations(&mut self, first: u64, last: u64) -> Result<Vec<Numbered>, RepositoryFault> {
-        let mut needed = Vec::new();
+        let mut needed_objects = Vec::new();
         // Skip the part of the log before batch `first`. An attestation is always stored with or after the batches that
         // it covers.
-        for position in self.extents.partition_point(|extent| extent.range().1 < first)..self.extents.len() {
+        for position in self.extents.partition_point(|extent| extent.batch_range().1 < first)..self.extents.len() {
             let extent = self.extents[position];
-            if !matches!(extent, Extent::Indexed(run) if run.attested_from > last) {
-                let entries = self.entries(extent).await?;
+            if !matches!(extent, LogExtent::Indexed(segment) if segment.attested_batch_min > last) {
+                let entries = self.index_entries(extent).await?;
                 let overlaps = |entry: &&IndexEntry| {
                     entry.attested_batches.ranges().any(|it| *it.start() <= last && first <= *it.end())
                 };
-                needed.extend(
-                    entries.iter().filter(overlaps).filter(|entry| self.exists(entry)).map(|entry| entry.batch_range),
+                needed_objects.extend(
+                    entries
+                        .iter()
+                        .filter(overlaps)
+                        .filter(|entry| self.object_exists(entry))
+                        .map(|entry| entry.batch_range),
                 );
             }
         }
         let mut found = Vec::new();
-        for range in needed {
-            found.extend(self.object(range).await?.numbered_attestations().filter(|it| {
+        for range in needed_objects {
+            found.extend(self.load_object(range).await?.numbered_attestations().filter(|it| {
                 let statement = &it.attestation.findings.statement;
                 statement.first_batch <= last && first <= statement.last_batch
             }));
@@ -176,7 +190,7 @@ impl Catalog {
         while next <= last
             && let Some(entry) = self.entry_for_batch(next).await?
         {
-            found.extend(self.object(entry.batch_range).await?.numbered_attestations());
+            found.extend(self.load_object(entry.batch_range).await?.numbered_attestations());
             next = entry.batch_range.1 + 1;
         }
         Ok(found)
@@ -185,9 +199,9 @@ impl Catalog {
     pub(super) async fn find(&mut self, key: SearchKey) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
         let (hash, mut found) = (key.hash(), BTreeMap::new());
         for extent in self.extents.clone() {
-            for range in self.candidates(extent, hash).await? {
+            for range in self.candidate_objects(extent, hash).await? {
                 let corrupt = || RepositoryFault::ObjectCorrupt(log::log_object_path(range));
-                for record in &self.object(range).await?.batches {
+                for record in &self.load_object(range).await?.batches {
                     let keys = SearchKey::keys_in_batch(record).map_err(|_malformed| corrupt())?;
                     for (_, position) in keys.into_iter().filter(|(other, _)| *other == key) {
                         let transaction = ArchivedTransaction::from_batch(record, position).ok_or_else(corrupt)?;
@@ -200,31 +214,34 @@ impl Catalog {
     }
 
     /// Returns the log objects that may contain a search key with this hash.
-    async fn candidates(&mut self, extent: Extent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let Extent::Indexed(run) = extent else { return Ok(vec![extent.range()]) };
-        let Some(page) = run.page_of(hash) else { return Ok(Vec::new()) };
-        let mut keys: KeyPage = self.repository.get_decoded(&run.page_path(page)).await?;
+    async fn candidate_objects(&mut self, extent: LogExtent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let LogExtent::Indexed(segment) = extent else { return Ok(vec![extent.batch_range()]) };
+        let Some(page) = segment.page_for_hash(hash) else { return Ok(Vec::new()) };
+        let mut keys: KeyPage = self.repository.get_decoded(&segment.page_path(page)).await?;
         keys.retain(|(other, _)| *other == hash);
-        let entries = if keys.is_empty() { Arc::default() } else { self.entries(extent).await? };
+        let entries = if keys.is_empty() { Arc::default() } else { self.index_entries(extent).await? };
         Ok(keys.into_iter().filter_map(|(_, at)| Some(entries.get(usize::try_from(at).ok()?)?.batch_range)).collect())
     }
 
-    pub(super) async fn subtrees(&mut self, requested: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
+    pub(super) async fn subtree_hashes(
+        &mut self,
+        requested: BTreeSet<Subtree>,
+    ) -> Result<SubtreeHashes, RepositoryFault> {
         let mut hashes = SubtreeHashes::new();
         // Process the newest Merkle subtrees first. The frontiers loaded for them also contain the hashes of older
         // subtrees, whose batches may already be deleted.
-        let mut ordered = Vec::from_iter(&requested);
-        ordered.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
-        for subtree in ordered {
+        let mut sorted_subtrees = Vec::from_iter(&requested);
+        sorted_subtrees.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
+        for subtree in sorted_subtrees {
             let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
             // Try to take the subtree's hash from a stored Merkle frontier, which avoids rehashing the leaves. This
             // works if a log object starts right after the subtree's last leaf.
-            if let Some(IndexEntry { frontiers_id: Some(tree), .. }) =
-                self.first_entry_reaching_size(leaves.end + 1).await?
+            if let Some(IndexEntry { frontiers_file_id: Some(tree), .. }) =
+                self.first_entry_reaching_tree_size(leaves.end + 1).await?
                 && let Some(mut frontier) =
-                    self.repository.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&leaves.end)
+                    self.repository.get_decoded::<FrontiersBySize>(&frontiers_path(tree)).await?.remove(&leaves.end)
             {
-                assembly::extend(&mut frontier, std::iter::empty(), |peak, hash| {
+                assembly::extend_frontier(&mut frontier, std::iter::empty(), |peak, hash| {
                     hashes.extend(requested.contains(&peak).then_some((peak, hash)))
                 });
             }
@@ -235,21 +252,25 @@ impl Catalog {
             let Some(start) = entries.front() else { continue };
             // If no Merkle frontier is stored, use placeholder hashes for the earlier leaves. Only subtrees that
             // contain no placeholder are then returned.
-            let (frontier, known_from) = match start.frontiers_id {
+            let (frontier, known_from) = match start.frontiers_file_id {
                 Some(tree) => (
-                    self.repository.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&start.size_before),
+                    self.repository
+                        .get_decoded::<FrontiersBySize>(&frontiers_path(tree))
+                        .await?
+                        .remove(&start.tree_size_before),
                     0,
                 ),
                 None => {
-                    let placeholders = assembly::peaks(start.size_before).map(|peak| (peak, empty_root())).collect();
-                    (assembly::frontier(start.size_before, &placeholders), start.size_before)
+                    let placeholders =
+                        assembly::peaks(start.tree_size_before).map(|peak| (peak, empty_root())).collect();
+                    (assembly::frontier(start.tree_size_before, &placeholders), start.tree_size_before)
                 }
             };
             let Some(mut frontier) = frontier else { continue };
             for entry in entries {
-                let object = self.object(entry.batch_range).await?;
-                let overlap = saturating::to_usize(frontier.size().saturating_sub(entry.size_before));
-                assembly::extend(&mut frontier, object.leaves().skip(overlap), |subtree, hash| {
+                let object = self.load_object(entry.batch_range).await?;
+                let overlap = saturating::to_usize(frontier.size().saturating_sub(entry.tree_size_before));
+                assembly::extend_frontier(&mut frontier, object.merkle_leaves().skip(overlap), |subtree, hash| {
                     if requested.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from)
                     {
                         hashes.insert(subtree, hash);
@@ -266,10 +287,10 @@ impl Catalog {
         &mut self,
         leaves: std::ops::Range<u64>,
     ) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
-        let (mut entries, mut next) = (VecDeque::new(), self.first_entry_reaching_size(leaves.end).await?);
+        let (mut entries, mut next) = (VecDeque::new(), self.first_entry_reaching_tree_size(leaves.end).await?);
         while let Some(entry) = next {
             let (is_start, previous) =
-                (entry.frontiers_id.is_some() || entry.size_before <= leaves.start, entry.batch_range.0 - 1);
+                (entry.frontiers_file_id.is_some() || entry.tree_size_before <= leaves.start, entry.batch_range.0 - 1);
             entries.push_front(entry);
             if is_start {
                 return Ok(entries);
@@ -280,10 +301,11 @@ impl Catalog {
     }
 
     /// Returns the index entry of the first log object that brings the Merkle log to at least `size` leaves.
-    async fn first_entry_reaching_size(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
+    async fn first_entry_reaching_tree_size(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
         for extent in self.extents.clone() {
-            if !matches!(extent, Extent::Indexed(run) if run.size_after < size)
-                && let Some(entry) = self.entries(extent).await?.iter().find(|entry| entry.size_after >= size)
+            if !matches!(extent, LogExtent::Indexed(segment) if segment.tree_size_after < size)
+                && let Some(entry) =
+                    self.index_entries(extent).await?.iter().find(|entry| entry.tree_size_after >= size)
             {
                 return Ok(Some(entry.clone()));
             }
@@ -292,59 +314,59 @@ impl Catalog {
     }
 
     async fn entry_for_batch(&mut self, batch: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
-        let extent = self.extents.get(self.extents.partition_point(|extent| extent.range().1 < batch)).copied();
-        let Some(extent) = extent.filter(|extent| extent.range().0 <= batch) else { return Ok(None) };
-        let entries = self.entries(extent).await?;
+        let extent = self.extents.get(self.extents.partition_point(|extent| extent.batch_range().1 < batch)).copied();
+        let Some(extent) = extent.filter(|extent| extent.batch_range().0 <= batch) else { return Ok(None) };
+        let entries = self.index_entries(extent).await?;
         Ok(entries
             .get(entries.partition_point(|entry| entry.batch_range.1 < batch))
-            .filter(|entry| self.exists(entry))
+            .filter(|entry| self.object_exists(entry))
             .cloned())
     }
 
-    async fn entries(&mut self, extent: Extent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {
-        let Extent::Indexed(run) = extent else {
-            let range = extent.range();
-            if !self.unindexed.contains_key(&range) {
-                let entry = IndexEntry::from_object(range, &*self.object(range).await?);
-                self.unindexed.insert(range, [entry].into());
+    async fn index_entries(&mut self, extent: LogExtent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {
+        let LogExtent::Indexed(segment) = extent else {
+            let range = extent.batch_range();
+            if !self.unindexed_entries.contains_key(&range) {
+                let entry = IndexEntry::from_object(range, &*self.load_object(range).await?);
+                self.unindexed_entries.insert(range, [entry].into());
             }
-            return Ok(Arc::clone(&self.unindexed[&range]));
+            return Ok(Arc::clone(&self.unindexed_entries[&range]));
         };
-        if let Some((_, entries)) = self.manifests.iter().find(|(cached, _)| *cached == run) {
+        if let Some((_, entries)) = self.manifest_cache.iter().find(|(cached, _)| *cached == segment) {
             return Ok(Arc::clone(entries));
         }
-        let entries: Arc<[IndexEntry]> = self.repository.get_decoded::<Vec<IndexEntry>>(&run.path()).await?.into();
-        self.manifests.push_front((run, Arc::clone(&entries)));
-        self.manifests.truncate(CACHED_MANIFESTS_MAX);
+        let entries: Arc<[IndexEntry]> = self.repository.get_decoded::<Vec<IndexEntry>>(&segment.path()).await?.into();
+        self.manifest_cache.push_front((segment, Arc::clone(&entries)));
+        self.manifest_cache.truncate(CACHED_MANIFESTS_MAX);
         Ok(entries)
     }
 
-    async fn object(&mut self, range: (u64, u64)) -> Result<Arc<LogObject>, RepositoryFault> {
-        Ok(self.load(vec![range]).await?.swap_remove(0))
+    async fn load_object(&mut self, range: (u64, u64)) -> Result<Arc<LogObject>, RepositoryFault> {
+        Ok(self.load_objects(vec![range]).await?.swap_remove(0))
     }
 
-    async fn load(&mut self, ranges: Vec<(u64, u64)>) -> Result<Vec<Arc<LogObject>>, RepositoryFault> {
-        let Self { repository, objects, .. } = &*self;
+    async fn load_objects(&mut self, ranges: Vec<(u64, u64)>) -> Result<Vec<Arc<LogObject>>, RepositoryFault> {
+        let Self { repository, object_cache: objects, .. } = &*self;
         let load = |range: (u64, u64)| async move {
             match objects.iter().find(|(cached, ..)| *cached == range) {
                 Some((_, object, _)) => Ok(Arc::clone(object)),
                 None => repository.log_object(range).await.map(Arc::new),
             }
         };
-        let loaded = try_join_all(ranges.clone().into_iter().map(load)).await?;
-        for (range, object) in ranges.into_iter().zip(&loaded) {
-            if self.objects.iter().all(|(cached, ..)| *cached != range) {
-                self.objects.push_front((
+        let loaded_objects = try_join_all(ranges.clone().into_iter().map(load)).await?;
+        for (range, object) in ranges.into_iter().zip(&loaded_objects) {
+            if self.object_cache.iter().all(|(cached, ..)| *cached != range) {
+                self.object_cache.push_front((
                     range,
                     Arc::clone(object),
                     borsh::object_length(&**object).unwrap_or_default(),
                 ));
             }
         }
-        self.objects.truncate(OBJECT_CACHE_LIMITS.0);
-        while self.objects.iter().map(|(.., bytes)| bytes).sum::<usize>() > OBJECT_CACHE_LIMITS.1 {
-            self.objects.pop_back();
+        self.object_cache.truncate(OBJECT_CACHE_LIMITS.0);
+        while self.object_cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > OBJECT_CACHE_LIMITS.1 {
+            self.object_cache.pop_back();
         }
-        Ok(loaded)
+        Ok(loaded_objects)
     }
 }

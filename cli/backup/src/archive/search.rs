@@ -46,7 +46,7 @@ impl ArchiveReader {
     /// # Errors
     /// If the storage fails, or a needed object is corrupt.
     pub async fn find(&self, key: &SearchKey) -> Result<Vec<ArchivedTransaction>, Problem> {
-        self.read(|catalog| catalog.find(key.clone()).boxed()).await
+        self.read_with_refresh(|catalog| catalog.find(key.clone()).boxed()).await
     }
 
     /// Returns the newest signed head stored in the archive, if any.
@@ -86,14 +86,15 @@ impl ArchiveReader {
         for attestation in
             BTreeMap::from_iter(candidates.into_iter().map(|it| (it.attestation.hash(), it.attestation))).into_values()
         {
-            let attested = attestation.findings.statement.after.next;
-            let path = consistency((attested.min(head.size), attested.max(head.size)), self, nodes).await;
+            let attested_tree_size = attestation.findings.statement.after.next;
+            let path =
+                consistency((attested_tree_size.min(head.size), attested_tree_size.max(head.size)), self, nodes).await;
             attestations.extend(none_if_unavailable(path)?.map(|path| (attestation, path.hashes)));
         }
         let receipt = Receipt { record: archived.outcome.clone(), inclusion, head: signed.clone() };
         let proof = TransactionProof { transaction: archived.bytes.clone(), receipt, attestations };
         match nodes {
-            Some(nodes) => nodes.without_superseded(proof).await,
+            Some(nodes) => nodes.remove_superseded_attestations(proof).await,
             None => Ok(proof),
         }
     }

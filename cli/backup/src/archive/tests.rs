@@ -22,12 +22,12 @@ use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore};
 use seams::sync::Mutex;
 
-use crate::log::{LogObject, batches_of, log_object_path};
+use crate::log::{LogObject, batches_in_objects, log_object_path};
 use crate::protection::ObjectProtection;
 use crate::store::{ObjectStorage, StorageFuture};
 use crate::{ArchiveReader, Repository, SearchKey};
 
-const BATCHES: u64 = 120;
+const BATCH_COUNT: u64 = 120;
 
 /// Storage in memory that records which objects are read.
 #[derive(Debug)]
@@ -43,17 +43,17 @@ impl ObjectStorage for RecordingStore {
         self.0.store(name, content)
     }
 
-    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.0.listing(directory)
+    fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+        self.0.list_objects(directory)
     }
 
-    fn partial_listing<'a>(
+    fn list_objects_between<'a>(
         &'a self,
         directory: &'a str,
         after: &'a str,
         until: Option<&'a str>,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.0.partial_listing(directory, after, until)
+        self.0.list_objects_between(directory, after, until)
     }
 
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
@@ -79,7 +79,7 @@ impl Fixture {
         let asset = AssetType { issuer: key.party(), symbol: "USD".parse().unwrap() };
         let genesis = *Commitments::genesis(ClusterId::of_name("archive"), 0).head();
         let (mut batches, mut tree, mut subtrees) = (Vec::new(), MerkleFrontier::new(), SubtreeHashes::new());
-        for batch in 1..=BATCHES {
+        for batch in 1..=BATCH_COUNT {
             let (mut bundle, mut records, log_time) =
                 (BundleBuilder::new(), Vec::new(), LogTime::from_unix_millis(batch));
             for sequence in (tree.size()..tree.size() + batch % 3).map(Sequence::new) {
@@ -90,7 +90,7 @@ impl Fixture {
                 let outcome = RecordedOutcome::Committed { chosen: Vec::new() };
                 records.push(OutcomeRecord { sequence, transaction: signed.id(), stamp: sequence, log_time, outcome });
             }
-            assembly::extend(&mut tree, records.iter().map(OutcomeRecord::leaf), |at, hash| {
+            assembly::extend_frontier(&mut tree, records.iter().map(OutcomeRecord::leaf), |at, hash| {
                 subtrees.extend([(at, hash)])
             });
             let head = Head { batch, size: Sequence::new(tree.size()), log_root: tree.root(), log_time, ..genesis };
@@ -109,7 +109,7 @@ impl Fixture {
         self.batches.iter().filter(|record| batches.contains(&record.head.batch)).cloned().collect()
     }
 
-    async fn store(&self, batches: RangeInclusive<u64>, per_object: usize) {
+    async fn store_batches(&self, batches: RangeInclusive<u64>, per_object: usize) {
         for batches in self.records(batches).chunks(per_object) {
             let range = (batches[0].head.batch, batches[batches.len() - 1].head.batch);
             self.repository
@@ -119,9 +119,9 @@ impl Fixture {
         }
     }
 
-    async fn index(&self) {
+    async fn update_index(&self) {
         let log = self.repository.list_log().await.unwrap();
-        self.repository.remove_stale_runs(&log).await.unwrap();
+        self.repository.remove_stale_segments(&log).await.unwrap();
         self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
     }
 
@@ -153,18 +153,18 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_growing_log_is_readable_before_and_after_each_merge_and_a_search_reads_little_of_it() {
+async fn the_log_stays_readable_across_index_merges_and_a_search_reads_few_objects() {
     let fixture = Fixture::new().await;
     let reader = fixture.reader();
-    for (first, last) in [(1, 14), (15, 17), (18, 50), (51, BATCHES)] {
-        fixture.store(first..=last, 1).await;
+    for (first, last) in [(1, 14), (15, 17), (18, 50), (51, BATCH_COUNT)] {
+        fixture.store_batches(first..=last, 1).await;
         assert_eq!(reader.contents().await.unwrap().batches, (1..=last).into());
         fixture.assert_readable(&reader, last - 10..=last).await;
-        fixture.index().await;
+        fixture.update_index().await;
         // Reuse the old reader, which still refers to index files that the merge has replaced.
         fixture.assert_readable(&reader, 1..=last.min(20)).await;
     }
-    fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
+    fixture.assert_readable(&fixture.reader(), 1..=BATCH_COUNT).await;
     for (sequence, expected) in [(7, 1), (1_000, 0)] {
         fixture.store.1.lock().clear();
         let found = fixture.reader().find(&SearchKey::Reference(reference(Sequence::new(sequence)))).await.unwrap();
@@ -174,35 +174,38 @@ async fn a_growing_log_is_readable_before_and_after_each_merge_and_a_search_read
 }
 
 #[tokio::test]
-async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
+async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     let fixture = Fixture::new().await;
-    fixture.store(20..=49, 2).await;
-    fixture.store(70..=99, 5).await;
-    fixture.index().await;
+    fixture.store_batches(20..=49, 2).await;
+    fixture.store_batches(70..=99, 5).await;
+    fixture.update_index().await;
     // Store an overlapping range, as happens when an upload that seemed to fail is retried with more batches.
-    fixture.store(95..=BATCHES, 8).await;
-    fixture.index().await;
-    assert_eq!(fixture.reader().contents().await.unwrap().batches, [20..=49, 70..=BATCHES].into_iter().collect());
+    fixture.store_batches(95..=BATCH_COUNT, 8).await;
+    fixture.update_index().await;
+    assert_eq!(
+        fixture.reader().contents().await.unwrap().batches,
+        [20..=49, 70..=BATCH_COUNT].into_iter().collect()
+    );
     assert_eq!(fixture.reader().batches(50).await.unwrap(), []);
     fixture.assert_readable(&fixture.reader(), 20..=49).await;
-    fixture.assert_readable(&fixture.reader(), 70..=BATCHES).await;
+    fixture.assert_readable(&fixture.reader(), 70..=BATCH_COUNT).await;
 
     fixture.repository.delete(vec![log_object_path((30, 31))]).await.unwrap();
     assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
     let limited = ArchiveReader::with_listing(fixture.repository.clone(), fixture.repository.list_log().await.unwrap());
     assert_eq!(limited.batches(20).await.unwrap(), fixture.records(20..=29));
     for gap in [1..=19, 30..=31, 50..=69] {
-        fixture.store(gap, 1).await;
+        fixture.store_batches(gap, 1).await;
     }
-    fixture.index().await;
-    fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
+    fixture.update_index().await;
+    fixture.assert_readable(&fixture.reader(), 1..=BATCH_COUNT).await;
 
     // Both the log's retention period and the oldest snapshot limit which batches expire.
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
-        assert_eq!(batches_of(&fixture.repository.list_log().await.unwrap()), (first..=BATCHES).into());
+        assert_eq!(batches_in_objects(&fixture.repository.list_log().await.unwrap()), (first..=BATCH_COUNT).into());
     }
-    fixture.index().await;
-    assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCHES).into());
-    fixture.assert_readable(&fixture.reader(), 59..=BATCHES).await;
+    fixture.update_index().await;
+    assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCH_COUNT).into());
+    fixture.assert_readable(&fixture.reader(), 59..=BATCH_COUNT).await;
 }

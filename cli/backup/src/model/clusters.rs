@@ -6,13 +6,13 @@ use bytes::Bytes;
 use client::Numbered;
 use futures::{StreamExt, stream};
 use ledger::batch::BatchRecord;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use ledger::identifier::canonical_bytes;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use ledger::{ClusterId, Hash, Head, LogTime};
 use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
-use sequencer::{Applied, EntryId};
+use sequencer::{AppliedPosition, EntryId};
 use storage::{FileEntry, Manifest};
 use tokio::time::sleep;
 
@@ -23,7 +23,7 @@ const LEDGER_NAME: &str = "venue";
 
 /// The origin of a batch or a snapshot: the id of the simulated cluster that sent it, and whether that cluster had an
 /// incarnation id at the time.
-pub(super) type Sender = (u8, bool);
+pub(super) type SenderIdentity = (u8, bool);
 
 #[derive(Debug)]
 pub(super) struct ModelCluster {
@@ -48,8 +48,8 @@ fn decode_zero_padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
 
 impl ModelCluster {
     pub(super) fn new(id: u8, has_incarnation: bool) -> Self {
-        let first = Head { cluster: ClusterId::of_name(LEDGER_NAME), ..decode_zero_padded(Vec::new()) };
-        Self { id, has_incarnation, heads: vec![first], earliest_batch: 1 }
+        let initial_head = Head { cluster: ClusterId::of_name(LEDGER_NAME), ..decode_zero_padded(Vec::new()) };
+        Self { id, has_incarnation, heads: vec![initial_head], earliest_batch: 1 }
     }
 
     pub(super) fn contains(&self, head: &Head) -> bool {
@@ -60,7 +60,7 @@ impl ModelCluster {
         *self.heads.last().unwrap()
     }
 
-    const fn sender(&self) -> Sender {
+    const fn sender_identity(&self) -> SenderIdentity {
         (self.id, self.has_incarnation)
     }
 
@@ -81,11 +81,12 @@ impl ModelCluster {
         let file = |content: &String| {
             FileEntry::new(&content[..1], content.len().try_into().unwrap(), blake3::hash(content.as_bytes())).unwrap()
         };
-        let position = Applied { last: EntryId { term: 1, node: 1, index: head.batch }, membership: Bytes::new() };
+        let position =
+            AppliedPosition { last_entry: EntryId { term: 1, node: 1, index: head.batch }, membership: Bytes::new() };
         let begin = wire::BackupBegin {
             cluster: LEDGER_NAME.to_owned(),
             node: 1,
-            role: serde_json::json!(self.sender()).to_string(),
+            role: serde_json::json!(self.sender_identity()).to_string(),
             head: canonical_bytes(&head).into(),
             manifest: Manifest::new(position.encode(), contents.iter().map(file).collect()).unwrap().encode().into(),
             incarnation: self.incarnation().into(),
@@ -108,7 +109,7 @@ impl BackupSimulation {
         }
     }
 
-    pub(super) fn random_operator_action(&mut self) {
+    pub(super) fn apply_random_operator_action(&mut self) {
         match self.random_below(12) {
             0..=2 => {
                 for cluster in &mut self.clusters {
@@ -117,13 +118,13 @@ impl BackupSimulation {
             }
             3 if self.random_below(3) == 0 && !self.clusters[0].has_incarnation => {
                 self.clusters[0].has_incarnation = true;
-                self.count("upgrades");
+                self.count_event("upgrades");
             }
             4 if self.clusters.len() == 1 => {
                 let batch = self.random_below(self.clusters[0].head().batch);
                 self.restore(batch);
             }
-            5 | 6 => self.restores_at_next_snapshot = true,
+            5 | 6 => self.should_restore_at_next_snapshot = true,
             _ => self.endpoints = [(); 2].map(|()| self.choose(&[None, Some(0), Some(0), Some(1), Some(1)])),
         }
     }
@@ -135,7 +136,7 @@ impl BackupSimulation {
         let heads = self.clusters[0].heads[..=usize::try_from(batch).unwrap()].to_vec();
         self.clusters.push(ModelCluster { heads, ..ModelCluster::new(1, has_incarnation) });
         self.endpoints = [Some(1); 2];
-        self.count("second clusters");
+        self.count_event("second clusters");
     }
 }
 
@@ -150,7 +151,7 @@ impl ModelNode {
     }
 
     fn query_cluster<T>(&self, query: impl FnOnce(&ModelCluster) -> Result<T, Problem>) -> Result<T, Problem> {
-        let simulation = self.shared.get();
+        let simulation = self.shared.lock();
         let cluster = simulation.endpoints[self.endpoint].and_then(|cluster| simulation.clusters.get(cluster));
         query(cluster.ok_or_else(|| Problem::new(ProblemKind::Unreachable, "nothing listens"))?)
     }
@@ -162,8 +163,8 @@ impl BackupNode for ModelNode {
     }
 
     async fn report(&self) -> Result<NodeReport, Problem> {
-        let elapsed_ms = self.shared.get().elapsed_ms();
-        let time_ms = self.shared.get().ledger_start_ms + elapsed_ms;
+        let elapsed_ms = self.shared.lock().elapsed_ms();
+        let time_ms = self.shared.lock().ledger_start_ms + elapsed_ms;
         self.query_cluster(|cluster| {
             let members = [(1, vec![cluster.id])].into();
             let identity = ClusterIdentity { incarnation: cluster.incarnation(), members };
@@ -171,12 +172,13 @@ impl BackupNode for ModelNode {
         })
     }
 
-    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
+    async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.query_cluster(|cluster| {
             if from_batch < cluster.earliest_batch {
                 return Err(Problem::new(ProblemKind::PositionUnavailable, "pruned"));
             }
-            let (heads, sender) = (cluster.heads.iter().filter(|head| head.batch >= from_batch), cluster.sender());
+            let (heads, sender) =
+                (cluster.heads.iter().filter(|head| head.batch >= from_batch), cluster.sender_identity());
             let record =
                 move |head| Ok(decode_zero_padded::<BatchRecord>(canonical_bytes(&(head, canonical_bytes(&sender)))));
             Ok(stream::iter(heads.copied().collect::<Vec<_>>()).map(record).boxed())
@@ -195,24 +197,24 @@ impl BackupNode for ModelNode {
         self.query_cluster(|_| Ok(SubtreeHashes::new()))
     }
 
-    async fn coverage(&self) -> Result<Coverage, Problem> {
-        self.query_cluster(|_| Ok(Coverage::default()))
+    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
+        self.query_cluster(|_| Ok(ProofCoverage::default()))
     }
 
     async fn confirm_archive(&self, _: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
         panic!("a repository without --keep-log is not the archive")
     }
 
-    async fn attestation_near(&self, _: u64) -> Result<u64, Problem> {
+    async fn attestation_number_near_batch(&self, _: u64) -> Result<u64, Problem> {
         self.query_cluster(|_| Ok(0))
     }
 
     async fn snapshot(&self, _: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let parts = self.query_cluster(|cluster| Ok(cluster.snapshot()))?;
-        let mut simulation = self.shared.get();
+        let mut simulation = self.shared.lock();
         // Simulate a restore during the snapshot, which is the hardest case to detect: the snapshot comes from the old
         // cluster, and the new cluster starts at the last backed-up batch.
-        if simulation.restores_at_next_snapshot && simulation.clusters.len() == 1 {
+        if simulation.should_restore_at_next_snapshot && simulation.clusters.len() == 1 {
             let end = simulation.restore_points.keys().last().copied().unwrap_or_default();
             simulation.restore(end);
         }

@@ -12,11 +12,11 @@ use node::backup::BackupManifest;
 use object_store::ObjectMeta;
 use tokio::time::{Instant, sleep};
 
-use super::clusters::Sender;
+use super::clusters::SenderIdentity;
 use super::{BackupSimulation, MINUTE, SharedSimulation};
 use crate::log::LogObject;
 use crate::protection::ObjectProtection;
-use crate::repository::DESCRIPTION_FILE;
+use crate::repository::METADATA_FILE;
 use crate::store::{ObjectStorage, StorageFuture};
 use crate::{Repository, RepositoryFault};
 
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AccessRights {
     Writer,
-    Reader,
+    PinningReader,
     ReadOnly,
     /// Read-only access for the test's own checks, without latency or injected failures.
     Checker,
@@ -36,8 +36,8 @@ pub(super) enum AccessRights {
 struct ProcessState {
     has_exited: bool,
     disconnected_until: Option<Instant>,
-    last_failure: Option<Instant>,
-    claimed_at: Option<Instant>,
+    last_failure_at: Option<Instant>,
+    lease_acquired_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(super) struct ModelStorage {
     /// The indexes of the simulated processes that have modified backup data, in chronological order. Writes under
     /// `writers/` and `readers/`, which hold only locks, are ignored.
     writers: Vec<usize>,
-    last_claimant: Option<usize>,
+    last_lease_holder: Option<usize>,
     heads: Vec<Head>,
     owning_cluster: Option<u8>,
 }
@@ -58,12 +58,12 @@ pub(super) struct ModelStorage {
 impl ModelStorage {
     pub(super) fn new() -> Self {
         Self {
-            objects: BTreeMap::from([(DESCRIPTION_FILE.to_owned(), (Bytes::new(), 0))]),
+            objects: BTreeMap::from([(METADATA_FILE.to_owned(), (Bytes::new(), 0))]),
             processes: Vec::new(),
             flaky_until: Instant::now(),
             outage_until: Instant::now(),
             writers: Vec::new(),
-            last_claimant: None,
+            last_lease_holder: None,
             heads: Vec::new(),
             owning_cluster: None,
         }
@@ -74,13 +74,13 @@ impl ModelStorage {
     }
 
     pub(super) fn disconnect_writer(&mut self, until: Instant) {
-        if let Some(writer) = self.last_claimant {
+        if let Some(writer) = self.last_lease_holder {
             self.processes[writer].disconnected_until = Some(until);
         }
     }
 
     fn has_no_recent_failure(&self, process: usize) -> bool {
-        self.processes[process].last_failure.is_none_or(|failure| failure.elapsed() > 5 * MINUTE)
+        self.processes[process].last_failure_at.is_none_or(|failure| failure.elapsed() > 5 * MINUTE)
     }
 }
 
@@ -90,23 +90,26 @@ impl BackupSimulation {
             && !name.starts_with("readers/")
             && self.storage.writers.last() != Some(&process)
         {
-            self.require(!self.storage.writers.contains(&process), || format!("two writers take turns, at {name}"));
+            self.check_invariant(!self.storage.writers.contains(&process), || {
+                format!("two writers take turns, at {name}")
+            });
             self.storage.writers.push(process);
         }
     }
 
-    fn record_claim(&mut self, process: usize) {
-        if self.storage.processes[process].claimed_at.is_some() {
+    fn record_lease(&mut self, process: usize) {
+        if self.storage.processes[process].lease_acquired_at.is_some() {
             return;
         }
-        self.storage.processes[process].claimed_at = Some(Instant::now());
-        if let Some(previous) = self.storage.last_claimant.replace(process) {
+        self.storage.processes[process].lease_acquired_at = Some(Instant::now());
+        if let Some(previous) = self.storage.last_lease_holder.replace(process) {
             let state = &self.storage.processes[previous];
-            let is_running = !state.has_exited && state.claimed_at.is_some_and(|claimed| claimed.elapsed() > MINUTE);
+            let is_running =
+                !state.has_exited && state.lease_acquired_at.is_some_and(|claimed| claimed.elapsed() > MINUTE);
             let is_healthy = is_running
                 && self.storage.has_no_recent_failure(previous)
                 && self.storage.has_no_recent_failure(process);
-            self.require(!is_healthy, || "a healthy writer was replaced".to_owned());
+            self.check_invariant(!is_healthy, || "a healthy writer was replaced".to_owned());
         }
     }
 
@@ -114,7 +117,7 @@ impl BackupSimulation {
         self.record_change(process, name);
         let content = ObjectProtection::Checksum.open(name, object.to_vec()).unwrap();
         if name.starts_with("writers/") {
-            self.record_claim(process);
+            self.record_lease(process);
         } else if name.starts_with("snapshots/") {
             let manifest = BackupManifest::read(&content).unwrap();
             self.record_backup(*manifest.head(), serde_json::from_str(&manifest.origin().role).unwrap());
@@ -127,18 +130,18 @@ impl BackupSimulation {
                 }
             }
         } else if name.starts_with("expired/") {
-            self.count("snapshots expired");
+            self.count_event("snapshots expired");
         }
         self.storage.objects.insert(name.to_owned(), (object.clone(), self.local_start_ms + self.elapsed_ms()));
     }
 
-    fn record_backup(&mut self, head: Head, (cluster, has_incarnation): Sender) {
+    fn record_backup(&mut self, head: Head, (cluster, has_incarnation): SenderIdentity) {
         self.storage.heads.push(head);
         let is_linear =
             self.clusters.iter().any(|cluster| self.storage.heads.iter().all(|head| cluster.contains(head)));
-        self.require(is_linear, || format!("two histories are mixed, at batch {}", head.batch));
+        self.check_invariant(is_linear, || format!("two histories are mixed, at batch {}", head.batch));
         let is_same_incarnation = self.storage.owning_cluster.is_none_or(|owner| owner == cluster);
-        self.require(is_same_incarnation, || format!("two incarnations are mixed, at batch {}", head.batch));
+        self.check_invariant(is_same_incarnation, || format!("two incarnations are mixed, at batch {}", head.batch));
         if has_incarnation {
             self.storage.owning_cluster = Some(cluster);
         }
@@ -156,7 +159,7 @@ struct ModelConnection {
 }
 
 pub(super) fn start_process(shared: &SharedSimulation, rights: AccessRights) -> ModelProcess {
-    let processes = &mut shared.get().storage.processes;
+    let processes = &mut shared.lock().storage.processes;
     processes.push(ProcessState::default());
     ModelProcess(ModelConnection { shared: shared.clone(), process: processes.len() - 1, rights })
 }
@@ -167,7 +170,7 @@ impl ModelProcess {
     }
 
     pub(super) fn has_no_recent_failure(&self) -> bool {
-        self.0.shared.get().storage.has_no_recent_failure(self.0.process)
+        self.0.shared.lock().storage.has_no_recent_failure(self.0.process)
     }
 }
 
@@ -188,12 +191,12 @@ enum RequestOutcome {
 impl ModelConnection {
     async fn request<T>(&self, effect: impl FnOnce(&mut BackupSimulation) -> T) -> Result<T, RepositoryFault> {
         if self.rights == AccessRights::Checker {
-            return Ok(effect(&mut self.shared.get()));
+            return Ok(effect(&mut self.shared.lock()));
         }
         sleep(LATENCY).await;
         let outcome = self.choose_outcome();
         let response = matches!(outcome, RequestOutcome::Succeeded | RequestOutcome::ResponseLost)
-            .then(|| effect(&mut self.shared.get()));
+            .then(|| effect(&mut self.shared.lock()));
         if matches!(outcome, RequestOutcome::RequestLost | RequestOutcome::ResponseLost) {
             sleep(TIMEOUT).await;
         }
@@ -203,7 +206,7 @@ impl ModelConnection {
     }
 
     fn choose_outcome(&self) -> RequestOutcome {
-        let (mut simulation, now) = (self.shared.get(), Instant::now());
+        let (mut simulation, now) = (self.shared.lock(), Instant::now());
         let storage = &simulation.storage;
         let outcome = if now < storage.outage_until || Some(now) < storage.processes[self.process].disconnected_until {
             simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost])
@@ -212,8 +215,8 @@ impl ModelConnection {
         } else {
             return RequestOutcome::Succeeded;
         };
-        simulation.storage.processes[self.process].last_failure = Some(now);
-        simulation.count("requests failed");
+        simulation.storage.processes[self.process].last_failure_at = Some(now);
+        simulation.count_event("requests failed");
         outcome
     }
 
@@ -234,7 +237,7 @@ impl ObjectStorage for ModelConnection {
         self.write_request(move |simulation| simulation.store_object(self.process, name, &content)).boxed()
     }
 
-    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+    fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         let list = move |simulation: &mut BackupSimulation| {
             let metadata = |name: &String| {
                 let (object, written_ms) = &simulation.storage.objects[name];

@@ -8,37 +8,43 @@ use std::time::Duration;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::coverage::BatchSet;
 use ledger::merkle::{MerkleFrontier, assembly};
-use proto::convert::{batch_ranges, batch_set};
+use proto::convert::{batch_set_from_wire, batch_set_to_wire};
 use proto::{ProblemKind, wire};
 use seams::saturating;
 use tokio::time::{Instant, timeout};
 
 use super::BackupJob;
 use crate::RepositoryFault;
-use crate::log::{LogEnd, batches_of};
+use crate::log::{LogEnd, batches_in_objects};
 use crate::source::{BackupNode, NodeReport};
 
 /// The minimum pause between two maintenance runs, as a multiple of the log backup interval.
-const LOG_INTERVALS_PER_ROUND: u32 = 3;
+const LOG_INTERVALS_PER_MAINTENANCE: u32 = 3;
 /// Throttles maintenance, which lists the whole log on every run. The pause after a run is at least this multiple of
 /// the listing time, or of the run's duration if the run failed.
-const PAUSE_FACTOR: u32 = 10;
+const MAINTENANCE_PAUSE_FACTOR: u32 = 10;
 /// The maximum duration of a failed maintenance run that counts towards the pause before the next run. The cap prevents
 /// a very long pause after a storage outage.
-const FAILURE_COST_MAX: Duration = Duration::from_secs(6);
+const FAILED_RUN_DURATION_CAP: Duration = Duration::from_secs(6);
 
 impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
-        self.maintenance_due.notified().await;
+        self.maintenance_trigger.notified().await;
         let mut checked_gaps = None;
         loop {
             let started = Instant::now();
             let cost = match self.run_maintenance(&mut checked_gaps).await {
                 Ok(listing_time) => listing_time,
-                Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILURE_COST_MAX))?,
+                Err(fault) => {
+                    self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILED_RUN_DURATION_CAP))?
+                }
             };
-            let pause = self.plan.log_interval.saturating_mul(LOG_INTERVALS_PER_ROUND).max(cost * PAUSE_FACTOR);
-            let _due_or_needed = timeout(pause, self.maintenance_due.notified()).await;
+            let pause = self
+                .plan
+                .log_interval
+                .saturating_mul(LOG_INTERVALS_PER_MAINTENANCE)
+                .max(cost * MAINTENANCE_PAUSE_FACTOR);
+            let _due_or_needed = timeout(pause, self.maintenance_trigger.notified()).await;
         }
     }
 
@@ -55,25 +61,25 @@ impl<N: BackupNode> BackupJob<N> {
         let listing_time = started.elapsed().min(Duration::from_millis(saturating::to_u64(log.len())));
         let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
         let mut still_missing = missing.clone();
-        let backfilled = self.backfill(&mut still_missing).await;
+        let backfill_result = self.backfill(&mut still_missing).await;
         if still_missing != missing {
             (log, *checked_gaps) = (self.refresh_contents(newest).await?, None);
-            self.log_due.notify_one();
+            self.log_backup_trigger.notify_one();
         }
-        self.metrics.send_modify(|metrics| metrics.missing_batches = still_missing.count());
-        let gaps = Some(BatchSet::from(1..=newest).difference(&batches_of(&log)));
+        self.metrics.send_modify(|metrics| metrics.missing_batch_count = still_missing.count());
+        let gaps = Some(BatchSet::from(1..=newest).difference(&batches_in_objects(&log)));
         if *checked_gaps != gaps {
             if !still_missing.is_empty() {
                 tracing::warn!(missing = %still_missing, "the log is incomplete. See docs/runbooks/archive.md");
             }
-            self.repository.remove_stale_runs(&log).await?;
+            self.repository.remove_stale_segments(&log).await?;
             *checked_gaps = gaps;
         }
         // Do not index log objects beyond batch `newest`. They may come from a write that seemed to fail, and may still
         // be replaced by a longer object.
         log.retain(|(_, last)| *last <= newest);
         self.repository.update_index(&log, &async |size| self.fetch_frontier(size).await).await?;
-        backfilled.map(|()| listing_time)
+        backfill_result.map(|()| listing_time)
     }
 
     /// Fetches from a node the frontier of the Merkle tree with `size` leaves. The index stores it so that receipts can
@@ -89,9 +95,12 @@ impl<N: BackupNode> BackupJob<N> {
     async fn refresh_contents(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let log = self.repository.list_log().await?;
         let report = self.repository.build_report(&log).await?;
-        self.contents.send_modify(|contents| {
-            let later = batch_set(&contents.log).difference(&(0..=newest).into());
-            *contents = wire::RepositoryReport { log: batch_ranges(&later.union(&batch_set(&report.log))), ..report };
+        self.repository_report.send_modify(|contents| {
+            let newer_batches = batch_set_from_wire(&contents.log).difference(&(0..=newest).into());
+            *contents = wire::RepositoryReport {
+                log: batch_set_to_wire(&newer_batches.union(&batch_set_from_wire(&report.log))),
+                ..report
+            };
         });
         Ok(log)
     }
@@ -100,10 +109,13 @@ impl<N: BackupNode> BackupJob<N> {
     /// about to prune those batches.
     async fn backfill(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
         if !missing.is_empty() {
-            self.with_any_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
+            self.with_any_node(0, async |node: &N| self.backfill_from_node(node, missing).await).await?;
         }
         let previous_copy = async {
-            let Some(previous) = self.previous.as_ref().filter(|_| !self.has_read_previous.load(Ordering::Relaxed))
+            let Some(previous) = self
+                .previous_repository
+                .as_ref()
+                .filter(|_| !self.has_copied_previous_repository.load(Ordering::Relaxed))
             else {
                 return Ok(());
             };
@@ -111,8 +123,10 @@ impl<N: BackupNode> BackupJob<N> {
                 drop(self.verify_node(node).await?);
                 Ok(node.coverage().await?)
             };
-            self.repository.continue_from(previous, &self.with_any_node(0, coverage).await?.1, missing).await?;
-            self.has_read_previous.store(true, Ordering::Relaxed);
+            self.repository
+                .backfill_from_previous_repository(previous, &self.with_any_node(0, coverage).await?.1, missing)
+                .await?;
+            self.has_copied_previous_repository.store(true, Ordering::Relaxed);
             Ok(())
         };
         let previous_copy = previous_copy.await;
@@ -122,23 +136,23 @@ impl<N: BackupNode> BackupJob<N> {
         previous_copy
     }
 
-    async fn backfill_from(&self, node: &N, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
+    async fn backfill_from_node(&self, node: &N, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
         let (_, report) = self.verify_node(node).await?;
-        let mut retained = missing.clone();
-        while let Some(batches) = { retained.ranges().next() } {
-            let first = *batches.start();
-            let handled = match node.records(first).await {
+        let mut retained_batches = missing.clone();
+        while let Some(batches) = { retained_batches.ranges().next() } {
+            let first_batch = *batches.start();
+            let handled_batches = match node.stream_batches(first_batch).await {
                 Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => {
-                    first
+                    first_batch
                         ..=pruned
                             .earliest_batch
-                            .filter(|earliest| *earliest > first)
+                            .filter(|earliest| *earliest > first_batch)
                             .map_or(*batches.end(), |it| it - 1)
                 }
                 records => {
                     let records = records?;
                     report.require_incarnation(&node.report().await?.identity.incarnation)?;
-                    tracing::info!(first, last = batches.end(), "copying batches that the log lacks");
+                    tracing::info!(first = first_batch, last = batches.end(), "copying batches that the log lacks");
                     self.repository
                         .fill_gap(batches.clone(), records, async |from| node.attestations(from).await)
                         .await?;
@@ -146,7 +160,7 @@ impl<N: BackupNode> BackupJob<N> {
                     batches
                 }
             };
-            retained = retained.difference(&handled.into());
+            retained_batches = retained_batches.difference(&handled_batches.into());
         }
         Ok(())
     }
@@ -160,13 +174,14 @@ impl<N: BackupNode> BackupJob<N> {
         end: &LogEnd,
     ) -> Result<(), RepositoryFault> {
         let last_batch = end.head.batch;
-        let stored = self.contents.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));
-        let Some(stored) = stored.filter(|_| self.plan.log_retention.is_some()) else { return Ok(()) };
+        let stored_range =
+            self.repository_report.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));
+        let Some(stored_range) = stored_range.filter(|_| self.plan.log_retention.is_some()) else { return Ok(()) };
         let request = wire::ConfirmArchiveRequest {
             incarnation: report.identity.incarnation.clone().into(),
-            first_batch: if is_injected(InjectedBug::ArchiveGapConfirmed) { 1 } else { stored.first },
+            first_batch: if is_injected(InjectedBug::ArchiveGapConfirmed) { 1 } else { stored_range.first },
             last_batch,
-            last_attestation: end.last_attestation,
+            last_attestation: end.last_attestation_number,
         };
         Ok(node.confirm_archive(request).await?)
     }

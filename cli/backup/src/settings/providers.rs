@@ -13,7 +13,7 @@ use tonic::transport::Uri;
 
 use super::{StorageSettings, StorageSettingsFault};
 use crate::RepositoryFault;
-use crate::resolver::Connector;
+use crate::resolver::StorageHttpConnector;
 
 /// The variables that name a CA certificate file. The TLS library reads `SSL_CERT_FILE` only from the environment, so a
 /// value from a settings file is applied here.
@@ -29,7 +29,7 @@ enum Provider {
 }
 
 impl Provider {
-    const fn prefix(self) -> &'static str {
+    const fn variable_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
             Self::Google => "GOOGLE_",
@@ -38,7 +38,7 @@ impl Provider {
     }
 
     fn reads_variable(self, name: &str) -> bool {
-        name.starts_with(self.prefix())
+        name.starts_with(self.variable_prefix())
             || matches!((self, name), (Self::Google, "SERVICE_ACCOUNT") | (Self::Azure, "IDENTITY_ENDPOINT"))
     }
 
@@ -84,7 +84,7 @@ impl<'a> Bucket<'a> {
     }
 
     pub(super) fn endpoint<'s>(&self, settings: &'s StorageSettings) -> Option<(&'static str, &'s str)> {
-        settings.first_set(match self.provider {
+        settings.first_defined_variable(match self.provider {
             Provider::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
             Provider::Google => &["GOOGLE_BASE_URL"],
             Provider::Azure => &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"],
@@ -92,7 +92,7 @@ impl<'a> Bucket<'a> {
     }
 
     pub(super) fn has_credentials(&self, settings: &StorageSettings) -> bool {
-        let has_any = |names: &[&'static str]| settings.first_set(names).is_some();
+        let has_any = |names: &[&'static str]| settings.first_defined_variable(names).is_some();
         match self.provider {
             Provider::S3 => has_any(&["AWS_SECRET_ACCESS_KEY"]),
             Provider::Google => has_any(&KEY_FILE_VARIABLES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
@@ -108,7 +108,7 @@ impl<'a> Bucket<'a> {
         let mut local = settings.clone();
         let names_file = |name: &str| CA_FILE_VARIABLES.contains(&name) || KEY_FILE_VARIABLES.contains(&name);
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
-        local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.prefix()), "true".to_owned());
+        local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.variable_prefix()), "true".to_owned());
         if self.provider == Provider::Google && !self.has_credentials(&local) {
             // Check only the endpoint settings. Building a Google client without credentials would fall back to the
             // current user's credentials.
@@ -119,7 +119,7 @@ impl<'a> Bucket<'a> {
 
     pub(crate) fn client(&self, settings: &StorageSettings) -> Result<impl ObjectStore + use<>, StorageSettingsFault> {
         self.check_addresses(settings).map_err(StorageSettingsFault)?;
-        let connector = Connector { authorities: load_ca_certificates(settings)? };
+        let connector = StorageHttpConnector { ca_certificates: load_ca_certificates(settings)? };
         let store = self.build(settings, connector).map_err(|fault| {
             // Replace each quoted value in the library's error with its variable's name, which hides secrets and
             // identifies the invalid variable.
@@ -129,7 +129,7 @@ impl<'a> Bucket<'a> {
                 .fold(fault.to_string(), |reason, (name, value)| reason.replace(&format!("\"{value}\""), name));
             StorageSettingsFault(format!(
                 "the {}* variables are incomplete or invalid ({reason}): see docs/runbooks/object-storage.md",
-                self.provider.prefix()
+                self.provider.variable_prefix()
             ))
         })?;
         Ok(PrefixStore::new(store, self.path))
@@ -139,14 +139,14 @@ impl<'a> Bucket<'a> {
     /// build a request.
     fn check_addresses(&self, settings: &StorageSettings) -> Result<(), String> {
         let is_s3 = self.provider == Provider::S3;
-        if let Some((name, region)) = settings.first_set(&["AWS_REGION", "AWS_DEFAULT_REGION"])
+        if let Some((name, region)) = settings.first_defined_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])
             && is_s3
             && !is_printable_word(region)
         {
             return Err(format!("{name} is not the code of a region: write it like eu-west-1"));
         }
         let Some((name, endpoint)) = self.endpoint(settings) else { return Ok(()) };
-        let allow_http = format!("{}ALLOW_HTTP", self.provider.prefix());
+        let allow_http = format!("{}ALLOW_HTTP", self.provider.variable_prefix());
         let is_true = |value: &str| ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str());
         // The clients for Google Cloud Storage and for the Azure emulator allow plain HTTP by default.
         let default = self.provider == Provider::Google
@@ -161,7 +161,11 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    fn build(&self, settings: &StorageSettings, connector: Connector) -> object_store::Result<Box<dyn ObjectStore>> {
+    fn build(
+        &self,
+        settings: &StorageSettings,
+        connector: StorageHttpConnector,
+    ) -> object_store::Result<Box<dyn ObjectStore>> {
         // Limit the library's own retries to less than one request timeout. `with_retries` handles timeouts and longer
         // outages.
         let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
@@ -205,7 +209,7 @@ fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
 }
 
 fn load_ca_certificates(settings: &StorageSettings) -> Result<Vec<Certificate>, StorageSettingsFault> {
-    let Some((name, path)) = settings.first_set(&CA_FILE_VARIABLES) else { return Ok(Vec::new()) };
+    let Some((name, path)) = settings.first_defined_variable(&CA_FILE_VARIABLES) else { return Ok(Vec::new()) };
     let refusal = |reason: &str| {
         StorageSettingsFault(format!("{name} names {path}, which {reason}: specify the CA's certificate in PEM format"))
     };

@@ -12,7 +12,7 @@ const CHART_SIZE: (u32, u32) = (560, 270);
 /// The font size in SVG units. The backend draws text slightly smaller.
 const FONT_SIZE: u32 = 15;
 /// The maximum number of dots on a chart line. A line with more points is drawn without dots.
-const DOTS_MAX: usize = 12;
+const DOTS_PER_LINE_MAX: usize = 12;
 /// The line colours, in the order in which they are assigned. The palette is safe for colour-blind readers (Okabe and
 /// Ito, 2008).
 const COLORS: [RGBColor; 7] = [
@@ -51,8 +51,8 @@ pub struct Chart {
     pub(super) title: String,
     x_label: Cow<'static, str>,
     y_label: Cow<'static, str>,
-    logarithmic: bool,
-    scattered: bool,
+    is_logarithmic: bool,
+    is_scatter_plot: bool,
     lines: Vec<ChartLine>,
 }
 
@@ -64,27 +64,27 @@ impl Chart {
         y_label: impl Into<Cow<'static, str>>,
     ) -> Self {
         let (title, x_label, y_label) = (title.into(), x_label.into(), y_label.into());
-        Self { title, x_label, y_label, logarithmic: false, scattered: false, lines: Vec::new() }
+        Self { title, x_label, y_label, is_logarithmic: false, is_scatter_plot: false, lines: Vec::new() }
     }
 
     /// Shows only the points, without lines between them.
     #[must_use]
-    pub fn scattered(mut self) -> Self {
-        self.scattered = true;
+    pub fn into_scatter_plot(mut self) -> Self {
+        self.is_scatter_plot = true;
         self
     }
 
     /// Makes the vertical axis logarithmic. Values of zero or less are left out.
     #[must_use]
-    pub fn logarithmic(mut self) -> Self {
-        self.logarithmic = true;
+    pub fn with_log_scale(mut self) -> Self {
+        self.is_logarithmic = true;
         self
     }
 
     /// Adds a line, unless it has no points.
     #[must_use]
-    pub fn line(mut self, mut line: ChartLine) -> Self {
-        let logarithmic = self.logarithmic;
+    pub fn with_line(mut self, mut line: ChartLine) -> Self {
+        let logarithmic = self.is_logarithmic;
         line.points.retain(|(x, y)| x.is_finite() && y.is_finite() && (!logarithmic || *y > 0.0));
         if !line.points.is_empty() {
             self.lines.push(line);
@@ -94,8 +94,8 @@ impl Chart {
 
     /// Adds several lines.
     #[must_use]
-    pub fn lines(self, lines: impl IntoIterator<Item = ChartLine>) -> Self {
-        lines.into_iter().fold(self, Self::line)
+    pub fn with_lines(self, lines: impl IntoIterator<Item = ChartLine>) -> Self {
+        lines.into_iter().fold(self, Self::with_line)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -122,7 +122,7 @@ impl Chart {
         let right = if right > left { right } else { left + 1.0 };
         let mut builder = ChartBuilder::on(area);
         builder.margin(6).margin_right(16).x_label_area_size(46).y_label_area_size(66);
-        if self.logarithmic {
+        if self.is_logarithmic {
             let decade = |exponent: f64| 10_f64.powf(exponent);
             let bottom = low.log10().floor();
             let top = high.log10().ceil().max(bottom + 1.0);
@@ -145,7 +145,7 @@ impl Chart {
         context
             .configure_mesh()
             .disable_x_mesh()
-            .y_max_light_lines(if self.logarithmic { 8 } else { 1 })
+            .y_max_light_lines(if self.is_logarithmic { 8 } else { 1 })
             .bold_line_style(GRID_COLOR)
             .light_line_style(MINOR_GRID_COLOR)
             .axis_style(TEXT_COLOR.mix(0.5))
@@ -159,10 +159,10 @@ impl Chart {
             .y_desc(&*self.y_label)
             .draw()?;
         for (line, color) in self.colored_lines() {
-            if !self.scattered {
+            if !self.is_scatter_plot {
                 context.draw_series(LineSeries::new(line.points.iter().copied(), color.stroke_width(2)))?;
             }
-            if self.scattered || line.points.len() <= DOTS_MAX {
+            if self.is_scatter_plot || line.points.len() <= DOTS_PER_LINE_MAX {
                 let dots = line.points.iter().map(|point| Circle::new(*point, 3, color.filled()));
                 context.draw_series(dots)?;
             }
@@ -210,8 +210,8 @@ mod tests {
     #[test]
     fn any_points_can_be_drawn() {
         for points in [vec![(0.0, 0.0)], vec![(5.0, 1e9), (5.0, 1e-3)], vec![(0.0, f64::NAN), (1.0, 2.0)]] {
-            for chart in [Chart::new("t", "x", "y"), Chart::new("t", "x", "y").logarithmic()] {
-                let chart = chart.line(ChartLine::new("l", points.clone()));
+            for chart in [Chart::new("t", "x", "y"), Chart::new("t", "x", "y").with_log_scale()] {
+                let chart = chart.with_line(ChartLine::new("l", points.clone()));
                 assert!(chart.is_empty() || chart.to_svg().contains("</svg>"));
             }
         }

@@ -2,9 +2,9 @@
 
 use seams::saturating;
 
-use super::Page;
+use super::HtmlPage;
 use super::chart::{Chart, ChartLine};
-use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, u64_to_f64};
+use crate::report::{Latency, PerSecondMetrics, ProcessMetrics, ProcessSample, Report, u64_to_f64};
 
 const TIME_AXIS_LABEL: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
@@ -14,7 +14,7 @@ const MEBIBYTE: f64 = 1_048_576.0;
 pub fn render_load_report(report: &Report) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let cluster = format!("nodes {}, validators {}", report.nodes, report.validators);
-    let mut page = Page::new(&report.workload, &format!("{cluster}, {}", settings.join(", ")));
+    let mut page = HtmlPage::new(&report.workload, &format!("{cluster}, {}", settings.join(", ")));
     let verdict = match (report.has_passed(), report.audit_skipped) {
         (true, false) => {
             "The final state passed the audit: heads agree, nothing is lost or locked, assets are conserved."
@@ -25,11 +25,11 @@ pub fn render_load_report(report: &Report) -> String {
     page.add_verdict(report.has_passed(), verdict);
     page.add_summary_table(&summary_rows(report));
     page.add_charts(&charts(report));
-    add_stages(&mut page, report);
+    add_stage_tables(&mut page, report);
     page.finish(&report.workload)
 }
 
-fn add_stages(page: &mut Page, report: &Report) {
+fn add_stage_tables(page: &mut HtmlPage, report: &Report) {
     if report.stages.is_empty() {
         return;
     }
@@ -71,8 +71,12 @@ fn summary_rows(report: &Report) -> Vec<(&'static str, String)> {
         facts.push(("Offered", text));
     }
     facts.push(("Refused transactions", report.refused.to_string()));
-    let rejected: Vec<String> = report.rejected.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
-    facts.push(("Rejected transactions", if rejected.is_empty() { "none".to_owned() } else { rejected.join(", ") }));
+    let rejection_counts: Vec<String> =
+        report.rejected.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
+    facts.push((
+        "Rejected transactions",
+        if rejection_counts.is_empty() { "none".to_owned() } else { rejection_counts.join(", ") },
+    ));
     if let Some(resources) = &report.resources {
         let cpu = resources.cpu_micros_per_transaction.iter().map(|(role, micros)| format!("{role} {micros:.0} µs"));
         facts.push(("CPU per transaction", cpu.collect::<Vec<_>>().join(", ")));
@@ -92,39 +96,40 @@ fn format_latency(latency: &Latency) -> String {
 }
 
 fn charts(report: &Report) -> [Chart; 5] {
-    let timeline = |name: &str, value: &dyn Fn(&SecondMetrics) -> f64| {
+    let timeline = |name: &str, value: &dyn Fn(&PerSecondMetrics) -> f64| {
         let middle = |second: usize| u64_to_f64(saturating::to_u64(second)) + 0.5;
         let points = report.timeline.iter().enumerate().map(|(second, metrics)| (middle(second), value(metrics)));
         ChartLine::new(name, points.collect())
     };
-    let count_line = |name: &str, count: &dyn Fn(&SecondMetrics) -> u64| {
+    let count_line = |name: &str, count: &dyn Fn(&PerSecondMetrics) -> u64| {
         let any = report.timeline.iter().any(|metrics| count(metrics) > 0);
         let line = timeline(name, &|metrics| u64_to_f64(count(metrics)));
         any.then_some(line)
     };
     let throughput = Chart::new("Throughput", TIME_AXIS_LABEL, "per second")
-        .lines(count_line("settlements committed", &|metrics| metrics.settlements))
-        .lines(count_line("transactions committed", &|metrics| metrics.transactions))
-        .lines(count_line("settlements offered", &|metrics| metrics.offered))
-        .lines(count_line("settlements pushed back", &|metrics| metrics.pushed_back))
-        .lines(count_line("transactions refused", &|metrics| metrics.refused));
+        .with_lines(count_line("settlements committed", &|metrics| metrics.settlements))
+        .with_lines(count_line("transactions committed", &|metrics| metrics.transactions))
+        .with_lines(count_line("settlements offered", &|metrics| metrics.offered))
+        .with_lines(count_line("settlements pushed back", &|metrics| metrics.pushed_back))
+        .with_lines(count_line("transactions refused", &|metrics| metrics.refused));
     let settlements = Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms")
-        .logarithmic()
-        .line(timeline("p50", &|metrics| metrics.settlement_latency_ms.p50))
-        .line(timeline("p99", &|metrics| metrics.settlement_latency_ms.p99))
-        .line(timeline("longest", &|metrics| metrics.settlement_latency_ms.max));
+        .with_log_scale()
+        .with_line(timeline("p50", &|metrics| metrics.settlement_latency_ms.p50))
+        .with_line(timeline("p99", &|metrics| metrics.settlement_latency_ms.p99))
+        .with_line(timeline("longest", &|metrics| metrics.settlement_latency_ms.max));
     let transactions = Chart::new("Transaction latency", TIME_AXIS_LABEL, "ms")
-        .logarithmic()
-        .line(timeline("p50", &|metrics| metrics.transaction_latency_ms.p50))
-        .line(timeline("p99", &|metrics| metrics.transaction_latency_ms.p99))
-        .line(timeline("longest", &|metrics| metrics.transaction_latency_ms.max));
-    let cpu = Chart::new("CPU by process", TIME_AXIS_LABEL, "busy cores").lines(report.processes.iter().map(cpu_line));
+        .with_log_scale()
+        .with_line(timeline("p50", &|metrics| metrics.transaction_latency_ms.p50))
+        .with_line(timeline("p99", &|metrics| metrics.transaction_latency_ms.p99))
+        .with_line(timeline("longest", &|metrics| metrics.transaction_latency_ms.max));
+    let cpu =
+        Chart::new("CPU by process", TIME_AXIS_LABEL, "busy cores").with_lines(report.processes.iter().map(cpu_line));
     let memory = |process: &ProcessMetrics| {
         let point = |sample: &ProcessSample| (sample.seconds, mebibytes(sample.rss_bytes));
         ChartLine::new(process.name.clone(), process.samples.iter().map(point).collect())
     };
-    let memory =
-        Chart::new("Resident memory by process", TIME_AXIS_LABEL, "MiB").lines(report.processes.iter().map(memory));
+    let memory = Chart::new("Resident memory by process", TIME_AXIS_LABEL, "MiB")
+        .with_lines(report.processes.iter().map(memory));
     [throughput, settlements, transactions, cpu, memory]
 }
 

@@ -12,7 +12,7 @@ use super::trade_context::{TradeContext, TradingPair};
 use super::{TradeFault, TradingSummary};
 use crate::meter::Meter;
 use crate::pool::WorkerPool;
-use crate::schedule::Schedule;
+use crate::schedule::ArrivalSchedule;
 
 /// How long a scheduled settlement waits for an idle pair of parties before it is dropped and counted as pushed back.
 /// Real clients would regard a wait of more than a second as an outage.
@@ -31,7 +31,7 @@ type FinishedSettlement = (AssignedPair, Instant, Result<(), TradeFault>);
 pub(super) async fn run(
     pairs: Vec<TradingPair>,
     trade_contexts: &[Arc<TradeContext>],
-    schedule: Schedule,
+    schedule: ArrivalSchedule,
     begin: Instant,
     duration: Duration,
     summary: &mut TradingSummary,
@@ -43,36 +43,42 @@ pub(super) async fn run(
         .map(|(pair, trade_context)| AssignedPair { pair, trade_context: Arc::clone(trade_context) });
     let settlements_per_arrival = saturating::to_u64(first.settlements_per_transaction);
     let pool = WorkerPool::new(assigned, ARRIVAL_WAIT_MAX);
-    let mut dispatcher =
-        Dispatcher { pool, running: JoinSet::new(), meter: Arc::clone(&first.meter), settlements_per_arrival, summary };
+    let mut dispatcher = Dispatcher {
+        pool,
+        settlement_tasks: JoinSet::new(),
+        meter: Arc::clone(&first.meter),
+        settlements_per_arrival,
+        summary,
+    };
     let arrivals = schedule.arrivals_before(duration);
-    let mut arrived = 0;
-    while arrived < arrivals || !dispatcher.running.is_empty() || dispatcher.pool.has_waiting() {
-        let next = if arrived < arrivals {
-            begin + schedule.arrival_offset(arrived)
+    let mut enqueued_count = 0;
+    while enqueued_count < arrivals || !dispatcher.settlement_tasks.is_empty() || dispatcher.pool.has_waiting_arrivals()
+    {
+        let next = if enqueued_count < arrivals {
+            begin + schedule.arrival_offset(enqueued_count)
         } else {
             Instant::now() + ARRIVAL_WAIT_MAX
         };
         tokio::select! {
             // Cancelling this branch loses nothing, because a finished task stays in the `JoinSet` until it is joined.
-            Some(finished) = dispatcher.running.join_next() => dispatcher.on_finished(finished),
+            Some(finished) = dispatcher.settlement_tasks.join_next() => dispatcher.on_finished(finished),
             // Cancelling the timer loses nothing, because all due settlements are queued after the `select!`.
             () = sleep_until(next) => {}
         }
         let now = Instant::now();
-        while arrived < arrivals && begin + schedule.arrival_offset(arrived) <= now {
-            dispatcher.enqueue_arrival(begin + schedule.arrival_offset(arrived));
-            arrived += 1;
+        while enqueued_count < arrivals && begin + schedule.arrival_offset(enqueued_count) <= now {
+            dispatcher.enqueue_arrival(begin + schedule.arrival_offset(enqueued_count));
+            enqueued_count += 1;
         }
         dispatcher.dispatch();
     }
-    dispatcher.close();
+    dispatcher.collect_acknowledged_transactions();
 }
 
 /// Assigns scheduled settlements to idle pairs of parties, and tracks the settlements in flight.
 struct Dispatcher<'a> {
     pool: WorkerPool<AssignedPair>,
-    running: JoinSet<FinishedSettlement>,
+    settlement_tasks: JoinSet<FinishedSettlement>,
     meter: Arc<Meter>,
     /// The number of settlements that start together at each scheduled time.
     settlements_per_arrival: u64,
@@ -92,8 +98,8 @@ impl Dispatcher<'_> {
         while let Some(due) = self.pool.pop_timed_out(now) {
             self.meter.record_pushed_back(self.settlements_per_arrival, due);
         }
-        while let Some((mut assigned, due)) = self.pool.start() {
-            self.running.spawn(async move {
+        while let Some((mut assigned, due)) = self.pool.assign_next_arrival() {
+            self.settlement_tasks.spawn(async move {
                 let result = assigned.trade_context.settle_once(&mut assigned.pair, due, Duration::ZERO).await;
                 (assigned, due, result)
             });
@@ -111,15 +117,15 @@ impl Dispatcher<'_> {
             }
             Ok((mut assigned, _, Err(fault))) => {
                 self.summary.record_problem(&fault);
-                self.summary.acknowledged.append(&mut assigned.pair.acknowledged);
+                self.summary.acknowledged_transactions.append(&mut assigned.pair.acknowledged_transactions);
             }
             Err(panic) => self.summary.record_problem(&panic),
         }
     }
 
-    fn close(self) {
-        for mut assigned in self.pool.into_idle() {
-            self.summary.acknowledged.append(&mut assigned.pair.acknowledged);
+    fn collect_acknowledged_transactions(self) {
+        for mut assigned in self.pool.into_idle_workers() {
+            self.summary.acknowledged_transactions.append(&mut assigned.pair.acknowledged_transactions);
         }
     }
 }

@@ -27,8 +27,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(150);
 #[derive(Debug)]
 pub(super) struct TradingPair {
     pub(super) sides: [TradeSide; 2],
-    pub(super) acknowledged: Vec<TransactionId>,
-    rounds: usize,
+    pub(super) acknowledged_transactions: Vec<TransactionId>,
+    completed_trade_count: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -49,27 +49,27 @@ impl TradingPair {
             key: PartyKeys::new(options.run_id, &name(side), options.policy_algorithm),
             positions: [Vec::new(), Vec::new()],
         };
-        Self { sides: [side(0), side(1)], acknowledged: Vec::new(), rounds: 0 }
+        Self { sides: [side(0), side(1)], acknowledged_transactions: Vec::new(), completed_trade_count: 0 }
     }
 }
 
 /// The roles in one trade between a pair of parties: who proposes, and which asset each party pays. The roles repeat
 /// every four trades, after which all assets are back with their first owners and all positions are merged.
 #[derive(Debug, Clone, Copy)]
-struct TradeRound {
-    proposer: usize,
+struct TradeRoles {
+    proposer_index: usize,
     /// Whether each party pays back the asset that it received earlier.
     is_reversed: bool,
 }
 
-impl TradeRound {
-    const fn from_index(rounds: usize) -> Self {
-        Self { proposer: rounds % 2, is_reversed: rounds % 4 >= 2 }
+impl TradeRoles {
+    const fn from_index(trade_index: usize) -> Self {
+        Self { proposer_index: trade_index % 2, is_reversed: trade_index % 4 >= 2 }
     }
 
     /// The indexes of the assets that the proposer and the acceptor pay.
-    const fn assets(self) -> (usize, usize) {
-        let offered_asset = if self.is_reversed { 1 - self.proposer } else { self.proposer };
+    const fn paid_asset_indexes(self) -> (usize, usize) {
+        let offered_asset = if self.is_reversed { 1 - self.proposer_index } else { self.proposer_index };
         (offered_asset, 1 - offered_asset)
     }
 }
@@ -84,7 +84,7 @@ pub(super) struct TradeContext {
     pub(super) steps: SettlementSteps,
     pub(super) settlements_per_transaction: usize,
     /// How many transactions still have an unknown outcome.
-    pub(super) unknown_outcomes: Arc<AtomicU64>,
+    pub(super) unknown_outcome_count: Arc<AtomicU64>,
 }
 
 impl TradeContext {
@@ -97,30 +97,30 @@ impl TradeContext {
         started_at: Instant,
         retry_timeout: Duration,
     ) -> Result<(), TradeFault> {
-        let round = TradeRound::from_index(pair.rounds);
+        let roles = TradeRoles::from_index(pair.completed_trade_count);
         let [first, second] = &mut pair.sides;
-        let (proposer, acceptor) = if round.proposer == 0 { (first, second) } else { (second, first) };
-        let (offered_asset, requested_asset) = round.assets();
+        let (proposer, acceptor) = if roles.proposer_index == 0 { (first, second) } else { (second, first) };
+        let (offered_asset, requested_asset) = roles.paid_asset_indexes();
         let terms: Vec<Terms> = (0..self.settlements_per_transaction)
-            .map(|_| self.terms(proposer, acceptor, offered_asset, requested_asset))
+            .map(|_| self.build_terms(proposer, acceptor, offered_asset, requested_asset))
             .collect();
 
         let outputs = match self.steps {
-            SettlementSteps::One => {
+            SettlementSteps::OneTransaction => {
                 let mut builder = self.client.begin().await?;
                 builder.spend_all(&proposer.positions[offered_asset]).spend_all(&acceptor.positions[requested_asset]);
                 for terms in &terms {
                     builder.settle(terms, &[]);
                 }
                 let swap = sign_transaction(&builder, &[&proposer.key, &acceptor.key])?;
-                let outputs = self.commit("a swap", swap, retry_timeout, &mut pair.acknowledged).await?;
+                let outputs = self.commit("a swap", swap, retry_timeout, &mut pair.acknowledged_transactions).await?;
                 proposer.positions[offered_asset] = self.positions(&outputs, proposer, offered_asset).collect();
                 outputs
             }
-            SettlementSteps::Two => {
-                let proposal = self.proposal(&terms, proposer, offered_asset).await?;
+            SettlementSteps::TwoTransactions => {
+                let proposal = self.build_proposal(&terms, proposer, offered_asset).await?;
                 let proposal_outputs =
-                    self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged).await?;
+                    self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged_transactions).await?;
                 proposer.positions[offered_asset] =
                     self.positions(&proposal_outputs, proposer, offered_asset).collect();
                 let mut builder = self.client.begin().await?;
@@ -129,21 +129,22 @@ impl TradeContext {
                     builder.settle(terms, &[allocation]);
                 }
                 let settlement = sign_transaction(&builder, &[&acceptor.key])?;
-                let settled = self.commit("a settlement", settlement, RETRY_TIMEOUT, &mut pair.acknowledged).await;
-                settled.map_err(TradeFault::after_committed_proposal)?
+                let commit_result =
+                    self.commit("a settlement", settlement, RETRY_TIMEOUT, &mut pair.acknowledged_transactions).await;
+                commit_result.map_err(TradeFault::after_committed_proposal)?
             }
         };
         acceptor.positions[requested_asset] = self.positions(&outputs, acceptor, requested_asset).collect();
-        let received: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered_asset).collect();
-        acceptor.positions[offered_asset].extend(received);
-        let received: Vec<LiveOutput> = self.positions(&outputs, proposer, requested_asset).collect();
-        proposer.positions[requested_asset].extend(received);
-        pair.rounds = pair.rounds.wrapping_add(1);
+        let received_positions: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered_asset).collect();
+        acceptor.positions[offered_asset].extend(received_positions);
+        let received_positions: Vec<LiveOutput> = self.positions(&outputs, proposer, requested_asset).collect();
+        proposer.positions[requested_asset].extend(received_positions);
+        pair.completed_trade_count = pair.completed_trade_count.wrapping_add(1);
         self.meter.record_settlements(saturating::to_u64(self.settlements_per_transaction), started_at);
         Ok(())
     }
 
-    async fn proposal(
+    async fn build_proposal(
         &self,
         terms: &[Terms],
         proposer: &TradeSide,
@@ -167,7 +168,13 @@ impl TradeContext {
         positions_of(outputs, side.key.party(), self.assets[asset])
     }
 
-    fn terms(&self, proposer: &TradeSide, acceptor: &TradeSide, offered_asset: usize, requested_asset: usize) -> Terms {
+    fn build_terms(
+        &self,
+        proposer: &TradeSide,
+        acceptor: &TradeSide,
+        offered_asset: usize,
+        requested_asset: usize,
+    ) -> Terms {
         let leg = |payer: &TradeSide, receiver: &TradeSide, asset: usize| Leg {
             payer: payer.key.party(),
             receiver: receiver.key.party(),
@@ -211,7 +218,7 @@ impl TradeContext {
                 }
                 Outcome::Unknown { token, problem } => {
                     if started_at.elapsed() > RESOLVE_TIMEOUT {
-                        self.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+                        self.unknown_outcome_count.fetch_add(1, Ordering::Relaxed);
                         return Err(TradeFault::Problem(problem));
                     }
                     outcome = self.client.resolve(&token).await;

@@ -8,33 +8,33 @@ use bench::audit::{ExpectedState, audit};
 use bench::meter::Meter;
 use bench::preload::preload;
 use bench::report::Report;
-use bench::schedule::Schedule;
+use bench::schedule::ArrivalSchedule;
 use bench::signers::Algorithm;
-use bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
+use bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
 use client::Client;
 use client::testkit::LocalLedger;
 use tokio::time::Instant;
 
 const RUN_DURATION: Duration = Duration::from_secs(4);
 
-async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: bool) -> Market {
+async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: bool) -> TradingWorkload {
     let options = TradeOptions {
-        pairs: 3,
+        pair_count: 3,
         steps,
         settlements_per_transaction: 2,
         has_hot_party,
         policy_algorithm: None,
         run_id: 1,
     };
-    Market::open(client, options).await.unwrap()
+    TradingWorkload::set_up(client, options).await.unwrap()
 }
 
 /// Runs an open-loop workload of 50 settlements per second, which arrive two at a time.
-async fn run_open_loop(market: Market, client: &Client) -> (TradingSummary, Report) {
+async fn run_open_loop(market: TradingWorkload, client: &Client) -> (TradingSummary, Report) {
     let meter = Arc::new(Meter::default());
     let begin = Instant::now();
     meter.set_window(begin, RUN_DURATION);
-    let schedule = Schedule::new(50, 2).unwrap();
+    let schedule = ArrivalSchedule::new(50, 2).unwrap();
     let connections = [client.clone(), client.clone()];
     let summary = market.run_open_loop(&connections, Arc::clone(&meter), schedule, begin, RUN_DURATION).await;
     let mut report = Report::default();
@@ -45,21 +45,22 @@ async fn run_open_loop(market: Market, client: &Client) -> (TradingSummary, Repo
 #[tokio::test(start_paused = true)]
 async fn offered_settlements_commit_and_pass_the_audit() {
     for (steps, has_hot_party) in [
-        (SettlementSteps::One, false),
-        (SettlementSteps::One, true),
-        (SettlementSteps::Two, false),
-        (SettlementSteps::Two, true),
+        (SettlementSteps::OneTransaction, false),
+        (SettlementSteps::OneTransaction, true),
+        (SettlementSteps::TwoTransactions, false),
+        (SettlementSteps::TwoTransactions, true),
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
         let (summary, mut report) = run_open_loop(open_market(&client, steps, has_hot_party).await, &client).await;
-        assert_eq!((summary.problems, summary.unknown_outcomes), (Vec::<String>::new(), 0));
+        assert_eq!((summary.problems, summary.unknown_outcome_count), (Vec::<String>::new(), 0));
         let offered = report.offered.unwrap();
         assert_eq!((offered.settlements, offered.pushed_back), (200, 0));
-        assert_eq!(u64::try_from(summary.acknowledged.len()).unwrap(), ledger.size());
-        let transactions = if steps == SettlementSteps::One { 100 } else { 200 };
+        assert_eq!(u64::try_from(summary.acknowledged_transactions.len()).unwrap(), ledger.size());
+        let transactions = if steps == SettlementSteps::OneTransaction { 100 } else { 200 };
         assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
-        let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
+        let expected =
+            ExpectedState { acknowledged_transactions: &summary.acknowledged_transactions, supply: &summary.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
         assert!(report.has_passed(), "{:?}", report.problems);
     }
@@ -68,22 +69,24 @@ async fn offered_settlements_commit_and_pass_the_audit() {
 #[tokio::test(start_paused = true)]
 async fn parties_with_policies_settle_with_either_algorithm() {
     for (algorithm, steps, has_hot_party, size) in [
-        (Algorithm::Ed25519, SettlementSteps::Two, false, 6 + 2 + 200),
-        (Algorithm::P256, SettlementSteps::One, true, 4 + 2 + 100),
+        (Algorithm::Ed25519, SettlementSteps::TwoTransactions, false, 6 + 2 + 200),
+        (Algorithm::P256, SettlementSteps::OneTransaction, true, 4 + 2 + 100),
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
         let options = TradeOptions {
-            pairs: 3,
+            pair_count: 3,
             steps,
             settlements_per_transaction: 2,
             has_hot_party,
             policy_algorithm: Some(algorithm),
             run_id: 1,
         };
-        let (summary, mut report) = run_open_loop(Market::open(&client, options).await.unwrap(), &client).await;
+        let (summary, mut report) =
+            run_open_loop(TradingWorkload::set_up(&client, options).await.unwrap(), &client).await;
         assert_eq!((summary.problems, ledger.size()), (Vec::<String>::new(), size), "policies, issuances and trades");
-        let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
+        let expected =
+            ExpectedState { acknowledged_transactions: &summary.acknowledged_transactions, supply: &summary.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
         assert!(report.has_passed(), "{:?}", report.problems);
     }
@@ -94,13 +97,13 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let ledger = LocalLedger::new("load");
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-    let market = open_market(&client, SettlementSteps::Two, false).await;
+    let market = open_market(&client, SettlementSteps::TwoTransactions, false).await;
     node.stop();
     let (summary, report) = run_open_loop(market, &client).await;
     let offered = report.offered.unwrap();
     assert_eq!((offered.settlements, offered.pushed_back, report.settlements_committed), (200, 200, 0));
     assert_eq!(
-        (summary.problems, summary.acknowledged.len()),
+        (summary.problems, summary.acknowledged_transactions.len()),
         (Vec::<String>::new(), 2),
         "refused pairs remain usable"
     );
@@ -112,10 +115,10 @@ async fn preloading_creates_the_requested_number_of_outputs() {
     let client = ledger.client();
     let last = AtomicU64::new(0);
     let preloaded = preload(&client, 1, 2_345, &|done| last.store(done, Ordering::Relaxed)).await.unwrap();
-    assert_eq!((preloaded.acknowledged.len(), last.into_inner()), (3, 2_345));
+    assert_eq!((preloaded.acknowledged_transactions.len(), last.into_inner()), (3, 2_345));
     let supply = [preloaded.supply];
     let mut report = Report::default();
-    let expected = ExpectedState { acknowledged: &preloaded.acknowledged, supply: &supply };
+    let expected = ExpectedState { acknowledged_transactions: &preloaded.acknowledged_transactions, supply: &supply };
     audit(&[client], &expected, &|_, _| {}, &mut report).await;
     assert!(report.has_passed(), "{:?}", report.problems);
 }
@@ -130,7 +133,13 @@ async fn the_audit_is_exact_for_a_supply_beyond_128_bits() {
     }
     for count in 1..=issues.len() {
         let mut report = Report::default();
-        audit(&nodes, &ExpectedState { acknowledged: &[], supply: &issues[..count] }, &|_, _| {}, &mut report).await;
+        audit(
+            &nodes,
+            &ExpectedState { acknowledged_transactions: &[], supply: &issues[..count] },
+            &|_, _| {},
+            &mut report,
+        )
+        .await;
         assert_eq!(report.conserved, count == issues.len(), "{:?}", report.problems);
     }
 }

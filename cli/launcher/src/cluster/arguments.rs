@@ -11,8 +11,8 @@ use seams::saturating;
 use tls::Role;
 
 use super::LocalCluster;
-use crate::fault::{LocalFault, io_fault};
-use crate::options::{ExtraArguments, LocalOptions};
+use crate::fault::{LocalClusterFault, io_fault};
+use crate::options::{ExtraArguments, LocalClusterOptions};
 use crate::ports::default_ports;
 use crate::process::LocalProcess;
 
@@ -20,10 +20,10 @@ impl LocalCluster {
     /// Determines the processes to run and their addresses. Returns the validators' keys.
     pub(super) fn configure_processes(
         &mut self,
-        options: &LocalOptions,
+        options: &LocalClusterOptions,
         extra: &ExtraArguments,
-    ) -> Result<Vec<Party>, LocalFault> {
-        let LocalOptions { nodes, validators, provers, .. } = options;
+    ) -> Result<Vec<Party>, LocalClusterFault> {
+        let LocalClusterOptions { node_count: nodes, validator_count: validators, prover_count: provers, .. } = options;
         let defaults = if options.prefers_default_ports { default_ports(options) } else { None };
         let ports = match defaults.filter(|defaults| self.ports.try_reserve(defaults)) {
             Some(defaults) => {
@@ -46,21 +46,26 @@ impl LocalCluster {
 
     /// Issues a certificate for a process, and returns the process's TLS flags. Returns no flags if the cluster does
     /// not use TLS.
-    pub(super) fn tls_arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
+    pub(super) fn tls_arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalClusterFault> {
         self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.issue_for_process(role, name))
     }
 
     /// Returns the listen address of a process that advertises `port`. If a wide-area network is emulated, the
     /// emulating proxy listens on `port`, and the process listens on another port.
-    fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalFault> {
-        let advertised = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let Some(relay) = &mut self.relay else { return Ok(advertised.to_string()) };
+    fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalClusterFault> {
+        let advertised_address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let Some(relay) = &mut self.relay else { return Ok(advertised_address.to_string()) };
         let internal_address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
-        relay.forward(advertised, internal_address, position).map_err(io_fault("starting a relay"))?;
+        relay.forward(advertised_address, internal_address, position).map_err(io_fault("starting a relay"))?;
         Ok(internal_address.to_string())
     }
 
-    fn configure_nodes(&mut self, options: &LocalOptions, ports: &[u16], extra: &[String]) -> Result<(), LocalFault> {
+    fn configure_nodes(
+        &mut self,
+        options: &LocalClusterOptions,
+        ports: &[u16],
+        extra: &[String],
+    ) -> Result<(), LocalClusterFault> {
         let address = |port: u16| format!("127.0.0.1:{port}");
         let members: Vec<String> =
             ports.chunks(2).enumerate().map(|(index, ports)| format!("{}={}", index + 1, address(ports[0]))).collect();
@@ -91,10 +96,10 @@ impl LocalCluster {
 
     fn configure_validators(
         &mut self,
-        options: &LocalOptions,
+        options: &LocalClusterOptions,
         ports: &[u16],
         extra: &[String],
-    ) -> Result<Vec<Party>, LocalFault> {
+    ) -> Result<Vec<Party>, LocalClusterFault> {
         let nodes: Vec<String> = self.nodes.iter().map(|node| node.address.clone()).collect();
         let mut keys = Vec::new();
         for (index, ports) in ports.chunks(2).enumerate() {
@@ -121,7 +126,7 @@ impl LocalCluster {
         Ok(keys)
     }
 
-    fn configure_provers(&mut self, options: &LocalOptions, ports: &[u16]) -> Result<(), LocalFault> {
+    fn configure_provers(&mut self, options: &LocalClusterOptions, ports: &[u16]) -> Result<(), LocalClusterFault> {
         let nodes: Vec<String> = self.nodes.iter().map(|node| node.address.clone()).collect();
         for (number, port) in (1..).zip(ports) {
             let http = format!("127.0.0.1:{port}");
@@ -154,7 +159,7 @@ impl LocalCluster {
         http_address: String,
     ) -> LocalProcess {
         let log = self.directory.join(format!("{name}.log"));
-        LocalProcess { name, arguments, log, address, http_address, child: None }
+        LocalProcess { name, arguments, log_path: log, address, http_address, child: None }
     }
 }
 
@@ -168,7 +173,7 @@ fn today() -> String {
 }
 
 /// Loads the private key in `file`, generating the file if it does not exist, and returns the public key.
-pub(super) fn load_or_create_key(file: &Path) -> Result<Party, LocalFault> {
+pub(super) fn load_or_create_key(file: &Path) -> Result<Party, LocalClusterFault> {
     let key = if file.exists() {
         Key::load(file)?
     } else {
@@ -189,10 +194,10 @@ mod tests {
     #[test]
     fn no_two_processes_share_a_port() {
         let directory = tempfile::tempdir().expect("a directory");
-        let options = LocalOptions {
-            nodes: 5,
-            validators: 16,
-            provers: 4,
+        let options = LocalClusterOptions {
+            node_count: 5,
+            validator_count: 16,
+            prover_count: 4,
             name: "ports".to_owned(),
             prefers_default_ports: false,
             directory: None,

@@ -7,7 +7,7 @@ use seams::{Entropy, OsEntropy};
 use tls::Role;
 
 use super::LocalCluster;
-use crate::fault::{LocalFault, io_fault};
+use crate::fault::{LocalClusterFault, io_fault};
 use crate::process::spawn;
 
 /// The default port of the local desk. It is one above the port of `seriatim desk`, so that both can run. The port is
@@ -30,7 +30,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the desk's files cannot be written, or the desk does not start.
-    pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalFault> {
+    pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalClusterFault> {
         self.start_desk_with(None).await
     }
 
@@ -38,7 +38,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the desk's files cannot be written, or the desk does not start.
-    pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
+    pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalClusterFault> {
         let port = if self.ports.try_reserve(&[DEFAULT_PORT]) { DEFAULT_PORT } else { self.ports.reserve_any()? };
         let http_address = format!("127.0.0.1:{port}");
         let data = self.desk_directory();
@@ -72,7 +72,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub async fn restart_desk(&mut self) -> Result<(), LocalFault> {
+    pub async fn restart_desk(&mut self) -> Result<(), LocalClusterFault> {
         let Some(desk) = &mut self.desk else { return Ok(()) };
         if let Some(child) = desk.child.take() {
             child.kill().await;

@@ -10,22 +10,22 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, START_TIMEOUT};
-use crate::fault::LocalFault;
-use crate::status::{HEALTHY, connect_admin};
+use crate::fault::LocalClusterFault;
+use crate::status::{HEALTHY_VALIDATOR_STATE, connect_admin};
 
 impl LocalCluster {
     /// Waits until every node is ready, and knows all nodes' keys and every validator.
-    pub(super) async fn wait_until_ready(&mut self, validators: &[Party]) -> Result<(), LocalFault> {
+    pub(super) async fn wait_until_ready(&mut self, validators: &[Party]) -> Result<(), LocalClusterFault> {
         let started = Instant::now();
-        let mut admitted = false;
+        let mut are_validators_admitted = false;
         loop {
-            self.check_alive()?;
+            self.check_processes_alive()?;
             let views = self.status().await;
             let are_ready =
                 views.iter().all(|view| view.status.as_ref().is_some_and(|status| status.health == "ready"));
-            if are_ready && !admitted && !validators.is_empty() {
-                admitted = self.admit_validators(validators).await;
-                if !admitted {
+            if are_ready && !are_validators_admitted && !validators.is_empty() {
+                are_validators_admitted = self.admit_validators(validators).await;
+                if !are_validators_admitted {
                     self.require_admitted_keys(validators).await?;
                 }
             }
@@ -33,7 +33,9 @@ impl LocalCluster {
                 let have_keys =
                     status.members.iter().filter(|member| !member.key.is_empty()).count() == self.nodes.len();
                 let healthy = status.validators.iter().flat_map(|set| &set.known);
-                have_keys && healthy.filter(|validator| validator.state == HEALTHY).count() >= validators.len()
+                have_keys
+                    && healthy.filter(|validator| validator.state == HEALTHY_VALIDATOR_STATE).count()
+                        >= validators.len()
             };
             if are_ready && views.iter().all(|view| view.status.as_ref().is_some_and(knows_all_members)) {
                 return Ok(());
@@ -41,19 +43,23 @@ impl LocalCluster {
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
                 tracing::warn!(?views, "the cluster is not ready");
-                return Err(LocalFault::Timeout("cluster start-up", START_TIMEOUT, directory));
+                return Err(LocalClusterFault::Timeout("cluster start-up", START_TIMEOUT, directory));
             }
             sleep(Duration::from_millis(50)).await;
         }
     }
 
     /// Waits until a process accepts connections at `address`. `step` describes the start-up step in the timeout error.
-    pub(super) async fn wait_until_listening(&mut self, step: &'static str, address: &str) -> Result<(), LocalFault> {
+    pub(super) async fn wait_until_listening(
+        &mut self,
+        step: &'static str,
+        address: &str,
+    ) -> Result<(), LocalClusterFault> {
         let started = Instant::now();
         while TcpStream::connect(address).await.is_err() {
-            self.check_alive()?;
+            self.check_processes_alive()?;
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Timeout(step, START_TIMEOUT, self.directory.display().to_string()));
+                return Err(LocalClusterFault::Timeout(step, START_TIMEOUT, self.directory.display().to_string()));
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -72,7 +78,7 @@ impl LocalCluster {
         }
     }
 
-    pub(super) async fn admit_provers(&self) -> Result<(), LocalFault> {
+    pub(super) async fn admit_provers(&self) -> Result<(), LocalClusterFault> {
         let started = Instant::now();
         let add: Vec<Bytes> = self.prover_keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
         loop {
@@ -86,22 +92,22 @@ impl LocalCluster {
             self.require_admitted_keys(&[]).await?;
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
-                return Err(LocalFault::Timeout("prover admission", START_TIMEOUT, directory));
+                return Err(LocalClusterFault::Timeout("prover admission", START_TIMEOUT, directory));
             }
             sleep(Duration::from_millis(100)).await;
         }
     }
 
-    fn check_alive(&mut self) -> Result<(), LocalFault> {
+    fn check_processes_alive(&mut self) -> Result<(), LocalClusterFault> {
         for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
         {
             let exit_status = process.child.as_mut().and_then(ChildProcess::exit_status);
             if let Some(status) = exit_status {
-                return Err(LocalFault::Exited {
+                return Err(LocalClusterFault::Exited {
                     name: process.name.clone(),
                     status: status.to_string(),
-                    log: process.log.display().to_string(),
-                    log_tail: last_lines(&process.log, 8).join("\n"),
+                    log_path: process.log_path.display().to_string(),
+                    log_tail: last_lines(&process.log_path, 8).join("\n"),
                 });
             }
         }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::arguments::load_or_create_key;
 use super::{LocalCluster, START_TIMEOUT};
-use crate::fault::LocalFault;
+use crate::fault::LocalClusterFault;
 use crate::status::connect_admin;
 
 /// The required number of governor signatures per change, and of validator certificates per bundle. Requiring two means
@@ -31,11 +31,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the cluster has no validator process, a key cannot be stored, or the change does not take effect in time.
-    pub async fn enable_governance(&self) -> Result<(), LocalFault> {
+    pub async fn enable_governance(&self) -> Result<(), LocalClusterFault> {
         if self.validators.is_empty() {
             let reason = "two validator certificates require a validator in addition to the node itself: use --validators 1 \
                  or more";
-            return Err(LocalFault::Refused(reason.to_owned()));
+            return Err(LocalClusterFault::Refused(reason.to_owned()));
         }
         let (client, started) = (self.client()?, Instant::now());
         if client.governance(Consistency::Linearizable).await.is_ok_and(|status| status.settings.has_governors()) {
@@ -49,7 +49,7 @@ impl LocalCluster {
         // Retry until the timeout, because a leader election may be in progress.
         while let Err(problem) = self.appoint_governors(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Refused(format!("the governors could not be appointed: {problem}")));
+                return Err(LocalClusterFault::Refused(format!("the governors could not be appointed: {problem}")));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -76,14 +76,14 @@ impl LocalCluster {
     }
 
     /// Refuses to start validators or provers that the ledger's governors have not admitted.
-    pub(super) async fn require_admitted_keys(&self, validators: &[ledger::Party]) -> Result<(), LocalFault> {
+    pub(super) async fn require_admitted_keys(&self, validators: &[ledger::Party]) -> Result<(), LocalClusterFault> {
         let Ok(status) = self.client()?.governance(Consistency::Linearizable).await else { return Ok(()) };
         let settings = &status.settings;
         let validators = validators.iter().filter(|key| !settings.validators.keys.contains(key));
         let provers = self.prover_keys.iter().filter(|key| !settings.provers.keys.contains(key));
         let mut missing = validators.map(|key| ("validator", key)).chain(provers.map(|key| ("prover", key)));
         match missing.next().filter(|_| settings.has_governors()) {
-            Some((role, key)) => Err(LocalFault::Refused(format!(
+            Some((role, key)) => Err(LocalClusterFault::Refused(format!(
                 "this ledger's governors have not admitted the {role} {key}: start the cluster with as many \
                  --{role}s as before, and have the governors sign `seriatim admin add-{role} {key} --prepare \
                  FILE`"

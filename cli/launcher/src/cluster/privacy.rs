@@ -7,7 +7,7 @@ use tls::Role;
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, START_TIMEOUT};
-use crate::fault::LocalFault;
+use crate::fault::LocalClusterFault;
 use crate::status::connect_admin;
 
 impl LocalCluster {
@@ -16,7 +16,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the cluster has no TLS, or the change does not take effect in time.
-    pub async fn make_private(&self) -> Result<String, LocalFault> {
+    pub async fn make_private(&self) -> Result<String, LocalClusterFault> {
         let (started, access) = (Instant::now(), self.access());
         loop {
             let mut refusal = "no node responds".to_owned();
@@ -30,7 +30,7 @@ impl LocalCluster {
             }
             // Retry until the timeout, because an election may be in progress.
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalFault::Refused(format!("the ledger could not be made private: {refusal}")));
+                return Err(LocalClusterFault::Refused(format!("the ledger could not be made private: {refusal}")));
             }
             sleep(Duration::from_millis(100)).await;
         }

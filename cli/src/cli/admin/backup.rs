@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use ::node::backup::{BackupFault, BackupManifest, BackupWriter, ReceivedSize};
+use ::node::backup::{BackupFault, BackupManifest, BackupWriter, DownloadProgress};
 use clap::Args;
 use client::Consistency;
 use proto::problem::Retry;
@@ -39,15 +39,18 @@ pub(crate) struct BackupArguments {
     bytes_per_second: Option<u64>,
 }
 
-pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> Result<CommandOutput, BackupFault> {
-    let mut writer = BackupWriter::in_empty_directory(&arguments.directory)?;
-    let interrupted = || BackupFault::Interrupted { directory: arguments.directory.clone() };
-    let received = tokio::select! {
-        received = receive(endpoints, arguments, &mut writer) => received,
+pub(super) async fn take_backup(
+    endpoints: &Endpoints,
+    arguments: &BackupArguments,
+) -> Result<CommandOutput, BackupFault> {
+    let mut writer = BackupWriter::create(&arguments.directory)?;
+    let interruption_error = || BackupFault::Interrupted { directory: arguments.directory.clone() };
+    let receive_result = tokio::select! {
+        receive_result = receive_backup(endpoints, arguments, &mut writer) => receive_result,
         // On a stop signal, cancel the download. The files written so far stay on disk, as the error message explains.
-        () = crate::cli::signals::stop_requested(false) => Err(interrupted()),
+        () = crate::cli::signals::stop_requested(false) => Err(interruption_error()),
     };
-    let warning = received?;
+    let warning = receive_result?;
     let taken_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let manifest = writer.finish(taken_at)?;
     let mut json = manifest.to_json();
@@ -83,7 +86,7 @@ async fn open_stream(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPar
 }
 
 /// Streams a backup from a node into `writer`. Returns a warning if the backup may be stale.
-async fn receive(
+async fn receive_backup(
     endpoints: &Endpoints,
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
@@ -91,13 +94,13 @@ async fn receive(
     let (mut parts, warning) = open_stream(&endpoints.for_transfer_rate(arguments.bytes_per_second))
         .await
         .map_err(|problem| writer.transfer_fault(problem))?;
-    let progress = progress::backup("Taking a backup");
+    let progress = progress::backup_callback("Taking a backup");
     let started = Instant::now();
     loop {
         let part = parts.message().await.map_err(|status| writer.transfer_fault(as_connection_lost(&status.into())))?;
         let Some(part) = part else { return Ok(warning) };
         let is_first_part = writer.source().is_none();
-        let ReceivedSize { bytes, total } = writer.write_part(part)?;
+        let DownloadProgress { received_bytes: bytes, total_bytes: total } = writer.write_part(part)?;
         if is_first_part && let Some((node, role, head)) = writer.source() {
             eprintln!(
                 "node {node} ({role}) is sending {}: {} transactions, batch {}",
@@ -135,8 +138,8 @@ fn summary(manifest: &BackupManifest, arguments: &BackupArguments) -> String {
         head.size,
         head.batch,
         head.hash(),
-        manifest.snapshot().files().len(),
-        manifest.snapshot().total_bytes(),
+        manifest.snapshot_manifest().files().len(),
+        manifest.snapshot_manifest().total_bytes(),
         seams::shell::quote_path(&arguments.directory),
     )
 }

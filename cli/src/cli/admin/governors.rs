@@ -19,7 +19,7 @@ mod tests;
 
 use proto::{Problem, ProblemKind};
 
-pub(in crate::cli) use appointment::{AppointmentStatus, appoint};
+pub(in crate::cli) use appointment::{AppointmentStatus, appoint_first_governors};
 pub(super) use edit::SettingsEdit;
 pub(in crate::cli) use nodes::count_available_validators;
 pub(super) use nodes::{certificate_warning, check_required_certificates};
@@ -30,6 +30,6 @@ pub(in crate::cli) use status::membership_commands;
 pub(super) use submit::{SubmitArguments, submit};
 
 /// Builds the error for a configuration change that is refused. `reason` should include the remedy.
-fn refusal(reason: impl ToString) -> Problem {
+fn refusal_error(reason: impl ToString) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, reason.to_string())
 }

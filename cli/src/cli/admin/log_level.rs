@@ -24,7 +24,7 @@ pub(super) struct LogLevelArguments {
     /// A level such as debug, or directives such as info,node::gateway=debug
     level: Option<String>,
     /// HTTP address of a node, validator or prover; repeat for several. By default, all nodes
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = crate::cli::parsers::address)]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = crate::cli::parsers::parse_address)]
     http: Vec<String>,
 }
 

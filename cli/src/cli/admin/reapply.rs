@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::backup::{Repository, lost_changes};
-use ::node::backup::LostChanges;
+use ::backup::{Repository, find_lost_policy_changes};
+use ::node::backup::LostPolicyChanges;
 use bytes::Bytes;
 use clap::Args;
 use client::party_file::{PartyFile, is_party_file};
@@ -54,13 +54,13 @@ pub(super) async fn run(
 ) -> Result<(CommandOutput, ExitCode), AdminFailure> {
     let file_changes: Result<Vec<_>, _> = arguments.files.iter().map(|path| read_changes(path)).collect();
     let file_changes = file_changes.map_err(failure_with_remedy)?;
-    let lost = match &arguments.repository {
+    let lost_policy_changes = match &arguments.repository {
         Some(location) => find_lost_changes(endpoints, location, arguments.key_file.as_deref()).await?,
-        None => LostChanges::default(),
+        None => LostPolicyChanges::default(),
     };
-    let warning = lost.warning();
+    let warning = lost_policy_changes.warning();
     let mut by_party: BTreeMap<Party, Vec<Bytes>> = BTreeMap::new();
-    for signed in lost.changes.values().chain(file_changes.iter().flatten()) {
+    for signed in lost_policy_changes.changes.values().chain(file_changes.iter().flatten()) {
         by_party.entry(signed.change.party).or_default().push(canonical_bytes(signed).into());
     }
     let (mut lines, mut parties, mut applied, mut is_safe) = (Vec::new(), Vec::new(), 0, true);
@@ -68,7 +68,7 @@ pub(super) async fn run(
         let response = relay_changes(endpoints, changes).await.map_err(failure_with_remedy)?;
         applied += response.applied;
         is_safe &= response.refusal.is_empty() && (response.remaining_ms == 0 || response.is_blocked);
-        lines.push(format!("{}: {}", party.address(), describe(&response)));
+        lines.push(format!("{}: {}", party.address(), describe_reapply_response(&response)));
         parties.push(json!({
             "party": party.to_string(),
             "applied": response.applied,
@@ -116,13 +116,13 @@ async fn find_lost_changes(
     endpoints: &Endpoints,
     location: &str,
     key_file: Option<&Path>,
-) -> Result<LostChanges, AdminFailure> {
+) -> Result<LostPolicyChanges, AdminFailure> {
     service::telemetry::init(LogFormat::Text);
     let repository = Repository::open(location, key_file).await.map_err(|fault| AdminFailure::Backup(fault.into()))?;
     let status = endpoints
         .request(|mut admin: AdminConnection| async move { admin.get_status(wire::GetStatusRequest {}).await });
     let (hold, runtime) = (status.await?.restore_hold.unwrap_or_default(), Handle::current());
-    let search = move || lost_changes(&repository, hold.batch, Sequence::new(hold.size), &runtime);
+    let search = move || find_lost_policy_changes(&repository, hold.batch, Sequence::new(hold.size), &runtime);
     tokio::task::spawn_blocking(search).await.expect("the search does not panic").map_err(AdminFailure::Backup)
 }
 
@@ -142,7 +142,9 @@ async fn relay_changes(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wir
     }
 }
 
-fn describe(wire::ReapplyResponse { applied, remaining_ms, is_blocked, refusal }: &wire::ReapplyResponse) -> String {
+fn describe_reapply_response(
+    wire::ReapplyResponse { applied, remaining_ms, is_blocked, refusal }: &wire::ReapplyResponse,
+) -> String {
     if !refusal.is_empty() {
         let block = ". The party stays blocked: once its keys are correct, run `seriatim admin resume --unblock PARTY`";
         let block = if *is_blocked { block } else { "" };

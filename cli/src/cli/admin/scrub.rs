@@ -11,7 +11,7 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::status::{member_status, request_node_status};
+use super::status::{fetch_member_status, request_node_status};
 use crate::cli::endpoints::{AdminConnection, Endpoints, request_node};
 use crate::cli::progress;
 use crate::cli::text::{CommandOutput, format_columns, format_size};
@@ -39,7 +39,7 @@ pub(super) struct ScrubArguments {
 
 enum ScrubResult {
     Clean,
-    Cleared,
+    WarningCleared,
     Corrupt(Vec<String>),
     NotChecked(Problem),
 }
@@ -49,7 +49,7 @@ struct NodeScrub<'a> {
     member: &'a wire::Member,
     scrub_number: u64,
     /// The node's count of corruption incidents before the scrub started.
-    initial_incidents: u64,
+    initial_incident_count: u64,
     status: wire::IntegrityStatus,
     last_response_at: Instant,
     result: Option<ScrubResult>,
@@ -72,26 +72,27 @@ pub(super) async fn run(
     }
     let access =
         endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
-    let cluster = ScrubbedCluster { endpoints, access: &access, contacted_node: &contacted_node };
-    let chosen = contacted_node
+    let cluster = ScrubClient { endpoints, access: &access, contacted_node: &contacted_node };
+    let selected_members = contacted_node
         .members
         .iter()
         .filter(|member| arguments.node.is_empty() || arguments.node.contains(&member.node));
-    let mut scrubs = join_all(chosen.map(|member| cluster.start_scrub(member, arguments.clear_warning))).await;
+    let mut scrubs =
+        join_all(selected_members.map(|member| cluster.start_scrub(member, arguments.clear_warning))).await;
     if !arguments.clear_warning {
         cluster.wait_for_scrubs(&mut scrubs).await;
     }
     Ok(report(&scrubs, arguments.clear_warning))
 }
 
-struct ScrubbedCluster<'a> {
+struct ScrubClient<'a> {
     endpoints: &'a Endpoints,
     access: &'a Access,
     /// The status of the node that was contacted through the configured endpoints.
     contacted_node: &'a wire::NodeStatus,
 }
 
-impl ScrubbedCluster<'_> {
+impl ScrubClient<'_> {
     /// Returns the address at which to contact a member. If the user gave a single endpoint and it leads to this
     /// member, that endpoint is used, because the advertised address may not be reachable from this machine.
     fn address_of<'a>(&'a self, member: &'a wire::Member) -> &'a str {
@@ -102,7 +103,7 @@ impl ScrubbedCluster<'_> {
     }
 
     async fn status_of(&self, member: &wire::Member) -> Result<wire::IntegrityStatus, Problem> {
-        let status = member_status(self.access, self.address_of(member), member, self.contacted_node).await?;
+        let status = fetch_member_status(self.access, self.address_of(member), member, self.contacted_node).await?;
         status.integrity.ok_or_else(|| {
             Problem::bad_request("--node", "this node's release does not support scrubbing: upgrade the node")
         })
@@ -113,7 +114,7 @@ impl ScrubbedCluster<'_> {
         let mut scrub = NodeScrub {
             member,
             scrub_number: 0,
-            initial_incidents: 0,
+            initial_incident_count: 0,
             status,
             last_response_at: Instant::now(),
             result: None,
@@ -125,16 +126,17 @@ impl ScrubbedCluster<'_> {
             }
             let send =
                 |mut admin: AdminConnection| async move { admin.scrub(wire::ScrubRequest { clear_warning }).await };
-            (scrub.scrub_number, scrub.initial_incidents) =
+            (scrub.scrub_number, scrub.initial_incident_count) =
                 (request_node(self.access, self.address_of(member), send).await?.pass, before.incidents);
-            Ok(clear_warning.then_some(ScrubResult::Cleared))
+            Ok(clear_warning.then_some(ScrubResult::WarningCleared))
         };
         scrub.result = start.await.unwrap_or_else(|problem| Some(ScrubResult::NotChecked(problem)));
         scrub
     }
 
     async fn wait_for_scrubs(&self, scrubs: &mut [NodeScrub<'_>]) {
-        let (bar, mut last_printed_at) = (progress::bar("Scrubbing the tables and the log", "bytes"), Instant::now());
+        let (bar, mut last_printed_at) =
+            (progress::new_bar("Scrubbing the tables and the log", "bytes"), Instant::now());
         while scrubs.iter().any(|scrub| scrub.result.is_none()) {
             sleep(POLL_INTERVAL).await;
             join_all(scrubs.iter_mut().filter(|scrub| scrub.result.is_none()).map(|scrub| self.poll(scrub))).await;
@@ -167,7 +169,7 @@ impl NodeScrub<'_> {
         let status = &self.status;
         // Treat an increased count of corruption incidents as a finding too, because a repair interrupts the scrub and
         // may clear its findings before the next poll.
-        let has_new_finding = status.incidents > self.initial_incidents || status.is_repairing;
+        let has_new_finding = status.incidents > self.initial_incident_count || status.is_repairing;
         let is_complete = status.last_pass >= self.scrub_number;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {
             Some(ScrubResult::Corrupt(status.findings.clone()))
@@ -189,7 +191,7 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
         let mut entry = json!({ "node": node, "verified_bytes": bytes, "findings": [] });
         let label = match result {
             ScrubResult::Clean => "clean",
-            ScrubResult::Cleared => "warning cleared",
+            ScrubResult::WarningCleared => "warning cleared",
             ScrubResult::Corrupt(findings) => {
                 entry["findings"] = json!(findings);
                 notes += &format!(
@@ -221,15 +223,16 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
 /// Formats the status line that shows when each node last completed a scrub.
 pub(super) fn summary<'a>(statuses: impl Iterator<Item = &'a wire::NodeStatus>) -> String {
     let describe = |status: &wire::NodeStatus| {
-        let last = match status.integrity.as_ref().map(|integrity| integrity.last_pass_age_ms) {
+        let last_scrub_text = match status.integrity.as_ref().map(|integrity| integrity.last_pass_age_ms) {
             None => "not supported".to_owned(),
             Some(None) => "not yet".to_owned(),
             Some(Some(age_ms)) => format!("{} ago", humantime::format_duration(Duration::from_secs(age_ms / 1_000))),
         };
-        let running = status.integrity.as_ref().filter(|it| it.scrubbed_bytes < it.total_bytes && !it.is_repairing);
-        let running =
-            running.map(|it| format!(" (now at {} %)", it.scrubbed_bytes.saturating_mul(100) / it.total_bytes));
-        format!("{last} on node {}{}", status.node, running.unwrap_or_default())
+        let scrub_progress =
+            status.integrity.as_ref().filter(|it| it.scrubbed_bytes < it.total_bytes && !it.is_repairing);
+        let scrub_progress =
+            scrub_progress.map(|it| format!(" (now at {} %)", it.scrubbed_bytes.saturating_mul(100) / it.total_bytes));
+        format!("{last_scrub_text} on node {}{}", status.node, scrub_progress.unwrap_or_default())
     };
     format!("last complete scrub: {}", statuses.map(describe).collect::<Vec<_>>().join(", "))
 }

@@ -37,7 +37,7 @@ pub(super) async fn request_node_status(
 
 /// Fetches a node's status. If the cluster is still forming, waits briefly first, because its members and protocol
 /// version are about to change.
-async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
+async fn fetch_status_after_formation(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
     let status = endpoints.request(request_node_status).await.map_err(as_read_failure)?;
     if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
         return Ok(status);
@@ -56,22 +56,23 @@ pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
 
 /// Reports the status of the contacted node and of every member that it knows.
 pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
-    let contacted_status = status_once_formed(endpoints).await?;
+    let contacted_status = fetch_status_after_formation(endpoints).await?;
     let contacted_node = &contacted_status;
     let access =
         endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
     let access = &access;
-    let others = contacted_status.members.iter().map(|member| async move {
+    let status_requests = contacted_status.members.iter().map(|member| async move {
         if member.node == contacted_node.node {
             return (member.clone(), Ok(contacted_node.clone()));
         }
-        (member.clone(), member_status(access, &member.address, member, contacted_node).await)
+        (member.clone(), fetch_member_status(access, &member.address, member, contacted_node).await)
     });
-    let (mut statuses, governance) = tokio::join!(join_all(others), governance_report(endpoints, contacted_node));
-    fill_in_unreachable(endpoints, &mut statuses).await;
+    let (mut statuses, governance) =
+        tokio::join!(join_all(status_requests), governance_report(endpoints, contacted_node));
+    fetch_relayed_statuses(endpoints, &mut statuses).await;
     // If the contacted node belongs to no cluster and so lists no members, show only its own status.
     let statuses = if statuses.is_empty() {
-        vec![(lone_member(&contacted_status), Ok(contacted_status.clone()))]
+        vec![(placeholder_member(&contacted_status), Ok(contacted_status.clone()))]
     } else {
         statuses
     };
@@ -84,7 +85,7 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
 
 /// Fetches the statuses of unreachable members through the contacted node. Members' addresses are often internal to a
 /// container network.
-async fn fill_in_unreachable(
+async fn fetch_relayed_statuses(
     endpoints: &Endpoints,
     statuses: &mut [(wire::Member, Result<wire::NodeStatus, Problem>)],
 ) {
@@ -105,15 +106,16 @@ async fn fill_in_unreachable(
 }
 
 /// Fetches the status of a member of `contacted_node`'s cluster. Fails if a different node responds at `address`.
-pub(super) async fn member_status(
+pub(super) async fn fetch_member_status(
     access: &Access,
     address: &str,
     member: &wire::Member,
     contacted_node: &wire::NodeStatus,
 ) -> Result<wire::NodeStatus, Problem> {
     let response = request_node(access, address, request_node_status).await?;
-    let ledger =
-        |status: &wire::NodeStatus| proto::convert::canonical::<Head>("head", &status.head).ok().map(|it| it.cluster);
+    let ledger = |status: &wire::NodeStatus| {
+        proto::convert::decode_canonical::<Head>("head", &status.head).ok().map(|it| it.cluster)
+    };
     let have_incarnations = !contacted_node.incarnation.is_empty() && !response.incarnation.is_empty();
     let own_key =
         response.members.iter().find(|it| it.node == response.node).map(|it| &it.key).filter(|key| !key.is_empty());
@@ -137,7 +139,7 @@ pub(crate) async fn status_json(endpoints: &Endpoints) -> Result<Value, Problem>
     status(endpoints).await.map(|output| output.json)
 }
 
-fn lone_member(status: &wire::NodeStatus) -> wire::Member {
+fn placeholder_member(status: &wire::NodeStatus) -> wire::Member {
     wire::Member { node: status.node, ..wire::Member::default() }
 }
 
@@ -218,9 +220,11 @@ fn status_text(
         true => "\nprivate: a party can read only the data that involves it",
         false => "\nopen: every client can read all data (see `seriatim admin make-private`)",
     });
-    let blocked =
+    let blocked_parties =
         contacted_node.restore_hold.as_ref().and_then(|hold| proto::convert::parties("blocked", &hold.blocked).ok());
-    text.extend(blocked.iter().flatten().map(|party| format!("\nblocked since the restore: {}", party.address())));
+    text.extend(
+        blocked_parties.iter().flatten().map(|party| format!("\nblocked since the restore: {}", party.address())),
+    );
     let Some(set) = &contacted_node.validators else { return text };
     text.push_str(&format!(
         "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",
@@ -253,7 +257,8 @@ fn coverage_text(coverage: &wire::Coverage) -> String {
     let gaps =
         [("open gap, see docs/runbooks/proof-gaps.md", &coverage.gaps), ("acknowledged", &coverage.acknowledged)];
     let gaps = gaps.into_iter().filter(|(_, ranges)| !ranges.is_empty());
-    let gaps = gaps.map(|(kind, ranges)| format!("\nUNPROVED: {} ({kind})", proto::convert::batch_set(ranges)));
+    let gaps =
+        gaps.map(|(kind, ranges)| format!("\nUNPROVED: {} ({kind})", proto::convert::batch_set_from_wire(ranges)));
     let archive =
         coverage.archived_batch.map(|batch| format!("\narchive: confirmed up to batch {batch}; pruning waits for it"));
     gaps.chain(archive).collect()
@@ -291,8 +296,8 @@ fn references_text(status: &wire::NodeStatus) -> String {
         None => "for ever".to_owned(),
     };
     let Some(pruned) = status.forgotten_references else { return format!("remembered {period}") };
-    let until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(pruned.until_ms));
-    format!("remembered {period}; FORGOTTEN before batch {} ({until})", pruned.before_batch)
+    let pruned_until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(pruned.until_ms));
+    format!("remembered {period}; FORGOTTEN before batch {} ({pruned_until})", pruned.before_batch)
 }
 
 /// Formats the status line that shows whether the protection against unknown peers and rolled-back disks is active, and
@@ -340,7 +345,7 @@ fn proofs_text(proofs: &ProofStatus) -> String {
 }
 
 fn node_row(member: &wire::Member, status: &wire::NodeStatus) -> Vec<String> {
-    let head: Option<Head> = proto::convert::canonical("head", &status.head).ok();
+    let head: Option<Head> = proto::convert::decode_canonical("head", &status.head).ok();
     vec![
         status.node.to_string(),
         status.role.clone(),
@@ -359,15 +364,15 @@ fn node_row(member: &wire::Member, status: &wire::NodeStatus) -> Vec<String> {
 
 /// Formats the active protocol version, followed by the node's newest supported version if the two differ.
 fn protocol_text(status: &wire::NodeStatus) -> String {
-    let first = u32::from(Protocol::FIRST.number());
-    match (status.protocol.max(first), status.protocol_newest.max(first)) {
+    let first_protocol = u32::from(Protocol::FIRST.number());
+    match (status.protocol.max(first_protocol), status.protocol_newest.max(first_protocol)) {
         (active, newest) if active == newest => active.to_string(),
         (active, newest) => format!("{active} of {newest}"),
     }
 }
 
 pub(super) async fn members(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
-    let status = status_once_formed(endpoints).await?;
+    let status = fetch_status_after_formation(endpoints).await?;
     let mut table = vec![["NODE", "VOTES", "LEADS", "ADDRESS", "HTTP", "KEY"].map(str::to_owned).to_vec()];
     for member in &status.members {
         let yes_or_no = |holds: bool| if holds { "yes" } else { "no" }.to_owned();

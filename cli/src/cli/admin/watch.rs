@@ -35,11 +35,11 @@ struct ClusterView {
     statuses: BTreeMap<u64, wire::NodeStatus>,
     /// The ids of the members that have responded to a direct request at least once. Other members may be reachable
     /// only on an internal network.
-    directly_reachable: BTreeSet<u64>,
+    directly_reachable_nodes: BTreeSet<u64>,
     /// The time of the last successful poll, and the ledger's transaction count at that time.
-    last_size: Option<(Instant, u64)>,
+    last_transaction_count_sample: Option<(Instant, u64)>,
     /// Transactions per second, oldest first.
-    rates: VecDeque<u64>,
+    transaction_rates: VecDeque<u64>,
     events: VecDeque<String>,
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<
         .await
         .map_err(|problem| command_error(&as_read_failure(problem), as_json))?;
     let mut view = ClusterView {
-        ledger: head_of(&initial_status).map(|head| head.cluster),
+        ledger: decode_head(&initial_status).map(|head| head.cluster),
         members: initial_status.members,
         ..ClusterView::default()
     };
@@ -67,8 +67,8 @@ pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<
     }
 }
 
-fn head_of(status: &wire::NodeStatus) -> Option<Head> {
-    proto::convert::canonical("head", &status.head).ok()
+fn decode_head(status: &wire::NodeStatus) -> Option<Head> {
+    proto::convert::decode_canonical("head", &status.head).ok()
 }
 
 impl ClusterView {
@@ -82,17 +82,17 @@ impl ClusterView {
         };
         let (mut statuses, mut relay) = (BTreeMap::new(), None);
         for (address, status) in join_all(addresses.into_iter().map(send)).await.into_iter().flatten() {
-            if head_of(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
+            if decode_head(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
                 // Mark a member as directly reachable only if it responded at its own address, because a load balancer
                 // may route the next request to another node.
-                self.directly_reachable
+                self.directly_reachable_nodes
                     .extend(self.members.iter().filter(|it| it.address == address).map(|it| it.node));
                 statuses.insert(status.node, status);
                 relay = Some(address);
             }
         }
         let is_hidden = |member: &wire::Member| {
-            !statuses.contains_key(&member.node) && !self.directly_reachable.contains(&member.node)
+            !statuses.contains_key(&member.node) && !self.directly_reachable_nodes.contains(&member.node)
         };
         let send =
             |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
@@ -106,35 +106,42 @@ impl ClusterView {
 
     fn update(&mut self, statuses: BTreeMap<u64, wire::NodeStatus>) {
         let (leader, before) = (self.leader(), std::mem::replace(&mut self.statuses, statuses));
-        let lost = before
+        let outage_events = before
             .keys()
             .filter(|node| !self.statuses.contains_key(node))
             .map(|node| format!("node {node} stopped responding"));
-        let recovered = self
+        let recovery_events = self
             .statuses
             .keys()
             .filter(|node| !before.contains_key(node))
             .map(|node| format!("node {node} is responding"));
-        let elected =
+        let election_event =
             self.leader().filter(|node| Some(*node) != leader).map(|node| format!("node {node} became the leader"));
         let incarnation = self.newest_status().map(|status| status.incarnation.to_vec()).filter(|it| !it.is_empty());
         let is_restored =
             incarnation.is_some_and(|new| self.incarnation.replace(new.clone()).is_some_and(|old| old != new));
-        let restored = is_restored.then(|| "the ledger was restored or recreated".to_owned());
-        if self.last_size.is_some() {
+        let restore_event = is_restored.then(|| "the ledger was restored or recreated".to_owned());
+        if self.last_transaction_count_sample.is_some() {
             let now = humantime::format_rfc3339_seconds(SystemTime::now());
-            self.events
-                .extend(lost.chain(recovered).chain(elected).chain(restored).map(|event| format!("{now} {event}")));
+            self.events.extend(
+                outage_events
+                    .chain(recovery_events)
+                    .chain(election_event)
+                    .chain(restore_event)
+                    .map(|event| format!("{now} {event}")),
+            );
             self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
         }
-        let Some((members, head)) = self.newest_status().and_then(|it| Some((it.members.clone(), head_of(it)?))) else {
+        let Some((members, head)) = self.newest_status().and_then(|it| Some((it.members.clone(), decode_head(it)?)))
+        else {
             return;
         };
         self.members = members;
-        if let Some((sampled_at, size)) = self.last_size.replace((Instant::now(), head.size.get())) {
+        if let Some((sampled_at, size)) = self.last_transaction_count_sample.replace((Instant::now(), head.size.get()))
+        {
             let millis = saturating::millis(sampled_at.elapsed()).max(1);
-            self.rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
-            self.rates.drain(..self.rates.len().saturating_sub(RATE_SAMPLES_MAX));
+            self.transaction_rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
+            self.transaction_rates.drain(..self.transaction_rates.len().saturating_sub(RATE_SAMPLES_MAX));
         }
     }
 

@@ -16,10 +16,10 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Hash, Party, RecordedOutcome, SignedHead, TransactionId};
 use serde_json::{Value, json};
 
-use super::remote::majority_head;
+use super::remote::wait_for_majority_signed_head;
 use super::{RepositoryArguments, format_log_time};
 use crate::cli::endpoints::Endpoints;
-use crate::cli::output::refuse_key_file;
+use crate::cli::output::ensure_not_key_file;
 
 /// Find a transaction in the archive, even if the nodes have pruned it, and write its receipt or proof
 ///
@@ -62,13 +62,13 @@ pub(in crate::cli) struct FindArguments {
 /// The transactions that `seriatim backups find` found in the archive, in log order.
 struct SearchResult {
     /// The id of the settlement that the transactions belong to, if there is exactly one.
-    subject: Option<Hash>,
+    settlement_id: Option<Hash>,
     transactions: Vec<ArchivedTransaction>,
 }
 
 impl FindArguments {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
-        self.receipt.iter().chain(&self.proof).try_for_each(|file| refuse_key_file(file))?;
+        self.receipt.iter().chain(&self.proof).try_for_each(|file| ensure_not_key_file(file))?;
         ensure!(self.proof.is_none() || self.proof != self.receipt, "--proof and --receipt need different files");
         let archive = ArchiveReader::new(self.place.open().await?);
         eprintln!("Searching the archive");
@@ -87,7 +87,7 @@ impl FindArguments {
             for transaction in &found.transactions {
                 proofs.push(archive.prove(transaction, &signed, nodes.as_ref()).await?);
             }
-            self.write(found.subject, proofs, nodes.as_ref()).await?;
+            self.write_receipt_and_proof(found.settlement_id, proofs, nodes.as_ref()).await?;
         }
         self.print(&found.transactions);
         Ok(())
@@ -105,7 +105,7 @@ impl FindArguments {
                 );
             }
             return Ok(SearchResult {
-                subject: subjects.first().copied().filter(|_| subjects.len() == 1),
+                settlement_id: subjects.first().copied().filter(|_| subjects.len() == 1),
                 transactions,
             });
         }
@@ -130,13 +130,13 @@ impl FindArguments {
             uses.concat()
         );
         let Some(((subject, _), (terms, found))) = settlements.pop_first() else {
-            return Ok(SearchResult { subject: None, transactions: Vec::new() });
+            return Ok(SearchResult { settlement_id: None, transactions: Vec::new() });
         };
         let transactions = match terms {
             Some(terms) => archive.find(&SearchKey::Terms(terms)).await?,
             None => vec![found],
         };
-        Ok(SearchResult { subject: Some(subject), transactions })
+        Ok(SearchResult { settlement_id: Some(subject), transactions })
     }
 
     /// Returns a signed head that includes the transaction. Also returns a client if the head came from the cluster
@@ -152,12 +152,12 @@ impl FindArguments {
             match client.coverage(Consistency::Linearizable).await {
                 Ok(coverage) => {
                     ensure!(
-                        archive.contents().await?.in_history_of(&coverage).batches.contains(batch),
+                        archive.contents().await?.restrict_to_cluster_history(&coverage).batches.contains(batch),
                         "batch {batch} of this repository is not part of the cluster's history. Either --endpoint names another \
                          ledger, or a restore has DISCARDED the transaction. To prove what the old cluster acknowledged, add \
                          --offline, and verify the file with the old nodes' keys (--node-key)"
                     );
-                    if let Some(signed) = majority_head(&client, batch).await? {
+                    if let Some(signed) = wait_for_majority_signed_head(&client, batch).await? {
                         return Ok((signed, Some(client)));
                     }
                     eprintln!("warning: using the archive's signed head, because too few nodes signed the cluster's");
@@ -173,7 +173,7 @@ impl FindArguments {
         Ok((signed.with_context(missing)?, None))
     }
 
-    async fn write(
+    async fn write_receipt_and_proof(
         &self,
         subject: Option<Hash>,
         proofs: Vec<TransactionProof>,
@@ -257,16 +257,16 @@ async fn fetch_signed_statements(
     proofs: &[TransactionProof],
     nodes: Option<&Client>,
 ) -> anyhow::Result<Option<(Vec<SignedDescription>, Vec<SignedPolicyStatement>)>> {
-    let received: Vec<_> =
+    let decoded_transactions: Vec<_> =
         proofs.iter().filter_map(|proof| ReceivedTransaction::decode(&proof.transaction).ok()).collect();
     let Some(nodes) = nodes else {
-        let has_policy = received
+        let has_policy = decoded_transactions
             .iter()
             .flat_map(ReceivedTransaction::authorizations)
             .any(|it| matches!(*it, Authorization::Policy { .. }));
         return Ok((!has_policy).then(Default::default));
     };
-    let assets = received.iter().flat_map(|it| assets_of(&it.transaction().body)).collect();
+    let assets = decoded_transactions.iter().flat_map(|it| assets_of(&it.transaction().body)).collect();
     Ok(Some((nodes.signed_descriptions(assets).await?, nodes.policy_statements(proofs).await?)))
 }
 

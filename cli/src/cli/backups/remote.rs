@@ -8,7 +8,7 @@ use ::backup::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, Snaps
 use client::{Access, Client, ConfigurationFault, Consistency, LedgerApi, Numbered};
 use futures::StreamExt;
 use ledger::SignedHead;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind, wire};
 use tls::timeout_excluding_lookup;
@@ -19,18 +19,18 @@ use crate::cli::endpoints::{AdminConnection, request_node};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of polls for a majority-signed head, and the pause between polls. Nodes sign every 200 ms.
-const SIGNATURE_POLLS: (u32, Duration) = (10, Duration::from_millis(100));
+const SIGNATURE_POLL_COUNT_AND_INTERVAL: (u32, Duration) = (10, Duration::from_millis(100));
 
 /// Waits briefly for a head at or after `batch` that a majority of the voters have signed. The signatures are not
 /// verified.
-pub(super) async fn majority_head(client: &Client, batch: u64) -> Result<Option<SignedHead>, Problem> {
+pub(super) async fn wait_for_majority_signed_head(client: &Client, batch: u64) -> Result<Option<SignedHead>, Problem> {
     let voters = client.fetch_cluster().await?.members.iter().filter(|member| member.voter).count();
-    for _ in 0..SIGNATURE_POLLS.0 {
+    for _ in 0..SIGNATURE_POLL_COUNT_AND_INTERVAL.0 {
         let signed = client.head(Consistency::Local).await?;
         if signed.head.batch >= batch && 2 * signed.signatures.len() > voters {
             return Ok(Some(signed));
         }
-        tokio::time::sleep(SIGNATURE_POLLS.1).await;
+        tokio::time::sleep(SIGNATURE_POLL_COUNT_AND_INTERVAL.1).await;
     }
     Ok(None)
 }
@@ -85,7 +85,7 @@ impl BackupNode for RemoteNode {
         timeout_excluding_lookup(&self.address, REPORT_TIMEOUT, report).await.map_err(timed_out)?
     }
 
-    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
+    async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.client().evidence(from_batch).await
     }
 
@@ -95,21 +95,21 @@ impl BackupNode for RemoteNode {
 
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
         let batch = self.report().await?.head.batch;
-        majority_head(&self.client(), batch).await
+        wait_for_majority_signed_head(&self.client(), batch).await
     }
 
     async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
         self.client().subtrees(requested).await
     }
 
-    async fn coverage(&self) -> Result<Coverage, Problem> {
+    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
         self.client().coverage(Consistency::Linearizable).await
     }
 
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
         // Skip the confirmation RPC if the ledger's pruning does not wait for an archive, or if the batch is already
         // recorded as archived. This also avoids calling older nodes that do not support the RPC.
-        if self.coverage().await?.archived_batch.is_none_or(|batch| batch >= request.last_batch) {
+        if self.coverage().await?.last_archived_batch.is_none_or(|batch| batch >= request.last_batch) {
             return Ok(());
         }
         let request = &request;
@@ -117,7 +117,7 @@ impl BackupNode for RemoteNode {
         request_node(&self.access, &self.address, confirm).await.map(drop)
     }
 
-    async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {
+    async fn attestation_number_near_batch(&self, batch: u64) -> Result<u64, Problem> {
         let client = self.client();
         let newest = client.proof_status(Consistency::Linearizable).await?.attestations;
         let batch_attestations = match client.attestations_of(batch).await {
@@ -125,7 +125,12 @@ impl BackupNode for RemoteNode {
             found => found?,
         };
         if batch_attestations.is_empty()
-            && client.coverage(Consistency::Local).await?.proved_by.values().any(|proved| proved.last() > Some(batch))
+            && client
+                .coverage(Consistency::Local)
+                .await?
+                .batches_by_prover
+                .values()
+                .any(|proved| proved.last() > Some(batch))
         {
             // No attestation covers this batch, because the provers skipped it. Return 0, so that the backup copies
             // attestations from the beginning and misses none for later batches.

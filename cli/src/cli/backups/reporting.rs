@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use ::backup::BackupMetrics;
-use ::node::api::diagnostics::{BACKUP_REPORT_INTERVAL, health_details, millis};
+use ::node::api::diagnostics::{BACKUP_REPORT_INTERVAL, duration_to_millis, health_details};
 use client::Access;
 use futures::future::join_all;
 use proto::wire;
@@ -14,15 +14,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli::endpoints::{AdminConnection, request_node};
 
-pub(super) struct Reporter {
+pub(super) struct BackupStatusReporter {
     pub(super) access: Access,
     pub(super) metrics: watch::Receiver<BackupMetrics>,
-    pub(super) contents: watch::Receiver<wire::RepositoryReport>,
+    pub(super) repository_report: watch::Receiver<wire::RepositoryReport>,
     /// The process's health monitor, or `None` with `--once`, which runs no health checks.
     pub(super) health: Option<HealthMonitor>,
 }
 
-impl Reporter {
+impl BackupStatusReporter {
     pub(super) async fn run(&self) -> Infallible {
         loop {
             tokio::join!(self.report(), sleep(BACKUP_REPORT_INTERVAL));
@@ -32,10 +32,10 @@ impl Reporter {
     /// Sends the backup status to every node. Failures are ignored, because a node may be down or too old to accept
     /// reports.
     pub(super) async fn report(&self) {
-        let (metrics, contents) = (*self.metrics.borrow(), self.contents.borrow().clone());
+        let (metrics, contents) = (*self.metrics.borrow(), self.repository_report.borrow().clone());
         let report = &wire::BackupReport {
             incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
-            complete_until_ms: millis(metrics.log_time),
+            complete_until_ms: duration_to_millis(metrics.log_backup_time),
             batch: metrics.last_batch,
             health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
             age_ms: 0,

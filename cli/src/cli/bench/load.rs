@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ::bench::html::render_load_report;
-use ::bench::load::{Arrivals, LoadOptions};
-use ::bench::schedule::Schedule;
+use ::bench::load::{ArrivalModel, LoadOptions};
+use ::bench::schedule::ArrivalSchedule;
 use ::bench::signers::Algorithm;
 use ::bench::trade::{SettlementSteps, TradeOptions};
 use anyhow::Context as _;
@@ -55,10 +55,10 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct LoadArguments {
     /// How long to measure, in seconds
-    #[arg(long, default_value_t = 20, value_parser = parsers::seconds(1..=86_400))]
+    #[arg(long, default_value_t = 20, value_parser = parsers::seconds_parser(1..=86_400))]
     duration: u64,
     /// How long to run the load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds_parser(0..=3_600))]
     warm_up: u64,
     /// Closed loop: settlements in flight, which is the number of pairs that trade at the same time
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..=100_000))]
@@ -94,7 +94,7 @@ pub(crate) struct LoadArguments {
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=10_000_000))]
     idle_policies: u64,
     /// Nodes of a running cluster, separated by commas
-    #[arg(long, alias = "endpoint", value_parser = parsers::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
+    #[arg(long, alias = "endpoint", value_parser = parsers::parse_address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls_files: TlsArgs,
@@ -130,10 +130,10 @@ pub(crate) struct LoadArguments {
 
 pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
     let target = arguments.target()?;
-    if let TargetCluster::Temporary { nodes, validators, .. } = &target {
+    if let TargetCluster::Temporary { node_count: nodes, validator_count: validators, .. } = &target {
         eprintln!("Starting a cluster (nodes: {nodes}, validators: {validators})");
     }
-    let run_options = RunOptions { runs_audit: !arguments.no_audit, shows_progress: true };
+    let run_options = RunOptions { should_audit: !arguments.no_audit, should_show_progress: true };
     let mut report = run::run(&target, arguments.load_options()?, run_options).await?;
     "bench load".clone_into(&mut report.workload);
     report.settings = arguments.settings();
@@ -147,13 +147,13 @@ impl LoadArguments {
         let Self { nodes, validators, provers, tls, governors, private, cpu_quota, .. } = *self;
         if self.endpoints.is_empty() {
             return Ok(TargetCluster::Temporary {
-                nodes,
-                validators,
-                provers,
+                node_count: nodes,
+                validator_count: validators,
+                prover_count: provers,
                 tls: tls || private,
-                governors,
-                private,
-                cpu_quota,
+                has_governors: governors,
+                is_private: private,
+                cpu_quota_percent: cpu_quota,
                 topology: Box::new(self.topology.clone()),
             });
         }
@@ -165,17 +165,21 @@ impl LoadArguments {
 
     fn load_options(&self) -> anyhow::Result<LoadOptions> {
         let arrivals = match self.rate {
-            None => Arrivals::ClosedLoop,
-            Some(rate) => Arrivals::OpenLoop(
-                Schedule::new(rate, self.settlements_per_tx)
+            None => ArrivalModel::ClosedLoop,
+            Some(rate) => ArrivalModel::OpenLoop(
+                ArrivalSchedule::new(rate, self.settlements_per_tx)
                     .context("--rate and --settlements-per-tx must be at least 1")?,
             ),
         };
         Ok(LoadOptions {
-            arrivals,
+            arrival_model: arrivals,
             trade: TradeOptions {
-                pairs: usize::try_from(self.pairs())?,
-                steps: if self.one_transaction { SettlementSteps::One } else { SettlementSteps::Two },
+                pair_count: usize::try_from(self.pair_count())?,
+                steps: if self.one_transaction {
+                    SettlementSteps::OneTransaction
+                } else {
+                    SettlementSteps::TwoTransactions
+                },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 has_hot_party: self.hot,
                 policy_algorithm: self
@@ -184,16 +188,16 @@ impl LoadArguments {
                     .map(|name| if name == "p256" { Algorithm::P256 } else { Algorithm::Ed25519 }),
                 run_id: random_run_id(),
             },
-            connections: usize::from(self.connections),
+            connection_count: usize::from(self.connections),
             signs_observed_head: self.sign_observed_head,
-            unspent_outputs: self.live_outputs,
-            idle_policies: self.idle_policies,
+            preloaded_output_count: self.live_outputs,
+            preloaded_policy_count: self.idle_policies,
             warm_up: Duration::from_secs(self.warm_up),
             duration: Duration::from_secs(self.duration),
         })
     }
 
-    fn pairs(&self) -> u32 {
+    fn pair_count(&self) -> u32 {
         self.rate
             .map_or(self.in_flight, |rate| self.pairs.unwrap_or_else(|| pairs_for_rate(rate, self.settlements_per_tx)))
     }
@@ -201,10 +205,10 @@ impl LoadArguments {
     /// Returns the benchmark's settings for the report, keyed by command-line flag.
     fn settings(&self) -> BTreeMap<String, String> {
         let loop_flag = match self.rate {
-            Some(rate) => vec![("rate", rate.to_string()), ("pairs", self.pairs().to_string())],
+            Some(rate) => vec![("rate", rate.to_string()), ("pairs", self.pair_count().to_string())],
             None => vec![("in-flight", self.in_flight.to_string())],
         };
-        let others = [
+        let common_settings = [
             ("settlements-per-tx", self.settlements_per_tx.to_string()),
             ("connections", self.connections.to_string()),
             ("hot", self.hot.to_string()),
@@ -216,7 +220,7 @@ impl LoadArguments {
         let steps = self.one_transaction.then(|| ("one-transaction", true.to_string()));
         loop_flag
             .into_iter()
-            .chain(others)
+            .chain(common_settings)
             .chain(governors)
             .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)

@@ -10,7 +10,7 @@ use ::bench::processes::MonitoredProcess;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
-use launcher::{LocalCluster, LocalOptions, Topology, healthy_validators};
+use launcher::{LocalCluster, LocalClusterOptions, Topology, count_healthy_validators};
 use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -26,19 +26,19 @@ pub enum TargetCluster {
     /// A temporary cluster on this machine.
     Temporary {
         /// Number of voting nodes.
-        nodes: u8,
+        node_count: u8,
         /// Number of validator processes.
-        validators: u8,
+        validator_count: u8,
         /// Number of prover processes.
-        provers: u8,
+        prover_count: u8,
         /// Whether connections use TLS.
         tls: bool,
         /// Whether the cluster has governors and requires two validator certificates.
-        governors: bool,
+        has_governors: bool,
         /// Whether the ledger is private.
-        private: bool,
+        is_private: bool,
         /// The CPU limit of each process, in percent of one core.
-        cpu_quota: Option<u16>,
+        cpu_quota_percent: Option<u16>,
         /// The emulated network between the cluster's sites, including round-trip times and bandwidth.
         topology: Box<Topology>,
     },
@@ -50,9 +50,9 @@ pub enum TargetCluster {
 #[derive(Debug, Clone, Copy)]
 pub struct RunOptions {
     /// Whether to audit the ledger's final state after the benchmark.
-    pub runs_audit: bool,
+    pub should_audit: bool,
     /// Whether to show progress and a continuously updated view of the cluster.
-    pub shows_progress: bool,
+    pub should_show_progress: bool,
 }
 
 /// Runs the load and reports the results.
@@ -62,7 +62,7 @@ pub struct RunOptions {
 pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
         TargetCluster::Running(nodes) => {
-            run_against(
+            run_against_cluster(
                 nodes,
                 nodes,
                 &[MonitoredProcess::load_generator()],
@@ -72,11 +72,20 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             )
             .await
         }
-        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, cpu_quota, topology } => {
-            let options = LocalOptions {
-                nodes: usize::from(*nodes),
-                validators: usize::from(*validators),
-                provers: usize::from(*provers),
+        TargetCluster::Temporary {
+            node_count: nodes,
+            validator_count: validators,
+            prover_count: provers,
+            tls,
+            has_governors: governors,
+            is_private: private,
+            cpu_quota_percent: cpu_quota,
+            topology,
+        } => {
+            let options = LocalClusterOptions {
+                node_count: usize::from(*nodes),
+                validator_count: usize::from(*validators),
+                prover_count: usize::from(*provers),
                 name: "bench".to_owned(),
                 prefers_default_ports: false,
                 directory: None,
@@ -92,8 +101,8 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             if let Some(percent) = cpu_quota {
                 cluster.limit_cpu(*percent)?;
             }
-            let mut monitored = cluster.monitored_processes();
-            monitored.push(MonitoredProcess::load_generator());
+            let mut monitored_processes = cluster.monitored_processes();
+            monitored_processes.push(MonitoredProcess::load_generator());
             let arrivals = AttestationTimes::default();
             let client = cluster.client()?;
             let attestation_watcher = tokio::spawn(arrivals.clone().watch(client.clone()));
@@ -103,17 +112,25 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 // clients.
                 gateways.addresses.truncate(1);
             }
-            let mut report = run_against(
+            let mut report = run_against_cluster(
                 &cluster.access(),
                 &gateways,
-                &monitored,
+                &monitored_processes,
                 stages::local_cluster_sources(&cluster),
                 load,
                 run_options,
             )
             .await;
             if let (Ok(report), false) = (&mut report, cluster.prover_keys().is_empty()) {
-                audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), report).await;
+                audit_proofs(
+                    &client,
+                    cluster.prover_keys(),
+                    None,
+                    &arrivals,
+                    progress::proof_verification_callback(),
+                    report,
+                )
+                .await;
             }
             attestation_watcher.abort();
             cluster.stop().await?;
@@ -122,7 +139,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
     }
 }
 
-async fn run_against(
+async fn run_against_cluster(
     nodes: &Access,
     gateways: &Access,
     monitored: &[MonitoredProcess],
@@ -132,25 +149,30 @@ async fn run_against(
 ) -> anyhow::Result<Report> {
     let meter = Arc::new(Meter::default());
     let mut report =
-        Report { audit_skipped: !run_options.runs_audit, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
+        Report { audit_skipped: !run_options.should_audit, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
     report.nodes = u64::try_from(nodes.addresses.len())?;
-    report.validators = healthy_validators(nodes).await;
+    report.validators = count_healthy_validators(nodes).await;
     let display = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
     let (warm_up, duration) = (load.warm_up, load.duration);
-    let sampling = async {
+    let stage_sampler = async {
         display.load_started.notified().await;
         Ok(stages::sample(nodes.clone(), sources, Instant::now() + warm_up, duration).await)
     };
-    let load_summary =
-        tokio::try_join!(Box::pin(load.run(gateways, monitored, &meter, &display, &mut report)), Box::pin(sampling));
+    let load_summary = tokio::try_join!(
+        Box::pin(load.run(gateways, monitored, &meter, &display, &mut report)),
+        Box::pin(stage_sampler)
+    );
     display.close();
     let (load_summary, samples) = load_summary?;
-    report.stages = ::bench::stages::summarise_minutes(&report, &samples, service::resources::cores().get());
-    if run_options.runs_audit {
-        let expected = ExpectedState { acknowledged: &load_summary.acknowledged, supply: &load_summary.supply };
+    report.stages = ::bench::stages::summarise_minutes(&report, &samples, service::resources::available_cores().get());
+    if run_options.should_audit {
+        let expected = ExpectedState {
+            acknowledged_transactions: &load_summary.acknowledged_transactions,
+            supply: &load_summary.supply,
+        };
         let nodes = per_node_clients(nodes)?;
-        if run_options.shows_progress {
-            audit(&nodes, &expected, &progress::audit(), &mut report).await;
+        if run_options.should_show_progress {
+            audit(&nodes, &expected, &progress::audit_callback(), &mut report).await;
         } else {
             audit(&nodes, &expected, &|_, _| {}, &mut report).await;
         }
@@ -170,8 +192,8 @@ struct RunDisplay {
 
 #[derive(Default)]
 struct ProgressDisplay {
-    preload: Option<indicatif::ProgressBar>,
-    view: Option<JoinHandle<()>>,
+    preload_bar: Option<indicatif::ProgressBar>,
+    cluster_view_task: Option<JoinHandle<()>>,
 }
 
 impl RunDisplay {
@@ -182,23 +204,23 @@ impl RunDisplay {
 
     fn close(self) {
         let progress_display = self.progress_display.into_inner();
-        progress_display.view.iter().for_each(JoinHandle::abort);
+        progress_display.cluster_view_task.iter().for_each(JoinHandle::abort);
     }
 }
 
 impl LoadObserver for RunDisplay {
     fn on_preload_progress(&self, item_kind: &'static str, created: u64, total: u64) {
         let mut progress_display = self.progress_display.lock();
-        let bar = progress_display.preload.get_or_insert_with(|| progress::bar("Preloading", item_kind));
+        let bar = progress_display.preload_bar.get_or_insert_with(|| progress::new_bar("Preloading", item_kind));
         bar.set_length(total);
         bar.set_position(created);
         if created >= total {
-            progress_display.preload = None;
+            progress_display.preload_bar = None;
         }
     }
 
     fn on_funding_started(&self, pairs: usize) {
-        if self.run_options.shows_progress {
+        if self.run_options.should_show_progress {
             eprintln!("Issuing cash and bonds to {pairs} pairs of parties");
         }
     }
@@ -206,10 +228,10 @@ impl LoadObserver for RunDisplay {
     fn on_load_started(&self) {
         self.load_started.notify_one();
         let mut progress_display = self.progress_display.lock();
-        if self.run_options.shows_progress {
+        if self.run_options.should_show_progress {
             eprintln!("Settling for {} s", self.duration.as_secs());
             let view = view::draw(self.nodes.clone(), Arc::clone(&self.meter), Some(self.duration));
-            progress_display.view = Some(tokio::spawn(view));
+            progress_display.cluster_view_task = Some(tokio::spawn(view));
         }
     }
 }

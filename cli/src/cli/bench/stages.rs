@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::bench::stages::{PERIOD_SECONDS, StageSample, parse};
+use ::bench::stages::{PERIOD_SECONDS, StageTimesByProcess, parse};
 use client::Access;
 use futures::future::join_all;
 use launcher::LocalCluster;
@@ -49,7 +49,7 @@ pub(super) async fn sample(
     sources: MetricSources,
     begin: Instant,
     duration: Duration,
-) -> Vec<StageSample> {
+) -> Vec<StageTimesByProcess> {
     let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let read = |(name, address): (String, String)| async move {
         let (_, body) =

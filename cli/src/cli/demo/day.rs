@@ -8,7 +8,7 @@ mod plan;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use launcher::{LocalCluster, LocalOptions};
+use launcher::{LocalCluster, LocalClusterOptions};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -85,8 +85,15 @@ pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
 async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayReport)> {
     eprintln!("Starting three nodes, a validator, a prover and a desk");
     let (name, directory) = ("day".to_owned(), None);
-    let options =
-        LocalOptions { nodes: 3, validators: 1, provers: 1, name, prefers_default_ports: false, directory, tls: false };
+    let options = LocalClusterOptions {
+        node_count: 3,
+        validator_count: 1,
+        prover_count: 1,
+        name,
+        prefers_default_ports: false,
+        directory,
+        tls: false,
+    };
     let mut cluster = LocalCluster::start(&options).await?;
     let local_desk = cluster.start_desk().await?;
     let (desk, plan) = (DeskClient::new(&local_desk)?, DayPlan::generate(arguments.trades, arguments.seed));
@@ -94,11 +101,11 @@ async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster,
     desk.post_all("settlements", plan.funding_instructions(false)).await?;
     let business_date =
         desk.get("day").await?["date"].as_str().unwrap_or_default().parse::<desk_engine::SettlementDate>();
-    let sides = plan.trade_instructions(&business_date.map_err(anyhow::Error::msg)?.plus(2).to_string());
+    let sides = plan.trade_instructions(&business_date.map_err(anyhow::Error::msg)?.plus_days(2).to_string());
 
     let mut faults = vec!["the desk was killed with SIGKILL while receiving instructions".to_owned()];
     let (early, late) = sides.split_at(sides.len() / 2);
-    let bar = progress::bar("Submitting both sides of each trade, and killing the desk halfway", "instructions");
+    let bar = progress::new_bar("Submitting both sides of each trade, and killing the desk halfway", "instructions");
     bar.set_length(u64::from(arguments.trades) * 2);
     let send = async |sides: &[Value]| {
         for request in sides.chunks(INSTRUCTIONS_PER_REQUEST) {
@@ -114,19 +121,22 @@ async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster,
     };
     tokio::try_join!(send(late), crash)?;
     bar.finish_and_clear();
-    let morning = wait_until_idle(&desk, "Morning: settling with limited funds").await?;
+    let morning_totals = wait_until_idle(&desk, "Morning: settling with limited funds").await?;
 
     let leader = cluster.leader().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
     desk.post_all("settlements", plan.funding_instructions(true)).await?;
     cluster.kill_node(leader).await;
     faults.push(format!("node {} (leader) was killed with SIGKILL while trades settled", leader + 1));
-    let evening = wait_until_idle(&desk, "Noon: funds have arrived, and the leader is killed").await?;
+    let evening_totals = wait_until_idle(&desk, "Noon: funds have arrived, and the leader is killed").await?;
     cluster.restart_node(leader)?;
 
     eprintln!("Reconciling balances and statements with the settled trades");
     let (movements, problems) = books::reconcile(&desk, &plan).await?;
     let (trades, page) = (arguments.trades, local_desk.web_ui_url);
-    Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
+    Ok((
+        cluster,
+        DayReport { trades, morning: morning_totals, evening: evening_totals, faults, movements, problems, page },
+    ))
 }
 
 /// Creates the demo's firms and assets, and returns a desk client that uses a back-office token. Instructions are
@@ -139,7 +149,7 @@ async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient
         desk.post("assets", &json!({ "issuer": DEPOSITORY, "symbol": symbol, "name": name, "decimals": decimals }))
             .await?;
     }
-    desk.post("settings", &plan::settings()).await?;
+    desk.post("settings", &plan::desk_settings()).await?;
     let token = desk.post("tokens", &json!({ "name": "back-office", "rights": ["see", "settle"] })).await?;
     Ok(desk.with_token(token["secret"].as_str().unwrap_or_default()))
 }
@@ -147,7 +157,7 @@ async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient
 /// Waits until no more instructions settle, and returns the day's totals.
 async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> anyhow::Result<Value> {
     let (bar, mut totals, mut changed_at) =
-        (progress::bar(progress_label, "instructions"), Value::Null, Instant::now());
+        (progress::new_bar(progress_label, "instructions"), Value::Null, Instant::now());
     while changed_at.elapsed() < IDLE_PERIOD {
         sleep(POLL_PAUSE).await;
         let latest = desk.get("day").await?;

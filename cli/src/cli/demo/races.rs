@@ -14,7 +14,7 @@ const PAUSE_BETWEEN_RACES: Duration = Duration::from_millis(200);
 pub(super) struct DoubleSpendRaces {
     /// The ids of the transactions that committed in the double-spend attempts: each coin's issuance, and the payment
     /// that spent it.
-    committed: Vec<TransactionId>,
+    committed_transactions: Vec<TransactionId>,
     supply: Vec<(AssetType, Quantity)>,
     /// The batch that contains the winning payment of the first double-spend race.
     first_batch: Option<u64>,
@@ -23,14 +23,14 @@ pub(super) struct DoubleSpendRaces {
 impl DoubleSpendRaces {
     /// Prints the number of double-spend attempts, and adds their committed transactions and issued supply to `summary`
     /// for the final audit.
-    pub(super) fn add_to(self, summary: &mut ::bench::trade::TradingSummary) {
+    pub(super) fn add_to_summary(self, summary: &mut ::bench::trade::TradingSummary) {
         if let Some(batch) = self.first_batch {
             eprintln!(
                 "Attempted {} double spends, and exactly one spend won each race. The first is in batch {batch}",
                 self.supply.len()
             );
         }
-        summary.acknowledged.extend(self.committed);
+        summary.acknowledged_transactions.extend(self.committed_transactions);
         summary.supply.extend(self.supply);
     }
 }
@@ -41,13 +41,13 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
     let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
     let (asset, one_unit) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
     let submitter = Submitter::start(client, SubmitterOptions::default());
-    let mut races = DoubleSpendRaces { committed: Vec::new(), supply: Vec::new(), first_batch: None };
+    let mut races = DoubleSpendRaces { committed_transactions: Vec::new(), supply: Vec::new(), first_batch: None };
     while !stop.load(Ordering::Relaxed) {
         let prepared = client.begin().await?.issue(asset, payer.party(), one_unit).prepare()?;
         let (coin, issuance) = (prepared.outputs(), prepared.sign(&payer)?.finish()?);
-        let issued = client.submit(&issuance).await;
-        if !issued.is_committed() {
-            bail!("an issuance did not commit: {issued:?}");
+        let issuance_outcome = client.submit(&issuance).await;
+        if !issuance_outcome.is_committed() {
+            bail!("an issuance did not commit: {issuance_outcome:?}");
         }
         let mut payments = Vec::new();
         for receiver in &receivers {
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
                 Outcome::Rejected { rejection: Rejection::InputSpent { winner, .. }, .. },
                 Outcome::Committed { record, batch },
             ] if *winner == record.transaction => {
-                races.committed.extend([issuance.id(), *winner]);
+                races.committed_transactions.extend([issuance.id(), *winner]);
                 races.supply.push((asset, one_unit));
                 races.first_batch.get_or_insert(*batch);
             }

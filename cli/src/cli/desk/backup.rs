@@ -51,12 +51,13 @@ impl DeskBackupArgs {
         let file: DeskSettings = config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let data_dir = data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let locations = desk_engine::DeskLocations {
-            keys: keys.or(file.keys),
+            key_directory: keys.or(file.keys),
             address_book: address_book.or(file.address_book),
             token_file: token_file.or(file.token_file),
         };
-        let copy =
-            move || desk_engine::back_up(&data_dir, locations, &target, &progress::backup("Backing up the desk"));
+        let copy = move || {
+            desk_engine::back_up(&data_dir, locations, &target, &progress::backup_callback("Backing up the desk"))
+        };
         let backup = tokio::task::spawn_blocking(copy).await??;
         for path in &backup.missing_keys {
             eprintln!(

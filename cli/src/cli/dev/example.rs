@@ -29,7 +29,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     // Create keys only for a new desk, so that an existing desk can detect a lost key.
     if !cluster.desk_directory().exists() {
         for (name, _) in PARTIES {
-            set_aside_party_file(&keys.0.join(format!("{name}.party")))?;
+            rename_stale_party_file(&keys.0.join(format!("{name}.party")))?;
             match keys.create(name) {
                 Ok(_) | Err(DeskFault::InUse(_)) => {}
                 Err(fault) => return Err(fault).context("cannot create the example parties"),
@@ -41,7 +41,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
 
 /// Renames a `.party` file left over from an earlier development ledger, so that it is no longer used. The new ledger
 /// has none of the file's signing policy changes, so the party signs with its founding key again.
-fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
+fn rename_stale_party_file(path: &Path) -> anyhow::Result<()> {
     let Ok(file) = PartyFile::load(path) else { return Ok(()) };
     anyhow::ensure!(
         file.ledger.is_none_or(|ledger| ledger == ClusterId::of_name("dev")),

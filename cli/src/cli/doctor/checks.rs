@@ -50,12 +50,12 @@ pub(in crate::cli) enum Check {
     Deployment,
 }
 
-pub(super) struct Evidence<'a> {
+pub(super) struct CheckInputs<'a> {
     pub(super) state: &'a ClusterState,
     /// The certificates on this machine, with their expiry. `None` marks an unusable certificate.
     pub(super) certificates: &'a [(String, Option<SystemTime>)],
     /// The number of voters in `deployment.toml`, or 0 if there is no deployment directory.
-    pub(super) planned_voters: usize,
+    pub(super) planned_voter_count: usize,
     pub(super) deployment: Option<&'a crate::cli::init::Deployment>,
     pub(super) repository: &'a RepositoryInspection,
     /// The path of the offline copy of the backup key, if available.
@@ -63,7 +63,7 @@ pub(super) struct Evidence<'a> {
     pub(super) now: SystemTime,
 }
 
-pub(super) struct Outcome {
+pub(super) struct CheckResult {
     /// A summary of the observed state, which is shown whether or not the check passed.
     pub(super) summary: String,
     pub(super) findings: Vec<Finding>,
@@ -75,7 +75,7 @@ pub(super) struct Finding {
     pub(super) remedy: String,
 }
 
-impl Outcome {
+impl CheckResult {
     fn new(summary: impl Into<String>) -> Self {
         Self { summary: summary.into(), findings: Vec::new() }
     }
@@ -100,22 +100,22 @@ impl Check {
             )
     }
 
-    pub(super) fn run(self, evidence: &Evidence<'_>) -> Outcome {
+    pub(super) fn run(self, inputs: &CheckInputs<'_>) -> CheckResult {
         let mut outcome = match self {
-            Self::Tls => check_tls(evidence.state),
-            Self::StolenKey => check_stolen_key(evidence.state),
-            Self::Certificates => check_certificates(evidence),
-            Self::Backup => backups::check_backup(evidence),
-            Self::Attestation => provers::check_attestation(evidence.state),
-            Self::FaultTolerance => check_fault_tolerance(evidence),
-            Self::Retention => check_retention(evidence.state),
-            Self::Health => check_health(evidence.state),
-            Self::Archive => backups::check_archive(evidence),
-            Self::OfflineKey => backups::check_offline_key(evidence),
-            Self::ProverRecovery => provers::check_recovery(evidence.state),
-            Self::Deployment => deployment::compare(evidence),
+            Self::Tls => check_tls(inputs.state),
+            Self::StolenKey => check_stolen_key(inputs.state),
+            Self::Certificates => check_certificates(inputs),
+            Self::Backup => backups::check_backup(inputs),
+            Self::Attestation => provers::check_attestation(inputs.state),
+            Self::FaultTolerance => check_fault_tolerance(inputs),
+            Self::Retention => check_retention(inputs.state),
+            Self::Health => check_health(inputs.state),
+            Self::Archive => backups::check_archive(inputs),
+            Self::OfflineKey => backups::check_offline_key(inputs),
+            Self::ProverRecovery => provers::check_recovery(inputs.state),
+            Self::Deployment => deployment::check_deployment(inputs),
         };
-        self.add_conditions(evidence.state, &mut outcome);
+        self.add_conditions(inputs.state, &mut outcome);
         outcome
     }
 
@@ -133,7 +133,7 @@ impl Check {
 
     /// Adds a finding to `outcome` for each node health condition that this check covers. A condition that several
     /// nodes report produces one finding.
-    fn add_conditions(self, state: &ClusterState, outcome: &mut Outcome) {
+    fn add_conditions(self, state: &ClusterState, outcome: &mut CheckResult) {
         let mut nodes_by_condition: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for status in state.statuses() {
             let conditions = status.health_details.iter().flat_map(|health| &health.conditions);
@@ -155,13 +155,13 @@ fn condition_remedy(name: &str) -> String {
     format!("follow the remedy for `{}` in docs/operating/health.md", client::visible_text(name))
 }
 
-fn check_tls(state: &ClusterState) -> Outcome {
+fn check_tls(state: &ClusterState) -> CheckResult {
     let is_secured = |status: &wire::NodeStatus| certificate_expiry(status.health_details.as_ref()).is_some();
     // If any node uses TLS, the whole cluster does, because TLS and plaintext nodes cannot communicate.
     if state.statuses().any(is_secured) {
-        return Outcome::new("every connection uses TLS");
+        return CheckResult::new("every connection uses TLS");
     }
-    let mut outcome = Outcome::new("connections are not secured");
+    let mut outcome = CheckResult::new("connections are not secured");
     outcome.add_finding(
         "anybody who can reach a node can administer the cluster",
         "enable TLS (docs/operating/security.md)",
@@ -169,11 +169,11 @@ fn check_tls(state: &ClusterState) -> Outcome {
     outcome
 }
 
-fn check_stolen_key(state: &ClusterState) -> Outcome {
+fn check_stolen_key(state: &ClusterState) -> CheckResult {
     let settings = &state.governance.settings;
     let (governors, needed) = (&settings.governors, settings.stolen_keys_needed());
     let keys = if needed == 1 { "1 stolen key".to_owned() } else { format!("{needed} stolen keys") };
-    let mut outcome = Outcome::new(format!("an attacker needs {keys} to move others' funds"));
+    let mut outcome = CheckResult::new(format!("an attacker needs {keys} to move others' funds"));
     if !settings.has_governors() {
         outcome.add_finding(
             "the ledger has no governors, so any node or operator key can change its settings",
@@ -198,28 +198,30 @@ fn certificate_expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime
     Some(UNIX_EPOCH + Duration::from_millis(health?.certificate_expires_ms?))
 }
 
-fn check_certificates(evidence: &Evidence<'_>) -> Outcome {
+fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
     const RENEWAL_REMEDY: &str =
         "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
-    let state = evidence.state;
+    let state = inputs.state;
     let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
     let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
     let provers =
         provers::prover_reports(state).filter_map(|(name, it)| Some((format!("running {name}"), it?.health.as_ref())));
-    let running = nodes
+    let process_expiries = nodes
         .chain(backups)
         .chain(provers)
         .filter_map(|(owner, health)| Some((owner, Some(certificate_expiry(health)?))));
-    let all: Vec<(String, Option<SystemTime>)> = running.chain(evidence.certificates.iter().cloned()).collect();
+    let all_expiries: Vec<(String, Option<SystemTime>)> =
+        process_expiries.chain(inputs.certificates.iter().cloned()).collect();
     let owners = |is_affected: &dyn Fn(Option<SystemTime>) -> bool| {
-        let affected = all.iter().filter(|(_, expiry)| is_affected(*expiry));
-        Some(affected.map(|(owner, _)| owner.as_str()).collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
+        let affected_certificates = all_expiries.iter().filter(|(_, expiry)| is_affected(*expiry));
+        Some(affected_certificates.map(|(owner, _)| owner.as_str()).collect::<Vec<_>>().join(", "))
+            .filter(|it| !it.is_empty())
     };
-    let mut outcome = Outcome::new(match all.iter().filter_map(|(_, expiry)| *expiry).min() {
+    let mut outcome = CheckResult::new(match all_expiries.iter().filter_map(|(_, expiry)| *expiry).min() {
         Some(first) => format!("the first certificate expires at {}", humantime::format_rfc3339_seconds(first)),
         None => "no certificate is in use".to_owned(),
     });
-    if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < evidence.now + RENEWAL_PERIOD)) {
+    if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < inputs.now + RENEWAL_PERIOD)) {
         outcome.add_finding(
             format!("the certificates of {owners} expire within 30 days, or have expired"),
             RENEWAL_REMEDY,
@@ -234,8 +236,8 @@ fn check_certificates(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-fn check_fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
-    let state = evidence.state;
+fn check_fault_tolerance(inputs: &CheckInputs<'_>) -> CheckResult {
+    let state = inputs.state;
     let voters: Vec<_> = state.members.iter().filter(|member| member.is_voter).collect();
     let (count, ready) =
         (voters.len(), voters.iter().filter(|member| member.unavailability_reason().is_none()).count());
@@ -244,7 +246,7 @@ fn check_fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
         Some(0) => "and the next failure stops the ledger".to_owned(),
         Some(spare) => format!("and the ledger survives the loss of {spare}"),
     };
-    let mut outcome = Outcome::new(format!("{ready} of {count} voters are ready, {consequence}"));
+    let mut outcome = CheckResult::new(format!("{ready} of {count} voters are ready, {consequence}"));
     for member in voters {
         if let Some(fault) = member.unavailability_reason() {
             let remedy = match member.status {
@@ -254,7 +256,7 @@ fn check_fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
             outcome.add_finding(format!("node {} {fault}", member.node), remedy);
         }
     }
-    let expected_voters = evidence.planned_voters.max(3);
+    let expected_voters = inputs.planned_voter_count.max(3);
     if count < expected_voters {
         outcome.add_finding(
             format!("the cluster has only {count} of {expected_voters} voters"),
@@ -272,14 +274,14 @@ fn check_fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-fn check_retention(state: &ClusterState) -> Outcome {
+fn check_retention(state: &ClusterState) -> CheckResult {
     if let Some(keep_ms) = state.governance.settings.keep_history_ms {
-        return Outcome::new(format!(
+        return CheckResult::new(format!(
             "history is retained for {}",
             format_whole_seconds(Duration::from_millis(keep_ms))
         ));
     }
-    let mut outcome = Outcome::new("history is retained indefinitely");
+    let mut outcome = CheckResult::new("history is retained indefinitely");
     outcome.add_finding(
         "the disks of nodes and provers will eventually fill up",
         "run `seriatim admin keep-history 12h`, with --prepare if the ledger has governors (docs/runbooks/pruning.md)",
@@ -287,10 +289,12 @@ fn check_retention(state: &ClusterState) -> Outcome {
     outcome
 }
 
-fn check_health(state: &ClusterState) -> Outcome {
-    let reporting = state.statuses().filter(|status| status.health_details.is_some()).count();
-    let mut outcome =
-        Outcome::new(format!("read the health conditions of {reporting} of {} nodes", state.members.len()));
+fn check_health(state: &ClusterState) -> CheckResult {
+    let reporting_node_count = state.statuses().filter(|status| status.health_details.is_some()).count();
+    let mut outcome = CheckResult::new(format!(
+        "read the health conditions of {reporting_node_count} of {} nodes",
+        state.members.len()
+    ));
     for member in &state.members {
         match &member.status {
             Ok(status) if status.health_details.is_none() => {
@@ -303,7 +307,7 @@ fn check_health(state: &ClusterState) -> Outcome {
             }
         }
     }
-    if let Some(newest) = state.inactive_protocol() {
+    if let Some(newest) = state.available_protocol_upgrade() {
         outcome.add_finding(
             format!("the ledger uses protocol {}, but every node supports {newest}", state.governance.settings.protocol),
             "run `seriatim admin raise-protocol`, with --prepare if the ledger has governors (docs/runbooks/upgrades.md)",

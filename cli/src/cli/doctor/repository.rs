@@ -16,7 +16,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(super) enum RepositoryInspection {
-    Read(wire::RepositoryReport),
+    Readable(wire::RepositoryReport),
     /// The storage responded, but the repository is missing, corrupt or encrypted with a different key.
     Unusable(String),
     /// This machine cannot access the repository, so the checks use the backup process's report instead.
@@ -33,7 +33,7 @@ impl RepositoryReader {
         // Skip the repository if its directory, key file or cloud identity is unavailable here. These may exist only on
         // the backup host.
         Self(access.filter(|(location, key_file, settings)| {
-            Repository::may_exist_at(location) && key_file.exists() && !settings.needs_host_identity(location)
+            Repository::may_exist_at(location) && key_file.exists() && !settings.needs_host_credentials(location)
         }))
     }
 
@@ -41,12 +41,12 @@ impl RepositoryReader {
         let Some((location, key_file, settings)) = &self.0 else { return RepositoryInspection::Inaccessible };
         let timed_out = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
         let inspect = async {
-            let opened = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
-            let repository = opened.map_err(timed_out)??.with_retry_timeout(OPEN_TIMEOUT);
+            let open_result = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
+            let repository = open_result.map_err(timed_out)??.with_retry_timeout(OPEN_TIMEOUT);
             timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(timed_out)?
         };
         match Box::pin(inspect).await {
-            Ok(report) => RepositoryInspection::Read(report),
+            Ok(report) => RepositoryInspection::Readable(report),
             Err(RepositoryFault::StoreFailed(reason) | RepositoryFault::StoreUnavailable(reason)) => {
                 let reason = client::visible_text(&reason);
                 eprintln!("using the backup process's report, because this machine cannot read {location}: {reason}");

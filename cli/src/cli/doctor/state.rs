@@ -43,13 +43,14 @@ impl ClusterState {
         let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(consistency.into()) };
         let response =
             endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
-        Ok(Self { members, governance: convert::canonical("status", &response.await?.status)? })
+        Ok(Self { members, governance: convert::decode_canonical("status", &response.await?.status)? })
     }
 
     /// The newest protocol version that every member supports, if it is not active yet.
-    pub(in crate::cli) fn inactive_protocol(&self) -> Option<u32> {
-        let supported = self.members.iter().map(|member| member.status.as_ref().map_or(0, |it| it.protocol_newest));
-        supported.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
+    pub(in crate::cli) fn available_protocol_upgrade(&self) -> Option<u32> {
+        let supported_versions =
+            self.members.iter().map(|member| member.status.as_ref().map_or(0, |it| it.protocol_newest));
+        supported_versions.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
     }
 
     /// Returns the status of the most up-to-date member, which is the member with the highest applied log index. A

@@ -27,7 +27,7 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
 
 /// Creates a temporary repository with `key_file`, and returns its key check value, which identifies the encryption
 /// key.
-fn key_check(key_file: Option<&Path>) -> bytes::Bytes {
+fn key_check_value(key_file: Option<&Path>) -> bytes::Bytes {
     let directory = tempfile::tempdir().unwrap();
     let inspect = async {
         ::backup::Repository::open_or_create(directory.path().to_str().unwrap(), key_file).await?.inspect().await
@@ -40,13 +40,13 @@ fn batches(ranges: &[(u64, u64)]) -> Vec<wire::BatchRange> {
 }
 
 fn complete_archive() -> wire::RepositoryReport {
-    static UNENCRYPTED: LazyLock<bytes::Bytes> = LazyLock::new(|| key_check(None));
+    static UNENCRYPTED_KEY_CHECK: LazyLock<bytes::Bytes> = LazyLock::new(|| key_check_value(None));
     wire::RepositoryReport {
         log: batches(&[(1, 9)]),
         snapshot_batch: Some(6),
         is_archive: true,
         keep_log_ms: None,
-        key_check: UNENCRYPTED.clone(),
+        key_check: UNENCRYPTED_KEY_CHECK.clone(),
     }
 }
 
@@ -95,12 +95,12 @@ fn hardened_cluster() -> ClusterState {
     }
 }
 
-fn evidence(state: &ClusterState) -> Evidence<'_> {
+fn evidence(state: &ClusterState) -> CheckInputs<'_> {
     let now = UNIX_EPOCH + Duration::from_millis(NOW_MS);
-    Evidence {
+    CheckInputs {
         state,
         certificates: &[],
-        planned_voters: 3,
+        planned_voter_count: 3,
         repository: &RepositoryInspection::Inaccessible,
         deployment: None,
         offline_key: None,
@@ -109,7 +109,7 @@ fn evidence(state: &ClusterState) -> Evidence<'_> {
 }
 
 fn checklist(state: &ClusterState, certificates: &[(String, Option<SystemTime>)], accepted: &[Check]) -> Checklist {
-    Checklist::evaluate(&Evidence { certificates, ..evidence(state) }, accepted)
+    Checklist::evaluate(&CheckInputs { certificates, ..evidence(state) }, accepted)
 }
 
 fn edit_every_node(state: &mut ClusterState, change: impl Fn(&mut wire::NodeStatus)) {
@@ -132,9 +132,9 @@ fn edit_prover_report(state: &mut ClusterState, change: impl Fn(&mut wire::Prove
     edit_every_node(state, |node| change(&mut node.prover_reports[0]));
 }
 
-type Weakness = fn(&mut ClusterState);
+type ClusterStateEdit = fn(&mut ClusterState);
 
-fn assert_failing_checks(table: &[(Weakness, &str)]) {
+fn assert_failing_checks(table: &[(ClusterStateEdit, &str)]) {
     for (row, (weaken, expected)) in table.iter().enumerate() {
         let mut state = hardened_cluster();
         weaken(&mut state);
@@ -183,7 +183,7 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
 }
 
 #[test]
-fn conditions_that_prevent_a_restore_or_an_audit_are_findings() {
+fn conditions_that_prevent_a_restore_or_an_audit_fail_a_check() {
     assert_failing_checks(&[
         (|it| edit_backup_report(it, |backup| backup.repository = None), "backup archive offline-key"),
         (|it| edit_repository_report(it, |report| report.snapshot_batch = None), "backup"),
@@ -239,15 +239,15 @@ fn a_ledger_needs_no_archive_only_if_it_has_never_pruned() {
 #[test]
 fn the_repository_itself_overrides_the_report_of_the_backup_process() {
     for (repository, expected) in &[
-        (RepositoryInspection::Read(complete_archive()), ""),
+        (RepositoryInspection::Readable(complete_archive()), ""),
         (
-            RepositoryInspection::Read(wire::RepositoryReport { log: Vec::new(), ..complete_archive() }),
+            RepositoryInspection::Readable(wire::RepositoryReport { log: Vec::new(), ..complete_archive() }),
             "backup archive",
         ),
         (RepositoryInspection::Unusable("deleted".to_owned()), "backup archive offline-key"),
     ] {
         assert_eq!(
-            Checklist::evaluate(&Evidence { repository, ..evidence(&hardened_cluster()) }, &[])
+            Checklist::evaluate(&CheckInputs { repository, ..evidence(&hardened_cluster()) }, &[])
                 .failed_checks()
                 .join(" "),
             *expected
@@ -261,17 +261,17 @@ fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
     let [right, wrong, missing] = ["right", "wrong", "missing"].map(|name| directory.path().join(name));
     tls::write_seed(&right, &[1; 32]).unwrap();
     tls::write_seed(&wrong, &[2; 32]).unwrap();
-    edit_repository_report(&mut state, |report| report.key_check = key_check(Some(&right)));
+    edit_repository_report(&mut state, |report| report.key_check = key_check_value(Some(&right)));
     for (offline_key, expected) in
         [(Some(&*right), ""), (Some(&*wrong), "offline-key"), (Some(&*missing), "offline-key"), (None, "offline-key")]
     {
-        let checklist = Checklist::evaluate(&Evidence { offline_key, ..evidence(&state) }, &[]);
+        let checklist = Checklist::evaluate(&CheckInputs { offline_key, ..evidence(&state) }, &[]);
         assert_eq!(checklist.failed_checks().join(" "), expected, "{}", checklist.text());
     }
 }
 
 #[test]
-fn a_local_certificate_that_expires_soon_or_is_unusable_is_named() {
+fn a_local_certificate_that_expires_soon_or_is_unusable_is_reported() {
     let in_days = |days| Some(UNIX_EPOCH + Duration::from_millis(NOW_MS + days * DAY_MS));
     let certificates = [("prover", in_days(29)), ("desk", in_days(31)), ("validator", None)];
     let text =
@@ -280,7 +280,7 @@ fn a_local_certificate_that_expires_soon_or_is_unusable_is_named() {
 }
 
 #[test]
-fn an_accepted_finding_is_still_shown_and_hides_no_other() {
+fn an_accepted_finding_is_still_shown_and_does_not_hide_other_findings() {
     let mut state = hardened_cluster();
     edit_every_node(&mut state, |node| node.backup = None);
     let accepted = checklist(&state, &[], &[Check::Backup]);

@@ -24,16 +24,17 @@ pub(in crate::cli) struct CopySecretsArguments {
 pub(in crate::cli) fn copy_secrets(
     CopySecretsArguments { from, to }: &CopySecretsArguments,
 ) -> anyhow::Result<ExitCode> {
-    let copied = copy(from, to).with_context(|| format!("copying {} to {}", from.display(), to.display()))?;
+    let copied_count =
+        copy_files(from, to).with_context(|| format!("copying {} to {}", from.display(), to.display()))?;
     ensure!(
-        copied > 0,
+        copied_count > 0,
         "{} has no files: check that it is mounted from the directory that `seriatim init` wrote",
         from.display()
     );
     Ok(ExitCode::SUCCESS)
 }
 
-fn copy(from: &Path, to: &Path) -> std::io::Result<usize> {
+fn copy_files(from: &Path, to: &Path) -> std::io::Result<usize> {
     let (owner, mut copied) = (fs::metadata(to)?, 0);
     for entry in fs::read_dir(from)? {
         let entry = entry?;

@@ -121,7 +121,7 @@ impl Deployment {
         }
         for endpoint in &self.endpoints {
             ensure!(
-                is_alphanumeric_with(endpoint, "-_./:[]") && parsers::address(endpoint).is_ok(),
+                is_alphanumeric_or_punctuation(endpoint, "-_./:[]") && parsers::parse_address(endpoint).is_ok(),
                 "{endpoint:?} in `endpoints` is not an address: write HOST:PORT"
             );
         }
@@ -139,7 +139,7 @@ impl Deployment {
         let is_package = self.platform == Platform::Package;
         ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
         ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
-        let is_image = |image: &String| is_alphanumeric_with(image, "-_./:@");
+        let is_image = |image: &String| is_alphanumeric_or_punctuation(image, "-_./:@");
         ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.5.0");
         Ok(())
     }
@@ -149,12 +149,12 @@ impl Deployment {
         ensure!([3, 5].contains(&ids.len()), "a cluster has 3 or 5 nodes, but {} were specified", ids.len());
         ensure!((3..=ids.len()).contains(&self.founders), "founders must be between 3 and the number of nodes");
         ensure!(
-            is_distinct(ids) && !ids.contains(&0),
+            are_all_distinct(ids) && !ids.contains(&0),
             "--node-ids must be different from each other, and 1 or higher"
         );
         if self.platform == Platform::Package {
             ensure!(hosts.len() == ids.len(), "--hosts must list one host for each of the {} nodes", ids.len());
-            ensure!(is_distinct(hosts), "--hosts lists a host twice, but each node needs its own");
+            ensure!(are_all_distinct(hosts), "--hosts lists a host twice, but each node needs its own");
         } else {
             ensure!(
                 hosts.is_empty(),
@@ -162,8 +162,8 @@ impl Deployment {
             );
         }
         for name in hosts.iter().chain(&self.extra_names) {
-            let is_valid =
-                is_alphanumeric_with(name, "-.") && name.starts_with(|first: char| first.is_ascii_alphanumeric());
+            let is_valid = is_alphanumeric_or_punctuation(name, "-.")
+                && name.starts_with(|first: char| first.is_ascii_alphanumeric());
             ensure!(is_valid, "{name:?} is not a host name or an IPv4 address: specify it without a user or port");
             ensure!(
                 name.len() <= 253 && name.split('.').all(|label| label.len() <= 63),
@@ -193,13 +193,15 @@ impl Deployment {
             Platform::Compose | Platform::Helm => {
                 let suffix = location.strip_prefix(VOLUME_LOCATION);
                 (
-                    suffix.is_some_and(|it| it.is_empty() || (it.starts_with('-') && is_alphanumeric_with(it, "-"))),
+                    suffix.is_some_and(|it| {
+                        it.is_empty() || (it.starts_with('-') && is_alphanumeric_or_punctuation(it, "-"))
+                    }),
                     "`volume`, or `volume-2` for a second repository",
                 )
             }
         };
         ensure!(
-            (is_remote || is_local) && is_alphanumeric_with(location, "-_./:"),
+            (is_remote || is_local) && is_alphanumeric_or_punctuation(location, "-_./:"),
             "{option} must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or {local}, without spaces or \
              credentials"
         );
@@ -217,7 +219,7 @@ impl Deployment {
         }
         let keys: Vec<Party> = self.governor_keys()?.iter().map(|key| key.party).collect();
         let (count, required) = (keys.len(), usize::from(self.governors_required));
-        ensure!(is_distinct(&keys), "--governors lists a key twice, but every governor needs a different key");
+        ensure!(are_all_distinct(&keys), "--governors lists a key twice, but every governor needs a different key");
         ensure!(required >= 2, "--required must be at least 2, or one stolen governor key can move anybody's funds");
         ensure!(
             count > required,
@@ -312,11 +314,11 @@ impl Deployment {
     /// Whether the two deployments differ in a setting that is stored on the ledger. Regenerating the deployment's
     /// files does not change these settings.
     pub(super) fn differs_in_ledger_settings(&self, other: &Self) -> bool {
-        let stored = |it: &Self| {
+        let ledger_settings = |it: &Self| {
             let quorums = (it.governors.clone(), it.governors_required, it.certificates_required, it.second_prover);
             (quorums, it.private, it.keep_history.clone(), it.has_archive())
         };
-        stored(self) != stored(other)
+        ledger_settings(self) != ledger_settings(other)
     }
 
     /// Lists the safeguards, such as TLS or backups, that the operator has disabled. Each entry is the related
@@ -325,7 +327,7 @@ impl Deployment {
         let one_key_suffices = self.governors.is_empty() || self.certificates_required < 2;
         let log_expires =
             matches!(self.keep_log.as_deref().map(parse_log_retention), Some(Ok(LogRetention::Period(_))));
-        let all = [
+        let protections = [
             (
                 log_expires,
                 Check::Archive,
@@ -341,7 +343,10 @@ impl Deployment {
                 "history is never pruned, so the disks will fill up",
             ),
         ];
-        all.into_iter().filter_map(|(is_declined, check, reason)| is_declined.then_some((check, reason))).collect()
+        protections
+            .into_iter()
+            .filter_map(|(is_declined, check, reason)| is_declined.then_some((check, reason)))
+            .collect()
     }
 
     /// Returns the `seriatim doctor` checks that are allowed to fail, because the operator listed them in `accept` or
@@ -398,21 +403,21 @@ fn mounted_location(location: &str) -> String {
         .map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
 }
 
-fn is_alphanumeric_with(text: &str, punctuation: &str) -> bool {
+fn is_alphanumeric_or_punctuation(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || punctuation.contains(it))
 }
 
 /// Whether Compose and Kubernetes accept the text as a name.
 fn is_dns_label(text: &str) -> bool {
     let is_lower_case = !text.contains(|it: char| it.is_ascii_uppercase());
-    is_alphanumeric_with(text, "-")
+    is_alphanumeric_or_punctuation(text, "-")
         && is_lower_case
         && text.starts_with(char::is_alphabetic)
         && !text.ends_with('-')
         && text.len() <= 63
 }
 
-fn is_distinct<T: Ord>(items: &[T]) -> bool {
+fn are_all_distinct<T: Ord>(items: &[T]) -> bool {
     items.iter().collect::<BTreeSet<_>>().len() == items.len()
 }
 
@@ -466,7 +471,7 @@ impl DeploymentDirectory {
 
     /// Returns [`Self::path`] quoted for use in a shell command or an environment file.
     pub(in crate::cli) fn quoted_path(&self, name: &str) -> String {
-        super::settings_file::quoted(&self.path(name).to_string_lossy())
+        super::settings_file::quote_if_needed(&self.path(name).to_string_lossy())
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
@@ -477,9 +482,9 @@ impl DeploymentDirectory {
     /// Replaces a file atomically. Only its owner can read it.
     pub(super) fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
         let path = self.path(name);
-        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = created.and_then(|()| seams::files::replace_with_mode(&path, text.as_bytes(), 0o600));
-        written.with_context(|| format!("writing {}", path.display()))
+        let create_result = path.parent().map_or(Ok(()), fs::create_dir_all);
+        let write_result = create_result.and_then(|()| seams::files::replace_with_mode(&path, text.as_bytes(), 0o600));
+        write_result.with_context(|| format!("writing {}", path.display()))
     }
 
     /// Returns the paths of the TLS certificate files that were issued to the process or person `name`.

@@ -10,16 +10,21 @@ use toml_edit::DocumentMut;
 use super::deployment::{DEPLOYMENT_FILE, Deployment, DeploymentDirectory, Platform};
 use super::options::DeploymentOptions;
 
-const APPLIED_FILE: &str = "secrets/applied.toml";
+const APPLIED_SETTINGS_FILE: &str = "secrets/applied.toml";
 const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 
 /// Returns the settings that `init` last applied, and the current, possibly edited, settings in `deployment.toml`.
 /// Returns `None` if the directory contains no deployment.
 pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
     let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
-    let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| infer_applied(directory, &edited));
-    let checked = DeploymentOptions::apply_edits(&applied, edited).and_then(|it| it.validate().map(|()| it));
-    Ok(Some((applied, checked.with_context(|| invalid_file_message(&directory.join(DEPLOYMENT_FILE)))?)))
+    let applied_settings =
+        parse(&directory.join(APPLIED_SETTINGS_FILE))?.unwrap_or_else(|| infer_applied_settings(directory, &edited));
+    let validated_settings =
+        DeploymentOptions::apply_edits(&applied_settings, edited).and_then(|it| it.validate().map(|()| it));
+    Ok(Some((
+        applied_settings,
+        validated_settings.with_context(|| invalid_file_message(&directory.join(DEPLOYMENT_FILE)))?,
+    )))
 }
 
 fn invalid_file_message(path: &Path) -> String {
@@ -37,7 +42,7 @@ fn parse(path: &Path) -> anyhow::Result<Option<Deployment>> {
 
 /// Infers the last applied settings of a deployment created by release 0.4.0, which wrote no `applied.toml`. The ledger
 /// name, platform and TLS setting are recovered from the generated files.
-fn infer_applied(directory: &Path, edited: &Deployment) -> Deployment {
+fn infer_applied_settings(directory: &Path, edited: &Deployment) -> Deployment {
     let Ok(variables) = seams::files::read_text(&directory.join("operator.env")) else { return edited.clone() };
     let ledger = variables.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
     let files = [(Platform::Compose, "compose.env"), (Platform::Helm, "values.yaml"), (Platform::Package, "hosts")];
@@ -52,18 +57,19 @@ fn infer_applied(directory: &Path, edited: &Deployment) -> Deployment {
 
 impl DeploymentDirectory {
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        self.save_with_applied(&self.deployment)
+        self.save_with_applied_settings(&self.deployment)
     }
 
     /// Records that the cluster exists, without marking the operator's pending edits as applied.
-    pub(super) fn mark_formed(&mut self) -> anyhow::Result<()> {
+    pub(super) fn mark_cluster_formed(&mut self) -> anyhow::Result<()> {
         self.deployment.is_formed = true;
-        let applied = read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied, _)| applied);
+        let applied_settings =
+            read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied_settings, _)| applied_settings);
         let Deployment { founders, initialize_until, .. } = self.deployment.clone();
-        self.save_with_applied(&Deployment { is_formed: true, founders, initialize_until, ..applied })
+        self.save_with_applied_settings(&Deployment { is_formed: true, founders, initialize_until, ..applied_settings })
     }
 
-    fn save_with_applied(&self, applied: &Deployment) -> anyhow::Result<()> {
+    fn save_with_applied_settings(&self, applied: &Deployment) -> anyhow::Result<()> {
         let new = toml::to_string(&self.deployment)?;
         let text = if self.path(DEPLOYMENT_FILE).exists() {
             merge_toml(&self.read(DEPLOYMENT_FILE)?, &new)?
@@ -71,7 +77,7 @@ impl DeploymentDirectory {
             format!("{HEADER}{new}")
         };
         self.write(DEPLOYMENT_FILE, &text)?;
-        self.write(APPLIED_FILE, &toml::to_string(applied)?)
+        self.write(APPLIED_SETTINGS_FILE, &toml::to_string(applied)?)
     }
 }
 
@@ -91,8 +97,8 @@ fn merge_toml(old: &str, new: &str) -> anyhow::Result<String> {
     // Append any comments that were lost with a removed field or a replaced list. Every `#` starts a comment, because
     // no valid value contains one.
     let comments = old.lines().filter_map(|line| Some(&line[line.find('#')?..]));
-    let moved: String =
+    let orphaned_comments: String =
         comments.filter(|comment| !text.contains(comment)).map(|comment| format!("{comment}\n")).collect();
-    let text = format!("{}\n{moved}", text.trim_end());
+    let text = format!("{}\n{orphaned_comments}", text.trim_end());
     Ok(if old.contains("\r\n") { text.replace('\n', "\r\n") } else { text })
 }

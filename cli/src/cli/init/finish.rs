@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::node::api::diagnostics::millis;
+use ::node::api::diagnostics::duration_to_millis;
 use anyhow::{bail, ensure};
 use client::Key;
 use ledger::Party;
@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY};
 use crate::cli::admin::{
-    AppointmentStatus, appoint, configure_provers, configure_validators, count_available_validators,
+    AppointmentStatus, appoint_first_governors, configure_provers, configure_validators, count_available_validators,
 };
 use crate::cli::doctor::{self, ClusterState};
 use crate::cli::endpoints::{AdminConnection, Endpoints, WAIT_MESSAGE_DELAY, command_error};
 
-const CHANGE_FILE: &str = "appoint.txt";
+const GOVERNOR_APPOINTMENT_FILE: &str = "appoint.txt";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long the final checks may take to pass: enough for the first backup and attestations of a new ledger.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,14 +38,14 @@ pub(super) async fn run(
     let endpoints = directory.endpoints(overrides);
     let setup =
         ClusterSetup { directory: &directory, endpoints: &endpoints, deadline: Instant::now() + timeout, as_json };
-    let state = setup.wait_for(|state| setup.missing_voters(state)).await?;
+    let state = setup.wait_for(|state| setup.membership_wait_reason(state)).await?;
     let appointment = if state.governance.settings.has_governors() {
         setup.check_governors(&state)?;
         AppointmentStatus::InEffect
     } else {
         setup.raise_protocol(&state).await?;
         setup.configure(&state.governance.settings).await?;
-        setup.harden().await?
+        setup.require_certificates_and_appoint_governors().await?
     };
     if let Ok(state) = ClusterState::read(&endpoints).await {
         for (difference, command) in setup.differences(&state.governance.settings)? {
@@ -55,19 +55,20 @@ pub(super) async fn run(
         }
     }
     if !directory.deployment.is_formed {
-        directory.mark_formed()?;
+        directory.mark_cluster_formed()?;
     }
-    let AppointmentStatus::AwaitingSignatures { missing, fingerprint } = appointment else {
+    let AppointmentStatus::AwaitingSignatures { missing_count: missing, fingerprint } = appointment else {
         return doctor::run_checks(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;
     };
-    let sign = format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted_path(CHANGE_FILE));
+    let sign =
+        format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted_path(GOVERNOR_APPOINTMENT_FILE));
     let repeat = format!("seriatim init {} --finish", directory.quoted_path(""));
     if as_json {
-        let file = directory.path(CHANGE_FILE);
-        let waiting = json!({
+        let file = directory.path(GOVERNOR_APPOINTMENT_FILE);
+        let waiting_status = json!({
             "ready": false, "signatures_missing": missing, "file": file, "fingerprint": fingerprint, "next": [sign, repeat],
         });
-        println!("{waiting:#}");
+        println!("{waiting_status:#}");
     } else {
         println!(
             "The setup is waiting for the governors. Signatures still needed: {missing}.\n\
@@ -122,16 +123,17 @@ impl ClusterSetup<'_> {
     /// Returns why the setup must still wait for the cluster's members, because governors have to approve the complete
     /// set of voters. Returns `None` if exactly the planned voters are members and all are ready, or if governors
     /// already exist.
-    fn missing_voters(&self, state: &ClusterState) -> Option<String> {
+    fn membership_wait_reason(&self, state: &ClusterState) -> Option<String> {
         let settings = &state.governance.settings;
         if settings.has_governors() {
             return None;
         }
-        let planned: BTreeSet<u64> = self.directory.deployment.node_ids.iter().copied().collect();
-        if let Some(node) = planned.iter().find(|node| !settings.voters.contains_key(node)) {
+        let planned_node_ids: BTreeSet<u64> = self.directory.deployment.node_ids.iter().copied().collect();
+        if let Some(node) = planned_node_ids.iter().find(|node| !settings.voters.contains_key(node)) {
             return Some(format!("node {node} has not joined the cluster"));
         }
-        if let Some(node) = state.members.iter().map(|member| member.node).find(|node| !planned.contains(node)) {
+        if let Some(node) = state.members.iter().map(|member| member.node).find(|node| !planned_node_ids.contains(node))
+        {
             return Some(format!(
                 "node {node} is a member, but is not in deployment.toml: remove it, or use --node-ids"
             ));
@@ -162,7 +164,7 @@ impl ClusterSetup<'_> {
     /// if it took too long to form.
     async fn raise_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
         // On an existing cluster, raising the version is an upgrade step that the operator must decide to take.
-        if self.directory.deployment.is_formed || state.inactive_protocol().is_none() {
+        if self.directory.deployment.is_formed || state.available_protocol_upgrade().is_none() {
             return Ok(());
         }
         let send =
@@ -193,7 +195,7 @@ impl ClusterSetup<'_> {
             self.print_response(endpoints.request(send).await)?;
         }
         // Set the history retention period, but never shorten an existing period, because pruning cannot be undone.
-        let keep_ms = deployment.history_retention()?.map(millis);
+        let keep_ms = deployment.history_retention()?.map(duration_to_millis);
         let is_longer = |current| keep_ms.is_none_or(|planned| planned > current);
         if keep_ms != settings.keep_history_ms && settings.keep_history_ms.is_none_or(is_longer) {
             let request = wire::KeepHistoryRequest { keep_ms };
@@ -219,7 +221,7 @@ impl ClusterSetup<'_> {
         let (deployment, provers) = (&self.directory.deployment, self.unregistered_provers(settings)?);
         let mut differences: Vec<_> =
             provers.iter().map(|key| ("a prover is not registered", format!("add-prover {key}"))).collect();
-        if settings.keep_history_ms != deployment.history_retention()?.map(millis) {
+        if settings.keep_history_ms != deployment.history_retention()?.map(duration_to_millis) {
             differences.push(("the ledger's retention period differs from deployment.toml", "keep-history".to_owned()));
         }
         if deployment.has_archive() && !settings.waits_for_archive {
@@ -234,24 +236,34 @@ impl ClusterSetup<'_> {
 
     /// Waits until every node reaches enough validators, then raises the required number of certificates and appoints
     /// the governors.
-    async fn harden(&self) -> anyhow::Result<AppointmentStatus> {
+    async fn require_certificates_and_appoint_governors(&self) -> anyhow::Result<AppointmentStatus> {
         let deployment = &self.directory.deployment;
-        let required = deployment.certificates_required;
+        let required_certificates = deployment.certificates_required;
         let state = self
-            .wait_for(|state| self.missing_voters(state).or_else(|| certificate_shortfall(state, required)))
+            .wait_for(|state| {
+                self.membership_wait_reason(state).or_else(|| certificate_shortfall(state, required_certificates))
+            })
             .await?;
         let current = state.governance.settings.validators.required;
         if let Some(governors) = deployment.governors()? {
-            let file = self.directory.path(CHANGE_FILE);
-            let appointed = appoint(self.endpoints, &state.governance, &file, &governors, required.max(current)).await;
-            let appointment = appointed.map_err(|problem| self.to_error(&problem))?;
+            let file = self.directory.path(GOVERNOR_APPOINTMENT_FILE);
+            let appointment_result = appoint_first_governors(
+                self.endpoints,
+                &state.governance,
+                &file,
+                &governors,
+                required_certificates.max(current),
+            )
+            .await;
+            let appointment = appointment_result.map_err(|problem| self.to_error(&problem))?;
             if appointment == AppointmentStatus::InEffect {
                 eprintln!("the governors are appointed");
             }
             return Ok(appointment);
         }
-        if current < required {
-            let request = wire::ConfigureValidatorsRequest { required: required.into(), ..Default::default() };
+        if current < required_certificates {
+            let request =
+                wire::ConfigureValidatorsRequest { required: required_certificates.into(), ..Default::default() };
             self.print_response(configure_validators(self.endpoints, request).await)?;
         }
         Ok(AppointmentStatus::InEffect)
@@ -281,10 +293,14 @@ fn is_transient(problem: &Problem) -> bool {
 fn certificate_shortfall(state: &ClusterState, required: u16) -> Option<String> {
     let settings = &state.governance.settings;
     state.statuses().find_map(|status| {
-        let known = status.validators.as_ref().map_or(&[][..], |set| &set.known);
-        let available = count_available_validators(settings.voters.get(&status.node), known, &settings.validators);
-        (available < usize::from(required)).then(|| {
-            format!("node {} reaches only {available} of the {required} validator keys that it needs", status.node)
+        let known_validators = status.validators.as_ref().map_or(&[][..], |set| &set.known);
+        let available_count =
+            count_available_validators(settings.voters.get(&status.node), known_validators, &settings.validators);
+        (available_count < usize::from(required)).then(|| {
+            format!(
+                "node {} reaches only {available_count} of the {required} validator keys that it needs",
+                status.node
+            )
         })
     })
 }

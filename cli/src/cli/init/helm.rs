@@ -32,8 +32,9 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
 
 fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let ids = &deployment.node_ids;
-    let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
-    let ids_by_pod: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
+    let non_default_ids = (1..).zip(ids).filter(|(slot, id)| slot != *id);
+    let ids_by_pod: Map<_, _> =
+        non_default_ids.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
     let members: Vec<_> = ids.iter().take(deployment.founders).collect();
     // Include the namespace in the name, because a `PriorityClass` is cluster-scoped and can belong to only one Helm
     // release.

@@ -42,13 +42,13 @@ pub(super) fn check_backup_key(
     let (current, offline) = (public_key(directory, BACKUP_KEY)?, public_key(directory, OFFLINE_BACKUP_KEY)?);
     let has_new_repository =
         previous.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
-    let recorded = previous.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
-    if offline.is_some() && offline != current && offline != recorded {
-        check_owner(directory)?;
+    let recorded_key = previous.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
+    if offline.is_some() && offline != current && offline != recorded_key {
+        check_offline_directory_matches_deployment(directory)?;
     }
     // Release 0.4.0 did not record the backup key, so fall back to the key's offline copy if the repository is
     // changing.
-    let previous_key = recorded.or_else(|| offline.clone().filter(|_| has_new_repository));
+    let previous_key = recorded_key.or_else(|| offline.clone().filter(|_| has_new_repository));
     if previous_key.is_none() || previous_key == current {
         return Ok(());
     }
@@ -77,7 +77,7 @@ pub(super) fn check_backup_key(
 
 /// Checks that `offline/` belongs to this deployment. It is enough that the deployment trusts the CA in `offline/`, so
 /// the check also succeeds during a CA rotation.
-fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+fn check_offline_directory_matches_deployment(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     if directory.path(CA_DIRECTORY).exists() && directory.path(CA_CERTIFICATE).exists() {
         return check_authority(directory);
     }
@@ -97,7 +97,7 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
         || [COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
-    let (files, offline_path) = (copied_files(directory, "")?, directory.path("offline"));
+    let (files, offline_path) = (irreplaceable_files(directory, "")?, directory.path("offline"));
     let digest = digest(directory, &files)?;
     let is_current = directory.read(DIGEST_FILE).is_ok_and(|copied| copied == digest);
     let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
@@ -147,7 +147,7 @@ fn copy_to_offline(directory: &DeploymentDirectory, from: &str, to: &str) -> any
 
 /// Restores the deployment's missing files, except `deployment.toml`, from their copies in `offline/`.
 pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    let copies = copied_files(directory, &format!("{COPIES_DIRECTORY}/"))?
+    let copies = irreplaceable_files(directory, &format!("{COPIES_DIRECTORY}/"))?
         .into_iter()
         .map(|file| (format!("{COPIES_DIRECTORY}/{file}"), file));
     let originals = [
@@ -164,7 +164,7 @@ pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::R
 
 /// Lists the files under `root` that need an offline copy because `init` cannot regenerate them: keys, storage settings
 /// and operator-edited settings.
-fn copied_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
+fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
     let mut files = [CA_CERTIFICATE, STORAGE_ENV, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
     for host in &directory.deployment.hosts {
         files.extend(["node.toml", "prover.toml", "backups.env"].map(|file| format!("hosts/{host}/{file}")));

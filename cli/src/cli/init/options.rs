@@ -69,23 +69,23 @@ pub(super) struct DeploymentOptions {
     #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with = "nodes")]
     node_ids: Vec<u64>,
     /// Do not use TLS. Anybody who can reach a node can then administer the cluster
-    #[arg(long, help_heading = DECLINE_HEADING)]
+    #[arg(long, help_heading = OPT_OUT_HELP_HEADING)]
     no_tls: bool,
     /// Do not appoint governors. One stolen key can then move anybody's funds
-    #[arg(long, conflicts_with = "governors", help_heading = DECLINE_HEADING)]
+    #[arg(long, conflicts_with = "governors", help_heading = OPT_OUT_HELP_HEADING)]
     no_governors: bool,
     /// Require only one validator certificate. One stolen key can then move anybody's funds
-    #[arg(long, help_heading = DECLINE_HEADING)]
+    #[arg(long, help_heading = OPT_OUT_HELP_HEADING)]
     no_second_certificate: bool,
     /// For the package: do not run a prover
-    #[arg(long, help_heading = DECLINE_HEADING)]
+    #[arg(long, help_heading = OPT_OUT_HELP_HEADING)]
     no_prover: bool,
     /// Do not take continuous backups
-    #[arg(long, conflicts_with = "backups", help_heading = DECLINE_HEADING)]
+    #[arg(long, conflicts_with = "backups", help_heading = OPT_OUT_HELP_HEADING)]
     no_backups: bool,
 }
 
-const DECLINE_HEADING: &str = "Decline a protection";
+const OPT_OUT_HELP_HEADING: &str = "Decline a protection";
 
 impl DeploymentOptions {
     /// Applies these options to the `existing` deployment, or to a new one. Settings that the options do not specify
@@ -95,11 +95,11 @@ impl DeploymentOptions {
             Some(existing) => self.check_immutable_options(existing)?,
             None => self.new_deployment()?,
         };
-        self.apply_nodes(&mut deployment)?;
+        self.apply_node_options(&mut deployment)?;
         if self.no_governors || !self.governors.is_empty() {
             deployment.governors = self.governors.iter().flat_map(|list| &list.0).map(ToString::to_string).collect();
         }
-        self.apply_backups(&mut deployment);
+        self.apply_backup_options(&mut deployment);
         deployment.governors_required = self.required.unwrap_or(deployment.governors_required);
         deployment.certificates_required =
             if self.no_second_certificate { 1 } else { deployment.certificates_required };
@@ -107,9 +107,9 @@ impl DeploymentOptions {
         deployment.prover |= self.second_prover;
         deployment.second_prover |= self.second_prover;
         deployment.private |= self.private;
-        deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, trimmed);
-        deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, trimmed);
-        deployment.image = self.image.as_deref().map(trimmed).or(deployment.image);
+        deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, to_trimmed_string);
+        deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, to_trimmed_string);
+        deployment.image = self.image.as_deref().map(to_trimmed_string).or(deployment.image);
         for name in normalise_host_names(&self.extra_name) {
             if !deployment.extra_names.contains(&name) {
                 deployment.extra_names.push(name);
@@ -117,8 +117,11 @@ impl DeploymentOptions {
         }
         // Renew the deadline for forming the cluster only if it is missing or expired, so that redeploying the settings
         // does not restart the nodes.
-        let until = deployment.initialize_until.as_deref().and_then(|until| humantime::parse_rfc3339(until).ok());
-        if !deployment.is_formed && until.is_none_or(|until| until <= now) {
+        let formation_deadline = deployment
+            .initialize_until
+            .as_deref()
+            .and_then(|formation_deadline| humantime::parse_rfc3339(formation_deadline).ok());
+        if !deployment.is_formed && formation_deadline.is_none_or(|formation_deadline| formation_deadline <= now) {
             deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
         }
         deployment.validate()?;
@@ -157,30 +160,30 @@ impl DeploymentOptions {
             Deployment { node_ids: applied.node_ids.clone(), backups: applied.backups.clone(), ..edited.clone() };
         // Work out which option the edited node ids correspond to: `--nodes` if changing the node count produces those
         // ids, and otherwise `--node-ids`.
-        let mut resized = deployment.clone();
-        options.apply_nodes(&mut resized)?;
-        if resized.node_ids != edited.node_ids {
+        let mut resized_deployment = deployment.clone();
+        options.apply_node_options(&mut resized_deployment)?;
+        if resized_deployment.node_ids != edited.node_ids {
             options.node_ids = edited.node_ids;
         }
-        options.apply_nodes(&mut deployment)?;
-        options.apply_backups(&mut deployment);
+        options.apply_node_options(&mut deployment)?;
+        options.apply_backup_options(&mut deployment);
         Ok(deployment)
     }
 
     /// Reconstructs the deployment that release 0.4.0 created from these options. `--name` must be the ledger's full
     /// name.
-    pub(super) fn describe_existing(&self, now: SystemTime) -> anyhow::Result<Deployment> {
-        let ledger = self.name.as_deref().map(trimmed).context("--name is missing")?;
+    pub(super) fn reconstruct_legacy_deployment(&self, now: SystemTime) -> anyhow::Result<Deployment> {
+        let ledger = self.name.as_deref().map(to_trimmed_string).context("--name is missing")?;
         self.apply(Some(Deployment { ledger, second_prover: false, keep_log: None, ..self.new_deployment()? }), now)
     }
 
-    fn apply_backups(&self, deployment: &mut Deployment) {
-        deployment.keep_log = self.keep_log.as_deref().map(trimmed).or(deployment.keep_log.take());
-        let location = self.backups.as_deref().map(trimmed);
+    fn apply_backup_options(&self, deployment: &mut Deployment) {
+        deployment.keep_log = self.keep_log.as_deref().map(to_trimmed_string).or(deployment.keep_log.take());
+        let location = self.backups.as_deref().map(to_trimmed_string);
         let normalise_location =
             |location: &Option<String>| location.as_ref().map(|it| it.trim_end_matches('/').to_owned());
         let keeps_source = self.continue_from.is_some()
-            && normalise_location(&self.continue_from.as_deref().map(trimmed))
+            && normalise_location(&self.continue_from.as_deref().map(to_trimmed_string))
                 == normalise_location(&deployment.continue_from);
         if (self.no_backups || location.is_some())
             && normalise_location(&location) != normalise_location(&deployment.backups)
@@ -194,7 +197,7 @@ impl DeploymentOptions {
             deployment.continue_from = previous.filter(|_| is_needed);
             deployment.has_previous_key &= keeps_source;
         }
-        if let Some(previous) = self.continue_from.as_deref().map(trimmed) {
+        if let Some(previous) = self.continue_from.as_deref().map(to_trimmed_string) {
             deployment.continue_from = Some(previous).filter(|previous| previous != "none");
         }
     }
@@ -264,7 +267,7 @@ impl DeploymentOptions {
         Ok(existing)
     }
 
-    fn apply_nodes(&self, deployment: &mut Deployment) -> anyhow::Result<()> {
+    fn apply_node_options(&self, deployment: &mut Deployment) -> anyhow::Result<()> {
         let hosts = normalise_host_names(&self.hosts);
         let count = self.nodes.map(usize::from).or((!hosts.is_empty()).then_some(hosts.len()));
         if !hosts.is_empty() {
@@ -296,7 +299,7 @@ impl DeploymentOptions {
     }
 }
 
-fn trimmed(text: &str) -> String {
+fn to_trimmed_string(text: &str) -> String {
     text.trim().to_owned()
 }
 

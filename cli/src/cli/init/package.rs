@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Context;
 
 use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PREVIOUS_BACKUP_KEY, SNAPSHOT_RETENTION};
-use super::settings_file::{self, Settings, archive_variables, quoted, settings, update};
+use super::settings_file::{self, Settings, archive_variables, quote_if_needed, settings, update};
 use super::storage::DeploymentStorage;
 
 const CONFIG_DIRECTORY: &str = "/etc/seriatim";
@@ -32,7 +32,7 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
             host.write_backups(repository, storage)?;
             units.push_str("seriatim-backups\n");
         }
-        directory.write(&host.file("units"), &units)?;
+        directory.write(&host.host_file_path("units"), &units)?;
     }
     retire_former_hosts(directory)
 }
@@ -55,15 +55,15 @@ impl HostWriter<'_> {
         let deployment = &self.directory.deployment;
         let members = deployment.node_ids.iter().zip(&deployment.hosts).take(deployment.founders);
         let members: Vec<String> = members.map(|(id, host)| format!("{id}={host}:7400")).collect();
-        let until = deployment.initialize_until.as_deref().filter(|_| slot <= deployment.founders);
+        let formation_deadline = deployment.initialize_until.as_deref().filter(|_| slot <= deployment.founders);
         let mut settings = settings([
             ("id", Some(id.to_string())),
             ("cluster", quoted_value(&deployment.ledger)),
             ("members", quoted_value(&members.join(","))),
             // Use the nodes as each other's validators, so that each node can obtain a second validator certificate.
             ("validators", quoted_value(self.node_addresses)),
-            ("initialize", Some(until.is_some().to_string())),
-            ("initialize-until", until.and_then(quoted_value)),
+            ("initialize", Some(formation_deadline.is_some().to_string())),
+            ("initialize-until", formation_deadline.and_then(quoted_value)),
             ("data-dir", quoted_value("/var/lib/seriatim/node")),
             ("listen", quoted_value("0.0.0.0:7400")),
             ("advertise", quoted_value(&format!("{}:7400", self.name))),
@@ -75,11 +75,11 @@ impl HostWriter<'_> {
         }
         // Remove the `accept-state` setting if the node id has changed, because the operator's value applied only to
         // the previous node's restore.
-        if settings_file::read_value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
+        if settings_file::read_value(self.directory, &self.host_file_path("node.toml"), "id") != Some(id.to_string()) {
             settings.push(("accept-state".to_owned(), None));
         }
         settings.extend(self.install_certificate(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
-        update(self.directory, &self.file("node.toml"), " = ", &settings)
+        update(self.directory, &self.host_file_path("node.toml"), " = ", &settings)
     }
 
     fn write_prover(&self, slot: usize, key: &str, storage: &DeploymentStorage) -> anyhow::Result<()> {
@@ -100,7 +100,7 @@ impl HostWriter<'_> {
             let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
             if archive.is_some() {
                 self.copy_backup_secrets(storage)?;
-                self.directory.write(&self.file("archive.env"), &storage.to_env_file(CONFIG_DIRECTORY))?;
+                self.directory.write(&self.host_file_path("archive.env"), &storage.to_env_file(CONFIG_DIRECTORY))?;
             }
             settings.extend(settings_file::settings([
                 ("archive", archive.and_then(quoted_value)),
@@ -109,7 +109,7 @@ impl HostWriter<'_> {
             ]));
         }
         settings.extend(self.install_certificate("prover", "prover", TLS_SETTINGS)?);
-        update(self.directory, &self.file("prover.toml"), " = ", &settings)
+        update(self.directory, &self.host_file_path("prover.toml"), " = ", &settings)
     }
 
     fn write_backups(&self, repository: String, storage: &DeploymentStorage) -> anyhow::Result<()> {
@@ -122,15 +122,22 @@ impl HostWriter<'_> {
         ]);
         settings.extend(self.install_certificate("backups", "backups", TLS_VARIABLES)?);
         settings.extend(archive_variables(&self.directory.deployment, CONFIG_DIRECTORY));
-        let file = self.file("backups.env");
+        let file = self.host_file_path("backups.env");
         if !self.directory.path(&file).exists() {
             settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
         }
-        settings
-            .extend(storage.variables(CONFIG_DIRECTORY).into_iter().map(|(name, value)| (name, Some(quoted(&value)))));
-        let removed =
-            settings_file::read(self.directory, &file).into_iter().filter(|(name, _)| storage.has_removed(name));
-        update(self.directory, &file, "=", &removed.map(|(name, _)| (name, None)).chain(settings).collect())
+        settings.extend(
+            storage.variables(CONFIG_DIRECTORY).into_iter().map(|(name, value)| (name, Some(quote_if_needed(&value)))),
+        );
+        let obsolete_variables = settings_file::read(self.directory, &file)
+            .into_iter()
+            .filter(|(name, _)| storage.is_obsolete_variable(name));
+        update(
+            self.directory,
+            &file,
+            "=",
+            &obsolete_variables.map(|(name, _)| (name, None)).chain(settings).collect(),
+        )
     }
 
     fn copy_backup_secrets(&self, storage: &DeploymentStorage) -> anyhow::Result<()> {
@@ -160,10 +167,10 @@ impl HostWriter<'_> {
     }
 
     fn copy(&self, from: &str, to: &str) -> anyhow::Result<()> {
-        self.directory.write(&self.file(to), &self.directory.read(from)?)
+        self.directory.write(&self.host_file_path(to), &self.directory.read(from)?)
     }
 
-    fn file(&self, name: &str) -> String {
+    fn host_file_path(&self, name: &str) -> String {
         format!("hosts/{}/{name}", self.name)
     }
 }

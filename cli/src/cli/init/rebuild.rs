@@ -25,7 +25,7 @@ use crate::cli::endpoints::{AdminConnection, Endpoints};
 pub(super) const REBUILD_MARKER_FILE: &str = "secrets/rebuilding";
 
 /// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
-pub(super) fn from_offline(
+pub(super) fn rebuild_from_offline(
     path: &Path,
     options: &DeploymentOptions,
     now: SystemTime,
@@ -38,7 +38,7 @@ pub(super) fn from_offline(
     );
     let deployment = match Deployment::read(&path.join(offline::COPIES_DIRECTORY))? {
         Some(copy) => copy,
-        None => options.describe_existing(now).context(
+        None => options.reconstruct_legacy_deployment(now).context(
             "release 0.4.0 kept no settings in offline/, so repeat the options of the first `seriatim init`, with the \
              ledger's full name in --name",
         )?,
@@ -48,8 +48,8 @@ pub(super) fn from_offline(
     directory.restrict_access()?;
     directory.write(REBUILD_MARKER_FILE, "")?;
     offline::restore_from_offline(&directory)?;
-    let deployed = directory.deployment.signing_keys();
-    for file in &deployed {
+    let deployed_key_files = directory.deployment.signing_keys();
+    for file in &deployed_key_files {
         ensure!(
             directory.path(file).exists(),
             "offline/ has no copy of {0}: copy the deployed key there from its host, volume or secret. If it is lost, run \
@@ -65,20 +65,24 @@ pub(super) fn from_offline(
 
 /// Updates the deployment with the running cluster's members and ledger settings, which may have changed since
 /// `offline/` was written. Returns warnings.
-pub(super) async fn adopt_cluster(
+pub(super) async fn sync_from_cluster(
     directory: &mut DeploymentDirectory,
     overrides: Endpoints,
 ) -> anyhow::Result<Vec<String>> {
     secrets::ensure_certificates(directory, false, SystemTime::now())?;
     let endpoints = directory.endpoints(overrides);
-    let unreachable =
+    let unreachable_message =
         "the cluster cannot be read. Pass a node's address with --endpoint, or --cluster-lost if no node is left";
-    let state = ClusterState::read(&endpoints).await.context(unreachable)?;
+    let state = ClusterState::read(&endpoints).await.context(unreachable_message)?;
     let send = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
-    let members = endpoints.request(send).await.context(unreachable)?.members.into_iter().filter_map(|it| it.member);
-    adopt_members(&mut directory.deployment, members.filter(|it| it.voter).map(|it| (it.node, it.address)).collect())?;
+    let members =
+        endpoints.request(send).await.context(unreachable_message)?.members.into_iter().filter_map(|it| it.member);
+    assign_voters_to_hosts(
+        &mut directory.deployment,
+        members.filter(|it| it.voter).map(|it| (it.node, it.address)).collect(),
+    )?;
     let settings = &state.governance.settings;
-    adopt_settings(&mut directory.deployment, settings)?;
+    import_ledger_settings(&mut directory.deployment, settings)?;
     let report = state.statuses().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms);
     if let Some(repository) = report.and_then(|report| report.repository.as_ref()) {
         ensure!(
@@ -94,8 +98,8 @@ pub(super) async fn adopt_cluster(
     }
     let mut warnings = Vec::new();
     for file in directory.deployment.signing_keys() {
-        let registered = if file == VALIDATOR_KEY { &settings.validators } else { &settings.provers };
-        if !registered.keys.contains(&client::Key::load(&directory.path(file))?.party()) {
+        let registered_quorum = if file == VALIDATOR_KEY { &settings.validators } else { &settings.provers };
+        if !registered_quorum.keys.contains(&client::Key::load(&directory.path(file))?.party()) {
             warnings.push(format!(
                 "the ledger does not list {file}. Before you deploy, register it, or replace it with the deployed key and \
                  repeat `seriatim init`"
@@ -112,7 +116,10 @@ pub(super) async fn adopt_cluster(
 }
 
 /// Assigns the voters, given by id and address, to their containers, pods or hosts.
-pub(super) fn adopt_members(deployment: &mut Deployment, mut voters: BTreeMap<u64, String>) -> anyhow::Result<()> {
+pub(super) fn assign_voters_to_hosts(
+    deployment: &mut Deployment,
+    mut voters: BTreeMap<u64, String>,
+) -> anyhow::Result<()> {
     ensure!(
         [3, 5].contains(&voters.len()),
         "the cluster has {} voters instead of 3 or 5: finish the membership change, or pass --cluster-lost to use the \
@@ -143,7 +150,7 @@ pub(super) fn adopt_members(deployment: &mut Deployment, mut voters: BTreeMap<u6
     Ok(())
 }
 
-fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> anyhow::Result<()> {
+fn import_ledger_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> anyhow::Result<()> {
     deployment.private |= settings.is_private;
     // Import the retention period only if the ledger has been configured. Before `init --finish`, it has neither a
     // retention period nor governors.
@@ -151,7 +158,7 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
     if is_set && deployment.history_retention()? != settings.keep_history_ms.map(Duration::from_millis) {
         deployment.keep_history = settings.keep_history_ms.map_or(RETAIN_EVERYTHING.to_owned(), format_period);
     }
-    let governed = Deployment {
+    let with_ledger_governors = Deployment {
         governors: settings.governors.keys.iter().map(Party::to_string).collect(),
         governors_required: settings.governors.required,
         certificates_required: settings.validators.required.min(2),
@@ -159,8 +166,8 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
     };
     // Import the ledger's governors only if their keys and threshold pass the validation of `init`. The governors may
     // since have chosen a quorum that `init` does not support.
-    if settings.has_governors() && governed.governors().is_ok() {
-        *deployment = governed;
+    if settings.has_governors() && with_ledger_governors.governors().is_ok() {
+        *deployment = with_ledger_governors;
     }
     Ok(())
 }

@@ -73,7 +73,7 @@ fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<
         desk.extend(deployment.hosts.iter().chain(&deployment.extra_names).cloned());
     }
     let peers = deployment.provers().into_iter().filter(|_| deployment.second_prover).map(|(_, host)| host.to_owned());
-    let others = [
+    let non_node_certificates = [
         ("validator", Role::Validator, Vec::new()),
         ("prover", Role::Prover, peers.collect()),
         ("desk", Role::Desk, desk),
@@ -81,7 +81,11 @@ fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<
         ("operator", Role::Operator, Vec::new()),
         ("client", Role::Client, Vec::new()),
     ];
-    certificates.extend(others.map(|(name, role, hosts)| RequiredCertificate { name: name.to_owned(), role, hosts }));
+    certificates.extend(non_node_certificates.map(|(name, role, hosts)| RequiredCertificate {
+        name: name.to_owned(),
+        role,
+        hosts,
+    }));
     certificates
 }
 
@@ -100,9 +104,9 @@ impl RequiredCertificate {
         let target = directory.path(&format!("secrets/tls/{}", self.name));
         let previous = directory.tls_files(&self.name).own.into_iter();
         let previous = previous.flat_map(|OwnFiles { certificate, key }| [certificate, key]).filter(|it| it.exists());
-        let unused = (1_u32..).map(|number| directory.path(&format!("replaced/{}-{number}", self.name)));
+        let candidate_directories = (1_u32..).map(|number| directory.path(&format!("replaced/{}-{number}", self.name)));
         let replaced_directory =
-            unused.into_iter().find(|path| !path.exists()).context("every directory name is in use")?;
+            candidate_directories.into_iter().find(|path| !path.exists()).context("every directory name is in use")?;
         for file in previous {
             fs::create_dir_all(&replaced_directory)?;
             fs::rename(&file, replaced_directory.join(file.file_name().unwrap_or_default()))
@@ -125,20 +129,21 @@ pub(super) fn ensure_certificates(
         return Ok(Vec::new());
     }
     if is_new && !directory.path(CA_CERTIFICATE).exists() {
-        Authority::open_or_create(&path)?.copy_to(&directory.path(""))?;
+        Authority::open_or_create(&path)?.copy_certificate_to(&directory.path(""))?;
     }
     // Copy the trusted CA file into every certificate's directory. During a CA rotation, the file contains both the old
     // and the new CA.
-    let trusted = directory.read(CA_CERTIFICATE)?;
-    to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
+    let trusted_ca_pem = directory.read(CA_CERTIFICATE)?;
+    to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted_ca_pem))?;
     // Find the certificates to reissue. A desk certificate without host names is reissued only if the CA key is
     // available and `offline/deployment` exists, which implies release 0.5.0 or later.
-    let mut outdated = required_certificates(
+    let mut outdated_certificates = required_certificates(
         &directory.deployment,
         directory.path(super::offline::COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
     );
-    outdated.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
-    to_issue.retain(|certificate| outdated.iter().any(|it| it.name == certificate.name));
+    outdated_certificates
+        .retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
+    to_issue.retain(|certificate| outdated_certificates.iter().any(|it| it.name == certificate.name));
     let names: Vec<String> = to_issue.iter().map(|certificate| certificate.name.clone()).collect();
     if to_issue.is_empty() {
         return Ok(names);

@@ -52,7 +52,7 @@ pub(super) fn read_value(directory: &DeploymentDirectory, file: &str, name: &str
 pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Settings {
     let Some(keep_log) = &deployment.keep_log else { return Settings::new() };
     settings([
-        ("SERIATIM_BACKUP_KEEP_LOG", Some(quoted(keep_log))),
+        ("SERIATIM_BACKUP_KEEP_LOG", Some(quote_if_needed(keep_log))),
         ("SERIATIM_BACKUP_CONTINUE_FROM", deployment.previous_repository()),
         (
             "SERIATIM_BACKUP_PREVIOUS_KEY_FILE",
@@ -63,7 +63,7 @@ pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Setting
 
 /// Quotes a value if necessary, so that shells, Compose and systemd all read it literally. The value must not contain
 /// single quotes.
-pub(super) fn quoted(value: &str) -> String {
+pub(super) fn quote_if_needed(value: &str) -> String {
     let is_plain = value.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+=@".contains(it));
     if is_plain { value.to_owned() } else { format!("'{value}'") }
 }
@@ -74,7 +74,7 @@ pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Res
     let tls = |file| deployment.tls.then(|| directory.quoted_path(&format!("secrets/tls/operator/{file}")));
     let settings = settings([
         ("export SERIATIM_LEDGER", Some(deployment.ledger.clone())),
-        ("export SERIATIM_ENDPOINTS", Some(quoted(&deployment.operator_endpoints().join(",")))),
+        ("export SERIATIM_ENDPOINTS", Some(quote_if_needed(&deployment.operator_endpoints().join(",")))),
         ("export SERIATIM_TLS_CA", tls("ca.crt")),
         ("export SERIATIM_TLS_CERTIFICATE", tls("tls.crt")),
         ("export SERIATIM_TLS_KEY", tls("tls.key")),

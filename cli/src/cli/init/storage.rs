@@ -9,7 +9,7 @@ use ::backup::StorageSettings;
 use anyhow::Context;
 
 use super::deployment::{BACKUP_SECRETS_DIRECTORY, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
-use super::settings_file::quoted;
+use super::settings_file::quote_if_needed;
 
 /// The object storage environment variables whose values are paths of files that must be deployed. Token files are
 /// excluded, because the platform supplies and rotates them.
@@ -23,7 +23,7 @@ const FILE_VARIABLES: [&str; 6] = [
 ];
 /// The file name prefix for deployed object storage credentials and certificates. A content hash follows the prefix, so
 /// that new content changes the settings and restarts the processes that use them.
-const COPY_PREFIX: &str = "storage-file-";
+const DEPLOYED_FILE_PREFIX: &str = "storage-file-";
 
 pub(super) struct DeploymentStorage {
     pub(super) settings: StorageSettings,
@@ -52,7 +52,7 @@ impl DeploymentStorage {
         let mut file_contents = BTreeMap::new();
         for variable in FILE_VARIABLES {
             let Some(path) = settings.variables().get(variable).map(Path::new) else { continue };
-            let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(COPY_PREFIX));
+            let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(DEPLOYED_FILE_PREFIX));
             let source = match copy {
                 _ if env_file.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
                 // Find the stored copy by its file name, because the deployment directory may have moved since the path
@@ -60,8 +60,9 @@ impl DeploymentStorage {
                 Some(name) => directory.join(BACKUP_SECRETS_DIRECTORY).join(name),
                 None => continue,
             };
-            let unreadable = || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
-            file_contents.insert(variable, seams::files::read_text(&source).with_context(unreadable)?);
+            let read_error_context =
+                || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
+            file_contents.insert(variable, seams::files::read_text(&source).with_context(read_error_context)?);
         }
         Ok(Self { settings, replaced_settings, file_contents })
     }
@@ -75,7 +76,7 @@ impl DeploymentStorage {
 
     /// Returns the contents of the credential and certificate files to deploy, keyed by file name.
     pub(super) fn files(&self) -> BTreeMap<String, &str> {
-        self.file_contents.values().map(|content| (copy_name(content), content.as_str())).collect()
+        self.file_contents.values().map(|content| (deployed_file_name(content), content.as_str())).collect()
     }
 
     /// Writes the object storage credential and certificate files into `subdirectory`, and removes old copies that no
@@ -86,7 +87,7 @@ impl DeploymentStorage {
         for entry in fs::read_dir(directory.path(subdirectory))? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if name.starts_with(COPY_PREFIX) && !files.contains_key(&name) {
+            if name.starts_with(DEPLOYED_FILE_PREFIX) && !files.contains_key(&name) {
                 fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
             }
         }
@@ -98,19 +99,19 @@ impl DeploymentStorage {
     pub(super) fn variables(&self, mount: &str) -> BTreeMap<String, String> {
         let mut variables = self.settings.variables().clone();
         for (variable, content) in &self.file_contents {
-            variables.insert((*variable).to_owned(), format!("{mount}/{}", copy_name(content)));
+            variables.insert((*variable).to_owned(), format!("{mount}/{}", deployed_file_name(content)));
         }
         variables
     }
 
     /// Formats [`Self::variables`] as `NAME=VALUE` lines.
     pub(super) fn to_env_file(&self, mount: &str) -> String {
-        self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect()
+        self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quote_if_needed(value))).collect()
     }
 
     /// Whether a variable should be deleted because the new `--backup-env` file no longer sets it. This includes any
     /// `AWS_`, `AZURE_` or `GOOGLE_` variable left over from release 0.4.0.
-    pub(super) fn has_removed(&self, name: &str) -> bool {
+    pub(super) fn is_obsolete_variable(&self, name: &str) -> bool {
         let is_for_storage = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|prefix| name.starts_with(prefix));
         !self.settings.variables().contains_key(name)
             && self
@@ -121,8 +122,9 @@ impl DeploymentStorage {
 
     pub(super) fn warnings(&self, deployment: &Deployment) -> Vec<String> {
         let is_set = |name: &str| self.settings.variables().contains_key(name);
-        let uncopied = FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.file_contents.contains_key(name));
-        let mut warnings: Vec<String> = uncopied
+        let variables_with_uncopied_files =
+            FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.file_contents.contains_key(name));
+        let mut warnings: Vec<String> = variables_with_uncopied_files
             .map(|name| {
                 format!(
                     "the file that {name} names is not deployed, so it must exist wherever the backup process and the \
@@ -147,6 +149,6 @@ impl DeploymentStorage {
     }
 }
 
-fn copy_name(content: &str) -> String {
-    format!("{COPY_PREFIX}{}", hex::encode(&blake3::hash(content.as_bytes()).as_bytes()[..8]))
+fn deployed_file_name(content: &str) -> String {
+    format!("{DEPLOYED_FILE_PREFIX}{}", hex::encode(&blake3::hash(content.as_bytes()).as_bytes()[..8]))
 }

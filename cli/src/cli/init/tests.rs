@@ -21,9 +21,9 @@ struct CommandLine {
     options: DeploymentOptions,
 }
 
-struct Operator(TempDir);
+struct TestOperator(TempDir);
 
-impl Operator {
+impl TestOperator {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -72,7 +72,7 @@ const PACKAGE_OPTIONS: &str = "--platform package --hosts a,b,c --governors A,B,
 #[test]
 fn repeating_init_changes_no_file_even_without_the_offline_directory() {
     for line in [COMPOSE_OPTIONS, HELM_OPTIONS, PACKAGE_OPTIONS] {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         assert_eq!(operator.init(line).directory.offline_files().len(), 2);
         let authority = operator.read("offline/authority/ca.key");
         fs::remove_dir_all(operator.path("offline")).unwrap();
@@ -94,7 +94,7 @@ fn repeating_init_changes_no_file_even_without_the_offline_directory() {
 
 #[test]
 fn two_deployments_never_share_a_ledger_name() {
-    let [one, other] = [(); 2].map(|()| Operator::new().init(COMPOSE_OPTIONS).directory.deployment.ledger);
+    let [one, other] = [(); 2].map(|()| TestOperator::new().init(COMPOSE_OPTIONS).directory.deployment.ledger);
     assert!(one.starts_with("venue-") && one != other);
 }
 
@@ -121,7 +121,7 @@ fn unsafe_or_contradictory_options_are_refused_before_anything_is_written() {
         ("--platform package --no-governors --no-backups --hosts a,b,root@c", "without a user or port"),
         ("--platform package --no-governors --no-backups --hosts a,b,../c", "not a host name"),
     ] {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         let refusal = operator.init_error(line);
         assert!(refusal.contains(advice) && !operator.path("").exists(), "{line}: {refusal}");
     }
@@ -129,7 +129,7 @@ fn unsafe_or_contradictory_options_are_refused_before_anything_is_written() {
 
 #[test]
 fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     fs::create_dir(operator.path("")).unwrap();
     fs::write(operator.path("notes.txt"), "mine").unwrap();
     assert!(operator.init_error(COMPOSE_OPTIONS).contains("new or empty directory"));
@@ -147,7 +147,7 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
 
 #[test]
 fn init_warns_of_missing_credentials_and_unapplied_ledger_settings() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     let warns = |line, expected: &str| operator.init(line).warnings.iter().any(|warning| warning.contains(expected));
     assert!(warns(COMPOSE_OPTIONS, "AWS_ACCESS_KEY_ID"));
     assert!(!warns("--keep-history 1day", "has not changed"));
@@ -157,10 +157,11 @@ fn init_warns_of_missing_credentials_and_unapplied_ledger_settings() {
 
 #[test]
 fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_replaced() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     operator.init(COMPOSE_OPTIONS);
-    let keys =
-        |operator: &Operator| operator.files().into_iter().filter(|(path, _)| path.extension() == Some("key".as_ref()));
+    let keys = |operator: &TestOperator| {
+        operator.files().into_iter().filter(|(path, _)| path.extension() == Some("key".as_ref()))
+    };
     let before: Vec<_> = keys(&operator).collect();
     for file in ["deployment.toml", "compose.env", "operator.env"] {
         fs::remove_file(operator.path(file)).unwrap();
@@ -173,7 +174,7 @@ fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_r
 
 #[test]
 fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
-    let (operator, other) = (Operator::new(), Operator::new());
+    let (operator, other) = (TestOperator::new(), TestOperator::new());
     operator.init(COMPOSE_OPTIONS);
     other.init(COMPOSE_OPTIONS);
     let (old_key, late) = (operator.read("secrets/tls/node-1/tls.key"), SystemTime::now() + 340 * DAY);
@@ -194,7 +195,7 @@ fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
 
 #[test]
 fn the_ca_can_be_replaced_while_both_are_trusted() {
-    let (operator, other) = (Operator::new(), Operator::new());
+    let (operator, other) = (TestOperator::new(), TestOperator::new());
     operator.init(PACKAGE_OPTIONS);
     other.init(PACKAGE_OPTIONS);
     let (old, new) = (operator.read("ca.crt"), other.read("ca.crt"));
@@ -212,7 +213,7 @@ fn the_ca_can_be_replaced_while_both_are_trusted() {
 
 #[test]
 fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     operator.init(PACKAGE_OPTIONS);
     let node = || {
         let settings: NodeSettings = toml::from_str(&operator.read("hosts/b/node.toml")).unwrap();
@@ -231,14 +232,14 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
 }
 
 #[test]
-fn only_declined_protections_count_as_accepted() {
-    let accepted = |line| Operator::new().init(line).directory.deployment.accepted_checks().count();
+fn only_protections_disabled_by_a_flag_count_as_accepted_risks() {
+    let accepted = |line| TestOperator::new().init(line).directory.deployment.accepted_checks().count();
     assert_eq!(accepted(COMPOSE_OPTIONS), 0);
     assert_eq!(accepted("--platform package --hosts a,b,c --no-tls --no-governors --no-prover --no-backups"), 4);
 }
 
 #[test]
-fn the_chart_gets_the_image_and_the_port_of_the_storage() {
+fn helm_values_include_the_container_image_and_the_backup_storage_port() {
     let image = helm::image_values("registry:5000/seriatim");
     assert_eq!((&image["repository"], &image["tag"]), (&json!("registry:5000/seriatim"), &json!("")));
     assert_eq!(helm::image_values("registry:5000/seriatim:0.5.0")["tag"], "0.5.0");
@@ -248,8 +249,8 @@ fn the_chart_gets_the_image_and_the_port_of_the_storage() {
 }
 
 #[test]
-fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
-    let operator = Operator::new();
+fn new_node_ids_disable_cluster_initialisation_and_preserve_helm_overrides() {
+    let operator = TestOperator::new();
     operator.init(HELM_OPTIONS);
     let values = operator.read("values.yaml");
     assert!(values.contains("initialize: true\n") && values.contains("egressPorts: []\n"), "{values}");
@@ -265,7 +266,7 @@ fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
 
 #[test]
 fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     let mut directory = operator.init(PACKAGE_OPTIONS).directory;
     directory.deployment.is_formed = true;
     directory.save().unwrap();
@@ -280,8 +281,8 @@ fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
 
 #[test]
 fn file_edits_are_validated_like_options_and_comments_are_preserved() {
-    let operator = Operator::new();
-    operator.init("--platform compose --governors A,B,C --backups volume").directory.mark_formed().unwrap();
+    let operator = TestOperator::new();
+    operator.init("--platform compose --governors A,B,C --backups volume").directory.mark_cluster_formed().unwrap();
     let applied = operator.read("deployment.toml").replace("\ninitialize-until", "\n# until Friday\ninitialize-until");
     let edit = |old: &str, new: &str| fs::write(operator.path("deployment.toml"), applied.replace(old, new)).unwrap();
     for (old, new, expected) in [

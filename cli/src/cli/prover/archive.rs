@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ::backup::{ArchiveReader, Repository, StorageSettings};
 use client::Numbered;
-use client::archive::{ArchiveContents, ArchiveRead, LogArchive};
+use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
@@ -29,14 +29,16 @@ pub(super) struct ArchiveAccess {
 
 impl ArchiveAccess {
     async fn open(&self) -> Result<ArchiveReader, Problem> {
-        let failed = |reason: String| Problem::new(ProblemKind::StorageFailed, reason);
+        let storage_error = |reason: String| Problem::new(ProblemKind::StorageFailed, reason);
         let settings = match &self.env_file {
-            Some(file) => StorageSettings::read_file(file).map_err(|fault| failed(format!("--archive-env {fault}")))?,
+            Some(file) => {
+                StorageSettings::read_file(file).map_err(|fault| storage_error(format!("--archive-env {fault}")))?
+            }
             None => StorageSettings::from_environment(),
         };
-        let opened = Repository::open_with(&self.location, self.key_file.as_deref(), &settings).await;
-        let repository =
-            opened.map_err(|fault| failed(fault.to_string().replace("--key-file", "--archive-key-file")))?;
+        let open_result = Repository::open_with(&self.location, self.key_file.as_deref(), &settings).await;
+        let repository = open_result
+            .map_err(|fault| storage_error(fault.to_string().replace("--key-file", "--archive-key-file")))?;
         Ok(ArchiveReader::new(repository.with_retry_timeout(RETRY_TIMEOUT)))
     }
 }
@@ -54,11 +56,11 @@ impl LazyArchive {
         Self { access, reader: Mutex::new(None) }
     }
 
-    async fn read<T>(&self, read: impl FnOnce(&ArchiveReader) -> ArchiveRead<'_, T>) -> Result<T, Problem> {
+    async fn read<T>(&self, read: impl FnOnce(&ArchiveReader) -> ArchiveReadFuture<'_, T>) -> Result<T, Problem> {
         // Take the archive reader out of the mutex, so that the lock is not held during the read. A caller that stops
         // polling this future without dropping it would otherwise block all other reads.
-        let idle = self.reader.lock().await.take();
-        let reader = match idle {
+        let cached_reader = self.reader.lock().await.take();
+        let reader = match cached_reader {
             Some(reader) => reader,
             None => self.access.open().await?,
         };
@@ -69,19 +71,19 @@ impl LazyArchive {
 }
 
 impl LogArchive for LazyArchive {
-    fn contents(&self) -> ArchiveRead<'_, ArchiveContents> {
+    fn contents(&self) -> ArchiveReadFuture<'_, ArchiveContents> {
         self.read(|reader| reader.contents()).boxed()
     }
 
-    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>> {
+    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
         self.read(move |reader| reader.batches(first)).boxed()
     }
 
-    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>> {
+    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
         self.read(move |reader| reader.attestations(first, last)).boxed()
     }
 
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
         self.read(move |reader| reader.subtrees(requested)).boxed()
     }
 }

@@ -52,8 +52,9 @@ pub(super) fn status_router(
         let ProverMetrics(metrics) = metrics();
         // Report the last attested batch if the prover has not checked a batch since it restarted, as happens on an
         // idle ledger.
-        let batch = if metrics.checked_batch == 0 { metrics.attested_batch } else { metrics.checked_batch };
-        let replayed_batch = (metrics.configured && metrics.stuck_reason.is_none()).then_some(batch);
+        let batch =
+            if metrics.last_checked_batch == 0 { metrics.last_attested_batch } else { metrics.last_checked_batch };
+        let replayed_batch = (metrics.is_key_configured && metrics.stuck_reason.is_none()).then_some(batch);
         axum::Json(PeerStatus { cluster, key: key.to_string(), replayed_batch })
     };
     Router::new().route("/v1/prover", get(status))
@@ -82,9 +83,9 @@ async fn serve_checkpoint(
     let before = request.uri().query().and_then(|query| query.split('&').find_map(|it| it.strip_prefix("before=")));
     let before = before.map(str::parse::<u64>).transpose();
     let before = before.map_err(|fault| Problem::bad_request("before", format!("expected a batch number: {fault}")))?;
-    let opened =
+    let open_result =
         tokio::task::spawn_blocking(move || open_newest_checkpoint(&checkpoints, before.unwrap_or(u64::MAX))).await;
-    let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
+    let found = open_result.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
             return Problem::new(
                 ProblemKind::Overloaded,
@@ -124,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    fn healthy() -> HealthMonitor {
+    fn healthy_monitor() -> HealthMonitor {
         HealthMonitor::new(service::health::ProcessHealth::default(), |_| {})
     }
 
@@ -150,7 +151,7 @@ mod tests {
                 ProverMetrics::default,
                 checkpoints,
                 LocalLedger::new("copies").client(),
-                healthy(),
+                healthy_monitor(),
                 Router::new(),
             );
             let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
@@ -176,7 +177,7 @@ mod tests {
             ProverMetrics::default,
             Arc::new(|_| Ok(None)),
             LocalLedger::new("copies").client(),
-            healthy(),
+            healthy_monitor(),
             Router::new(),
         );
         let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();

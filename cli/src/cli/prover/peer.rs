@@ -58,14 +58,14 @@ impl PeerProver {
     async fn save_checkpoint(&self, before: u64, path: &Path, idle_timeout: Duration) -> anyhow::Result<()> {
         let route = format!("/v1/replay-copy?before={before}");
         let mut body = timeout(idle_timeout, self.get(&route)).await.context("it does not respond")??;
-        let unwritable = || format!("writing {}", path.display());
-        let mut file = tokio::fs::File::create(path).await.with_context(unwritable)?;
+        let write_error_context = || format!("writing {}", path.display());
+        let mut file = tokio::fs::File::create(path).await.with_context(write_error_context)?;
         while let Some(frame) = timeout(idle_timeout, body.frame()).await.context("it does not respond any more")? {
             if let Ok(data) = frame.context("the download was interrupted")?.into_data() {
-                file.write_all(&data).await.with_context(unwritable)?;
+                file.write_all(&data).await.with_context(write_error_context)?;
             }
         }
-        file.flush().await.with_context(unwritable)
+        file.flush().await.with_context(write_error_context)
     }
 }
 

@@ -12,7 +12,7 @@ use client::archive::LogArchive;
 use client::{Client, Consistency, LedgerApi, TlsIdentity};
 use futures::future::join_all;
 use ledger::Party;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::identifier::canonical_bytes;
 use proto::wire;
 use service::health::HealthMonitor;
@@ -29,7 +29,7 @@ pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// because the peers and the backup process start at about the same time as this prover.
 const PROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
-pub(super) struct Reporter {
+pub(super) struct ProverStatusReporter {
     pub(super) cluster: String,
     pub(super) key: Party,
     pub(super) nodes: Vec<(String, Arc<dyn LedgerApi>)>,
@@ -40,10 +40,10 @@ pub(super) struct Reporter {
     pub(super) archive: Option<LazyArchive>,
 }
 
-impl Reporter {
+impl ProverStatusReporter {
     pub(super) async fn run(self) -> Infallible {
         let recovery = watch::Sender::new(wire::ProverReport::default());
-        let reporting = async {
+        let report_loop = async {
             loop {
                 let latest = recovery.borrow().clone();
                 tokio::join!(self.report(latest), sleep(REPORT_INTERVAL));
@@ -52,7 +52,7 @@ impl Reporter {
         tokio::select! {
             biased;
             never = self.probe_loop(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
-            never = reporting => never,
+            never = report_loop => never,
         }
     }
 
@@ -76,7 +76,7 @@ impl Reporter {
             // Probe the peers and the archive only if the ledger is reachable. An unreachable ledger is reported as a
             // separate health condition.
             if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
-                let report = self.probe(&coverage).await;
+                let report = self.probe_recovery_sources(&coverage).await;
                 let problems = report.recovery_problems.join("; ");
                 let had_problems = !recovery.send_replace(report).recovery_problems.is_empty();
                 if !problems.is_empty() && (!had_problems || pause == PROBE_BACKOFF.0) {
@@ -88,9 +88,9 @@ impl Reporter {
         }
     }
 
-    async fn probe(&self, coverage: &Coverage) -> wire::ProverReport {
-        let pruned = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
-        let probes = join_all(self.peers.iter().map(|peer| self.probe_peer(peer, &pruned))).await;
+    async fn probe_recovery_sources(&self, coverage: &ProofCoverage) -> wire::ProverReport {
+        let pruned_batches = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
+        let probes = join_all(self.peers.iter().map(|peer| self.probe_peer(peer, &pruned_batches))).await;
         // Count the distinct keys of other provers, because `--peers` may include this prover, or list one prover
         // twice.
         let peer_keys: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
@@ -99,14 +99,18 @@ impl Reporter {
             ..Default::default()
         };
         if peer_keys.is_empty() {
-            let failed =
+            let failed_probes =
                 self.peers.iter().zip(&probes).filter_map(|(peer, probe)| Some((&peer.address, probe.as_ref().err()?)));
             report
                 .recovery_problems
-                .extend(failed.map(|(address, fault)| format!("peer {address} cannot be used: {fault:#}")));
+                .extend(failed_probes.map(|(address, fault)| format!("peer {address} cannot be used: {fault:#}")));
         }
         let Some(archive) = &self.archive else { return report };
-        match archive.contents().await.map(|contents| pruned.difference(&contents.in_history_of(coverage).batches)) {
+        match archive
+            .contents()
+            .await
+            .map(|contents| pruned_batches.difference(&contents.restrict_to_cluster_history(coverage).batches))
+        {
             Ok(missing) if missing.is_empty() => report.can_replay_archive = true,
             // Report an incomplete archive only if no peer is usable. An archive without the earliest batches can still
             // help a lagging prover catch up.

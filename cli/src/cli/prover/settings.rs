@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use ledger::Party;
 use serde::{Deserialize, Serialize};
-use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback, tls_files, trim_setting};
+use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback_address, tls_files, trim_setting};
 use tls::Files;
 
 use super::archive::ArchiveAccess;
@@ -35,7 +35,7 @@ service::settings! {
         /// Set to `key` for one start to create a new key after the previous key file was lost [default: refuse to
         /// start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
-        #[serde(deserialize_with = "service::settings::list_in_file")]
+        #[serde(deserialize_with = "service::settings::deserialize_list")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on every connection. If none of the three is set, connections are unencrypted
@@ -111,7 +111,7 @@ pub(super) struct ProverConfig {
     /// The shortest time between two attestations.
     pub(super) attest_interval: Duration,
     /// The number of worker threads for signature verification and proving.
-    pub(super) workers: NonZeroUsize,
+    pub(super) worker_count: NonZeroUsize,
     /// The format of log lines.
     pub(super) log_format: LogFormat,
 }
@@ -123,12 +123,12 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
         let data_dir = settings.data_dir.unwrap_or_else(|| PathBuf::from("data/prover"));
         let nodes = settings.nodes.filter(|nodes| !nodes.as_slice().is_empty());
         let local_node =
-            || "127.0.0.1:7400".parse().map_err(|fault| ConfigFault::Settings(format!("--nodes: {fault}")));
+            || "127.0.0.1:7400".parse().map_err(|fault| ConfigFault::InvalidSettings(format!("--nodes: {fault}")));
         let key_file = non_empty_setting("--archive-key-file", settings.archive_key_file)?.map(PathBuf::from);
         let env_file = non_empty_setting("--archive-env", settings.archive_env)?.map(PathBuf::from);
         Ok(Self {
             cluster: cluster_name(settings.cluster)?,
-            http_listen: settings.http_listen.unwrap_or_else(|| loopback(7680)),
+            http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7680)),
             nodes: nodes.map_or_else(local_node, Ok)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("prover.key")),
             accept_lost: settings.accept_lost,
@@ -141,7 +141,7 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
                 key_file,
                 env_file,
             }),
-            workers: worker_count(settings.workers)?,
+            worker_count: worker_count(settings.workers)?,
             previous_key: parse_previous_key(settings.succeeds)?,
             attest_interval: Duration::from_millis(settings.attest_interval_ms.unwrap_or(250)),
             log_format: settings.log_format.unwrap_or_default(),
@@ -156,12 +156,13 @@ fn non_empty_setting(flag: &str, setting: Option<String>) -> Result<Option<Strin
 
 fn worker_count(setting: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {
     let count = service::settings::check_range("--workers", setting, 1..=256)?
-        .unwrap_or(service::resources::cores().get().min(8));
+        .unwrap_or(service::resources::available_cores().get().min(8));
     Ok(NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN))
 }
 
 fn parse_previous_key(setting: Option<String>) -> Result<Option<Party>, ConfigFault> {
-    let read =
-        |text: String| text.parse().map_err(|fault| ConfigFault::Settings(format!("--succeeds {text}: {fault}")));
+    let read = |text: String| {
+        text.parse().map_err(|fault| ConfigFault::InvalidSettings(format!("--succeeds {text}: {fault}")))
+    };
     setting.map(read).transpose()
 }

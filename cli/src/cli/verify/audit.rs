@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::supply::compute_supplies;
 use super::trust::{TrustArguments, TrustContext};
-use crate::cli::backups::archive_error;
+use crate::cli::backups::simplify_archive_error;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::evidence::{EvidenceWriter, save_checkpoint, start_replay};
 use crate::cli::progress;
@@ -110,27 +110,28 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
 
 impl LedgerArguments {
     async fn audit(&self) -> anyhow::Result<AuditSummary> {
-        let mut trusted = self.trust.load()?;
+        let mut trust_context = self.trust.load()?;
         let archive = self.archive.source.open().await?;
-        let client = self.client(trusted.cluster()).await?.with_archive(archive.clone());
-        let (saved, start) = match self.archive.load(trusted.cluster())? {
+        let client = self.client(trust_context.cluster()).await?.with_archive(archive.clone());
+        let (saved, start) = match self.archive.load(trust_context.cluster())? {
             Some((saved, replay)) => (Some(saved), replay),
-            None => (None, start_replay(self.replay_copy.as_deref(), trusted.cluster())?),
+            None => (None, start_replay(self.replay_copy.as_deref(), trust_context.cluster())?),
         };
         let start_batch = saved.as_ref().map_or(start.frontier().batch, |saved| saved.start_batch);
-        let update = trusted.update(&client).await?;
-        let options = self.options(&trusted, start_batch, &client).await?;
+        let update = trust_context.update(&client).await?;
+        let options = self.options(&trust_context, start_batch, &client).await?;
         check_checkpoint(&client, archive.as_deref(), start.frontier()).await?;
 
         let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
-        let (progress, mut write_result, reached_batch) = (progress::proofs(), Ok(()), start.frontier().batch);
+        let (progress, mut write_result, reached_batch) =
+            (progress::proof_verification_callback(), Ok(()), start.frontier().batch);
         let on_record = |record: &BatchRecord, last_batch: u64| {
             progress(record.head.batch - reached_batch, last_batch.saturating_sub(reached_batch));
             if let (Some(file), Ok(())) = (&mut file, &write_result) {
                 write_result = file.write(record);
             }
         };
-        let trust = trusted.file().map(client::trust::TrustFile::trust);
+        let trust = trust_context.file().map(client::trust::TrustFile::trust);
         let (report, archive) = if let Some(archive) = &archive {
             saved.iter().try_for_each(|saved| saved.require_valid_for(&options))?;
             let last = options.last_batch.or(trust.map(|trust| trust.newest().head.batch));
@@ -141,7 +142,7 @@ impl LedgerArguments {
             let saved_progress = saved.unwrap_or_default().progress;
             let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, saved_progress))
                 .await
-                .map_err(|problem| archive_error(problem.into()))?;
+                .map_err(|problem| simplify_archive_error(problem.into()))?;
             let (report, findings) = self.archive.run(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {
@@ -150,7 +151,7 @@ impl LedgerArguments {
                 Some(trust) => trust.audit(&client, &options, start, on_record).await,
                 None => client.audit_report(&options, start, on_record).await,
             };
-            (audit_result.map_err(with_advice)?, None)
+            (audit_result.map_err(with_pruning_advice)?, None)
         };
         drop(progress);
         write_result.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
@@ -161,7 +162,7 @@ impl LedgerArguments {
             Vec::new()
         };
         let record = CoverageFindings { archive, coverage: client.coverage(Consistency::Local).await? };
-        Ok(AuditSummary::new(trusted, update, options, start_batch, report, supplies, record))
+        Ok(AuditSummary::new(trust_context, update, options, start_batch, report, supplies, record))
     }
 
     /// Connects to the configured endpoints. The other cluster members, as reported by those endpoints, are added as
@@ -170,8 +171,13 @@ impl LedgerArguments {
         let members = self.endpoints.client()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
         let is_given =
             |address: &String| self.endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
-        let others = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
-        Ok(self.endpoints.client()?.ledger(cluster).fallback_endpoints(others.take(FALLBACK_MEMBERS_MAX)).connect()?)
+        let fallback_addresses = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
+        Ok(self
+            .endpoints
+            .client()?
+            .ledger(cluster)
+            .fallback_endpoints(fallback_addresses.take(FALLBACK_MEMBERS_MAX))
+            .connect()?)
     }
 
     /// Builds the audit options. By default, the range runs from the checkpoint to the newest batch. With provers, the
@@ -221,7 +227,7 @@ const FALLBACK_MEMBERS_MAX: usize = 16;
 
 /// Converts an audit failure into a CLI error. If the nodes have pruned the first batches, the error suggests using a
 /// checkpoint or the archive.
-fn with_advice(fault: AuditFault) -> anyhow::Error {
+fn with_pruning_advice(fault: AuditFault) -> anyhow::Error {
     let is_pruned = matches!(&fault, AuditFault::Problem(problem) if problem.kind == ProblemKind::PositionUnavailable);
     let fault = anyhow::Error::from(fault);
     if !is_pruned {

@@ -62,11 +62,12 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         .transpose()?;
     let known_head = known_head.map(|signed| signed.head);
     let file = open_trust_file(&arguments).inspect_err(|fault| print_fault(fault, as_json))?;
-    let trusted = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
+    let trusted_ledger = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
     let (backup, pin) =
         arguments.recovery.open(&arguments.directory).await.map_err(|fault| backup_error(fault, as_json))?;
-    let verified = tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted)).await?;
-    let (backup, contents, has_head) = verified.map_err(|fault| backup_error(fault, as_json))?;
+    let verify_result =
+        tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted_ledger)).await?;
+    let (backup, contents, has_head) = verify_result.map_err(|fault| backup_error(fault, as_json))?;
     pin.release().await;
     let manifest = backup.manifest();
     let head = &contents.head;
@@ -78,14 +79,14 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "cluster": manifest.cluster(),
             "origin": manifest.origin(),
             "head": json::head(head),
-            "live_outputs": contents.unspent_outputs,
+            "live_outputs": contents.unspent_output_count,
             "earliest_batch": contents.earliest_batch,
-            "policies": contents.policies,
-            "signatures": contents.signatures,
-            "numbers_used": contents.nodes,
-            "validators": contents.validators,
-            "certificates_required": contents.certificates,
-            "provers": contents.provers,
+            "policies": contents.policy_count,
+            "signatures": contents.signature_count,
+            "numbers_used": contents.used_node_ids,
+            "validators": contents.validator_count,
+            "certificates_required": contents.required_certificate_count,
+            "provers": contents.prover_count,
             "has_trusted_head": has_head,
             "taken_on_trust": assumptions.to_json(),
             "state": contents.state_hash.map(|state| state.to_string()),
@@ -93,12 +94,15 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         println!("{view:#}");
     } else {
         eprintln!("The last batch has the timestamp {}", format_log_time(head));
-        println!("{}", summary(&backup, &contents));
+        println!("{}", format_summary(&backup, &contents));
         if let Some(file) = file.filter(|_| has_head) {
             println!("  contains batch {}, the newest in the trust file", file.trust().newest().head.batch);
         }
-        if contents.policies > 0 {
-            println!("  signing policies: {}, which match their digest; a restore is held closed", contents.policies);
+        if contents.policy_count > 0 {
+            println!(
+                "  signing policies: {}, which match their digest; a restore is held closed",
+                contents.policy_count
+            );
         }
         if let Some(state) = contents.state_hash {
             println!("  state {state}, the hash that governors sign to approve a restore");
@@ -130,7 +134,7 @@ fn verify(
     if let Some(cluster) = name.as_ref().or(arguments.cluster.as_ref()) {
         backup.require_ledger(cluster)?;
     }
-    let progress = progress::backup("Verifying a backup");
+    let progress = progress::backup_callback("Verifying a backup");
     let scratch = arguments.scratch.as_deref();
     let (contents, has_head) =
         backup.verify_with_seen_head(scratch, known_head.as_ref(), newest.as_ref(), &progress)?;
@@ -155,7 +159,7 @@ fn collect_assumptions(
         let Some(comparison) = file.trust().compare_unsigned(head)? else {
             bail!("the backup's history conflicts with the signed head of batch {newest} in the trust file");
         };
-        assumptions.file(file);
+        assumptions.assume_genuine_trust_file(file);
         if has_head || comparison == HeadComparison::SameLog {
             compared_batch = compared_batch.max(Some(newest));
         } else {
@@ -184,10 +188,10 @@ fn collect_assumptions(
     Ok(assumptions)
 }
 
-fn summary(backup: &Backup, contents: &BackupContents) -> String {
+fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
     let (manifest, head) = (backup.manifest(), &contents.head);
     let origin = manifest.origin();
-    let used_node_ids: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
+    let used_node_ids: Vec<String> = contents.used_node_ids.iter().map(ToString::to_string).collect();
     format!(
         "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  \
          {} transactions, batch {}, head {}\n  \
@@ -201,12 +205,12 @@ fn summary(backup: &Backup, contents: &BackupContents) -> String {
         head.size,
         head.batch,
         head.hash(),
-        contents.unspent_outputs,
+        contents.unspent_output_count,
         contents.earliest_batch,
-        contents.signatures,
-        contents.validators,
-        contents.certificates,
-        contents.provers,
+        contents.signature_count,
+        contents.validator_count,
+        contents.required_certificate_count,
+        contents.prover_count,
         used_node_ids.join(", "),
     )
 }

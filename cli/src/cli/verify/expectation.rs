@@ -47,7 +47,7 @@ pub(super) struct ExpectationArguments {
 }
 
 impl ExpectationArguments {
-    pub(super) const fn has_state(&self) -> bool {
+    pub(super) const fn has_expected_state(&self) -> bool {
         self.expect.is_some()
     }
 
@@ -92,8 +92,9 @@ impl ExpectationArguments {
             expectation = expectation.reference(reference.as_written().as_str(), owner);
         }
         for words @ [payer, receiver, amount, asset] in self.leg.as_chunks().0 {
-            let read =
-                || anyhow::Ok((book.party(payer)?, book.party(receiver)?, self.amount(amount)?, book.asset(asset)?));
+            let read = || {
+                anyhow::Ok((book.party(payer)?, book.party(receiver)?, self.parse_amount(amount)?, book.asset(asset)?))
+            };
             let (payer, receiver, amount, asset) =
                 read().with_context(|| format!("--leg {}", quoted_text(&words.join(" "))))?;
             expectation = expectation.leg(payer, receiver, amount, asset);
@@ -101,7 +102,7 @@ impl ExpectationArguments {
         Ok(expectation)
     }
 
-    fn amount(&self, text: &str) -> anyhow::Result<ExpectedAmount> {
+    fn parse_amount(&self, text: &str) -> anyhow::Result<ExpectedAmount> {
         let number: DecimalAmount = text.parse()?;
         if !self.minor_units {
             return Ok(ExpectedAmount::Whole(number));

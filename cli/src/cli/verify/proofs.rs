@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::parse_file;
 use super::trust::{TrustAssumptions, TrustFileArgument};
-use crate::cli::evidence::{EvidenceFile, start_replay};
+use crate::cli::evidence::{EvidenceReader, start_replay};
 
 /// Verify a prover's attestation for a range of batches
 ///
@@ -89,7 +89,7 @@ pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Re
         (Some(_), None) => {}
     }
     let (statement, verdict) = (&attestation.findings.statement, &attestation.findings.verdict);
-    let replayed = match &arguments.evidence {
+    let was_replayed = match &arguments.evidence {
         Some(file) => {
             replay_evidence(file, arguments.replay_copy.as_deref(), &attestation)?;
             true
@@ -101,7 +101,7 @@ pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Re
             "{:#}",
             json!({
                 "valid": verdict.is_proved(),
-                "replayed": replayed,
+                "replayed": was_replayed,
                 "attestation": json::attestation(0, &attestation),
                 "taken_on_trust": assumptions.to_json(),
             })
@@ -130,7 +130,7 @@ pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Re
         }
         println!(
             "{}",
-            if replayed {
+            if was_replayed {
                 "proved: replaying the evidence gives exactly this result, and every signature in it is valid"
             } else {
                 "not checked: whether the verdict is correct. To check it, pass --evidence"
@@ -146,7 +146,7 @@ pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Re
 
 fn replay_evidence(file: &Path, checkpoint: Option<&Path>, attestation: &Attestation) -> anyhow::Result<()> {
     let statement = &attestation.findings.statement;
-    let mut evidence = EvidenceFile::open(file)?;
+    let mut evidence = EvidenceReader::open(file)?;
     let mut replay = start_replay(checkpoint, statement.cluster)?;
     if replay.frontier().batch >= statement.first_batch {
         bail!(
@@ -156,7 +156,7 @@ fn replay_evidence(file: &Path, checkpoint: Option<&Path>, attestation: &Attesta
     }
     let (mut replayed, mut dismissed) = (BTreeMap::new(), DismissedProvers::default());
     while replay.frontier().batch < statement.last_batch {
-        let Some(record) = evidence.next()? else {
+        let Some(record) = evidence.next_record()? else {
             bail!("{} ends with batch {}, before the last attested batch", file.display(), replay.frontier().batch);
         };
         let replayed_batch = client::replay_batch(&record, &mut replay).with_context(|| {
@@ -195,7 +195,7 @@ fn check_against_trust_file(
         };
         bail!("its prover {prover} {reason}");
     }
-    assumptions.file(file);
+    assumptions.assume_genuine_trust_file(file);
     match comparison {
         None => bail!("the attested history conflicts with the signed head of batch {newest} in the trust file"),
         Some(HeadComparison::SameLog) => {}

@@ -64,10 +64,11 @@ fn verify_and_report(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::
     let file = ReceiptFile::read(&read_file_or_stdin(&arguments.file)?)
         .map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
     add_receipt_fields(view, file.receipt(), &mut trusted);
-    let verified = file.verify(&mut trusted, &book).map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
-    let report = FileReport::new(&verified, &arguments.expected, &book, &expectation)?;
+    let verified_file =
+        file.verify(&mut trusted, &book).map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
+    let report = FileReport::new(&verified_file, &arguments.expected, &book, &expectation)?;
     (view["valid"], view["fault"]) = (true.into(), Value::Null);
-    view["events"] = report.events(&verified.transactions[0]);
+    view["events"] = report.events_json(&verified_file.transactions[0]);
     Ok(report.finish(&mut trusted, arguments.json.then(|| view.take())))
 }
 

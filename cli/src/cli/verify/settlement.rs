@@ -59,19 +59,19 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
 fn verify_and_report(arguments: &SettlementProofArguments) -> anyhow::Result<anyhow::Result<ExitCode>> {
     let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.load_address_book()?);
     let expectation = arguments.expected.expectation(&book)?;
-    let verified = verify_proof(&read_file_or_stdin(&arguments.file)?, &mut trusted);
-    let verified = verified.map_err(|fault| invalid_file_error("proof", &fault, &trusted))?;
-    let report = FileReport::new(&verified, &arguments.expected, &book, &expectation)?;
-    let transactions = verified.transactions.iter().map(|transaction| transaction_view(transaction, &report));
+    let verified_proof = verify_proof(&read_file_or_stdin(&arguments.file)?, &mut trusted);
+    let verified_proof = verified_proof.map_err(|fault| invalid_file_error("proof", &fault, &trusted))?;
+    let report = FileReport::new(&verified_proof, &arguments.expected, &book, &expectation)?;
+    let transactions = verified_proof.transactions.iter().map(|transaction| transaction_json(transaction, &report));
     let view = arguments.json.then(|| json!({ "valid": true, "transactions": transactions.collect::<Value>() }));
     Ok(report.finish(&mut trusted, view))
 }
 
-fn transaction_view(transaction: &VerifiedTransaction, report: &FileReport<'_>) -> Value {
+fn transaction_json(transaction: &VerifiedTransaction, report: &FileReport<'_>) -> Value {
     json!({
         "record": json::record(&transaction.receipt.record),
         "head": json::head(&transaction.receipt.head.head),
-        "events": report.events(transaction),
+        "events": report.events_json(transaction),
         "signatures": transaction.signatures,
         "provers": transaction.provers.iter().map(ToString::to_string).collect::<Value>(),
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use checker::Replay;
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{Client, Consistency, Total, TrustedNodes, with_decimals};
 use futures::{StreamExt, stream};
 use ledger::AssetType;
@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 pub(super) struct AssetSupply {
     asset: AssetType,
     minor_units: Total,
-    decimals: Decimals,
+    decimals: AssetDecimals,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Decimals {
+enum AssetDecimals {
     /// The required number of trusted nodes signed the asset's decimals.
     Signed(u8),
     /// A node reported the decimals, but too few trusted nodes signed them.
@@ -37,36 +37,36 @@ pub(super) async fn compute_supplies(replay: &Replay, client: &Client, nodes: &T
         minor_units,
         decimals: fetch_decimals(&asset, client, nodes).await,
     });
-    let mut supplies: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+    let mut supplies: Vec<_> = lookups.buffered(CONCURRENT_LOOKUPS_MAX).collect().await;
     supplies.sort_by_key(|supply| (supply.asset.symbol.to_string(), supply.asset.issuer));
     supplies
 }
 
-async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> Decimals {
+async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> AssetDecimals {
     match client.signed_description(asset).await {
-        Ok(None) => Decimals::Unknown,
+        Ok(None) => AssetDecimals::Unknown,
         Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {
             let decimals = signed.first.description.decimals;
             let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
-            if is_signed { Decimals::Signed(decimals) } else { Decimals::Unverified(decimals) }
+            if is_signed { AssetDecimals::Signed(decimals) } else { AssetDecimals::Unverified(decimals) }
         }
         // Fall back to the unsigned asset description, because nodes of earlier releases do not sign descriptions.
         Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
-            Ok(Some(description)) => Decimals::Unverified(description.decimals),
-            Ok(None) | Err(_) => Decimals::Unknown,
+            Ok(Some(description)) => AssetDecimals::Unverified(description.decimals),
+            Ok(None) | Err(_) => AssetDecimals::Unknown,
         },
     }
 }
 
 impl AssetSupply {
     pub(super) const fn has_unverified_decimals(&self) -> bool {
-        matches!(self.decimals, Decimals::Unverified(_))
+        matches!(self.decimals, AssetDecimals::Unverified(_))
     }
 
     const fn decimals(&self) -> Option<u8> {
         match self.decimals {
-            Decimals::Signed(decimals) | Decimals::Unverified(decimals) => Some(decimals),
-            Decimals::Unknown => None,
+            AssetDecimals::Signed(decimals) | AssetDecimals::Unverified(decimals) => Some(decimals),
+            AssetDecimals::Unknown => None,
         }
     }
 
@@ -84,7 +84,7 @@ impl AssetSupply {
             "issuer": self.asset.issuer.to_string(),
             "minor_units": self.minor_units.to_string(),
             "decimals": self.decimals(),
-            "decimals_signed": matches!(self.decimals, Decimals::Signed(_)),
+            "decimals_signed": matches!(self.decimals, AssetDecimals::Signed(_)),
             "amount": self.decimals().map(|decimals| with_decimals(&self.minor_units, decimals)),
         })
     }

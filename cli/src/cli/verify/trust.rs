@@ -16,7 +16,7 @@ use crate::cli::trust::{check_ledger_name, with_waiting_notice};
 
 /// The environment variable that names the trust file. Keys given as flags override the variable, so it is read here
 /// and not by the argument parser.
-const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
+const TRUST_FILE_VARIABLE: &str = "SERIATIM_TRUST";
 
 /// The `--trust` option, which specifies the trust file for a `verify` command.
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ impl TrustFileArgument {
             ensure!(self.trust.is_none(), "pass either --trust or keys, not both");
             return Ok(None);
         }
-        let from_environment = std::env::var_os(TRUST_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let from_environment = std::env::var_os(TRUST_FILE_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
         Ok(self.trust.clone().or(from_environment).map(TrustFile::open).transpose()?)
     }
 }
@@ -96,7 +96,7 @@ impl TrustArguments {
         let source = match self.file.open(!self.node_keys.is_empty())? {
             Some(file) => {
                 check_ledger_name(file.trust(), self.cluster.as_deref())?;
-                assumptions.file(&file);
+                assumptions.assume_genuine_trust_file(&file);
                 TrustSource::File(Box::new(file))
             }
             None => {
@@ -109,11 +109,11 @@ impl TrustArguments {
                     "--require-provers needs --prover-key"
                 );
                 let keys: Vec<Party> = BTreeSet::from_iter(self.node_keys.iter().copied()).into_iter().collect();
-                let required = require.unwrap_or(keys.len() / 2 + 1).max(1);
+                let threshold = require.unwrap_or(keys.len() / 2 + 1).max(1);
                 let provers = self.require_provers.unwrap_or(1).max(1) * usize::from(!self.prover_keys.is_empty());
                 assumptions.add("that the keys on the command line belong to the ledger and are not retired");
                 TrustSource::Flags {
-                    nodes: TrustedNodes { cluster: ClusterId::of_name(&name), keys, required },
+                    nodes: TrustedNodes { cluster: ClusterId::of_name(&name), keys, required: threshold },
                     provers: TrustedProvers::new(self.prover_keys.iter().copied(), provers),
                     name,
                 }
@@ -226,7 +226,7 @@ impl TrustContext {
     }
 
     /// Returns the provers that are trusted for `attestations`, which accompany `head`.
-    pub(super) fn provers(&mut self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
+    pub(super) fn trusted_provers_for(&mut self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
         let mut provers = match &self.source {
             TrustSource::Flags { provers, .. } => provers.clone(),
             TrustSource::File(file) => file.trust().provers_for(head, attestations),
@@ -249,7 +249,7 @@ impl TrustContext {
         if provers.required > 0 {
             self.assumptions.add(format!(
                 "that {} reached the correct verdict (this command replayed no batches)",
-                at_least_one_phrase(provers.required, "prover")
+                format_at_least_one_of(provers.required, "prover")
             ));
         }
         provers
@@ -307,7 +307,7 @@ impl TrustAssumptions {
         }
     }
 
-    pub(super) fn file(&mut self, file: &TrustFile) {
+    pub(super) fn assume_genuine_trust_file(&mut self, file: &TrustFile) {
         let (path, trust) = (file.path().display().to_string(), file.trust());
         self.add(format!(
             "that the trust file {} lists the genuine keys of ledger {}: its fingerprint is {}",
@@ -337,6 +337,6 @@ impl TrustAssumptions {
     }
 }
 
-fn at_least_one_phrase(count: usize, noun: &str) -> String {
+fn format_at_least_one_of(count: usize, noun: &str) -> String {
     if count == 1 { format!("the {noun}") } else { format!("at least one of {count} {noun}s") }
 }

@@ -11,7 +11,7 @@ use client::verdict::{
     VerifiedFile, VerifiedTransaction,
 };
 use client::{AddressBook, InvalidProof, TrustedNodes, quoted_text, visible_text, with_decimals};
-use desk_engine::time_text;
+use desk_engine::format_rfc3339;
 use ledger::receipt::ReceiptFault;
 use ledger::{AssetType, EventKind, Head, Leg, Party, Quantity, RecordedOutcome, SignedHead};
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ impl KeySource for TrustContext {
     }
 
     fn provers_for(&mut self, head: &Head, attestations: &[&Attestation]) -> (Vec<Party>, usize) {
-        let provers = self.provers(head, attestations);
+        let provers = self.trusted_provers_for(head, attestations);
         (provers.keys, provers.required)
     }
 
@@ -50,8 +50,8 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
         "the transaction in the file does not match the proved transaction id".to_owned()
     } else if matches!(fault, InvalidFile::Unreadable(_)) {
-        let other = if file_kind == "proof" { "receipt" } else { "proof" };
-        format!("{fault}. If it is a {other}, use `seriatim verify {other}`")
+        let other_kind = if file_kind == "proof" { "receipt" } else { "proof" };
+        format!("{fault}. If it is a {other_kind}, use `seriatim verify {other_kind}`")
     } else {
         fault.to_string()
     };
@@ -62,8 +62,8 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
 pub(super) struct FileReport<'a> {
     file: &'a VerifiedFile,
     arguments: &'a ExpectationArguments,
-    book: &'a AddressBook,
-    naming: NameFormatter,
+    address_book: &'a AddressBook,
+    name_formatter: NameFormatter,
     /// The settlements that the verdict is about.
     selected_settlements: Vec<&'a ProvedSettlement>,
     unmet_expectation: Option<UnmetExpectation>,
@@ -78,23 +78,30 @@ impl<'a> FileReport<'a> {
         book: &'a AddressBook,
         expectation: &SettlementExpectation,
     ) -> anyhow::Result<Self> {
-        let unproved = file.unproved_claims();
+        let unproved_claims = file.unproved_claims();
         anyhow::ensure!(
-            !arguments.strict || unproved.is_empty(),
+            !arguments.strict || unproved_claims.is_empty(),
             "--strict rejects the file, because these statements could not be checked:\n  {}\nNames must be in your address book \
              (--address-book). For anything else in a receipt, ask for the settlement's proof, and use `seriatim verify proof`",
-            unproved.join("\n  ")
+            unproved_claims.join("\n  ")
         );
         let is_transaction_missing = file.transactions.iter().any(|it| it.transaction.is_none());
         let selected_settlements =
             file.select(expectation).map_err(|reason| unmet_expectation_error(&reason, is_transaction_missing))?;
-        let (naming, unmet_expectation) = (NameFormatter::with_book(book), file.expect(expectation).err());
-        Ok(Self { file, arguments, book, naming, selected_settlements, unmet_expectation })
+        let (naming, unmet_expectation) = (NameFormatter::with_address_book(book), file.expect(expectation).err());
+        Ok(Self {
+            file,
+            arguments,
+            address_book: book,
+            name_formatter: naming,
+            selected_settlements,
+            unmet_expectation,
+        })
     }
 
     /// Returns a transaction's events as JSON. With `--reference`, only the events of the selected settlements are
     /// included.
-    pub(super) fn events(&self, transaction: &VerifiedTransaction) -> Value {
+    pub(super) fn events_json(&self, transaction: &VerifiedTransaction) -> Value {
         let is_shown = |event: &&ledger::SettlementEvent| {
             let matches_event = |it: &&ProvedSettlement| {
                 it.terms == event.terms && (it.terms.is_some() || it.references == event.references)
@@ -114,8 +121,8 @@ impl<'a> FileReport<'a> {
         match view {
             Some(mut view) => {
                 view["verdict"] = self.file.verdict_on(&self.selected_settlements).name().into();
-                view["settlements"] = self.selected_settlements.iter().map(|it| self.settlement_view(it)).collect();
-                view["as_expected"] = self.arguments.has_state().then_some(unmet_expectation.is_none()).into();
+                view["settlements"] = self.selected_settlements.iter().map(|it| self.settlement_json(it)).collect();
+                view["as_expected"] = self.arguments.has_expected_state().then_some(unmet_expectation.is_none()).into();
                 view["unmet"] = unmet_expectation.as_ref().map(ToString::to_string).into();
                 view["not_checked"] = self.unchecked_claims().into();
                 view["taken_on_trust"] = trusted.assumptions_json();
@@ -134,7 +141,7 @@ impl<'a> FileReport<'a> {
         if transactions.iter().any(|it| it.signature_provers.is_empty()) {
             trusted.assume("that the validators verified the signatures of all other transactions in the log");
         }
-        if *self.book != AddressBook::default() {
+        if *self.address_book != AddressBook::default() {
             let path = self.arguments.address_book_path().display().to_string();
             trusted.assume(format!("that the address book {} has the right names", visible_text(&path)));
         }
@@ -149,7 +156,7 @@ impl<'a> FileReport<'a> {
                     .to_owned(),
             );
         }
-        if self.arguments.has_state() && !self.arguments.has_legs() && !self.selected_settlements.is_empty() {
+        if self.arguments.has_expected_state() && !self.arguments.has_legs() && !self.selected_settlements.is_empty() {
             lines.push("whether the parties and amounts are as you expect: specify them with --leg".to_owned());
         }
         lines
@@ -160,16 +167,16 @@ impl<'a> FileReport<'a> {
             [] => println!("{}", self.verdict_without_settlement()),
             [only] => println!("{}", self.settlement_lines(only).join("\n  ")),
             several => {
-                println!("{}", summary(self.file.verdict_on(several), several));
+                println!("{}", format_summary(self.file.verdict_on(several), several));
                 several.iter().for_each(|it| println!("  {}", self.settlement_lines(it).join("\n    ")));
             }
         }
-        let others = self.file.settlements.len() - self.selected_settlements.len();
-        if others > 0 {
-            println!("  other settlements in the file, not covered by the verdict: {others}");
+        let unselected_count = self.file.settlements.len() - self.selected_settlements.len();
+        if unselected_count > 0 {
+            println!("  other settlements in the file, not covered by the verdict: {unselected_count}");
         }
         self.file.transactions.iter().for_each(|transaction| print_transaction(transaction, trusted.name()));
-        if self.arguments.has_state() {
+        if self.arguments.has_expected_state() {
             println!("{}", if self.unmet_expectation.is_none() { "as expected" } else { "NOT as expected" });
         }
         let unchecked_claims = self.unchecked_claims();
@@ -180,8 +187,8 @@ impl<'a> FileReport<'a> {
     }
 
     fn verdict_without_settlement(&self) -> String {
-        let last = self.file.transactions.last().expect("a verified file has a transaction");
-        match (&last.receipt.record.outcome, &last.transaction) {
+        let last_transaction = self.file.transactions.last().expect("a verified file has a transaction");
+        match (&last_transaction.receipt.record.outcome, &last_transaction.transaction) {
             (RecordedOutcome::Rejected(reason), _) => {
                 format!(
                     "failed: the ledger rejected the transaction, which had no effect ({} {})",
@@ -203,7 +210,8 @@ impl<'a> FileReport<'a> {
             _ => "would have paid",
         };
         let leg = |leg: &Leg| {
-            let (payer, receiver) = (self.naming.format_party(&leg.payer), self.naming.format_party(&leg.receiver));
+            let (payer, receiver) =
+                (self.name_formatter.format_party(&leg.payer), self.name_formatter.format_party(&leg.receiver));
             format!("{payer} {verb} {receiver} {}", self.format_amount(settlement, &leg.asset, leg.quantity))
         };
         let legs = match settlement.legs.as_slice() {
@@ -212,17 +220,20 @@ impl<'a> FileReport<'a> {
         };
         let mut lines = vec![format!("{}: {legs}", verdict_label(settlement.state))];
         let terms = settlement.terms.map(|terms| format!(", terms {terms}")).unwrap_or_default();
-        lines.push(format!("at {}{terms}", time_text(settlement.time)));
+        lines.push(format!("at {}{terms}", format_rfc3339(settlement.time)));
         lines.extend(
-            settlement.references.iter().map(|(party, reference)| self.naming.format_reference(party, reference)),
+            settlement
+                .references
+                .iter()
+                .map(|(party, reference)| self.name_formatter.format_reference(party, reference)),
         );
         for locked in &settlement.allocations {
             let (amount, owner) = (
                 self.format_amount(settlement, &locked.asset, locked.quantity),
-                self.naming.format_party(&locked.return_to),
+                self.name_formatter.format_party(&locked.return_to),
             );
             lines.push(match settlement.state == ProofVerdict::Proposed {
-                true => format!("{amount} of {owner} were locked until {}", time_text(locked.expires_at)),
+                true => format!("{amount} of {owner} were locked until {}", format_rfc3339(locked.expires_at)),
                 false => format!("{amount} returned to {owner}"),
             });
         }
@@ -237,7 +248,7 @@ impl<'a> FileReport<'a> {
             settlement.legs.iter().map(|leg| leg.asset).chain(settlement.allocations.iter().map(|it| it.asset));
         for asset in BTreeSet::from_iter(assets) {
             if let Err(reason) = self.file.decimals(settlement, &asset) {
-                lines.push(format!("{} is in minor units: {reason}", self.naming.format_asset(&asset)));
+                lines.push(format!("{} is in minor units: {reason}", self.name_formatter.format_asset(&asset)));
             }
         }
         lines
@@ -245,24 +256,26 @@ impl<'a> FileReport<'a> {
 
     fn format_amount(&self, settlement: &ProvedSettlement, asset: &AssetType, quantity: Quantity) -> String {
         match self.file.decimals(settlement, asset) {
-            Ok(decimals) => format!("{} {}", with_decimals(&quantity, decimals), self.naming.format_asset(asset)),
-            Err(_) => format!("{quantity} minor units of {}", self.naming.format_asset(asset)),
+            Ok(decimals) => {
+                format!("{} {}", with_decimals(&quantity, decimals), self.name_formatter.format_asset(asset))
+            }
+            Err(_) => format!("{quantity} minor units of {}", self.name_formatter.format_asset(asset)),
         }
     }
 
-    fn settlement_view(&self, settlement: &ProvedSettlement) -> Value {
+    fn settlement_json(&self, settlement: &ProvedSettlement) -> Value {
         let legs = settlement.legs.iter().map(|leg| {
             let decimals = self.file.decimals(settlement, &leg.asset);
             json!({
                 "payer": leg.payer.to_string(),
                 "receiver": leg.receiver.to_string(),
-                "payer_name": self.book.name_of(&leg.payer),
-                "receiver_name": self.book.name_of(&leg.receiver),
+                "payer_name": self.address_book.name_of(&leg.payer),
+                "receiver_name": self.address_book.name_of(&leg.receiver),
                 "symbol": leg.asset.symbol.as_str(),
                 "issuer": leg.asset.issuer.to_string(),
                 "quantity": leg.quantity.to_string(),
                 "decimals": decimals.ok(),
-                "amount": decimals.ok().map(|it| format!("{} {}", with_decimals(&leg.quantity, it), self.book.asset_text(&leg.asset))),
+                "amount": decimals.ok().map(|it| format!("{} {}", with_decimals(&leg.quantity, it), self.address_book.asset_text(&leg.asset))),
                 "why_minor_units": decimals.as_ref().err().map(MinorUnits::to_string),
             })
         });
@@ -273,7 +286,7 @@ impl<'a> FileReport<'a> {
             "id": settlement.id.to_string(),
             "state": settlement.state.name(),
             "transaction": settlement.transaction.to_string(),
-            "time": time_text(settlement.time),
+            "time": format_rfc3339(settlement.time),
             "terms": settlement.terms.map(|terms| terms.to_string()),
             "legs": legs.collect::<Value>(),
             "references": references.collect::<Value>(),
@@ -294,7 +307,7 @@ fn verdict_label(state: ProofVerdict) -> &'static str {
     if state == ProofVerdict::Proposed { "only proposed" } else { state.name() }
 }
 
-fn summary(verdict: ProofVerdict, settlements: &[&ProvedSettlement]) -> String {
+fn format_summary(verdict: ProofVerdict, settlements: &[&ProvedSettlement]) -> String {
     let count = settlements.len();
     match verdict == ProofVerdict::Mixed {
         true => format!("mixed: the file has {count} settlements in different states. Choose one with --reference"),
@@ -313,7 +326,7 @@ fn print_transaction(transaction: &VerifiedTransaction, ledger: &str) {
         "  as number {} of ledger {}, at {}",
         record.sequence,
         quoted_text(ledger),
-        time_text(record.log_time)
+        format_rfc3339(record.log_time)
     );
     println!("  in the log of {} transactions with root {}", head.size, head.log_root);
     println!("  signed by {} of the {} named nodes", transaction.signatures, transaction.nodes.keys.len());

@@ -13,7 +13,7 @@ use super::policy::{PolicyCommand, PolicyEdit, RotateArguments};
 use super::request::RequestCommand;
 use super::settle;
 use super::swap::SwapCommand;
-use crate::cli::endpoints::NamedEndpoints;
+use crate::cli::endpoints::EndpointsWithLedgerName;
 use crate::cli::parsers;
 
 /// Issue, transfer and swap assets with one party's key.
@@ -66,13 +66,13 @@ pub(crate) struct WalletArguments {
     #[arg(long, value_name = "FILE", global = true)]
     pub(super) prepare: Option<PathBuf>,
     /// How long a prepared transaction stays valid [default: 12h, or the ledger's maximum if that is shorter]
-    #[arg(long, value_name = "TIME", value_parser = parsers::expiry, global = true)]
+    #[arg(long, value_name = "TIME", value_parser = parsers::parse_expiry, global = true)]
     pub(super) submit_within: Option<Duration>,
     /// Address book file with the names of parties and assets [default: address-book.toml next to the key file]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE", global = true)]
     pub(super) address_book: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) endpoints: NamedEndpoints,
+    pub(super) endpoints: EndpointsWithLedgerName,
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
@@ -178,7 +178,7 @@ pub(super) enum WalletCommand {
     #[command(visible_alias = "read-credential")]
     Pass {
         /// How long the credential is valid, at most 24h
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::parsers::expiry)]
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::parsers::parse_expiry)]
         valid_for: std::time::Duration,
     },
     /// Print this party's balances
@@ -252,7 +252,7 @@ pub(super) enum WalletCommand {
         receive_asset: String,
         /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
         /// [default: 1h, counted from the request's expiry with --prepare]
-        #[arg(long, value_name = "TIME", value_parser = parsers::expiry)]
+        #[arg(long, value_name = "TIME", value_parser = parsers::parse_expiry)]
         expires_in: Option<Duration>,
         #[command(flatten)]
         given: ReferenceOption,

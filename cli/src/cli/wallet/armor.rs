@@ -6,22 +6,22 @@ use std::path::Path;
 
 use ledger::identifier::tagged_hash;
 
-pub(super) const OFFER: &str = "OFFER";
-pub(super) const ACCEPTANCE: &str = "ACCEPTANCE";
-pub(super) const REQUEST: &str = "REQUEST";
+pub(super) const OFFER_KIND: &str = "OFFER";
+pub(super) const ACCEPTANCE_KIND: &str = "ACCEPTANCE";
+pub(super) const REQUEST_KIND: &str = "REQUEST";
 
 /// Advice for each kind of file, shown when the file is passed to the wrong command.
 const ADVICE_BY_KIND: [(&str, &str); 3] = [
-    (OFFER, "an offer, which the other party must `countersign` first"),
-    (ACCEPTANCE, "an acceptance: use it with `submit` or `outcome`"),
-    (REQUEST, "a signing request: use it with `request sign` or `request submit`"),
+    (OFFER_KIND, "an offer, which the other party must `countersign` first"),
+    (ACCEPTANCE_KIND, "an acceptance: use it with `submit` or `outcome`"),
+    (REQUEST_KIND, "a signing request: use it with `request sign` or `request submit`"),
 ];
 const CHECKSUM_TAG: &[u8; 16] = b"seriatim swap...";
 const CHECKSUM_BYTES: usize = 4;
 /// The maximum size of an armoured file. It allows for the largest swap offer and acceptance, even when encoded as
 /// UTF-16 and quoted in an email.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-const LINE_BYTES: usize = 32;
+const BYTES_PER_LINE: usize = 32;
 
 /// Reads a file's text. The inner error means that the path is not a regular file or the file is too large.
 pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
@@ -42,7 +42,7 @@ pub(super) fn would_overwrite(file: &Path) -> bool {
 pub(super) fn encode(kind: &str, version: u8, content: &[u8]) -> String {
     let mut bytes = [&[version], content].concat();
     bytes.extend(checksum(&bytes));
-    let lines: Vec<String> = bytes.chunks(LINE_BYTES).map(hex::encode).collect();
+    let lines: Vec<String> = bytes.chunks(BYTES_PER_LINE).map(hex::encode).collect();
     format!("-----BEGIN SERIATIM {kind}-----\n{}\n-----END SERIATIM {kind}-----\n", lines.join("\n"))
 }
 
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn decoding_tolerates_email_formatting_and_reports_corruption() {
         let content: Vec<u8> = (0..100).collect();
-        let text = encode(OFFER, 1, &content);
+        let text = encode(OFFER_KIND, 1, &content);
         let quoted: String = text.lines().map(|line| format!("> > {line}\r\n")).collect();
         for mangled in [
             format!("Grüße,\n{quoted}\n-- \nAlice"),
@@ -103,21 +103,21 @@ mod tests {
             text.replace("-----", "—–"),
             text.to_uppercase(),
             text.to_lowercase(),
-            encode(ACCEPTANCE, 1, &[7]) + &quoted,
+            encode(ACCEPTANCE_KIND, 1, &[7]) + &quoted,
         ] {
-            assert_eq!(decode(&mangled, OFFER, 1).unwrap().1, content, "{mangled}");
+            assert_eq!(decode(&mangled, OFFER_KIND, 1).unwrap().1, content, "{mangled}");
         }
         for (mangled, reason) in [
             (String::new(), "no line BEGIN"),
             (text.repeat(2), "more than one offer"),
-            (encode(ACCEPTANCE, 1, &content), "contains an acceptance"),
+            (encode(ACCEPTANCE_KIND, 1, &content), "contains an acceptance"),
             (text.lines().take(3).collect(), "truncated"),
             (text.replacen("0a", "0b", 1), "checksum"),
             (text.replacen("0a", "0", 1), "checksum"),
             (text.replacen("0a", "Oa", 1), "the character 'O'"),
             (text.replacen("0a", "\u{1b}a", 1), "'\\u{1b}'"),
         ] {
-            let error = decode(&mangled, OFFER, 1).unwrap_err();
+            let error = decode(&mangled, OFFER_KIND, 1).unwrap_err();
             assert!(error.contains(reason), "{reason}: {error}");
         }
     }

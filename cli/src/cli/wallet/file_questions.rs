@@ -11,9 +11,13 @@ pub(super) fn question_text(question: &FileQuestion) -> String {
     let option = question.option.replace('_', "-");
     let readings = (1..).zip(&question.interpretations).map(|(number, it)| {
         let choice = shell::quote(&it.option_value);
-        format!("\n  {number}) {}  (--{option} {})", printable(&it.meaning), printable(&choice))
+        format!(
+            "\n  {number}) {}  (--{option} {})",
+            sanitise_for_terminal(&it.meaning),
+            sanitise_for_terminal(&choice)
+        )
     });
-    format!("{}:{}", printable(&question.summary()), readings.collect::<String>())
+    format!("{}:{}", sanitise_for_terminal(&question.summary()), readings.collect::<String>())
 }
 
 /// Prompts the user to choose an interpretation of the file. There is no default, because any default would be a guess.
@@ -34,6 +38,6 @@ pub(super) fn prompt_for_choice(question: &FileQuestion) -> anyhow::Result<Strin
 }
 
 /// Removes control characters from a file's text, so that the text cannot control the terminal.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn sanitise_for_terminal(text: &str) -> String {
     client::visible_text(&text.replace(char::is_control, " ")).into_owned()
 }

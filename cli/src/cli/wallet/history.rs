@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{Client, Consistency, Consumed, Update, Watch};
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
@@ -43,7 +43,8 @@ pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, 
             read => break read?,
         }
     };
-    let changes = stream::iter(changes).map(|change| with_counterparties(client, party, change)).buffered(LOOKUPS_MAX);
+    let changes =
+        stream::iter(changes).map(|change| with_counterparties(client, party, change)).buffered(CONCURRENT_LOOKUPS_MAX);
     Ok((first_batch, changes.collect::<Vec<_>>().await.into_iter().collect::<anyhow::Result<_>>()?))
 }
 
@@ -83,10 +84,10 @@ fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
     update.created.iter().for_each(|output| count(output.place.sequence, output, 1));
     // Also credit outputs that were created and consumed within this batch, because the update lists them only as
     // consumed.
-    let is_created_here = |consumed: &&Consumed| {
+    let is_created_in_batch = |consumed: &&Consumed| {
         update.records.first().is_some_and(|first| consumed.output.place.sequence >= first.sequence)
     };
-    update.consumed.iter().filter(is_created_here).for_each(|consumed| {
+    update.consumed.iter().filter(is_created_in_batch).for_each(|consumed| {
         count(consumed.output.place.sequence, &consumed.output, 1);
     });
     let entry_of = |record: &OutcomeRecord| {
@@ -107,7 +108,8 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     // Return the entry unchanged if the transaction body is unavailable, because it was just pruned or the node is
     // lagging.
     let Some(body) = status.body else { return Ok(change) };
-    let received = ReceivedTransaction::decode(&body).context("cannot decode a transaction in the history")?;
+    let decoded_transaction =
+        ReceivedTransaction::decode(&body).context("cannot decode a transaction in the history")?;
     let mut nets: BTreeMap<(AssetType, Party), i128> = BTreeMap::new();
     let mut pay = |asset: AssetType, from: Party, to: Party, units: i128| {
         for (holder, units) in [(from, units.saturating_neg()), (to, units)] {
@@ -115,7 +117,7 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
             *net = net.saturating_add(units);
         }
     };
-    match &received.transaction().body.intent {
+    match &decoded_transaction.transaction().body.intent {
         Intent::Movements(movements) => {
             let inputs = movements.inputs.iter().map(|input| (&input.contract, -1));
             let outputs = movements.outputs.iter().map(|output| (output, 1));
@@ -142,7 +144,7 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     }
     let for_party = change
         .record
-        .events(&received)
+        .events(&decoded_transaction)
         .into_iter()
         .filter(|event| event.parties().any(|participant| participant == party));
     Ok(HistoryEntry { counterparties, references: for_party.flat_map(|event| event.references).collect(), ..change })
@@ -159,14 +161,14 @@ impl HistoryEntry {
         self.net_changes.keys().copied()
     }
 
-    pub(super) fn text(&self, naming: &NameFormatter) -> String {
+    pub(super) fn to_text(&self, name_formatter: &NameFormatter) -> String {
         let Self { record, net_changes: net, .. } = self;
         let movements_text: String =
-            net.iter().map(|(asset, quantity)| self.format_movement(asset, *quantity, naming)).collect();
+            net.iter().map(|(asset, quantity)| self.format_movement(asset, *quantity, name_formatter)).collect();
         let references_text: String = self
             .references
             .iter()
-            .map(|(party, reference)| format!("  {}", naming.format_reference(party, reference)))
+            .map(|(party, reference)| format!("  {}", name_formatter.format_reference(party, reference)))
             .collect();
         let note =
             if net.values().all(|quantity| *quantity == 0) { "  (only locks, releases or regroups funds)" } else { "" };
@@ -178,8 +180,9 @@ impl HistoryEntry {
         )
     }
 
-    fn format_movement(&self, asset: &AssetType, quantity: i128, naming: &NameFormatter) -> String {
-        let counterparties: Vec<String> = self.counterparties(asset).map(|party| naming.format_party(party)).collect();
+    fn format_movement(&self, asset: &AssetType, quantity: i128, name_formatter: &NameFormatter) -> String {
+        let counterparties: Vec<String> =
+            self.counterparties(asset).map(|party| name_formatter.format_party(party)).collect();
         let direction = if quantity > 0 { "from" } else { "to" };
         let parties = if counterparties.is_empty() {
             String::new()
@@ -188,8 +191,8 @@ impl HistoryEntry {
         };
         format!(
             "  {} {}{parties}",
-            naming.format_quantity(asset, &format!("{quantity:+}")),
-            naming.format_asset(asset)
+            name_formatter.format_quantity(asset, &format!("{quantity:+}")),
+            name_formatter.format_asset(asset)
         )
     }
 
@@ -197,7 +200,7 @@ impl HistoryEntry {
         self.counterparties.get(asset).into_iter().flatten()
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         let asset = |(asset, quantity): (&AssetType, &i128)| {
             let counterparties: Vec<String> = self.counterparties(asset).map(ToString::to_string).collect();
             json!({

@@ -43,7 +43,7 @@ impl WriteProgress {
             let (progress, mut signals) = (self.clone(), signal(SignalKind::from_raw(signal_number))?);
             drop(tokio::spawn(async move {
                 if signals.recv().await.is_some() {
-                    drop(tokio::task::spawn_blocking(move || progress.interrupt(signal_number, as_json)));
+                    drop(tokio::task::spawn_blocking(move || progress.report_and_terminate(signal_number, as_json)));
                     tokio::time::sleep(PRINT_TIMEOUT).await;
                     terminate(signal_number);
                 }
@@ -55,16 +55,16 @@ impl WriteProgress {
     /// Records that a transaction is being submitted. Must be called before the transaction is sent.
     pub(super) fn mark_submitted(&self, token: &Unresolved) {
         *self.stage() = WriteStage::Submitted(token.clone());
-        self.report_delay();
+        self.schedule_waiting_notice();
     }
 
     /// Records that a policy change is being submitted. Must be called before the change is sent.
     pub(super) fn mark_changing_policy(&self) {
         *self.stage() = WriteStage::ChangingPolicy;
-        self.report_delay();
+        self.schedule_waiting_notice();
     }
 
-    fn report_delay(&self) {
+    fn schedule_waiting_notice(&self) {
         let progress = self.clone();
         drop(tokio::spawn(async move {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
@@ -83,7 +83,7 @@ impl WriteProgress {
         self.0.lock()
     }
 
-    fn interrupt(&self, signal: i32, as_json: bool) {
+    fn report_and_terminate(&self, signal: i32, as_json: bool) {
         // Hold the lock until the process exits, so that the command cannot submit anything after the report is
         // printed.
         let stage = self.stage();

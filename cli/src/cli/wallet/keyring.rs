@@ -216,7 +216,7 @@ impl Keyring {
             // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
             drop(keyring.record_changes().await);
         }
-        keyring.enable_reads();
+        keyring.enable_read_credentials();
         Ok(keyring)
     }
 
@@ -229,7 +229,7 @@ impl Keyring {
         effective_policy(&self.status)
     }
 
-    pub(super) fn stored_path(&self) -> Option<&Path> {
+    pub(super) fn stored_party_file_path(&self) -> Option<&Path> {
         self.files.stored_party_file.as_ref().map(|(path, _)| path.as_path())
     }
 
@@ -246,26 +246,26 @@ impl Keyring {
     /// Returns the available keys that satisfy `predicate`, without duplicates. Key files come before HSM keys, because
     /// they need no login.
     pub(super) fn keys_matching(&self, predicate: impl Fn(&PublicKey) -> bool) -> Vec<AvailableKey> {
-        let mut seen = BTreeSet::new();
+        let mut seen_keys = BTreeSet::new();
         let mut keys = self.available_keys.clone();
         keys.sort_by_key(|key| key.source.is_in_hsm());
-        keys.retain(|key| predicate(&key.public_key()) && seen.insert(key.public_key()));
+        keys.retain(|key| predicate(&key.public_key()) && seen_keys.insert(key.public_key()));
         keys
     }
 
     /// Whether the key comes from `--key` or its party file, and not only from `--sign-with`.
-    pub(super) fn is_listed(&self, key: &AvailableKey) -> bool {
+    pub(super) fn is_in_party_file(&self, key: &AvailableKey) -> bool {
         self.party_file().keys.iter().any(|listed| listed.is_same(&key.source))
     }
 
-    pub(super) fn enable_reads(&self) {
-        if self.require_reader().is_ok() {
+    pub(super) fn enable_read_credentials(&self) {
+        if self.require_read_key().is_ok() {
             self.client.read_for(self.signer());
         }
     }
 
     /// Fails unless a key can sign read credentials.
-    pub(super) fn require_reader(&self) -> anyhow::Result<()> {
+    pub(super) fn require_read_key(&self) -> anyhow::Result<()> {
         let (policy, unavailable_reasons) = (self.policy(), &self.unavailable_reasons);
         if self.available_keys.iter().any(|key| policy.may_read(&key.public_key())) {
             return Ok(());
@@ -289,8 +289,8 @@ impl Keyring {
 
     /// Checks that an available key can sign read credentials. If none can, fails on a private ledger; on a public
     /// ledger, only warns about unusable keys.
-    pub(super) fn check_reader(&self) -> anyhow::Result<()> {
-        match self.require_reader() {
+    pub(super) fn check_read_access(&self) -> anyhow::Result<()> {
+        match self.require_read_key() {
             Err(fault) if self.client.is_known_private() => return Err(fault),
             Err(fault) if !self.available_keys.is_empty() => eprintln!("warning: {fault}"),
             Ok(()) | Err(_) => {}
@@ -300,7 +300,7 @@ impl Keyring {
 
     /// Fails unless the available keys can sign a transaction.
     pub(super) fn require_spend_quorum(&self) -> anyhow::Result<()> {
-        self.require_reader()?;
+        self.require_read_key()?;
         let spend = self.policy().spend;
         let (found, needed) = (self.keys_matching(|key| spend.keys.contains(key)).len(), spend.threshold);
         ensure!(
@@ -328,7 +328,7 @@ impl Keyring {
     /// another party or ledger.
     pub(super) async fn party_file_path(&self) -> anyhow::Result<PathBuf> {
         const ADVICE: &str = "pass a new name with `--key NAME.party`, and the key with --sign-with";
-        if let Some(path) = self.stored_path() {
+        if let Some(path) = self.stored_party_file_path() {
             return Ok(path.to_owned());
         }
         ensure!(pkcs11_source(&self.files.path).is_none(), "this command writes a party file: {ADVICE}");
@@ -366,18 +366,18 @@ impl Keyring {
             };
         }
         let policy = pending_change.and_then(|change| change.action.policy()).cloned().unwrap_or_else(|| self.policy());
-        let unfinished = pending_change
+        let unfinished_change = pending_change
             .map(|change| UnfinishedChange { incarnation: incarnation(&self.client), change: change.clone() });
         let (path, available_keys) = (self.party_file_path().await?, self.available_keys.clone());
         self.update_party_file(|file| {
             file.marker_secret = file.marker_secret.or(secret);
-            let listed = available_keys.iter().filter(|key| file.keys.iter().any(|it| it.is_same(&key.source)));
-            for key in listed.chain(keys).collect::<Vec<_>>() {
+            let listed_keys = available_keys.iter().filter(|key| file.keys.iter().any(|it| it.is_same(&key.source)));
+            for key in listed_keys.chain(keys).collect::<Vec<_>>() {
                 key.add_to_party_file(file, &path, &policy);
             }
             // Record the policy change as unfinished, unless a concurrent command has already recorded it as committed.
             if let Some(entry) =
-                unfinished.filter(|entry| file.changes.iter().all(|signed| signed.change != entry.change))
+                unfinished_change.filter(|entry| file.changes.iter().all(|signed| signed.change != entry.change))
             {
                 file.unfinished_change = Some(entry);
             }
@@ -387,8 +387,8 @@ impl Keyring {
 
     /// Fetches the party's committed policy changes from the ledger, saves them in the party file, and returns them.
     pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
-        let changes: Vec<_> = self.policy_records().await?.into_iter().map(|record| record.signed).collect();
-        self.update_party_file(|file| file.record(&changes)).await?;
+        let changes: Vec<_> = self.policy_records().await?.into_iter().map(|record| record.signed_change).collect();
+        self.update_party_file(|file| file.record_committed_changes(&changes)).await?;
         Ok(changes)
     }
 
@@ -397,18 +397,18 @@ impl Keyring {
     pub(super) async fn fetch_retired_keys(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
         let records =
             self.policy_records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
-        let changes: Vec<_> = records.map(|record| record.signed).collect();
+        let changes: Vec<_> = records.map(|record| record.signed_change).collect();
         Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded_keys)
     }
 
     /// Records a committed policy change in the party file, and removes retired keys from the file.
-    pub(super) async fn record_and_prune(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
+    pub(super) async fn record_change_and_prune_keys(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
         let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
         let obsolete: Vec<_> =
             self.available_keys.iter().filter(|key| retired.contains(&key.public_key())).cloned().collect();
         // Remove missing key files from the party file only if all of the policy's non-recovery keys were found.
         // Otherwise, a missing file may be a current key on a detached drive.
-        let is_complete = self.status.pending_recovery().is_none()
+        let has_all_keys = self.status.pending_recovery().is_none()
             && policy
                 .keys()
                 .iter()
@@ -416,7 +416,7 @@ impl Keyring {
         self.update_party_file(|file| {
             file.approve(file.approved_version().max(approved.unwrap_or_default()));
             file.keys.retain(|listed| {
-                let is_lost = is_complete && matches!(listed, KeySource::File(path) if !path.exists());
+                let is_lost = has_all_keys && matches!(listed, KeySource::File(path) if !path.exists());
                 !is_lost && !obsolete.iter().any(|key| key.source.is_same(listed))
             });
         })
@@ -431,8 +431,8 @@ impl Keyring {
     /// keys.
     pub(super) async fn update_party_file<T>(&mut self, change: impl FnOnce(&mut PartyFile) -> T) -> anyhow::Result<T> {
         let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
-        let locked = PartyFile::lock(&path);
-        let _locked = locked.with_context(|| format!("the directory of {} must be writable", path.display()))?;
+        let lock_result = PartyFile::lock(&path);
+        let _locked = lock_result.with_context(|| format!("the directory of {} must be writable", path.display()))?;
         let mut file = if path.exists() { PartyFile::load(&path)? } else { self.party_file() };
         let is_same_identity = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
         ensure!(
@@ -462,8 +462,8 @@ pub(super) fn pkcs11_source(path: &Path) -> Option<KeySource> {
 }
 
 pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
-    let located = if pkcs11_source(key).is_some() { None } else { PartyFile::locate(key)? };
-    Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
+    let party_file_path = if pkcs11_source(key).is_some() { None } else { PartyFile::locate(key)? };
+    Ok(party_file_path.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
 }
 
 fn load_founding_key(file: &Path) -> anyhow::Result<Key> {

@@ -17,16 +17,16 @@ use serde_json::json;
 
 use super::history;
 use crate::cli::naming::NameFormatter;
-use crate::cli::output::refuse_key_file;
+use crate::cli::output::ensure_not_key_file;
 
 pub(super) async fn print_transaction(client: &Client, id: &TransactionId) -> anyhow::Result<ExitCode> {
     let status = client.transaction(id, Consistency::Linearizable, false).await?;
     println!("{:#}", json::transaction_status(&status));
     if status.sequenced.is_none() && status.forgotten_until.unix_millis() > 0 {
-        let until = history::format_log_time(status.forgotten_until);
+        let pruned_until = history::format_log_time(status.forgotten_until);
         eprintln!(
             "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
-             that expired by {until}"
+             that expired by {pruned_until}"
         );
     }
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -39,7 +39,8 @@ pub(super) async fn find_by_reference(
     reference: &ReferenceForms,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let ReferenceStatus { found, forgotten: pruned, .. } = client::idempotency::find(client, party, reference).await?;
+    let ReferenceStatus { found, forgotten: pruned, .. } =
+        client::idempotency::look_up_reference(client, party, reference).await?;
     let reference_text = visible_text(reference.as_written().as_str());
     let Some((event, head)) = found else {
         let mut not_found = Problem::not_found("settlement with the reference", reference_text);
@@ -58,13 +59,13 @@ pub(super) async fn find_by_reference(
             json!({ "status": status, "event": json::event(&event), "time": history::format_log_time(head.log_time) })
         );
     } else {
-        let naming = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
+        let name_formatter = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
         println!(
             "{status}\n{} at {}, {}: {}",
             event.transaction,
             event.sequence,
             history::format_log_time(head.log_time),
-            naming.format_event(&event)
+            name_formatter.format_event(&event)
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -89,12 +90,14 @@ pub(super) async fn write_receipt(
     with_transaction: bool,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    refuse_key_file(output)?;
+    ensure_not_key_file(output)?;
     let receipt = client.receipt(id).await?;
     let content = if with_transaction {
         let transaction = client.transaction(id, Consistency::Linearizable, true).await?.body;
-        let received = transaction.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
+        let decoded_transaction = transaction.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let assets = decoded_transaction
+            .map(|decoded_transaction| assets_of(&decoded_transaction.transaction().body))
+            .unwrap_or_default();
         let view = ReceiptView::from(&receipt).with_transaction(&receipt, transaction.as_deref());
         let transaction = transaction.unwrap_or_default().into();
         let proof = client::TransactionProof { transaction, receipt: receipt.clone(), attestations: Vec::new() };

@@ -35,9 +35,9 @@ use generated::generated_keys;
 use show::{status_json, status_text};
 
 pub(super) use arguments::{PolicyCommand, PolicyEdit, RotateArguments};
-pub(super) use roles::change_risks;
+pub(super) use roles::policy_change_warnings;
 pub(super) use rollback::reapply;
-pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
+pub(super) use show::{action_text, duration_text, run_query, warn_of_recovery};
 
 /// The minimum polling interval of `policy complete --wait`. Each poll commits a batch to advance log time, because the
 /// recovery delay counts down only if the ledger commits at least one batch per hour.
@@ -63,7 +63,7 @@ pub(super) struct ChangeSummary {
     /// The policy version that this command installed, which the party file records as approved by the party's owner.
     approved_version: Option<u64>,
     new_key: Option<AvailableKey>,
-    withdraws_proposals: bool,
+    should_withdraw_proposals: bool,
     warnings: Vec<String>,
 }
 
@@ -91,7 +91,7 @@ impl WalletSession {
                 self.sign_and_submit_change(self.keys.status.veto()?, Vec::new(), ChangeSummary::default()).await
             }
             PolicyEdit::Complete { wait, .. } => self.complete_recovery(wait).await,
-            PolicyEdit::Attach { .. } => self.attach().await,
+            PolicyEdit::Attach { .. } => self.attach_keys().await,
         }
     }
 
@@ -124,7 +124,7 @@ impl WalletSession {
         self.sign_and_submit_change(self.keys.status.start_recovery(policy)?, added_keys, summary).await
     }
 
-    async fn complete_recovery(&mut self, waits: bool) -> anyhow::Result<ExitCode> {
+    async fn complete_recovery(&mut self, should_wait: bool) -> anyhow::Result<ExitCode> {
         self.refuse_discarded_keys(self.keys.status.pending_recovery().map(|pending| pending.policy).as_ref())?;
         let attempt_of = |status: &PolicyStatus| (status.id(), status.pending_recovery().map(|it| it.attempt));
         let (attempt, mut bar, mut is_current) = (attempt_of(&self.keys.status), None, false);
@@ -136,24 +136,24 @@ impl WalletSession {
             }
             if is_current {
                 ensure!(
-                    waits,
+                    should_wait,
                     "the recovery delay has {} left: try again later, or add --wait",
                     duration_text(remaining)
                 );
                 let (bar, total) = bar.get_or_insert_with(|| {
-                    (progress::bar("Waiting for the recovery delay", "seconds"), remaining.as_secs())
+                    (progress::new_bar("Waiting for the recovery delay", "seconds"), remaining.as_secs())
                 });
                 bar.set_length(*total);
                 bar.set_position(total.saturating_sub(remaining.as_secs()));
                 tokio::time::sleep(remaining.clamp(RECOVERY_POLL_INTERVAL_MIN, RECOVERY_POLL_INTERVAL_MAX)).await;
             }
-            let advanced = async {
+            let poll_status = async {
                 self.client.advance_log_time().await?;
                 self.client.policy(&self.keys.party(), Consistency::Linearizable).await
             };
-            match advanced.await {
+            match poll_status.await {
                 Ok(status) => self.keys.status = status,
-                Err(problem) if waits && problem.retry() != Retry::Never => {
+                Err(problem) if should_wait && problem.retry() != Retry::Never => {
                     eprintln!("warning: retrying after {problem}")
                 }
                 Err(problem) => return Err(problem.into()),
@@ -174,30 +174,31 @@ impl WalletSession {
             return Ok(false);
         }
         ensure!(
-            self.keys.policy_records().await?.last().is_some_and(|last| is_expected(&last.signed.change.action)),
+            self.keys.policy_records().await?.last().is_some_and(|last| is_expected(&last.signed_change.change.action)),
             "no recovery is pending: `seriatim wallet policy show --history` shows whether one was vetoed or completed"
         );
         Ok(true)
     }
 
-    async fn attach(&mut self) -> anyhow::Result<ExitCode> {
+    async fn attach_keys(&mut self) -> anyhow::Result<ExitCode> {
         let mut active = self.keys.policy().keys();
         active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
         let (path, policy) = (self.keys.party_file_path().await?, self.keys.policy());
         self.keys.available_keys.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public_key())));
         // Find the keys that are not in the policy. Allow a retired founding key, because desks need a secret that is
         // derived from it.
-        let unknown =
+        let unknown_keys =
             self.keys.keys_matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
-        for key in unknown.iter().filter(|key| !self.keys.is_listed(key)) {
+        for key in unknown_keys.iter().filter(|key| !self.keys.is_in_party_file(key)) {
             ensure!(
-                self.keys.fetch_retired_keys().await?.contains(&key.public_key()) && self.keys.require_reader().is_ok(),
+                self.keys.fetch_retired_keys().await?.contains(&key.public_key())
+                    && self.keys.require_read_key().is_ok(),
                 "the key {} is not in this party's policy: check the party, or submit the policy change first",
                 key.source
             );
         }
-        if self.keys.stored_path().is_none() && !self.keys.unavailable_reasons.is_empty() {
-            self.keys.require_reader()?;
+        if self.keys.stored_party_file_path().is_none() && !self.keys.unavailable_reasons.is_empty() {
+            self.keys.require_read_key()?;
         }
         self.keys.save(&self.keys.keys_matching(|key| active.contains(key)), None).await?;
         self.keys.record_changes().await?;
@@ -210,7 +211,7 @@ impl WalletSession {
             .await?;
         check::warn_of_reactivated_keys(&self.keys.party_file(), &policy);
         let mut report = self.report_policy("attached");
-        let warning = self.keys.require_reader().is_err().then_some(
+        let warning = self.keys.require_read_key().is_err().then_some(
             "no key in the party file can act for the party now: to add one, repeat this command with --sign-with KEY",
         );
         warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
@@ -234,7 +235,7 @@ impl WalletSession {
         mut summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
         let is_recovery = matches!(change.action, PolicyAction::StartRecovery { .. });
-        let retired_key_error = self.keys.require_reader().err().filter(|_| !is_recovery);
+        let retired_key_error = self.keys.require_read_key().err().filter(|_| !is_recovery);
         self.keys.available_keys.extend(added_keys.clone());
         let operation = RequestedOperation::Policy(change.clone().into());
         let mut request = SigningRequest::new(&self.client, &self.keys.status, operation).await?;
@@ -245,8 +246,8 @@ impl WalletSession {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
             // Do not list unavailable keys in the error for a recovery, because the party's regular keys are expected
             // to be lost.
-            let unavailable = if is_recovery { "" } else { &self.keys.unavailable_reasons };
-            let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable}: {advice}");
+            let unavailable_reasons = if is_recovery { "" } else { &self.keys.unavailable_reasons };
+            let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable_reasons}: {advice}");
             return Err(retired_key_error.unwrap_or_else(missing));
         }
         if let Some(policy) = change.action.policy() {
@@ -254,14 +255,14 @@ impl WalletSession {
             added_keys.retain(|key| policy.may_read(&key.public_key()));
             if !added_keys.is_empty() || change.previous.is_none() {
                 self.keys.save(&added_keys, Some(&change)).await?;
-            } else if self.keys.stored_path().is_some() {
+            } else if self.keys.stored_party_file_path().is_some() {
                 // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
                 drop(self.keys.save(&[], Some(&change)).await);
             }
-            summary.warnings = self.local_risks(policy, &added_keys).await?;
+            summary.warnings = self.wallet_specific_warnings(policy, &added_keys).await?;
         }
         if self.request_file.is_none() {
-            summary.warnings.extend(change_risks(&self.keys.policy(), &change));
+            summary.warnings.extend(policy_change_warnings(&self.keys.policy(), &change));
         }
         summary.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         match request.signed_change().filter(|_| self.request_file.is_none()) {
@@ -272,7 +273,11 @@ impl WalletSession {
 
     /// Returns the warnings about a new policy that offline signers cannot produce, because the checks need this
     /// wallet's files or the ledger's state.
-    async fn local_risks(&self, policy: &Policy, added_keys: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
+    async fn wallet_specific_warnings(
+        &self,
+        policy: &Policy,
+        added_keys: &[AvailableKey],
+    ) -> anyhow::Result<Vec<String>> {
         let mut risks = Vec::new();
         if self.keys.status.pending_recovery().is_some() {
             risks.push("this change cancels the pending recovery".to_owned());
@@ -288,9 +293,9 @@ impl WalletSession {
                 "the current policy was set elsewhere: check that you recognise every key that remains".to_owned(),
             );
         }
-        let retired = &self.keys.fetch_retired_keys().await? - &self.keys.policy().keys();
+        let retired_keys = &self.keys.fetch_retired_keys().await? - &self.keys.policy().keys();
         risks.extend(
-            policy.keys().intersection(&retired).map(|key| format!("this change restores the retired key {key}")),
+            policy.keys().intersection(&retired_keys).map(|key| format!("this change restores the retired key {key}")),
         );
         for key in added_keys.iter().filter(|key| key.public_key() != PublicKey::from(self.keys.party())) {
             if matches!(&key.source, KeySource::File(path) if !is_policy_key(path)) {
@@ -306,20 +311,26 @@ impl WalletSession {
         summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
         let records = self.keys.policy_records().await?;
-        let earlier = records.iter().find(|record| record.signed.change == signed.change);
+        let earlier_record = records.iter().find(|record| record.signed_change.change == signed.change);
         // Fail if this recovery step committed earlier but has been superseded. Reporting success would wrongly suggest
         // that a vetoed recovery is pending, or that a newer recovery was vetoed.
         ensure!(
-            matches!(signed.change.action, PolicyAction::Set(_)) || earlier.is_none() || earlier == records.last(),
+            matches!(signed.change.action, PolicyAction::Set(_))
+                || earlier_record.is_none()
+                || earlier_record == records.last(),
             "this change committed earlier, but was later superseded: see `seriatim wallet policy show --history`"
         );
-        let is_last = earlier.is_none() || earlier == records.last();
+        let is_last = earlier_record.is_none() || earlier_record == records.last();
         let sets_policy = matches!(signed.change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. });
         let approved_version = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
         self.progress.mark_changing_policy();
         self.keys.status = submit(&self.client, signed).await?;
-        self.finish_change(ChangeSummary { was_already_committed: earlier.is_some(), approved_version, ..summary })
-            .await
+        self.finish_change(ChangeSummary {
+            was_already_committed: earlier_record.is_some(),
+            approved_version,
+            ..summary
+        })
+        .await
     }
 
     /// Fails if `policy` would reinstate a key that the user discarded after a ledger restore, unless `--yes` was
@@ -344,7 +355,7 @@ impl WalletSession {
                 "the request is for another ledger: check --endpoint"
             );
             ensure!(
-                self.keys.policy_records().await?.iter().all(|record| record.signed.change != signed.change),
+                self.keys.policy_records().await?.iter().all(|record| record.signed_change.change != signed.change),
                 "the request has already committed: undo it with `seriatim wallet policy set`, or with `policy veto` for a recovery"
             );
             if signed.change.previous != self.keys.status.id() {
@@ -363,10 +374,18 @@ impl WalletSession {
     /// Records and reports a committed policy change. Later failures are reported as warnings, so that the user does
     /// not think that the change itself failed.
     async fn finish_change(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
-        let ChangeSummary { was_already_committed, approved_version, new_key, withdraws_proposals, mut warnings } =
-            summary;
-        let recorded =
-            if self.keys.stored_path().is_some() { self.keys.record_and_prune(approved_version).await } else { Ok(()) };
+        let ChangeSummary {
+            was_already_committed,
+            approved_version,
+            new_key,
+            should_withdraw_proposals: withdraws_proposals,
+            mut warnings,
+        } = summary;
+        let record_result = if self.keys.stored_party_file_path().is_some() {
+            self.keys.record_change_and_prune_keys(approved_version).await
+        } else {
+            Ok(())
+        };
         self.progress.finish();
         let mut report =
             self.report_policy(if was_already_committed && !self.json { "committed earlier" } else { "committed" });
@@ -379,16 +398,17 @@ impl WalletSession {
             }
         }
         check::warn_of_reactivated_keys(&self.keys.party_file(), &self.keys.policy());
-        self.keys.enable_reads();
+        self.keys.enable_read_credentials();
         let has_new_keys = self.keys.status.state().is_some_and(|state| state.attempts == 0);
-        let reviewed = if has_new_keys || withdraws_proposals {
+        let review_result = if has_new_keys || withdraws_proposals {
             self.review_allocations(withdraws_proposals, &mut report).await
         } else {
             Ok(())
         };
-        let code = if withdraws_proposals && reviewed.is_err() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
-        for fault in
-            [recorded.context("the party file does not record the change yet").err(), reviewed.err()].iter().flatten()
+        let code = if withdraws_proposals && review_result.is_err() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+        for fault in [record_result.context("the party file does not record the change yet").err(), review_result.err()]
+            .iter()
+            .flatten()
         {
             eprintln!("warning: {}", format_with_causes(fault));
             warnings.push(format_with_causes(fault));
@@ -402,7 +422,8 @@ impl WalletSession {
 
     /// Prints the policy as text unless `--json` was given, and returns the policy as JSON.
     fn report_policy(&self, outcome: &str) -> Value {
-        let (mut report, file) = (status_json(&self.keys.status), self.keys.stored_path().map(Path::to_string_lossy));
+        let (mut report, file) =
+            (status_json(&self.keys.status), self.keys.stored_party_file_path().map(Path::to_string_lossy));
         if !self.json {
             println!("{outcome}: {}", status_text(&self.keys.status));
             file.iter().for_each(|file| println!("party file: {file}"));

@@ -12,7 +12,7 @@ use proto::Problem;
 use serde_json::json;
 
 use super::lookups::pruned_references_warning;
-use crate::cli::output::refuse_key_file;
+use crate::cli::output::ensure_not_key_file;
 
 pub(super) async fn fetch_by_reference(
     client: &Client,
@@ -39,7 +39,7 @@ pub(super) async fn fetch_by_terms(client: &Client, terms: &TermsId) -> Result<P
 }
 
 pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
-    refuse_key_file(output)?;
+    ensure_not_key_file(output)?;
     std::fs::write(output, file.to_json()).with_context(|| format!("writing the proof to {}", output.display()))?;
     let is_attested = file.transactions.iter().all(|proof| {
         let verdicts = || proof.attestations.iter().map(|(attestation, _)| &attestation.findings.verdict);

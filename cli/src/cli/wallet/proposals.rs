@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{AddressBook, Client, Consistency, Proposal};
 use futures::{StreamExt, stream};
 use ledger::{Contract, LogTime, Party, SettlementReference, TermsId};
@@ -38,8 +38,8 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
         println!("{}", all.iter().map(view).collect::<Value>());
     } else {
         let assets = all.iter().flat_map(|proposal| &proposal.terms.legs).map(|leg| leg.asset);
-        let naming = NameFormatter::for_assets(client, book, assets).await?;
-        all.iter().for_each(|proposal| print(party, proposal, references_for(proposal), &naming, log_time));
+        let name_formatter = NameFormatter::for_assets(client, book, assets).await?;
+        all.iter().for_each(|proposal| print(party, proposal, references_for(proposal), &name_formatter, log_time));
     }
     if all.is_empty() && !as_json {
         eprintln!("no open proposals");
@@ -52,10 +52,10 @@ async fn fetch_references(
     client: &Client,
     proposals: &[Proposal],
 ) -> Result<BTreeMap<TermsId, Vec<(Party, SettlementReference)>>, Problem> {
-    let locked = proposals.iter().flat_map(|proposal| &proposal.allocations);
-    let transactions: BTreeSet<_> = locked.map(|output| output.origin.transaction).collect();
+    let allocation_outputs = proposals.iter().flat_map(|proposal| &proposal.allocations);
+    let transactions: BTreeSet<_> = allocation_outputs.map(|output| output.origin.transaction).collect();
     let lookups = stream::iter(&transactions).map(|id| client.transaction(id, Consistency::Linearizable, true));
-    let (mut lookups, mut references) = (lookups.buffered(LOOKUPS_MAX), BTreeMap::<_, Vec<_>>::new());
+    let (mut lookups, mut references) = (lookups.buffered(CONCURRENT_LOOKUPS_MAX), BTreeMap::<_, Vec<_>>::new());
     while let Some(status) = lookups.next().await {
         for event in status?.events() {
             event
@@ -82,15 +82,15 @@ fn print(
     references.iter().for_each(|(party, reference)| println!("    {}", naming.format_reference(party, reference)));
     for output in &proposal.allocations {
         let Contract::Allocation(locked) = &output.contract else { continue };
-        let until = history::format_log_time(locked.expires_at);
+        let expiry_text = history::format_log_time(locked.expires_at);
         let (payer, amount) =
             (naming.format_party(&locked.payer), naming.format_quantity(&locked.asset, &locked.quantity));
         match locked.expires_at <= log_time {
-            false => println!("    {payer} has locked {amount} until {until}"),
+            false => println!("    {payer} has locked {amount} until {expiry_text}"),
             true if locked.payer == wallet_party => {
-                println!("    expired at {until}: `seriatim wallet expire {terms}` returns {amount}");
+                println!("    expired at {expiry_text}: `seriatim wallet expire {terms}` returns {amount}");
             }
-            true => println!("    expired at {until}: {payer} can take back {amount}"),
+            true => println!("    expired at {expiry_text}: {payer} can take back {amount}"),
         }
     }
 }

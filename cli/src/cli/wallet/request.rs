@@ -144,7 +144,7 @@ impl WalletSession {
                 file.display()
             );
         }
-        let mut review = ReviewContext::offline(&self.book_file)?;
+        let mut review = ReviewContext::offline(&self.address_book_file)?;
         (review.has_verified_decimals, review.now) = (true, self.client.now());
         review.name_wallet_keys(&self.keys.available_keys);
         Ok(print(request.describe(&review, file), Some("prepared"), self.json))
@@ -174,9 +174,11 @@ impl WalletSession {
             return self.submit_change(&signed, ChangeSummary::default()).await;
         }
         if request.policy_id() != self.keys.status.id() {
-            const OUTDATED: &str = "the party's policy has changed since the request was prepared";
-            ensure!(!is_countersigned, "{OUTDATED}: prepare it again");
-            eprintln!("warning: {OUTDATED}: unless the request has already committed, prepare it again");
+            const OUTDATED_REQUEST_MESSAGE: &str = "the party's policy has changed since the request was prepared";
+            ensure!(!is_countersigned, "{OUTDATED_REQUEST_MESSAGE}: prepare it again");
+            eprintln!(
+                "warning: {OUTDATED_REQUEST_MESSAGE}: unless the request has already committed, prepare it again"
+            );
         }
         let (context, mut members) = (self.client.context().await?, Vec::new());
         for (index, body) in request.bodies().iter().enumerate() {
@@ -187,17 +189,22 @@ impl WalletSession {
                 self.countersign_from_request(offer, signed, output).await
             }
             (RequestedOperation::Swap(_, acceptance), ..) => self.submit_from_request(acceptance, request).await,
-            _ => self.submit_group_members(members, request).await,
+            _ => self.submit_request_transactions(members, request).await,
         }
     }
 
-    async fn submit_group_members(&self, members: Vec<Prepared>, request: &SigningRequest) -> anyhow::Result<ExitCode> {
+    async fn submit_request_transactions(
+        &self,
+        members: Vec<Prepared>,
+        request: &SigningRequest,
+    ) -> anyhow::Result<ExitCode> {
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
         members.last().into_iter().for_each(|last| self.progress.mark_submitted(&last.unresolved()));
         // Report the outcome of the transaction that caused the atomic group's rejection, or otherwise of the group's
         // last transaction.
-        let is_cause = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
-        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_cause);
+        let is_rejection_cause =
+            |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_rejection_cause);
         let outcome = outcome.context("the request is empty")?;
         if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
             eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
@@ -221,13 +228,13 @@ fn is_merge(body: &Body) -> bool {
 /// A signer for `--prepare` that records transaction bodies instead of signing them, so that nothing is submitted.
 #[derive(Debug)]
 pub(super) struct RecordingSigner {
-    reader: Arc<dyn Signer>,
+    read_credential_signer: Arc<dyn Signer>,
     bodies: Mutex<Vec<Body>>,
 }
 
 impl RecordingSigner {
-    pub(super) fn new(reader: Arc<dyn Signer>) -> Arc<Self> {
-        Arc::new(Self { reader, bodies: Mutex::default() })
+    pub(super) fn new(read_credential_signer: Arc<dyn Signer>) -> Arc<Self> {
+        Arc::new(Self { read_credential_signer, bodies: Mutex::default() })
     }
 
     pub(super) fn recorded_bodies(&self) -> Vec<Body> {
@@ -237,7 +244,7 @@ impl RecordingSigner {
 
 impl Signer for RecordingSigner {
     fn party(&self) -> Party {
-        self.reader.party()
+        self.read_credential_signer.party()
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
@@ -246,6 +253,6 @@ impl Signer for RecordingSigner {
     }
 
     fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
-        self.reader.sign_read_credential(content)
+        self.read_credential_signer.sign_read_credential(content)
     }
 }

@@ -22,7 +22,7 @@ use super::interruption::{WriteProgress, unknown_outcome_detail, unknown_outcome
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, lookups, proposals};
-use crate::cli::naming::{NameFormatter, description};
+use crate::cli::naming::{NameFormatter, fetch_asset_description};
 
 /// How long a proposal stays open by default, in milliseconds.
 const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
@@ -35,10 +35,10 @@ pub(super) struct WalletSession {
     /// submitting.
     pub(super) request_file: Option<PathBuf>,
     /// A placeholder signer for `--prepare`, which records transactions instead of signing them.
-    pub(super) recorder: Arc<RecordingSigner>,
+    pub(super) recording_signer: Arc<RecordingSigner>,
     pub(super) skips_prompts: bool,
-    pub(super) book: AddressBook,
-    pub(super) book_file: PathBuf,
+    pub(super) address_book: AddressBook,
+    pub(super) address_book_file: PathBuf,
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
     /// A warning that the command's reference may have been used before. It is set if the reference was not found but
@@ -58,10 +58,10 @@ impl WalletSession {
         // Skip the read access check for `--prepare` on a public ledger, because the preparer often has only the
         // retired founding key.
         if self.request_file.is_none() || self.client.is_known_private() {
-            self.keys.check_reader()?;
+            self.keys.check_read_access()?;
         }
         let result = Box::pin(self.execute(command)).await;
-        match self.recorder.recorded_bodies() {
+        match self.recording_signer.recorded_bodies() {
             bodies if bodies.is_empty() => result,
             bodies => self.prepare_request(RequestedOperation::Transactions(bodies)).await,
         }
@@ -82,15 +82,15 @@ impl WalletSession {
             | WalletCommand::Request(_)
             | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
-            WalletCommand::Balance => self.balance().await,
+            WalletCommand::Balance => self.print_balances().await,
             WalletCommand::Issue { symbol, quantity, to, given: reference_option } => {
-                let to = to.map(|to| self.book.party(&to)).transpose()?.unwrap_or(self.keys.party());
-                let account = self.account_with_reference(reference_option).await?;
-                let quantity = self.quantity(&quantity, &account.asset(symbol)).await?;
+                let to = to.map(|to| self.address_book.party(&to)).transpose()?.unwrap_or(self.keys.party());
+                let account = self.open_account_with_reference(reference_option).await?;
+                let quantity = self.resolve_quantity(&quantity, &account.asset(symbol)).await?;
                 self.print_outcome(&account.issue(symbol, to, quantity).await?, None)
             }
             WalletCommand::Describe { symbol, name, decimals } => {
-                let account = self.account().await?;
+                let account = self.open_account().await?;
                 if let Some(described) =
                     self.client.description(&account.asset(symbol), Consistency::Linearizable).await?
                 {
@@ -104,13 +104,14 @@ impl WalletSession {
                 self.print_outcome(&account.describe(symbol, name, decimals).await?, None)
             }
             WalletCommand::Redeem { symbol, quantity, given: reference_option } => {
-                let account = self.account_with_reference(reference_option).await?;
+                let account = self.open_account_with_reference(reference_option).await?;
                 let asset = account.asset(symbol);
-                let redeemed = account.redeem(symbol, self.quantity(&quantity, &asset).await?).await;
-                self.print_outcome(&redeemed.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
+                let redeem_result = account.redeem(symbol, self.resolve_quantity(&quantity, &asset).await?).await;
+                self.print_outcome(&redeem_result.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
             }
             WalletCommand::Transfer { to, quantity, asset, given: reference_option } => {
-                self.transfer(self.book.party(&to)?, &quantity, self.asset(&asset)?, reference_option).await
+                self.transfer(self.address_book.party(&to)?, &quantity, self.resolve_asset(&asset)?, reference_option)
+                    .await
             }
             WalletCommand::Propose {
                 with: counterparty,
@@ -121,52 +122,57 @@ impl WalletSession {
                 expires_in,
                 given: reference_option,
             } => {
-                let (counterparty, paid, received) =
-                    (self.book.party(&counterparty)?, self.asset(&pay_asset)?, self.asset(&receive_asset)?);
-                let paid = (paid, self.quantity(&pay, &paid).await?);
-                let received = (received, self.quantity(&receive, &received).await?);
+                let (counterparty, paid, received) = (
+                    self.address_book.party(&counterparty)?,
+                    self.resolve_asset(&pay_asset)?,
+                    self.resolve_asset(&receive_asset)?,
+                );
+                let paid = (paid, self.resolve_quantity(&pay, &paid).await?);
+                let received = (received, self.resolve_quantity(&receive, &received).await?);
                 self.propose(counterparty, paid, received, expires_in, reference_option).await
             }
-            WalletCommand::Proposals => proposals::list(&self.client, &self.book, self.keys.party(), self.json).await,
+            WalletCommand::Proposals => {
+                proposals::list(&self.client, &self.address_book, self.keys.party(), self.json).await
+            }
             WalletCommand::Accept { terms, given: reference_option } => {
                 let (account, proposal) =
-                    (self.account_with_reference(reference_option).await?, self.proposal(&terms).await?);
+                    (self.open_account_with_reference(reference_option).await?, self.fetch_proposal(&terms).await?);
                 let payable_legs = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
-                let needed: Vec<AssetType> = payable_legs.map(|leg| leg.asset).collect();
-                let settled = account.settle(&proposal).await;
-                let outcome = settled.map_err(|fault| explain_shortage(&account, &needed, fault))?;
+                let needed_assets: Vec<AssetType> = payable_legs.map(|leg| leg.asset).collect();
+                let settle_result = account.settle(&proposal).await;
+                let outcome = settle_result.map_err(|fault| explain_shortage(&account, &needed_assets, fault))?;
                 let code = self.print_outcome(&outcome, None)?;
                 self.print_legs("settled", &outcome, &proposal.terms).await;
                 Ok(code)
             }
             WalletCommand::Reject { terms } => {
-                let (account, proposal) = (self.account().await?, self.proposal(&terms).await?);
+                let (account, proposal) = (self.open_account().await?, self.fetch_proposal(&terms).await?);
                 self.print_outcome(&account.reject(&proposal).await?, None)
             }
             WalletCommand::Withdraw { terms } => {
-                let account = self.account().await?;
+                let account = self.open_account().await?;
                 self.print_outcome(&account.withdraw(&allocations_for_terms(&account, &terms)?).await?, None)
             }
             WalletCommand::Expire { terms } => {
-                let account = self.account().await?;
-                let locked = allocations_for_terms(&account, &terms)?;
-                self.print_outcome(&account.expire(&expired_allocations(locked, self.client.now())).await?, None)
+                let account = self.open_account().await?;
+                let allocations = allocations_for_terms(&account, &terms)?;
+                self.print_outcome(&account.expire(&expired_allocations(allocations, self.client.now())).await?, None)
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
-            WalletCommand::History => self.history().await,
+            WalletCommand::History => self.print_history().await,
         }
     }
 
-    pub(super) async fn account(&self) -> anyhow::Result<Account> {
+    pub(super) async fn open_account(&self) -> anyhow::Result<Account> {
         let signer: Arc<dyn Signer> =
-            if self.request_file.is_some() { self.recorder.clone() } else { self.keys.signer() };
+            if self.request_file.is_some() { self.recording_signer.clone() } else { self.keys.signer() };
         let (account, progress) = (Account::open_for(&self.client, signer).await?, self.progress.clone());
         Ok(account.on_submit(move |token| progress.mark_submitted(token)))
     }
 
     /// Opens the party's account and attaches the `--reference` value, if given, to its operations.
-    async fn account_with_reference(&self, reference_option: ReferenceOption) -> anyhow::Result<Account> {
-        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
+    async fn open_account_with_reference(&self, reference_option: ReferenceOption) -> anyhow::Result<Account> {
+        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
         Ok(match reference {
             Some(reference) => account.with_reference(reference),
             None => account,
@@ -175,12 +181,12 @@ impl WalletSession {
 
     /// Returns the `--reference` value, if given. Fails if the party has already used that reference or a look-alike
     /// spelling of it.
-    pub(super) async fn new_reference(
+    pub(super) async fn require_unused_reference(
         &self,
         reference_option: ReferenceOption,
     ) -> anyhow::Result<Option<SettlementReference>> {
         let Some(reference) = reference_option.reference else { return Ok(None) };
-        let status = client::idempotency::find(&self.client, &self.keys.party(), &reference).await?;
+        let status = client::idempotency::look_up_reference(&self.client, &self.keys.party(), &reference).await?;
         if let Some((event, _)) = status.found {
             return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
         }
@@ -193,8 +199,8 @@ impl WalletSession {
 
     /// Parses an asset written as `SYMBOL@ISSUER` or `SYMBOL`. A bare symbol is looked up in the address book; if it is
     /// not there, this party is taken as the issuer.
-    pub(super) fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
-        match self.book.asset(text) {
+    pub(super) fn resolve_asset(&self, text: &str) -> Result<AssetType, NameFault> {
+        match self.address_book.asset(text) {
             Err(NameFault::NoIssuer(symbol)) => Ok(AssetType { symbol, issuer: self.keys.party() }),
             asset => asset,
         }
@@ -202,8 +208,8 @@ impl WalletSession {
 
     /// Converts an amount to minor units. A number without a decimal point is already in minor units even if the asset
     /// has decimals, because scripts rely on that.
-    pub(super) async fn quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
-        let decimals = description(&self.client, asset).await?.map(|described| described.decimals);
+    pub(super) async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
+        let decimals = fetch_asset_description(&self.client, asset).await?.map(|described| described.decimals);
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
             .with_context(|| format!("the amount of {}", asset.symbol))?;
@@ -224,7 +230,7 @@ impl WalletSession {
     }
 
     /// Fetches the open proposal for `terms`. Fails if there is none, or if it does not involve this party.
-    async fn proposal(&self, terms: &TermsId) -> anyhow::Result<Proposal> {
+    async fn fetch_proposal(&self, terms: &TermsId) -> anyhow::Result<Proposal> {
         let Some(found) = self.client.proposal(terms, Consistency::Linearizable).await? else {
             match self.client.terms_status(terms, Consistency::Linearizable).await?.parts() {
                 (status_name, Some(transaction)) => {
@@ -243,7 +249,7 @@ impl WalletSession {
         Ok(found)
     }
 
-    async fn balance(&self) -> anyhow::Result<ExitCode> {
+    async fn print_balances(&self) -> anyhow::Result<ExitCode> {
         let mut balances = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
         for output in self.client.all_holdings(&self.keys.party()).await? {
             let (free, allocated, positions) = balances.entry(output.contract.asset()).or_default();
@@ -256,7 +262,8 @@ impl WalletSession {
                 Contract::Grant(_) => {}
             }
         }
-        let naming = NameFormatter::for_assets(&self.client, &self.book, balances.keys().copied()).await?;
+        let name_formatter =
+            NameFormatter::for_assets(&self.client, &self.address_book, balances.keys().copied()).await?;
         let mut rows = Vec::new();
         for (&asset, &(free, allocated, positions)) in &balances {
             if self.json {
@@ -265,13 +272,13 @@ impl WalletSession {
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
                     "positions": positions,
-                    "name": naming.description(&asset).map(|described| described.name.as_str()),
-                    "decimals": naming.description(&asset).map(|described| described.decimals),
+                    "name": name_formatter.description(&asset).map(|described| described.name.as_str()),
+                    "decimals": name_formatter.description(&asset).map(|described| described.decimals),
                 }));
             } else {
                 let (free, allocated) =
-                    (naming.format_quantity(&asset, &free), naming.format_quantity(&asset, &allocated));
-                println!("{free:>24}  {}   ({allocated} locked to proposals)", naming.format_asset(&asset));
+                    (name_formatter.format_quantity(&asset, &free), name_formatter.format_quantity(&asset, &allocated));
+                println!("{free:>24}  {}   ({allocated} locked to proposals)", name_formatter.format_asset(&asset));
             }
         }
         if self.json {
@@ -289,8 +296,9 @@ impl WalletSession {
         asset: AssetType,
         reference_option: ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
-        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
-        let (from, quantity, wallet) = (account.party(), self.quantity(amount, &asset).await?, account.wallet());
+        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
+        let (from, quantity, wallet) =
+            (account.party(), self.resolve_quantity(amount, &asset).await?, account.wallet());
         // With `--prepare`, prefer a transfer command, whose inputs the ledger selects. Other payments then cannot
         // invalidate it while signatures are being collected.
         if self.request_file.is_some()
@@ -298,8 +306,9 @@ impl WalletSession {
             && wallet.positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
         {
             let command = Command::Transfer { asset, from, to, quantity };
-            let prepared = self.client.prepare_command(command, reference.map(|reference| (from, reference))).await?;
-            return self.prepare_request(RequestedOperation::Transactions(vec![prepared.body().clone()])).await;
+            let prepared_command =
+                self.client.prepare_command(command, reference.map(|reference| (from, reference))).await?;
+            return self.prepare_request(RequestedOperation::Transactions(vec![prepared_command.body().clone()])).await;
         }
         let account = reference.into_iter().fold(account, |account, reference| account.with_reference(reference));
         let paid = account.transfer(to, asset, quantity).await;
@@ -317,7 +326,7 @@ impl WalletSession {
         if expires_in == Some(Duration::ZERO) {
             bail!("--expires-in 0: the proposal would expire at once and could never settle");
         }
-        let account = self.account_with_reference(reference_option.clone()).await?;
+        let account = self.open_account_with_reference(reference_option.clone()).await?;
         if received.0.issuer == account.party() {
             eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", received.0);
         }
@@ -335,8 +344,8 @@ impl WalletSession {
             }
             None => self.client.now().plus_millis(PROPOSAL_VALIDITY_MS),
         };
-        let proposed = account.propose(&terms, expires_at).await;
-        let (outcome, _) = proposed.map_err(|fault| explain_shortage(&account, &[paid.0], fault))?;
+        let propose_result = account.propose(&terms, expires_at).await;
+        let (outcome, _) = propose_result.map_err(|fault| explain_shortage(&account, &[paid.0], fault))?;
         if !self.json && outcome.is_committed() {
             println!("terms {}", terms.id());
         }
@@ -349,7 +358,8 @@ impl WalletSession {
     async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
         if let (Outcome::Committed { record, .. }, false) = (outcome, self.json)
             && let Ok(naming) =
-                NameFormatter::for_assets(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
+                NameFormatter::for_assets(&self.client, &self.address_book, terms.legs.iter().map(|leg| leg.asset))
+                    .await
         {
             let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.format_leg(leg))).collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
@@ -364,7 +374,7 @@ impl WalletSession {
             status => status?,
         };
         if status.description.is_none() && status.undescribed_use == client::UndescribedUse::Unused {
-            let name = format!("{}@{}", asset.symbol, self.book.party_text(&asset.issuer));
+            let name = format!("{}@{}", asset.symbol, self.address_book.party_text(&asset.issuer));
             eprintln!("warning: {name} has never been issued, so the counterparty cannot deliver it yet");
             if self.may_prompt && !spawn_blocking(move || confirm(&name)).await?? {
                 bail!("nothing was submitted: correct the asset, which is written as SYMBOL@ISSUER");
@@ -374,21 +384,21 @@ impl WalletSession {
     }
 
     /// Prints the changes to the party's holdings, from the first retained batch to the newest.
-    async fn history(&self) -> anyhow::Result<ExitCode> {
+    async fn print_history(&self) -> anyhow::Result<ExitCode> {
         let (first, changes) = history::read(&self.client, self.keys.party()).await?;
         if first > 1 {
             eprintln!("history before batch {first} was pruned, so earlier transactions are not listed");
         }
         if self.json {
-            println!("{}", changes.iter().map(history::HistoryEntry::json).collect::<Value>());
+            println!("{}", changes.iter().map(history::HistoryEntry::to_json).collect::<Value>());
         } else {
-            let naming = NameFormatter::for_assets(
+            let name_formatter = NameFormatter::for_assets(
                 &self.client,
-                &self.book,
+                &self.address_book,
                 changes.iter().flat_map(history::HistoryEntry::assets),
             )
             .await?;
-            changes.iter().for_each(|change| println!("{}", change.text(&naming)));
+            changes.iter().for_each(|change| println!("{}", change.to_text(&name_formatter)));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -455,33 +465,38 @@ pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: A
     let AccountFault::Shortage(shortage) = fault else { return fault.into() };
     let (wallet, party) = (account.wallet(), account.party());
     let needed_names: Vec<String> = needed.iter().map(ToString::to_string).collect();
-    let has_same_symbol =
-        |held: &AssetType| !needed.contains(held) && needed.iter().any(|asset| asset.symbol == held.symbol);
-    let held: Vec<String> =
+    let has_same_symbol = |same_symbol_assets: &AssetType| {
+        !needed.contains(same_symbol_assets) && needed.iter().any(|asset| asset.symbol == same_symbol_assets.symbol)
+    };
+    let same_symbol_assets: Vec<String> =
         wallet.assets(&party).into_iter().filter(has_same_symbol).map(|asset| asset.to_string()).collect();
-    let hint = if held.is_empty() { String::new() } else { format!("; this party has {}", held.join(" and ")) };
+    let hint = if same_symbol_assets.is_empty() {
+        String::new()
+    } else {
+        format!("; this party has {}", same_symbol_assets.join(" and "))
+    };
     anyhow::Error::new(shortage).context(format!("the party cannot pay with {}{hint}", needed_names.join(" and ")))
 }
 
 /// The allocations that this party has locked to the terms.
 fn allocations_for_terms(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutput>> {
     let is_for_terms = |output: &LiveOutput| match &output.contract {
-        Contract::Allocation(locked) => locked.terms == *terms,
+        Contract::Allocation(allocations) => allocations.terms == *terms,
         Contract::Position(_) | Contract::Grant(_) => false,
     };
-    let locked: Vec<LiveOutput> = account.wallet().allocations().into_iter().filter(is_for_terms).collect();
-    if locked.is_empty() {
+    let allocations: Vec<LiveOutput> = account.wallet().allocations().into_iter().filter(is_for_terms).collect();
+    if allocations.is_empty() {
         bail!("this party has nothing locked to {terms}");
     }
-    Ok(locked)
+    Ok(allocations)
 }
 
 /// Returns only the expired allocations, omitting any that renewed the proposal. If none has expired by the local
 /// clock, returns all of them and lets the ledger decide.
-fn expired_allocations(mut locked: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
+fn expired_allocations(mut allocations: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
     let has_expired = |output: &LiveOutput| matches!(output.contract, Contract::Allocation(it) if it.expires_at <= now);
-    if locked.iter().any(has_expired) {
-        locked.retain(has_expired);
+    if allocations.iter().any(has_expired) {
+        allocations.retain(has_expired);
     }
-    locked
+    allocations
 }

@@ -17,15 +17,16 @@ use client::party_file::PartyFile;
 use client::{AddressBook, Client, Consistency, Signer};
 use desk_engine::{
     DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyDirectory,
-    KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, Mappings, SavedMapping, SpooledFile, StrategyChoice,
+    KeyService, LineReport, LineStatus, LocalDisk, MappingStore, SavedMapping, SpooledFile, StrategyChoice,
+    UnrestrictedCaller,
 };
 use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
-use super::file_questions::{printable, prompt_for_choice, question_text};
+use super::file_questions::{prompt_for_choice, question_text, sanitise_for_terminal};
 use super::keyring::Keyring;
-use crate::cli::output::refuse_key_file;
+use crate::cli::output::ensure_not_key_file;
 use crate::cli::progress;
 use crate::cli::signals::{EXIT_INTERRUPTED, stop_requested};
 
@@ -130,13 +131,13 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
         engine.follower().assume_ledger_continuity();
     }
     engine.names().warnings().iter().for_each(|warning| eprintln!("warning: {}", warning.text));
-    let settled = async {
+    let settle_file = async {
         let file = engine
             .spool()
             .receive(read_chunks(input))
             .await
             .with_context(|| format!("reading {}", arguments.file.display()))?;
-        engine.until_started().await;
+        engine.wait_until_started().await;
         let run = start_file_run(&engine, &file, &arguments, &wallet).await?;
         tokio::select! {
             () = stop_requested(false) => exit_interrupted(arguments.dry_run),
@@ -148,7 +149,7 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
         // Cancelling either branch is safe: in-flight transactions are stored in the outbox, and the next run completes
         // them.
         fault = &mut engine_task => Err(fault?.into()),
-        result = settled => result,
+        result = settle_file => result,
     }
 }
 
@@ -167,11 +168,11 @@ fn is_standard_stream(path: &Path) -> bool {
 }
 
 fn open_input(path: &Path) -> anyhow::Result<File> {
-    let opened = match is_standard_stream(path) {
+    let open_result = match is_standard_stream(path) {
         true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
         false => File::open(path),
     };
-    let file = opened.with_context(|| format!("reading {}", path.display()))?;
+    let file = open_result.with_context(|| format!("reading {}", path.display()))?;
     if file.metadata()?.is_dir() {
         bail!("{} is a directory: specify a single file", path.display());
     }
@@ -187,11 +188,11 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
             output.display()
         );
     }
-    let unwritable = || format!("the response file cannot be written to {}", output.display());
+    let unwritable_message = || format!("the response file cannot be written to {}", output.display());
     let Ok(existing) = fs::metadata(output) else {
-        return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
+        return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable_message);
     };
-    refuse_key_file(output)?;
+    ensure_not_key_file(output)?;
     let read = [(input.metadata(), "the file to settle"), (fs::metadata(&wallet.address_book), "the address book")];
     for (other, description) in read {
         if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
@@ -201,7 +202,7 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
     }
     // Skip pipes, because opening and closing a pipe would signal end of file to its reader.
     if existing.is_file() || existing.is_dir() {
-        File::options().write(true).open(output).with_context(unwritable)?;
+        File::options().write(true).open(output).with_context(unwritable_message)?;
     }
     Ok(())
 }
@@ -233,7 +234,7 @@ fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<E
         address_book: wallet.address_book.clone(),
         strategies: StrategyChoice { default_strategy: STRATEGY.parse()?, by_asset: Vec::new() },
         data_dir,
-        new_journal,
+        rebuild_journal: new_journal,
     })
 }
 
@@ -249,7 +250,7 @@ impl SinglePartyKeys {
     fn new(name: String, keys: &Keyring) -> Self {
         let mut file = keys.party_file();
         file.keys = keys.keys_matching(|_| true).into_iter().map(|key| key.source).collect();
-        let uses_file = keys.stored_path().is_some() || keys.status.policy().is_some();
+        let uses_file = keys.stored_party_file_path().is_some() || keys.status.policy().is_some();
         Self { name, signer: keys.signer(), file: uses_file.then_some(file) }
     }
 }
@@ -264,7 +265,7 @@ impl KeyService for SinglePartyKeys {
     }
 
     fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        Err(DeskFault::Settings("a wallet has one key".to_owned()))
+        Err(DeskFault::InvalidSettings("a wallet has one key".to_owned()))
     }
 }
 
@@ -284,19 +285,20 @@ async fn start_file_run(
         Some(path) if !path.exists() && save_as.is_none() => {
             bail!("--mappings {}: there is no such file", path.display())
         }
-        Some(path) => Mappings::new(&disk, path.clone()),
+        Some(path) => MappingStore::new(&disk, path.clone()),
         None => Arc::clone(files.mappings()),
     };
     let may_prompt = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
-    let reviewed = loop {
-        let ambiguities = match files.review(&KeyOwner, file.clone(), options.clone(), &mappings).await {
-            Ok(reviewed) => break reviewed,
+    let reviewed_file = loop {
+        let ambiguities = match files.review(&UnrestrictedCaller, file.clone(), options.clone(), &mappings).await {
+            Ok(reviewed_file) => break reviewed_file,
             Err(fault) if json => return Err(anyhow::Error::new(fault).context("nothing was settled")),
-            Err(FileFault::Questions(ambiguities)) => ambiguities,
+            Err(FileFault::Ambiguous(ambiguities)) => ambiguities,
             Err(fault) => bail!("nothing was settled: {fault}"),
         };
         if !may_prompt {
-            let columns = ambiguities.reading.iter().map(|reading| printable(&reading.to_string()));
+            let columns =
+                ambiguities.interpretation_report.iter().map(|reading| sanitise_for_terminal(&reading.to_string()));
             let texts: Vec<String> = ambiguities.questions.iter().map(question_text).chain(columns).collect();
             bail!("nothing was settled:\n{}\nTo answer only once, add --save-mapping NAME.", texts.join("\n"));
         }
@@ -306,10 +308,10 @@ async fn start_file_run(
         }
     };
     if let Some(name) = save_as {
-        let mapping = reviewed.mapping(&name)?;
+        let mapping = reviewed_file.mapping(&name)?;
         spawn_blocking(move || mappings.save(&mapping)).await?.context("nothing was settled")?;
     }
-    files.begin(Arc::new(KeyOwner), reviewed).await.context("nothing was settled")
+    files.start_execution(Arc::new(UnrestrictedCaller), reviewed_file).await.context("nothing was settled")
 }
 
 impl SettleArguments {
@@ -340,16 +342,17 @@ async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -
         true => Ok(stdout()),
         false => File::create(path).map(|file| -> Box<dyn Write + Send> { Box::new(file) }),
     }));
-    let bar = progress::bar(if arguments.dry_run { "Reading the file" } else { "Settling the file" }, "lines");
+    let bar = progress::new_bar(if arguments.dry_run { "Reading the file" } else { "Settling the file" }, "lines");
     bar.set_length(lines);
     let (mut reports, mut counts) = (reports.ready_chunks(REPORTS_PER_CHUNK), BTreeMap::<LineStatus, u64>::new());
     while let Some(next) = reports.next().await {
         let next = next.into_iter().collect::<Result<Vec<_>, _>>()?;
         next.iter().for_each(|report| *counts.entry(report.status).or_default() += 1);
-        if let Some(reading) = next.first().and_then(|report| report.reading.as_ref()).filter(|_| !json) {
-            bar.suspend(|| drop(writeln!(io::stderr(), "{}", printable(&reading.to_string()))));
+        if let Some(reading) = next.first().and_then(|report| report.interpretation_report.as_ref()).filter(|_| !json) {
+            bar.suspend(|| drop(writeln!(io::stderr(), "{}", sanitise_for_terminal(&reading.to_string()))));
         }
-        let bytes = if arguments.output.is_some() { response_writer.add(&next).await? } else { Bytes::new() };
+        let bytes =
+            if arguments.output.is_some() { response_writer.format_reports(&next).await? } else { Bytes::new() };
         let text = next.into_iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
         bar.set_position(counts.values().sum());
         let bar = bar.clone();
@@ -363,7 +366,7 @@ async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -
         response_file = response_file.write(&response_writer.finish().await?);
     }
     // Ignore a write error, because standard error may be a closed pipe.
-    drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
+    drop(writeln!(io::stderr(), "{}", format_summary(&counts, arguments.dry_run)));
     response_file.finish().context(
         "the response file is incomplete. Run the same command again to rewrite it, which settles nothing twice",
     )?;
@@ -378,10 +381,10 @@ fn line_text(report: LineReport, json: bool) -> anyhow::Result<String> {
     let (line, status, reference) = (report.line, report.status.name(), report.reference.as_deref().unwrap_or("-"));
     let number = report.error.as_ref().map(|error| format!(" [{} {}]", error.code(), error.name()));
     let text = format!("line {line:<6} {status:<10}  {reference}  {}{}", report.detail(), number.unwrap_or_default());
-    Ok(printable(&text) + "\n")
+    Ok(sanitise_for_terminal(&text) + "\n")
 }
 
-fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
+fn format_summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
     let parts: Vec<String> = counts.iter().map(|(status, count)| format!("{count} {}", status.name())).collect();
     let mut text = parts.join(", ") + ".";
     if dry_run {
@@ -401,8 +404,9 @@ struct ReportSink(Option<io::Result<Box<dyn Write + Send>>>);
 
 impl ReportSink {
     fn write(self, bytes: &[u8]) -> Self {
-        let written = |mut output: Box<dyn Write + Send>| output.write_all(bytes).and(output.flush()).map(|()| output);
-        Self(self.0.map(|output| output.and_then(written)))
+        let write_and_flush =
+            |mut output: Box<dyn Write + Send>| output.write_all(bytes).and(output.flush()).map(|()| output);
+        Self(self.0.map(|output| output.and_then(write_and_flush)))
     }
 
     /// Returns the first write error. A broken pipe, as when piping into `head`, is not an error.

@@ -44,8 +44,8 @@ const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 /// The two legs of a swap, from the point of view of this wallet's party.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SwapLegs {
-    pays: Leg,
-    receives: Leg,
+    outgoing: Leg,
+    incoming: Leg,
 }
 
 impl WalletSession {
@@ -71,25 +71,26 @@ impl WalletSession {
         } = arguments;
         let (party, context) = (self.keys.party(), self.client.context().await?);
         let swap_legs = self.parse_legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
-        ensure!(swap_legs.pays.receiver != party, "{with} is this party itself: is --key the right file?");
+        ensure!(swap_legs.outgoing.receiver != party, "{with} is this party itself: is --key the right file?");
         ensure!(
-            [swap_legs.pays, swap_legs.receives].iter().all(|leg| leg.quantity.is_positive()),
+            [swap_legs.outgoing, swap_legs.incoming].iter().all(|leg| leg.quantity.is_positive()),
             "both quantities must be above zero"
         );
-        if swap_legs.receives.asset.issuer == party {
+        if swap_legs.incoming.asset.issuer == party {
             eprintln!(
                 "{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER",
-                swap_legs.receives.asset
+                swap_legs.incoming.asset
             );
         }
-        self.confirm_issued(&swap_legs.receives.asset).await?;
+        self.confirm_issued(&swap_legs.incoming.asset).await?;
         let validity = validity_ms(expires_in, &context)?;
-        let earlier = would_overwrite(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
-        let legs = vec![swap_legs.pays, swap_legs.receives];
-        let (terms, reference_option) = match earlier {
-            Some(Some(earlier)) if earlier.terms().legs == legs => (
-                earlier.terms().clone(),
-                preserve_reference(reference_option, earlier.references().first(), &output)?,
+        let existing_offer =
+            would_overwrite(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
+        let legs = vec![swap_legs.outgoing, swap_legs.incoming];
+        let (terms, reference_option) = match existing_offer {
+            Some(Some(existing_offer)) if existing_offer.terms().legs == legs => (
+                existing_offer.terms().clone(),
+                preserve_reference(reference_option, existing_offer.references().first(), &output)?,
             ),
             Some(_) => {
                 bail!("{} already exists and is not an offer of this swap: choose another file", output.display())
@@ -100,10 +101,9 @@ impl WalletSession {
             },
         };
         if let Some(winner) = outcome::settling_transaction(&self.client, &terms).await? {
-            let settled = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
-            return Err(
-                settled.context("this swap has settled already: for a new swap, use another file and reference")
-            );
+            let already_settled_error = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
+            return Err(already_settled_error
+                .context("this swap has settled already: for a new swap, use another file and reference"));
         }
         let share = self.build_share(&swap_legs, reference_option).await?;
         let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };
@@ -128,9 +128,11 @@ impl WalletSession {
             }
         }
         failure.filter(|_| signatures.is_empty()).map_or(Ok(()), Err)?;
-        self.keys.require_reader()?;
-        let first = *signatures.values().next().context("an offer needs one spend key: pass it with --sign-with")?;
-        let signature = policy.map_or(Authorization::FoundingKey(first), |id| Authorization::Policy { id, signatures });
+        self.keys.require_read_key()?;
+        let first_signature =
+            *signatures.values().next().context("an offer needs one spend key: pass it with --sign-with")?;
+        let signature =
+            policy.map_or(Authorization::FoundingKey(first_signature), |id| Authorization::Policy { id, signatures });
         Ok(SignedOffer { offer, signature })
     }
 
@@ -139,7 +141,7 @@ impl WalletSession {
         let status = self.client.policy(&signed.offer.party(), Consistency::Linearizable).await?;
         match signed.signature.check(status.id().as_ref().zip(status.policy())) {
             Ok(()) => Ok(true),
-            Err(AuthorizationFault::ShortQuorum(_)) => Ok(false),
+            Err(AuthorizationFault::TooFewSignatures(_)) => Ok(false),
             Err(_) => bail!(SwapFault::NotAsAgreed(
                 "the offer is not signed by the offering party's current keys, so that party must run `offer` again"
             )),
@@ -170,7 +172,7 @@ impl WalletSession {
                 history::format_log_time(valid_until)
             )));
         }
-        let reference_option = match earlier_acceptance(&output, offer)? {
+        let reference_option = match read_existing_acceptance(&output, offer)? {
             Some(earlier) => preserve_reference(reference_option, earlier.reference_of(&self.keys.party()), &output)?,
             None => reference_option,
         };
@@ -183,7 +185,7 @@ impl WalletSession {
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
         if self.request_file.is_some() {
             return self
-                .prepare_request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.text()))
+                .prepare_request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.to_text()))
                 .await;
         }
         let prepared = self.client.sign_with(&*self.keys.signer(), prepared).await?;
@@ -197,10 +199,10 @@ impl WalletSession {
         prepared: &Prepared,
         output: &Path,
     ) -> anyhow::Result<ExitCode> {
-        self.keys.check_reader()?;
+        self.keys.check_read_access()?;
         let (signed, acceptance) = (SignedOffer::parse(offer)?, SwapAcceptance::new(prepared, &self.keys.party())?);
         signed.offer.verify(&self.client.context().await?, &acceptance)?;
-        earlier_acceptance(output, &signed.offer)?;
+        read_existing_acceptance(output, &signed.offer)?;
         self.write_acceptance(signed, acceptance, output).await
     }
 
@@ -215,15 +217,20 @@ impl WalletSession {
         {
             return Ok(exit_code);
         }
-        let accepted = AcceptedOffer { signed, acceptance };
-        accepted.write(output)?;
-        self.report_written_file("countersigned", &accepted.signed.offer, output, Some(&accepted.acceptance));
+        let accepted_offer = AcceptedOffer { signed_offer: signed, acceptance };
+        accepted_offer.write(output)?;
+        self.report_written_file(
+            "countersigned",
+            &accepted_offer.signed_offer.offer,
+            output,
+            Some(&accepted_offer.acceptance),
+        );
         Ok(ExitCode::SUCCESS)
     }
 
     async fn submit(&self, file: &Path, expected: &ExpectOption) -> anyhow::Result<ExitCode> {
-        let accepted = AcceptedOffer::read(file)?;
-        let (offer, acceptance) = (&accepted.signed.offer, &accepted.acceptance);
+        let accepted_offer = AcceptedOffer::read(file)?;
+        let (offer, acceptance) = (&accepted_offer.signed_offer.offer, &accepted_offer.acceptance);
         if offer.party() != self.keys.party() {
             bail!(
                 "only the party that made the offer can submit it: check that --key is the right file. To see \
@@ -242,10 +249,10 @@ impl WalletSession {
         if let Some(unknown) = self.check_acceptor_keys(offer, acceptance).await? {
             return self.print_outcome(&unknown, Some(offer.terms()));
         }
-        let has_quorum = self.check_offer_keys(&accepted.signed).await?;
+        let has_quorum = self.check_offer_keys(&accepted_offer.signed_offer).await?;
         if self.request_file.is_some() {
             return self
-                .prepare_request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text()))
+                .prepare_request(RequestedOperation::Swap(prepared.body().clone().into(), accepted_offer.to_text()))
                 .await;
         }
         // If fewer keys than the spend threshold signed the offer, ask the user to confirm before signing the swap with
@@ -265,11 +272,11 @@ impl WalletSession {
         offer: &SwapOffer,
         acceptance: &SwapAcceptance,
     ) -> anyhow::Result<Option<Outcome>> {
-        let acceptor = self.offer_legs(offer)?.pays.receiver;
+        let acceptor = self.offer_legs(offer)?.outgoing.receiver;
         let status = self.client.policy(&acceptor, Consistency::Linearizable).await?;
         match acceptance.authorization().check(status.id().as_ref().zip(status.policy())) {
             Ok(()) => Ok(None),
-            Err(AuthorizationFault::Retired) => {
+            Err(AuthorizationFault::RetiredKeys) => {
                 let message =
                     "the counterparty has replaced the keys that signed the acceptance: ask it to countersign again";
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, message);
@@ -287,8 +294,8 @@ impl WalletSession {
         accepted: &str,
         request: &SigningRequest,
     ) -> anyhow::Result<ExitCode> {
-        self.keys.check_reader()?;
-        let AcceptedOffer { signed, acceptance } = AcceptedOffer::parse(accepted)?;
+        self.keys.check_read_access()?;
+        let AcceptedOffer { signed_offer: signed, acceptance } = AcceptedOffer::parse(accepted)?;
         let prepared = signed.offer.verify(&self.client.context().await?, &acceptance)?;
         self.submit_signed(&signed.offer, request.authorize(0, prepared)?).await
     }
@@ -316,15 +323,20 @@ impl WalletSession {
         paid: (&DecimalAmount, &str),
         received: (&DecimalAmount, &str),
     ) -> anyhow::Result<SwapLegs> {
-        let (party, counterparty) = (self.keys.party(), self.book.party(counterparty)?);
-        let (asset, other) = (self.asset(paid.1)?, self.asset(received.1)?);
+        let (party, counterparty) = (self.keys.party(), self.address_book.party(counterparty)?);
+        let (asset, other) = (self.resolve_asset(paid.1)?, self.resolve_asset(received.1)?);
         Ok(SwapLegs {
-            pays: Leg { payer: party, receiver: counterparty, asset, quantity: self.quantity(paid.0, &asset).await? },
-            receives: Leg {
+            outgoing: Leg {
+                payer: party,
+                receiver: counterparty,
+                asset,
+                quantity: self.resolve_quantity(paid.0, &asset).await?,
+            },
+            incoming: Leg {
                 payer: counterparty,
                 receiver: party,
                 asset: other,
-                quantity: self.quantity(received.0, &other).await?,
+                quantity: self.resolve_quantity(received.0, &other).await?,
             },
         })
     }
@@ -334,7 +346,7 @@ impl WalletSession {
         let party = self.keys.party();
         match offer.terms().legs[..] {
             [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
-                Ok(SwapLegs { pays, receives })
+                Ok(SwapLegs { outgoing: pays, incoming: receives })
             }
             _ => Err(SwapFault::NotAsAgreed("the offer is not a swap with one leg in each direction")),
         }
@@ -347,7 +359,7 @@ impl WalletSession {
             |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));
         let expected = self.parse_legs(with, (&amount(pay)?, pay_asset), (&amount(receive)?, receive_asset)).await?;
         if expected != *swap_legs {
-            let [expected, offered] = [self.describe(&expected).await?, self.describe(swap_legs).await?];
+            let [expected, offered] = [self.describe_swap(&expected).await?, self.describe_swap(swap_legs).await?];
             let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer has different terms"));
             return Err(fault.context(format!("according to the offer, {offered}; according to --expect, {expected}")));
         }
@@ -357,7 +369,7 @@ impl WalletSession {
     /// Asks the user to confirm a swap. Fails if prompting is impossible, because nothing may be signed without review.
     async fn confirm_swap(&self, swap_legs: &SwapLegs) -> anyhow::Result<()> {
         if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
-            let swap = self.describe(swap_legs).await?;
+            let swap = self.describe_swap(swap_legs).await?;
             bail!(
                 "nothing was signed: {swap}. To sign this swap, confirm it with --expect WITH PAY PAY_ASSET \
                  RECEIVE RECEIVE_ASSET"
@@ -378,29 +390,35 @@ impl WalletSession {
 
     /// Builds this party's contribution to the swap transaction: its reference, and the positions that pay its leg.
     async fn build_share(&self, swap_legs: &SwapLegs, reference_option: ReferenceOption) -> anyhow::Result<SwapShare> {
-        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
-        let Leg { payer, asset, quantity, .. } = swap_legs.pays;
+        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
+        let Leg { payer, asset, quantity, .. } = swap_legs.outgoing;
         let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
         let claims = account.claim_for_swap(asset, quantity).await;
         let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
         Ok(SwapShare::new(payer, claims.iter().flat_map(Claim::outputs), Vec::from_iter(reference)))
     }
 
-    async fn naming(&self, swap_legs: &SwapLegs) -> anyhow::Result<NameFormatter> {
-        Ok(
-            NameFormatter::for_assets(&self.client, &self.book, [swap_legs.pays.asset, swap_legs.receives.asset])
-                .await?,
+    async fn load_name_formatter(&self, swap_legs: &SwapLegs) -> anyhow::Result<NameFormatter> {
+        Ok(NameFormatter::for_assets(
+            &self.client,
+            &self.address_book,
+            [swap_legs.outgoing.asset, swap_legs.incoming.asset],
         )
+        .await?)
     }
 
-    async fn describe(&self, swap_legs: &SwapLegs) -> anyhow::Result<String> {
-        let naming = self.naming(swap_legs).await?;
-        let [pays, receives] = [swap_legs.pays, swap_legs.receives].map(|leg| {
-            format!("{} {}", naming.format_quantity(&leg.asset, &leg.quantity), naming.format_asset(&leg.asset))
+    async fn describe_swap(&self, swap_legs: &SwapLegs) -> anyhow::Result<String> {
+        let name_formatter = self.load_name_formatter(swap_legs).await?;
+        let [pays, receives] = [swap_legs.outgoing, swap_legs.incoming].map(|leg| {
+            format!(
+                "{} {}",
+                name_formatter.format_quantity(&leg.asset, &leg.quantity),
+                name_formatter.format_asset(&leg.asset)
+            )
         });
         Ok(format!(
             "this party pays {pays} to {} and receives {receives}",
-            naming.format_party(&swap_legs.pays.receiver)
+            name_formatter.format_party(&swap_legs.outgoing.receiver)
         ))
     }
 
@@ -408,12 +426,12 @@ impl WalletSession {
     /// the terms.
     async fn print_offer(&self, offer: &SwapOffer, swap_legs: &SwapLegs) -> anyhow::Result<()> {
         if !self.json {
-            println!("terms {}\n    {}", offer.terms().id(), self.describe(swap_legs).await?);
-            let naming = NameFormatter::for_assets(&self.client, &self.book, []).await?;
+            println!("terms {}\n    {}", offer.terms().id(), self.describe_swap(swap_legs).await?);
+            let name_formatter = NameFormatter::for_assets(&self.client, &self.address_book, []).await?;
             offer
                 .references()
                 .iter()
-                .for_each(|reference| println!("    {}", naming.format_reference(&offer.party(), reference)));
+                .for_each(|reference| println!("    {}", name_formatter.format_reference(&offer.party(), reference)));
             println!("    valid until {}", history::format_log_time(offer.valid_until()));
         }
         Ok(())
@@ -460,15 +478,18 @@ impl WalletSession {
 
 /// Reads the acceptance that is already stored in `file`, if any. Fails if the file contains anything that must not be
 /// overwritten.
-fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<AcceptedOffer>> {
+fn read_existing_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<AcceptedOffer>> {
     // Do not overwrite an acceptance that expires later than the new one, because it may still settle and
     // `wallet outcome` needs it.
-    let is_replaced = |earlier: &AcceptedOffer| {
-        earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= offer.valid_until()
+    let is_replaceable = |earlier: &AcceptedOffer| {
+        earlier.signed_offer.offer.terms() == offer.terms()
+            && earlier.signed_offer.offer.valid_until() <= offer.valid_until()
     };
     let refusal =
         || format!("{} already exists and is not an acceptance of this offer: choose another file", file.display());
-    would_overwrite(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
+    would_overwrite(file)
+        .then(|| AcceptedOffer::read(file).ok().filter(is_replaceable).with_context(refusal))
+        .transpose()
 }
 
 /// Returns the existing swap file's reference, so that renewing the swap preserves it even if `--reference` is omitted.

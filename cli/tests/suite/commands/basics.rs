@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ledger::ClusterId;
 use serde_json::Value;
 
-use super::support::{CLUSTER, TestCluster, commit, eventually, issue, key};
+use super::support::{TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, eventually, key};
 
 pub(crate) fn seriatim(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
@@ -100,7 +100,7 @@ fn completions_are_generated_for_every_shell() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_see_the_cluster_and_change_it() {
+async fn admin_commands_show_the_cluster_status_and_change_its_configuration() {
     let cluster = TestCluster::start(3).await;
     let endpoint = cluster.address(cluster.follower().await);
     let endpoint_flags = ["--endpoint", "127.0.0.1:1", "--endpoint", endpoint.as_str()];
@@ -177,12 +177,12 @@ async fn a_key_file_is_created_once_and_can_register_a_validator_or_prover() {
 async fn a_receipt_is_verified_offline_in_every_form() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let transaction = issue(&client, &key(1), key(2).party(), 100).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 100).await;
     commit(&client, &transaction).await;
     let keys = cluster.node_keys();
     let receipt = eventually(|| async {
         let receipt = client.receipt(&transaction.id()).await.unwrap();
-        receipt.verify(&ClusterId::of_name(CLUSTER), &keys, 3).is_ok().then_some(receipt)
+        receipt.verify(&ClusterId::of_name(TEST_CLUSTER_NAME), &keys, 3).is_ok().then_some(receipt)
     })
     .await;
     drop(cluster);
@@ -199,7 +199,17 @@ async fn a_receipt_is_verified_offline_in_every_form() {
         let file = directory.path().join(name);
         std::fs::write(&file, content).unwrap();
         let file = file.to_str().unwrap();
-        let verify = ["verify", "receipt", file, "--cluster", CLUSTER, "--node-key", &keys.join(","), "--require", "3"];
+        let verify = [
+            "verify",
+            "receipt",
+            file,
+            "--cluster",
+            TEST_CLUSTER_NAME,
+            "--node-key",
+            &keys.join(","),
+            "--require",
+            "3",
+        ];
         let proved = run(&verify).await;
         assert!(
             proved.status.success() && stdout_text(&proved).contains(&transaction.id().to_string()),
@@ -294,7 +304,7 @@ fn a_process_that_may_use_only_one_core_starts_without_a_warning() {
 }
 
 #[test]
-fn the_version_names_the_commit_the_protocol_and_the_build() {
+fn the_version_output_shows_the_commit_the_protocol_and_the_build_type() {
     let printed = stdout_text(&seriatim(&["--version"]).output().unwrap());
     let start = format!("seriatim {} (commit ", env!("CARGO_PKG_VERSION"));
     let (commit, rest) = printed.strip_prefix(&start).and_then(|rest| rest.split_once(", ")).expect(&printed);

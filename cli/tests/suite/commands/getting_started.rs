@@ -49,7 +49,7 @@ impl Wallets {
         stderr_text(&output)
     }
 
-    pub(super) async fn json(&self, name: &str, command: &[&str]) -> Value {
+    pub(super) async fn run_json(&self, name: &str, command: &[&str]) -> Value {
         serde_json::from_str(&self.run_ok(name, &[command, &["--json"]].concat()).await).unwrap()
     }
 }
@@ -62,11 +62,11 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     assert!(run(&["admin", "keep-history", "10s", "--endpoint", endpoint]).await.status.success());
     let alice = wallets.run_ok("alice", &["keygen"]).await;
     // Refer to Bob by his address instead of his hexadecimal key, to test both forms.
-    let bob = wallets.json("bob", &["keygen"]).await["address"].as_str().unwrap().to_owned();
+    let bob = wallets.run_json("bob", &["keygen"]).await["address"].as_str().unwrap().to_owned();
     wallets.run_ok("alice", &["issue", "CASH", "1_000"]).await;
     wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
     let proposed = wallets
-        .json("alice", &["propose", &bob, "100", "CASH", "5", &format!("BOND@{bob}"), "--expires-in", "2h"])
+        .run_json("alice", &["propose", &bob, "100", "CASH", "5", &format!("BOND@{bob}"), "--expires-in", "2h"])
         .await;
     let terms = proposed["terms"]["id"].as_str().unwrap();
     let batch = cluster.node(1).replica().state().head().batch;
@@ -78,7 +78,7 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     assert!(wallets.run_ok("bob", &["proposals"]).await.contains(&format!("terms {terms}")));
     wallets.run_ok("bob", &["accept", terms]).await;
     for party in ["alice", "bob"] {
-        assert_eq!(wallets.json(party, &["proposals"]).await, Value::Array(Vec::new()));
+        assert_eq!(wallets.run_json(party, &["proposals"]).await, Value::Array(Vec::new()));
     }
     let repeat_error = wallets.run_failing("bob", &["accept", terms]).await;
     assert!(
@@ -136,13 +136,13 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
     for _ in 0..2 {
         wallets.run_ok("bob", &["issue", "MUCH", &largest_quantity]).await;
     }
-    let balance = wallets.json("bob", &["balance"]).await;
+    let balance = wallets.run_json("bob", &["balance"]).await;
     let large_balance =
         balance.as_array().unwrap().iter().find(|row| row["asset"].as_str().unwrap().starts_with("MUCH@"));
     assert_eq!(large_balance.unwrap()["free"], "340282366920938463463374607431768211454");
 
     // Check that a transaction lookup needs no key file, and that `--json` may precede the subcommand.
-    let issued = wallets.json("bob", &["issue", "MORE", "1"]).await;
+    let issued = wallets.run_json("bob", &["issue", "MORE", "1"]).await;
     let transaction = issued["detail"]["transaction"].as_str().unwrap();
     let endpoints = format!(" {}, 127.0.0.1:1", wallets.endpoint);
     let mut command = seriatim(&["--json", "wallet", "transaction", transaction]);
@@ -201,7 +201,7 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
         let dev = start_dev(&["--nodes", "4", "--validators", "1", "--data-dir", data]).await;
         wallets.endpoint = endpoints(&dev).join(",");
         wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
-        let balance = wallets.json("alice", &["balance"]).await;
+        let balance = wallets.run_json("alice", &["balance"]).await;
         assert_eq!(balance[0]["free"], expected_balance);
         let addresses = endpoints(&dev);
         assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
@@ -213,14 +213,14 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     assert!(!occupied_ports.is_empty());
 }
 
-async fn single_node_dev() -> TestProcess {
+async fn start_single_node_dev() -> TestProcess {
     start_dev(&["--nodes", "1", "--validators", "0"]).await
 }
 
 /// `seriatim dev` verifies the retained history before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_development_cluster_with_pruned_history_stops_successfully() {
-    let dev = single_node_dev().await;
+    let dev = start_single_node_dev().await;
     let endpoint = dev.announcement["endpoints"][0].as_str().unwrap().to_owned();
     assert!(run(&["admin", "keep-history", "10s", "--endpoint", &endpoint]).await.status.success());
     let wallets = Wallets::for_endpoint(&endpoint);
@@ -239,7 +239,7 @@ async fn a_development_cluster_with_pruned_history_stops_successfully() {
 /// replay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_final_verification_accepts_a_checkpoint_at_the_last_batch() {
-    let dev = single_node_dev().await;
+    let dev = start_single_node_dev().await;
     let endpoint = dev.announcement["endpoints"][0].as_str().unwrap().to_owned();
     let wallets = Wallets::for_endpoint(&endpoint);
     wallets.run_ok("alice", &["keygen"]).await;
@@ -279,7 +279,7 @@ fn a_temporary_cluster_leaves_nothing_behind_however_it_is_stopped() {
 }
 
 #[test]
-fn messages_name_each_cause_once_and_say_what_to_do() {
+fn error_messages_state_each_cause_once_and_give_advice() {
     let printed = |arguments: &[&str]| {
         let output = seriatim(arguments).output().unwrap();
         stdout_text(&output) + &stderr_text(&output)
@@ -293,7 +293,7 @@ fn messages_name_each_cause_once_and_say_what_to_do() {
 }
 
 #[test]
-fn a_panic_in_a_tool_says_what_happened() {
+fn a_panic_in_a_tool_prints_its_cause() {
     const PANIC_VARIABLE: &str = "SERIATIM_TEST_PANICS";
     if std::env::var_os(PANIC_VARIABLE).is_some() {
         let _code = ::seriatim::run(
@@ -320,7 +320,7 @@ async fn a_demo_left_running_exits_successfully_on_interrupt() {
     let mut demo = TestProcess::spawn(&mut command, log.path(), None);
     eventually(|| async { std::fs::read_to_string(&log).unwrap().find("gRPC") }).await;
     demo.signal(Signal::INT);
-    assert!(demo.exited().await.success());
+    assert!(demo.wait_for_exit_status().await.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -338,27 +338,28 @@ async fn a_wallet_accepts_and_shows_names_decimals_and_references() {
     wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
     // An amount without a decimal point is in minor units, as existing scripts expect.
     wallets.run_ok("alice", &["transfer", "bob", "100", "USD"]).await;
-    assert_eq!(wallets.json("alice", &["balance"]).await[0]["free"], "199900");
+    assert_eq!(wallets.run_json("alice", &["balance"]).await[0]["free"], "199900");
     assert!(wallets.run_failing("alice", &["transfer", "bbo", "1", "USD"]).await.contains("unknown name"));
 
     let propose = ["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", "T-1"];
-    let terms = wallets.json("alice", &propose).await["terms"]["id"].as_str().unwrap().to_owned();
+    let terms = wallets.run_json("alice", &propose).await["terms"]["id"].as_str().unwrap().to_owned();
     assert!(wallets.run_failing("alice", &propose).await.contains("214"));
     let listed = wallets.run_ok("bob", &["proposals"]).await;
     assert!(listed.contains("alice pays bob 1000.50 of USD") && listed.contains("\"T-1\" of alice"), "{listed}");
-    let settled = wallets.json("bob", &["accept", &terms, "--reference", "B-1"]).await;
+    let settled = wallets.run_json("bob", &["accept", &terms, "--reference", "B-1"]).await;
     assert!(wallets.run_ok("bob", &["balance"]).await.contains("1001.50  USD "));
     let history = wallets.run_ok("bob", &["history"]).await;
     assert!(history.contains("+1000.50 USD from alice") && history.contains("\"B-1\" of bob"), "{history}");
-    assert_eq!(wallets.json("bob", &["find", "T-1", "--of", "alice"]).await["status"], "settled");
+    assert_eq!(wallets.run_json("bob", &["find", "T-1", "--of", "alice"]).await["status"], "settled");
 
     let file = wallets.key_path("receipt");
     wallets
         .run_ok("bob", &["receipt", settled["transaction"].as_str().unwrap(), "--with-transaction", "-o", &file])
         .await;
     let node = cluster.node_keys()[0].to_string();
-    let verify =
-        async || run(&["verify", "receipt", &file, "--cluster", super::support::CLUSTER, "--node-key", &node]).await;
+    let verify = async || {
+        run(&["verify", "receipt", &file, "--cluster", super::support::TEST_CLUSTER_NAME, "--node-key", &node]).await
+    };
     assert!(stdout_text(&verify().await).contains("reference \"B-1\""));
     let forged = std::fs::read_to_string(&file).unwrap().replace(&hex::encode("\x03B-1"), &hex::encode("\x03B-2"));
     std::fs::write(&file, forged).unwrap();

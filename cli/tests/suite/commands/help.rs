@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::basics::{run, seriatim, stderr_text, stdout_text};
-use super::support::{CLUSTER, TestCluster, commit_sample_transaction, key};
+use super::support::{TEST_CLUSTER_NAME, TestCluster, commit_sample_transaction, key};
 
 fn command_output(line: &str) -> String {
     let output = seriatim(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
@@ -88,7 +88,7 @@ async fn shortcuts_show_the_status_and_back_up_and_restore_a_ledger() {
         fields(succeeds(format!("backup list {root}/repository --json")).await),
         fields(succeeds(format!("backups list {root}/repository --json")).await)
     );
-    let successor = format!("--cluster {CLUSTER} --id 9 --advertise 127.0.0.1:1 --data-dir {root}/restored");
+    let successor = format!("--cluster {TEST_CLUSTER_NAME} --id 9 --advertise 127.0.0.1:1 --data-dir {root}/restored");
     assert!(succeeds(format!("backup restore {root}/repository {successor}")).await.contains("node 9 of ledger"));
 
     let http = cluster.http_url(1).trim_start_matches("http://").to_owned();

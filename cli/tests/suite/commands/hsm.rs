@@ -68,11 +68,11 @@ async fn the_hsm_guide_works_with_softhsm() {
 /// Sets up a funded wallet and two HSM tokens, `bank` and `spare`, behind a PKCS#11 module that imitates vendor quirks
 /// (`hsm_quirks.c`). The shell variables `$BANK` and `$SPARE` contain the URIs of their keys.
 async fn wallet_with_quirky_hsm() -> (TestCluster, WalletShell) {
-    let (cluster, mut shell) = WalletShell::funded().await;
+    let (cluster, mut shell) = WalletShell::with_funded_parties().await;
     let root = shell.directory.path().display().to_string();
     std::fs::write(format!("{root}/quirks.c"), include_str!("hsm_quirks.c")).unwrap();
     let access = format!("module-path={root}/quirks.so&pin-source=file:{root}/pin");
-    shell.variables.extend([
+    shell.environment.extend([
         ("SOFTHSM2_CONF", format!("{root}/softhsm2.conf")),
         ("BANK", format!("pkcs11:token=bank;object=key?{access}")),
         ("SPARE", format!("pkcs11:token=spare;object=key?{access}")),
@@ -88,7 +88,7 @@ async fn wallet_with_quirky_hsm() -> (TestCluster, WalletShell) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs softhsm2"]
-async fn keys_are_generated_and_used_despite_the_quirks_of_modules() {
+async fn keys_are_generated_and_used_despite_hsm_vendor_quirks() {
     let (_cluster, shell) = wallet_with_quirky_hsm().await;
     for quirk in ["yubihsm", "cloudhsm", "luna", "odd-clock", "nul-padding"] {
         let key = format!("\"pkcs11:token=bank;object={quirk}?$HSM\"");
@@ -128,7 +128,7 @@ async fn an_unresponsive_token_affects_only_its_own_key() {
         seriatim key --show \"$BANK&x-timeout=1\" !> the token is not responding
         w desk/keys/alice balance && w desk/keys/bob issue BOND 1",
     );
-    shell.variables.push(("DESK", test_cluster::addresses::free_addresses(1)[0].to_string()));
+    shell.environment.push(("DESK", test_cluster::addresses::reserve_free_addresses(1)[0].to_string()));
     let mut desk =
         tokio::process::Command::from(shell.command("exec seriatim desk --data-dir desk --http-listen $DESK"));
     let mut desk = desk.kill_on_drop(true).spawn().unwrap();

@@ -3,8 +3,8 @@
 use std::process::Output;
 
 use super::basics::run;
-use super::provers::{addresses, commit_transactions, configure, start, wait_until_attested};
-use super::support::{CLUSTER, TestCluster, commit, issue, key};
+use super::provers::{commit_transactions, node_addresses, register_provers, start, wait_until_attested};
+use super::support::{TEST_CLUSTER_NAME, TestCluster, build_signed_issuance, commit, key};
 
 fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
@@ -15,9 +15,9 @@ async fn commands_verify_a_ledger_and_an_attestation_and_show_a_batch() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    configure(&cluster, &[7], 0).await;
-    let prover = start(&addresses(&cluster), 7, directory.path());
-    let first = issue(&client, &key(1), key(2).party(), 5).await;
+    register_provers(&cluster, &[7], 0).await;
+    let prover = start(&node_addresses(&cluster), 7, directory.path());
+    let first = build_signed_issuance(&client, &key(1), key(2).party(), 5).await;
     let batch = commit(&client, &first).await.to_string();
     commit_transactions(&client, 2).await;
     wait_until_attested(&client).await;
@@ -25,10 +25,10 @@ async fn commands_verify_a_ledger_and_an_attestation_and_show_a_batch() {
 
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let (evidence, attestation, svg) = (path("evidence"), path("attestation"), path("graph.svg"));
-    let endpoint = addresses(&cluster).remove(0);
+    let endpoint = node_addresses(&cluster).remove(0);
     let node_keys: Vec<String> = cluster.node_keys().iter().map(ToString::to_string).collect();
     let (node_key, prover_key) = (node_keys.join(","), key(7).party().to_string());
-    let ledger = ["verify", "ledger", "--cluster", CLUSTER, "--endpoint", &endpoint, "--node-key", &node_key];
+    let ledger = ["verify", "ledger", "--cluster", TEST_CLUSTER_NAME, "--endpoint", &endpoint, "--node-key", &node_key];
     let prover_key = prover_key.as_str();
     let audit = [&ledger[..], &["--prover-key", prover_key, "--save-evidence", &evidence, "--json"]].concat();
     let audit = run(&audit).await;

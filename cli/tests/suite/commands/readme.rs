@@ -55,7 +55,7 @@ impl Terminal {
         Self { stdin: shell.stdin.take().unwrap(), shell, output_lines }
     }
 
-    fn enter(&mut self, line: &str) {
+    fn type_line(&mut self, line: &str) {
         writeln!(self.stdin, "{line}").unwrap();
     }
 
@@ -71,8 +71,8 @@ impl Terminal {
 
     /// Types a line that must succeed. Returns its output.
     fn run_line(&mut self, line: &str) -> String {
-        self.enter(line);
-        self.enter(&format!("echo; echo {LINE_DONE_MARKER} $?"));
+        self.type_line(line);
+        self.type_line(&format!("echo; echo {LINE_DONE_MARKER} $?"));
         let mut output_text = self.read_until(LINE_DONE_MARKER);
         assert_eq!(output_text.pop().unwrap(), format!("{LINE_DONE_MARKER} 0"), "{line}: {output_text:?}");
         output_text.join("\n")
@@ -81,7 +81,7 @@ impl Terminal {
     /// Sends Ctrl-C to everything that runs in the terminal. The running command must exit successfully.
     fn interrupt(mut self) {
         kill_process_group(Pid::from_child(&self.shell), Signal::INT).unwrap();
-        self.enter("echo ended with $?");
+        self.type_line("echo ended with $?");
         assert_eq!(self.read_until("ended with").pop().unwrap(), "ended with 0");
     }
 }
@@ -107,7 +107,7 @@ fn the_quickstart_commands_work_as_printed() {
     };
     let directory = tempfile::tempdir().unwrap();
     let mut first = Terminal::open(directory.path(), &[]);
-    block_containing("seriatim dev").iter().for_each(|line| first.enter(line));
+    block_containing("seriatim dev").iter().for_each(|line| first.type_line(line));
     let output_text = first.read_until("try: seriatim verify ledger");
     let address =
         output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();

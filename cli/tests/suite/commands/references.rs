@@ -27,11 +27,11 @@ async fn start_desk(cluster: &TestCluster, directory: PathBuf) -> DeskProcess {
 
 impl DeskProcess {
     async fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.request(path, None).text().await).unwrap()
+        serde_json::from_str(&self.request(path, None).fetch_text().await).unwrap()
     }
 
     async fn post(&self, path: &str, body: &Value) -> Value {
-        serde_json::from_str(&self.request(path, Some(body.to_string())).text().await).unwrap()
+        serde_json::from_str(&self.request(path, Some(body.to_string())).fetch_text().await).unwrap()
     }
 
     async fn settle(&self, instruction: &Value) -> Value {
@@ -54,20 +54,20 @@ fn instruction(action: &str, reference: &str) -> Value {
     fields
 }
 
-async fn admin(cluster: &TestCluster, command: &[&str]) -> Output {
+async fn run_admin(cluster: &TestCluster, command: &[&str]) -> Output {
     run(&[&["admin", "--endpoint", cluster.address(1).as_str()], command].concat()).await
 }
 
-async fn wallet(cluster: &TestCluster, directory: &Path, command: &[&str]) -> Output {
+async fn run_wallet(cluster: &TestCluster, directory: &Path, command: &[&str]) -> Output {
     let [key, book] = ["keys/alice.key", "book.toml"].map(|file| directory.join(file).to_str().unwrap().to_owned());
     let endpoint = cluster.address(1);
     run(&[&["wallet", "--key", &key, "--address-book", &book, "--endpoint", endpoint.as_str()], command].concat()).await
 }
 
 /// Sets the ledger's history retention to 10 seconds, and starts a desk at which Alice has dollars and Bob has bonds.
-async fn first_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> DeskProcess {
+async fn start_funded_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> DeskProcess {
     eventually(|| async { (cluster.node(1).replica().state().protocol() == protocol).then_some(()) }).await;
-    assert!(admin(cluster, &["keep-history", "10s"]).await.status.success());
+    assert!(run_admin(cluster, &["keep-history", "10s"]).await.status.success());
     let desk = start_desk(cluster, directory.join("first")).await;
     for (party, symbol) in [("alice", "USD"), ("bob", "BOND")] {
         desk.post("parties", &json!({ "name": party })).await;
@@ -94,7 +94,7 @@ async fn prune(cluster: &TestCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_and_moves_no_funds() {
     let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
-    let first = first_desk(&cluster, directory.path(), Protocol::NEWEST).await;
+    let first = start_funded_desk(&cluster, directory.path(), Protocol::NEWEST).await;
     let sent = [("issue", "cash"), ("pay", "P"), ("propose", "T"), ("accept", "T"), ("propose", "W"), ("propose", "O")];
     for (action, reference) in sent.into_iter().chain([("withdraw", "W")]) {
         first.settle(&instruction(action, reference)).await;
@@ -121,26 +121,26 @@ async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_an
     let trades = "reference,side,counterparty,quantity,security,amount,currency\nT,buy,bob,1.00,BOND,10.00,USD\n";
     let repeated = PAYMENTS_CSV.rsplit_once("pay,N").unwrap().0;
     for file in [repeated, trades] {
-        let dry_run = second.request("files?party=alice&dry_run=true", Some(file.to_owned())).text().await;
+        let dry_run = second.request("files?party=alice&dry_run=true", Some(file.to_owned())).fetch_text().await;
         assert!(dry_run.contains("already settled"), "{dry_run}");
-        let reply = second.request("files?party=alice", Some(file.to_owned())).text().await;
+        let reply = second.request("files?party=alice", Some(file.to_owned())).fetch_text().await;
         assert!(reply.contains(",settled,") && !reply.contains("pruned"), "{reply}");
     }
-    let again = wallet(&cluster, directory.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
+    let again = run_wallet(&cluster, directory.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
     assert!(stderr_text(&again).contains("NoteRepeated"), "{}", stderr_text(&again));
     fs::write(directory.path().join("again.csv"), repeated).unwrap();
     let settled =
-        wallet(&cluster, directory.path(), &["settle", directory.path().join("again.csv").to_str().unwrap()]).await;
+        run_wallet(&cluster, directory.path(), &["settle", directory.path().join("again.csv").to_str().unwrap()]).await;
     assert!(settled.status.success(), "{}{}", stdout_text(&settled), stderr_text(&settled));
     assert_eq!(balances().await, before);
 
-    let status = stdout_text(&admin(&cluster, &["status"]).await);
+    let status = stdout_text(&run_admin(&cluster, &["status"]).await);
     assert!(status.contains("references: remembered for ever\n"), "{status}");
     for (period, reason) in [("9s", "is shorter than the history retention period"), ("1h", "--allow-repeats")] {
-        assert!(stderr_text(&admin(&cluster, &["keep-references", period]).await).contains(reason), "{period}");
+        assert!(stderr_text(&run_admin(&cluster, &["keep-references", period]).await).contains(reason), "{period}");
     }
-    assert!(admin(&cluster, &["keep-references", "1h", "--allow-repeats", "--json"]).await.status.success());
-    let status: Value = serde_json::from_str(&stdout_text(&admin(&cluster, &["status", "--json"]).await)).unwrap();
+    assert!(run_admin(&cluster, &["keep-references", "1h", "--allow-repeats", "--json"]).await.status.success());
+    let status: Value = serde_json::from_str(&stdout_text(&run_admin(&cluster, &["status", "--json"]).await)).unwrap();
     assert_eq!(status["nodes"][0]["keep_references_ms"], 3_600_000);
 }
 
@@ -148,7 +148,7 @@ async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_an
 async fn only_clients_without_a_local_record_warn_about_pruned_references() {
     let cluster = TestCluster::start_with_protocol(1, Protocol::REGISTRY).await;
     let directory = tempfile::tempdir().unwrap();
-    let first = first_desk(&cluster, directory.path(), Protocol::REGISTRY).await;
+    let first = start_funded_desk(&cluster, directory.path(), Protocol::REGISTRY).await;
     first.settle(&instruction("pay", "P")).await;
     prune(&cluster).await;
     let second = start_desk(&cluster, directory.path().join("second")).await;
@@ -162,30 +162,30 @@ async fn only_clients_without_a_local_record_warn_about_pruned_references() {
             (desk.post("prepare", &payment).await["warnings"].to_string(), 1),
             (desk.settle(&payment).await["warnings"].to_string(), 1),
             (desk.get(&path).await["warnings"].to_string(), 1),
-            (desk.request("files?dry_run=true", Some(file.clone())).text().await, 2),
-            (desk.request("files", Some(file)).text().await, 2),
+            (desk.request("files?dry_run=true", Some(file.clone())).fetch_text().await, 2),
+            (desk.request("files", Some(file)).fetch_text().await, 2),
         ];
         for (reply, count) in replies {
             assert_eq!(reply.matches(PRUNED_WARNING).count(), if warns { count } else { 0 }, "{reply}");
         }
     }
     let paid =
-        wallet(&cluster, directory.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
+        run_wallet(&cluster, directory.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
     assert!(
         stdout_text(&paid).contains(PRUNED_WARNING) && stderr_text(&paid).contains(PRUNED_WARNING),
         "{}",
         stderr_text(&paid)
     );
-    let absent = wallet(&cluster, directory.path(), &["find", "P"]).await;
+    let absent = run_wallet(&cluster, directory.path(), &["find", "P"]).await;
     assert!(stderr_text(&absent).contains(PRUNED_WARNING), "{}", stderr_text(&absent));
-    assert!(stdout_text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
-    assert!(stderr_text(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
+    assert!(stdout_text(&run_admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
+    assert!(stderr_text(&run_admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_desk_with_an_empty_journal_recognises_pruned_iso_messages_by_their_references() {
     let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
-    let first = first_desk(&cluster, directory.path(), Protocol::NEWEST).await;
+    let first = start_funded_desk(&cluster, directory.path(), Protocol::NEWEST).await;
     // Build an ISO 20022 file with both sides of a trade, a free-of-payment delivery, and a sell instruction that has
     // no matching buy.
     let sample = include_str!("../../../../desk/trades/samples/sese.023.xml");
@@ -193,7 +193,7 @@ async fn a_desk_with_an_empty_journal_recognises_pruned_iso_messages_by_their_re
     let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);
     let file = sample.replace("FREE</Pmt>", "FREE</Pmt><CmonId>S-5002</CmonId>") + &sold("BOB-3", "S-5003");
     let counts = async |desk: &DeskProcess, file: String| {
-        let reply = desk.request("files", Some(file)).text().await;
+        let reply = desk.request("files", Some(file)).fetch_text().await;
         ["<SctiesSttlmTxConf>", ">CMIS<", ">REFE<"].map(|part| reply.matches(part).count())
     };
     assert_eq!(counts(&first, file.clone()).await, [3, 1, 0]);

@@ -12,7 +12,7 @@ use super::support::{eventually, with_timeout};
 use super::support_bundle::unpack_bundle;
 use crate::fixtures::process::{TestProcess, start_dev};
 
-fn strings(value: &Value) -> Vec<String> {
+fn json_strings(value: &Value) -> Vec<String> {
     value.as_array().unwrap().iter().map(|each| each.as_str().unwrap().to_owned()).collect()
 }
 
@@ -70,8 +70,8 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
     let secret = key.lines().nth(1).unwrap();
     let (log, out) = (directory.path().join("node.log"), directory.path().join("bundle.tar.gz"));
     std::fs::write(&log, format!("INFO before\nWARN found {secret}, alas\n")).unwrap();
-    let workers = [strings(&cluster["validator_http_endpoints"]), strings(&cluster["provers"])].concat();
-    let (endpoint, http) = (&strings(&cluster["endpoints"])[0], workers.join(","));
+    let workers = [json_strings(&cluster["validator_http_endpoints"]), json_strings(&cluster["provers"])].concat();
+    let (endpoint, http) = (&json_strings(&cluster["endpoints"])[0], workers.join(","));
     let flags = tls_flags(certificates, "operator");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let command = ["support-bundle", "--json", "--endpoint", endpoint, "--http", &http, "--log", path_str(&log)];
@@ -97,7 +97,7 @@ async fn dev_with_governors_accepts_a_signed_change_from_a_client_without_a_cert
     let directory = tempfile::tempdir().unwrap();
     let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path_str(directory.path())];
     let dev = start_dev(&[&options[..], &["--validators", "1"]].concat()).await;
-    let (endpoint, certificates) = (&strings(&dev.announcement["endpoints"])[0], directory.path().join("tls"));
+    let (endpoint, certificates) = (&json_strings(&dev.announcement["endpoints"])[0], directory.path().join("tls"));
     let (authority, file) = (certificates.join("ca.crt"), directory.path().join("change.txt"));
     let run_without_certificate = async |command: &[&str]| {
         let output = run(&[command, &["--endpoint", endpoint, "--tls-ca", path_str(&authority)]].concat()).await;
@@ -105,7 +105,7 @@ async fn dev_with_governors_accepts_a_signed_change_from_a_client_without_a_cert
         String::from_utf8(output.stdout).unwrap()
     };
     run_without_certificate(&["admin", "keep-history", "30days", "--prepare", path_str(&file)]).await;
-    for key in strings(&dev.announcement["governor_key_files"]) {
+    for key in json_strings(&dev.announcement["governor_key_files"]) {
         run_without_certificate(&["admin", "sign", path_str(&file), "--key-file", &key]).await;
     }
     assert_eq!(
@@ -135,7 +135,7 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     let directory = tempfile::tempdir().unwrap();
     let dev =
         start_dev(&["--tls", "--nodes", "3", "--validators", "1", "--data-dir", path_str(directory.path())]).await;
-    let endpoints = strings(&dev.announcement["endpoints"]);
+    let endpoints = json_strings(&dev.announcement["endpoints"]);
     let certificates = directory.path().join("tls");
 
     let own_certificate =
@@ -165,7 +165,9 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     let ca = certificates.join("ca.crt");
     let unknown = run(&["admin", "status", "--endpoint", &endpoints[0], "--tls-ca", path_str(&ca)]).await;
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("319 Unauthenticated"), "{unknown:?}");
-    for http in strings(&dev.announcement["http_endpoints"]).iter().chain(&strings(&dev.announcement["provers"])) {
+    for http in
+        json_strings(&dev.announcement["http_endpoints"]).iter().chain(&json_strings(&dev.announcement["provers"]))
+    {
         let ready = ["health", "ready", "--http", http, "--tls-ca", path_str(&ca)];
         // Retry while the health command times out without output. The first response that it prints must report
         // readiness.
@@ -194,7 +196,7 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
+async fn a_node_starts_with_its_own_certificate_but_not_with_that_of_another_node() {
     let directory = tempfile::tempdir().unwrap();
     let authority = directory.path().join("authority");
     let cert = async |arguments: &[&str]| {
@@ -228,7 +230,7 @@ async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
 
     let own_certificate = node_arguments("node-1");
     let mut command = seriatim(&own_certificate.iter().map(String::as_str).collect::<Vec<_>>());
-    let start = move || TestProcess::announced(&mut command, None).unwrap();
+    let start = move || TestProcess::spawn_and_read_addresses(&mut command, None).unwrap();
     let node = with_timeout(tokio::task::spawn_blocking(start)).await.unwrap();
     let endpoint = node.announcement["grpc"].as_str().unwrap().to_owned();
     let operator = tls_flags(&authority, "operator");

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::support::{TestCluster, with_timeout};
 
-const TRADES: i128 = 600;
+const TRADE_COUNT: i128 = 600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_that_is_killed_settles_every_trade_once() {
@@ -19,7 +19,7 @@ async fn a_service_that_is_killed_settles_every_trade_once() {
     let start = || -> Child {
         let binary = Path::new(env!("CARGO_BIN_EXE_seriatim")).with_file_name("examples").join("trading_service");
         let mut command = Command::new(binary);
-        command.arg(directory.path()).arg(TRADES.to_string()).arg(cluster.address(1).as_str()).spawn().unwrap()
+        command.arg(directory.path()).arg(TRADE_COUNT.to_string()).arg(cluster.address(1).as_str()).spawn().unwrap()
     };
     let journal_lines =
         || std::fs::read_to_string(directory.path().join("journal")).unwrap_or_default().lines().count();
@@ -52,5 +52,5 @@ async fn a_service_that_is_killed_settles_every_trade_once() {
             break;
         }
     }
-    assert_eq!(stock, 2 * TRADES);
+    assert_eq!(stock, 2 * TRADE_COUNT);
 }

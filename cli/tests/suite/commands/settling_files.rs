@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::basics::{seriatim, stderr_text, stdout_text};
 use super::support::TestCluster;
 
-const TRADES: &str = include_str!("../../../../desk/trades/samples/trades.csv");
+const TRADES_CSV: &str = include_str!("../../../../desk/trades/samples/trades.csv");
 
 /// A directory with two wallets: Alice's, with 1000.00 USD, and Bob's, with 50 BOND.
 struct TwoWallets<'a> {
@@ -56,7 +56,7 @@ async fn with_wallets(test: fn(&TwoWallets<'_>)) {
             wallets.run_ok(party, &format!("describe {symbol} {symbol} --decimals {decimals}"));
             wallets.run_ok(party, &format!("issue {symbol} {quantity}"));
         }
-        fs::write(directory.path().join("trades.csv"), TRADES).unwrap();
+        fs::write(directory.path().join("trades.csv"), TRADES_CSV).unwrap();
         test(&wallets);
     };
     tokio::task::spawn_blocking(run).await.unwrap();

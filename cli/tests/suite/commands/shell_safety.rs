@@ -9,7 +9,7 @@ use super::wallet_keys::WalletShell;
 
 /// Runs `line` in a shell, and returns the arguments of each `seriatim` invocation. `seriatim` is replaced by a stub,
 /// and `PATH` is cleared so that no other command is found.
-fn arguments_in(line: &str) -> Vec<Vec<String>> {
+fn expand_shell_arguments(line: &str) -> Vec<Vec<String>> {
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
         "PATH=/none; exec 3>&1 >/dev/null; seriatim() {{ printf '%s\\0' seriatim \"$@\" >&3; echo >&3; echo KEY; }}\n{line}"
@@ -36,7 +36,7 @@ fn every_example_in_every_help_text_is_a_valid_command() {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default().replace("\\\n", "");
         for line in help.lines().filter(|line| line.trim_start().starts_with("seriatim ")) {
             // Strip any output redirection, because it could write outside the test's directory.
-            for arguments in arguments_in(line.split(" >").next().unwrap()) {
+            for arguments in expand_shell_arguments(line.split(" >").next().unwrap()) {
                 faults.extend(parse_error(&mut tree, &arguments));
                 count += 1;
             }
@@ -47,9 +47,9 @@ fn every_example_in_every_help_text_is_a_valid_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn printed_commands_quote_file_names_with_special_characters() {
-    const NAME: &str = "odd $name; (1) & \"2\" *";
-    let ((_cluster, mut shell), mut tree) = (WalletShell::funded().await, seriatim::cli::command_tree());
-    shell.variables.extend([("ODD", format!("{NAME}'s")), ("PLAINER", NAME.to_owned())]);
+    const SPECIAL_FILE_NAME: &str = "odd $name; (1) & \"2\" *";
+    let ((_cluster, mut shell), mut tree) = (WalletShell::with_funded_parties().await, seriatim::cli::command_tree());
+    shell.environment.extend([("ODD", format!("{SPECIAL_FILE_NAME}'s")), ("PLAINER", SPECIAL_FILE_NAME.to_owned())]);
     for line in [
         r#"seriatim wallet --key "$ODD.key" balance"#,
         r#"w alice policy set --admin "$ODD.key""#,
@@ -59,7 +59,7 @@ async fn printed_commands_quote_file_names_with_special_characters() {
         r#"seriatim admin backup "$ODD.backup""#,
         &format!(
             r#"seriatim restore "$ODD.backup" --cluster {} --id 9 --advertise a:1 --data-dir "$ODD.node""#,
-            super::support::CLUSTER
+            super::support::TEST_CLUSTER_NAME
         ),
         r#"seriatim admin appoint-governors $(seriatim key --governor g.key) --required 1 --prepare "$ODD.change""#,
         r#"seriatim admin sign "$ODD.change" --key-file g.key"#,
@@ -67,10 +67,11 @@ async fn printed_commands_quote_file_names_with_special_characters() {
     ] {
         let printed = shell.run(line).1;
         let commands = printed.split(['\n', '`']).filter_map(|part| Some(&part[part.find("seriatim ")?..]));
-        let commands: Vec<_> = commands.filter(|command| command.contains("odd")).flat_map(arguments_in).collect();
+        let commands: Vec<_> =
+            commands.filter(|command| command.contains("odd")).flat_map(expand_shell_arguments).collect();
         assert!(!commands.is_empty(), "{line}: {printed}");
         for arguments in commands {
-            assert!(arguments.iter().any(|argument| argument.contains(NAME)), "{printed}");
+            assert!(arguments.iter().any(|argument| argument.contains(SPECIAL_FILE_NAME)), "{printed}");
             assert_eq!(parse_error(&mut tree, &arguments), None);
         }
     }
@@ -78,7 +79,7 @@ async fn printed_commands_quote_file_names_with_special_characters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_input_and_wrong_ports_are_explained() {
-    let (cluster, shell) = WalletShell::funded().await;
+    let (cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(&format!(
         "mkdir venue && ln -s /dev/zero venue/deployment.toml && seriatim init venue !> limit of 32 MiB
         w alice balance --address-book /dev/zero !> limit of 32 MiB

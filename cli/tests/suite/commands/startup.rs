@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 
 use super::basics::seriatim;
 use super::support::eventually;
@@ -12,7 +12,7 @@ use crate::fixtures::process::TestProcess;
 
 #[tokio::test]
 async fn a_command_waits_for_a_cluster_that_is_still_forming() {
-    let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(2));
     let spawn = |name: &str, line: String| {
         let mut command = seriatim(&line.split(' ').collect::<Vec<_>>());
         TestProcess::spawn(command.current_dir(&directory), &directory.path().join(name), None)
@@ -34,7 +34,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     }
     let _second = node(2);
     for (log, mut command) in commands {
-        assert!(command.exited().await.success(), "{}", output(log));
+        assert!(command.wait_for_exit_status().await.success(), "{}", output(log));
     }
     assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }

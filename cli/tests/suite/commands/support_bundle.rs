@@ -9,10 +9,10 @@ use std::process::Command;
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-use super::support::{CLUSTER, TestCluster};
+use super::support::{TEST_CLUSTER_NAME, TestCluster};
 
 const PASSWORD: &str = "swordfish";
-const PEM: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----";
+const PRIVATE_KEY_PEM: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----";
 
 /// Unpacks a support bundle, and returns the content of each file by name.
 pub(crate) fn unpack_bundle(bundle: &Path) -> BTreeMap<String, String> {
@@ -42,7 +42,7 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
         path.to_str().unwrap().to_owned()
     };
     let settings = file("node.toml", format!("id = 1\nkey-file = {:?}\npassword = {PASSWORD:?}\n", config.key_file));
-    let log = file("node.log", format!("INFO before\nWARN the key is {seed}, alas\n{PEM}\nINFO after\n"));
+    let log = file("node.log", format!("INFO before\nWARN the key is {seed}, alas\n{PRIVATE_KEY_PEM}\nINFO after\n"));
     let key_like_log = file("other.log", format!("{}\n", seed.replace('0', "1")));
     let out = directory.path().join("bundle.tar.gz");
     let endpoint = cluster.address(2).as_str().to_owned();
@@ -51,7 +51,7 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
         command
             .args(["support-bundle", "--json", "--endpoint", &endpoint, "--http", "127.0.0.1:1"])
             .args(["--config", &settings, "--log", &log, "--log", &key_like_log, "--out", out])
-            .env("SERIATIM_CLUSTER", CLUSTER)
+            .env("SERIATIM_CLUSTER", TEST_CLUSTER_NAME)
             .env("OTEL_EXPORTER_OTLP_HEADERS", format!("authorization={PASSWORD}"));
         tokio::task::block_in_place(|| command.output().unwrap())
     };

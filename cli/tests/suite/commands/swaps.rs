@@ -26,21 +26,22 @@ async fn assert_steps(wallets: &Wallets, steps: &[(&str, &str, bool, &str)]) {
 }
 
 async fn free_balances(wallets: &Wallets, name: &str) -> Vec<Value> {
-    let balance = wallets.json(name, &["balance"]).await;
+    let balance = wallets.run_json(name, &["balance"]).await;
     let mut rows = balance.as_array().unwrap().clone();
     rows.sort_by_key(|row| row["name"].to_string());
     rows.iter().map(|row| row["free"].clone()).collect()
 }
 
-const OFFER: &str = "offer bob 1000.50 USD 5 BOND@bob -o /offer";
-const COUNTERSIGN: &str = "countersign /offer -o /accepted --expect alice 5 BOND 1000.50 USD@alice";
+const OFFER_COMMAND: &str = "offer bob 1000.50 USD 5 BOND@bob -o /offer";
+const COUNTERSIGN_COMMAND: &str = "countersign /offer -o /accepted --expect alice 5 BOND 1000.50 USD@alice";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
+async fn a_file_based_swap_settles_once_and_both_parties_can_prove_it() {
     let cluster = TestCluster::start(1).await;
-    cluster.wait_for_keys(1).await;
+    cluster.wait_for_node_keys(1).await;
     let (wallets, trust) = funded_wallets(&cluster).await;
-    let (offer, countersign) = (format!("{OFFER} --reference A-1"), format!("{COUNTERSIGN} --reference B-1"));
+    let (offer, countersign) =
+        (format!("{OFFER_COMMAND} --reference A-1"), format!("{COUNTERSIGN_COMMAND} --reference B-1"));
     assert_steps(
         &wallets,
         &[
@@ -96,7 +97,7 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
     let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key_path("file"));
     let legs = "--require 1 --expect settled --leg bob alice 5 BOND@bob --leg alice bob 1000.50 USD@alice";
     for (name, reference) in [("alice", "A-1"), ("bob", "B-1")] {
-        let found = wallets.json(name, &["find", reference]).await;
+        let found = wallets.run_json(name, &["find", reference]).await;
         assert_eq!((&found["status"], &found["event"]["kind"]), (&json!("settled"), &json!("settled")), "{found}");
         let transaction = found["event"]["transaction"].as_str().unwrap();
         for (kind, command) in
@@ -117,27 +118,27 @@ async fn a_swap_that_fails_or_expires_can_be_offered_again() {
     let steps = [
         ("alice", "offer alice 1.00 USD 5 BOND@bob -o /offer", false, "this party itself"),
         ("alice", "offer bob 9000.00 USD 5 BOND@bob -o /offer", false, "400"),
-        ("alice", &format!("{OFFER} --expires-in 30days"), false, "at most"),
-        ("alice", OFFER, true, "offered"),
-        ("alice", &OFFER.replace("1000.50", "1.00"), false, "choose another file"),
-        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("alice", &format!("{OFFER_COMMAND} --expires-in 30days"), false, "at most"),
+        ("alice", OFFER_COMMAND, true, "offered"),
+        ("alice", &OFFER_COMMAND.replace("1000.50", "1.00"), false, "choose another file"),
+        ("bob", COUNTERSIGN_COMMAND, true, "countersigned"),
         ("alice", "transfer bob 1.00 USD", true, "committed"),
         ("alice", "submit /accepted", false, "run `offer` again"),
         ("bob", "outcome /accepted --json", false, "\"outcome\":\"rejected\""),
-        ("alice", &format!("{OFFER} --expires-in 6s"), true, "offered"),
-        ("bob", &COUNTERSIGN.replace("/accepted", "/short"), true, "countersigned"),
+        ("alice", &format!("{OFFER_COMMAND} --expires-in 6s"), true, "offered"),
+        ("bob", &COUNTERSIGN_COMMAND.replace("/accepted", "/short"), true, "countersigned"),
     ];
     assert_steps(&wallets, &steps).await;
     // The ledger is idle, so log time advances only because of Bob's queries.
     eventually(|| async { run(&wallets, "bob", "outcome /short").await.1.contains("200 Expired").then_some(()) }).await;
     let steps = [
-        ("bob", COUNTERSIGN, false, "442"),
+        ("bob", COUNTERSIGN_COMMAND, false, "442"),
         ("alice", "submit /short", false, "never will"),
-        ("alice", OFFER, true, "offered"),
-        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("alice", OFFER_COMMAND, true, "offered"),
+        ("bob", COUNTERSIGN_COMMAND, true, "countersigned"),
         ("alice", "submit /accepted", true, "committed"),
         ("bob", "outcome /short", true, "earlier"),
-        ("alice", OFFER, false, "settled already"),
+        ("alice", OFFER_COMMAND, false, "settled already"),
     ];
     assert_steps(&wallets, &steps).await;
     assert_eq!(free_balances(&wallets, "bob").await, [json!("45"), json!("100150")]);
@@ -148,13 +149,13 @@ async fn a_renewed_swap_keeps_both_references() {
     let cluster = TestCluster::start(1).await;
     let (wallets, _) = funded_wallets(&cluster).await;
     let steps = [
-        ("alice", &*format!("{OFFER} --reference A-1"), true, "offered"),
-        ("bob", &format!("{COUNTERSIGN} --reference B-1"), true, "countersigned"),
+        ("alice", &*format!("{OFFER_COMMAND} --reference A-1"), true, "offered"),
+        ("bob", &format!("{COUNTERSIGN_COMMAND} --reference B-1"), true, "countersigned"),
         ("alice", "transfer bob 1.00 USD", true, "committed"),
         ("alice", "submit /accepted", false, "run `offer` again"),
-        ("bob", COUNTERSIGN, false, "never will"),
-        ("alice", &format!("{OFFER} --reference A-2"), false, "under another reference"),
-        ("alice", OFFER, true, "A-1"),
+        ("bob", COUNTERSIGN_COMMAND, false, "never will"),
+        ("alice", &format!("{OFFER_COMMAND} --reference A-2"), false, "under another reference"),
+        ("alice", OFFER_COMMAND, true, "A-1"),
     ];
     assert_steps(&wallets, &steps).await;
     // Embed the offer in an email encoded as Latin-1.
@@ -164,8 +165,8 @@ async fn a_renewed_swap_keeps_both_references() {
     )
     .unwrap();
     let steps = [
-        ("bob", &*format!("{COUNTERSIGN} --reference B-2"), false, "under another reference"),
-        ("bob", COUNTERSIGN, true, "countersigned"),
+        ("bob", &*format!("{COUNTERSIGN_COMMAND} --reference B-2"), false, "under another reference"),
+        ("bob", COUNTERSIGN_COMMAND, true, "countersigned"),
         ("alice", "submit /accepted", true, "committed"),
         ("alice", "transfer bob 1.00 USD --reference A-1", false, "214"),
         ("bob", "transfer alice 1 BOND --reference B-1", false, "214"),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::basics::{run, stderr_text, stdout_text};
 use super::getting_started::Wallets;
-use super::support::{CLUSTER, TestCluster, eventually};
+use super::support::{TEST_CLUSTER_NAME, TestCluster, eventually};
 
 /// Runs `seriatim verify`, and returns whether it succeeded and all of its output.
 pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], extra_flags: &str) -> (bool, String) {
@@ -27,13 +27,13 @@ pub(super) async fn funded_wallets(cluster: &TestCluster) -> (Wallets, [String; 
     }
     let keys: Vec<String> = cluster.node_keys().iter().map(ToString::to_string).collect();
     let book = format!("--address-book={}", wallets.key_path("address-book.toml"));
-    (wallets, [format!("--cluster={CLUSTER}"), format!("--node-key={}", keys.join(",")), book])
+    (wallets, [format!("--cluster={TEST_CLUSTER_NAME}"), format!("--node-key={}", keys.join(",")), book])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_line_is_the_verdict_and_the_expectation_sets_the_exit_code() {
     let cluster = TestCluster::start(3).await;
-    cluster.wait_for_keys(3).await;
+    cluster.wait_for_node_keys(3).await;
     let (wallets, trust) = funded_wallets(&cluster).await;
     let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key_path("file"));
     // Fetch the proof again until enough nodes have signed it, because a busy node may miss a request for its
@@ -54,7 +54,7 @@ async fn the_first_line_is_the_verdict_and_the_expectation_sets_the_exit_code() 
         [("T-1", "reject", "rejected: alice would have paid"), ("T-2", "accept", "settled: alice pays")]
     {
         let proposed = wallets
-            .json("alice", &["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", reference])
+            .run_json("alice", &["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", reference])
             .await;
         proof(reference, "only proposed: alice would pay bob 1000.50 USD").await;
         let (succeeded, printed) = expect(&format!("settled {legs}")).await;
@@ -88,7 +88,7 @@ async fn the_first_line_is_the_verdict_and_the_expectation_sets_the_exit_code() 
     assert_eq!((&view["verdict"], &view["settlements"][0]["legs"][0]["decimals"]), (&json!("settled"), &json!(2)));
     assert_eq!(view["transactions"][1]["events"][0]["kind"], "settled");
 
-    let paid = wallets.json("alice", &["transfer", "bob", "7.25", "USD"]).await;
+    let paid = wallets.run_json("alice", &["transfer", "bob", "7.25", "USD"]).await;
     let (paid, expected) =
         (paid["transaction"].as_str().unwrap(), "--require 1 --expect settled --leg alice bob 7.25 USD@alice");
     wallets.run_ok("bob", &["receipt", paid, "--with-transaction", "-o", &file]).await;
@@ -116,7 +116,7 @@ fn fixture_node_flag() -> String {
 }
 
 #[tokio::test]
-async fn files_of_the_last_release_verify_and_get_their_verdicts() {
+async fn receipts_and_proofs_from_the_last_release_verify_with_the_expected_verdicts() {
     let (nodes, prover) = (
         fixture_node_flag(),
         format!("--prover-key {}", fixture_json("attestation.json")["prover"].as_str().unwrap()),
@@ -230,7 +230,7 @@ async fn the_verifier_accepts_the_json_that_nodes_write() {
 }
 
 #[tokio::test]
-async fn a_proof_has_the_first_description_even_if_that_is_pruned_and_a_second_has_committed() {
+async fn a_proof_uses_the_first_asset_description_despite_pruning_and_a_later_description() {
     let ledger = client::testkit::LocalLedger::new("verdicts");
     let client = ledger.client();
     let bank = client::Account::open(&client, client::Key::from_seed([1; 32])).await.unwrap();

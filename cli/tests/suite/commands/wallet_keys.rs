@@ -12,7 +12,7 @@ use tokio::task::block_in_place;
 
 use super::basics::{stderr_text, stdout_text};
 use super::interrupts::relay_until;
-use super::support::{CLUSTER, TestCluster, with_timeout};
+use super::support::{TEST_CLUSTER_NAME, TestCluster, with_timeout};
 use crate::fixtures::process::start_dev;
 
 /// Shell functions for the test scripts. `w NAME` runs the wallet with `NAME.key`. `sign FILE NAME...` signs a request
@@ -39,7 +39,7 @@ const TWO_OF_THREE_POLICY_SCRIPT: &str = "
 /// A fixture that runs shell scripts with `seriatim wallet` commands in a temporary directory.
 pub(super) struct WalletShell {
     pub(super) directory: tempfile::TempDir,
-    pub(super) variables: Vec<(&'static str, String)>,
+    pub(super) environment: Vec<(&'static str, String)>,
 }
 
 impl WalletShell {
@@ -47,14 +47,16 @@ impl WalletShell {
         let binaries = Path::new(env!("CARGO_BIN_EXE_seriatim")).parent().unwrap();
         let path = format!("{}:{}", binaries.display(), env::var("PATH").unwrap());
         let variables = vec![("PATH", path), ("SERIATIM_ENDPOINTS", endpoint.to_string())];
-        Self { directory: tempfile::tempdir().unwrap(), variables }
+        Self { directory: tempfile::tempdir().unwrap(), environment: variables }
     }
 
-    pub(super) async fn funded() -> (TestCluster, Self) {
+    pub(super) async fn with_funded_parties() -> (TestCluster, Self) {
         let cluster = TestCluster::start(1).await;
-        cluster.wait_for_keys(1).await;
+        cluster.wait_for_node_keys(1).await;
         let mut shell = Self::for_endpoint(cluster.address(1));
-        shell.variables.push(("TRUST", format!("--cluster {CLUSTER} --node-key {}", cluster.node_keys()[0])));
+        shell
+            .environment
+            .push(("TRUST", format!("--cluster {TEST_CLUSTER_NAME} --node-key {}", cluster.node_keys()[0])));
         shell.assert_script(CREATE_PARTIES_SCRIPT);
         (cluster, shell)
     }
@@ -62,7 +64,7 @@ impl WalletShell {
     pub(super) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("{SHELL_FUNCTIONS}{script}")).current_dir(&self.directory);
-        command.envs(self.variables.clone()).env("XDG_STATE_HOME", self.directory.path()).stdin(Stdio::null());
+        command.envs(self.environment.clone()).env("XDG_STATE_HOME", self.directory.path()).stdin(Stdio::null());
         command
     }
 
@@ -85,7 +87,7 @@ impl WalletShell {
         assert!(failures.is_empty(), "{failures}");
     }
 
-    fn party_file(&self) -> PartyFile {
+    fn load_alice_party_file(&self) -> PartyFile {
         PartyFile::load(&self.directory.path().join("alice.party")).unwrap()
     }
 }
@@ -102,8 +104,8 @@ async fn the_commands_of_the_key_guide_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
-    let (_cluster, shell) = WalletShell::funded().await;
+async fn a_key_rotation_preserves_an_issuers_state_and_retires_its_old_key() {
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(
         r#"
         w alice propose bob 7 CASH 1 BOND@bob > kept && w alice propose bob 9 CASH 1 BOND@bob > dropped
@@ -133,7 +135,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
         w alice settle t.csv => 1 open
         w nobody policy show alice --history => change 2 at"#,
     );
-    let file = shell.party_file();
+    let file = shell.load_alice_party_file();
     assert_eq!((file.keys.len(), file.changes.len(), file.marker_secret.is_some()), (1, 2, true));
 
     // Simulate a restore to a point before the rotations by starting a new ledger with the same name.
@@ -157,7 +159,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
-    let (_cluster, shell) = WalletShell::funded().await;
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     let (offer, countersign) = (
         "w alice offer bob 10 CASH 1 BOND@bob -o offer",
         "w bob countersign offer -o accepted --expect alice 1 BOND 10 CASH@alice",
@@ -176,7 +178,7 @@ async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_two_of_three_officers_commit_a_request_once() {
-    let (_cluster, shell) = WalletShell::funded().await;
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
     shell.assert_script(
         "w alice transfer bob 1 CASH --sign-with ann.key --sign-with ann.key !> but this wallet has 1
@@ -205,12 +207,12 @@ async fn any_two_of_three_officers_commit_a_request_once() {
         w ann request submit a => committed
         w ann transfer bob 1 CASH --sign-with ben.key && w alice balance => 898  CASH",
     );
-    assert_eq!(shell.party_file().changes.len(), 2);
+    assert_eq!(shell.load_alice_party_file().changes.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn officers_can_sign_every_kind_of_write() {
-    let (_cluster, shell) = WalletShell::funded().await;
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
     shell.assert_script(
         "approve 1 issue CASH 20 --to bob && w alice request submit 1 => balance of bob rises by 20
@@ -233,7 +235,7 @@ async fn officers_can_sign_every_kind_of_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistakes_in_a_policy_are_refused_before_anything_changes() {
-    let (_cluster, shell) = WalletShell::funded().await;
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(
         "keys ann ben
         w alice policy set --spend ann.key --spend ben.key --spend-threshold 3 !> requires 3 of 2
@@ -258,7 +260,7 @@ async fn mistakes_in_a_policy_are_refused_before_anything_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
-    let (_cluster, shell) = WalletShell::funded().await;
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script(
         r#"
         keys spare && mkdir new && w alice party > id
@@ -290,7 +292,7 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_and_concurrent_rotations_lose_no_key() {
-    let (cluster, shell) = WalletShell::funded().await;
+    let (cluster, shell) = WalletShell::with_funded_parties().await;
     // Prepare a rotation without submitting it. Then run the rotation, and kill the wallet as soon as it has sent the
     // new key.
     shell.assert_script("w alice rotate --prepare first && cp alice.1.key copy");
@@ -300,7 +302,7 @@ async fn interrupted_and_concurrent_rotations_lose_no_key() {
     let mut child = shell.command(&rotate).stderr(Stdio::null()).spawn().unwrap();
     let _sockets = with_timeout(relay_until(&listener, cluster.address(1).as_str(), new.as_bytes())).await;
     child.kill().and_then(|()| child.wait()).unwrap();
-    let file = shell.party_file();
+    let file = shell.load_alice_party_file();
     assert_eq!((file.keys.len(), file.changes.len(), file.marker_secret.is_some()), (2, 0, true));
     shell.assert_script(
         "cp -p alice.party unfinished && w alice rotate => policy version 1
@@ -312,8 +314,8 @@ async fn interrupted_and_concurrent_rotations_lose_no_key() {
         cmp alice.key stolen.key && cmp alice.1.key copy",
     );
     let status = cluster.client().policy(&file.party, Consistency::Linearizable).await.unwrap();
-    assert_eq!(u64::try_from(shell.party_file().changes.len()).unwrap(), status.revision());
-    assert_eq!(shell.party_file().marker_secret, file.marker_secret);
+    assert_eq!(u64::try_from(shell.load_alice_party_file().changes.len()).unwrap(), status.revision());
+    assert_eq!(shell.load_alice_party_file().marker_secret, file.marker_secret);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -323,7 +325,7 @@ async fn a_rotation_revokes_the_old_key_on_a_private_ledger_but_not_on_other_led
     let flags = ["--private", "--nodes=1", "--validators=0", "--provers=0", "--data-dir", path];
     let (private, old) = tokio::join!(start_dev(&flags), TestCluster::start_with_protocol(1, Protocol::NOTES));
     let mut shell = WalletShell::for_endpoint(private.announcement["endpoints"][0].as_str().unwrap());
-    shell.variables.push(("SERIATIM_TLS_CA", format!("{path}/tls/ca.crt")));
+    shell.environment.push(("SERIATIM_TLS_CA", format!("{path}/tls/ca.crt")));
     shell.assert_script(CREATE_PARTIES_SCRIPT);
     let on_other_ledger = format!("unset SERIATIM_TLS_CA; SERIATIM_ENDPOINTS={};", old.address(1));
     shell.assert_script(&format!(
@@ -346,12 +348,12 @@ async fn a_rotation_revokes_the_old_key_on_a_private_ledger_but_not_on_other_led
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs softhsm2"]
 async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
-    let (_cluster, mut shell) = WalletShell::funded().await;
+    let (_cluster, mut shell) = WalletShell::with_funded_parties().await;
     let configuration = shell.directory.path().join("softhsm2.conf");
     fs::write(&configuration, format!("directories.tokendir = {}/tokens\n", shell.directory.path().display())).unwrap();
-    shell.variables.extend([("SOFTHSM2_CONF", configuration.display().to_string()), ("PIN", "4711".to_owned())]);
+    shell.environment.extend([("SOFTHSM2_CONF", configuration.display().to_string()), ("PIN", "4711".to_owned())]);
     let access = "module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=env:PIN";
-    shell.variables.extend(["ED", "EC"].map(|name| (name, format!("pkcs11:token=bank;object={name}?{access}"))));
+    shell.environment.extend(["ED", "EC"].map(|name| (name, format!("pkcs11:token=bank;object={name}?{access}"))));
     shell.assert_script(
         "mkdir tokens && softhsm2-util --init-token --free --label bank --pin $PIN --so-pin 0000
         seriatim key $ED --algorithm ed25519 --party-file firm.party && seriatim key $EC --algorithm p256
@@ -370,8 +372,8 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn officers_see_amounts_differences_and_stale_requests_and_admins_can_cancel() {
-    let (_cluster, shell) = WalletShell::funded().await;
+async fn signing_requests_show_their_effects_and_staleness_and_admins_can_cancel_them() {
+    let (_cluster, shell) = WalletShell::with_funded_parties().await;
     shell.assert_script("w alice describe CASH Cash --decimals 2");
     shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
     shell.assert_script(

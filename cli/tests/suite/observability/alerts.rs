@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use super::golden::{repository_root, write_page};
+use super::golden::{repository_root, write_docs_if_requested};
 
-const PAGE: &str = "docs/reference/alerts.md";
+const ALERTS_REFERENCE_PATH: &str = "docs/reference/alerts.md";
 const INTRODUCTION: &str = "\
 # Alerts
 
@@ -16,15 +16,15 @@ This page is generated from `deploy/observability/alerts.yml` by `SERIATIM_WRITE
 const SEVERITIES: [(&str, &str); 2] = [("critical", "Critical alerts"), ("warning", "Warnings")];
 
 /// Returns the value of a single-line key in a rule, with Prometheus templates replaced by placeholders.
-fn field(rule: &str, key: &str) -> Option<String> {
+fn rule_field(rule: &str, key: &str) -> Option<String> {
     let value = rule.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))?;
     Some(value.trim_matches('"').replace("{{ $labels.", "*").replace(" }}", "*"))
 }
 
-fn row(rule: &str) -> String {
+fn render_table_row(rule: &str) -> String {
     let name = rule.lines().next().unwrap();
-    let [summary, description] = ["summary", "description"].map(|key| field(rule, key).unwrap());
-    let link = field(rule, "# see").map(|link| format!(" See {link}.")).unwrap_or_default();
+    let [summary, description] = ["summary", "description"].map(|key| rule_field(rule, key).unwrap());
+    let link = rule_field(rule, "# see").map(|link| format!(" See {link}.")).unwrap_or_default();
     format!("| `{name}` | {summary} | {description}{link} |\n")
 }
 
@@ -35,9 +35,14 @@ fn the_alerts_reference_matches_the_alert_rules() {
     let mut page = INTRODUCTION.to_owned();
     for (severity, title) in SEVERITIES {
         page += &format!("\n## {title}\n\n| Alert | Condition | What to do |\n|---|---|---|\n");
-        page.extend(rules.iter().filter(|rule| rule.contains(&format!("severity: {severity}"))).map(|rule| row(rule)));
+        page.extend(
+            rules
+                .iter()
+                .filter(|rule| rule.contains(&format!("severity: {severity}")))
+                .map(|rule| render_table_row(rule)),
+        );
     }
     assert_eq!(page.matches("\n| `").count(), rules.len(), "every rule has a known severity");
-    write_page(PAGE, &page);
-    assert_eq!(page, fs::read_to_string(repository_root().join(PAGE)).unwrap());
+    write_docs_if_requested(ALERTS_REFERENCE_PATH, &page);
+    assert_eq!(page, fs::read_to_string(repository_root().join(ALERTS_REFERENCE_PATH)).unwrap());
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 
 use crate::fixtures::http::get_with_status;
 use crate::fixtures::process::{TestProcess, dev_command};
@@ -18,21 +18,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// themselves.
 pub(crate) struct DevCluster {
     process: TestProcess,
-    pub(crate) addresses: Value,
+    pub(crate) addresses_by_kind: Value,
     extra_processes: Vec<(TestProcess, TempDir)>,
 }
 
 impl DevCluster {
     pub(crate) fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Self {
-        let process = TestProcess::announced(dev_command(arguments).envs(environment.iter().copied()), None).unwrap();
-        Self { addresses: process.announcement.clone(), process, extra_processes: Vec::new() }
+        let process =
+            TestProcess::spawn_and_read_addresses(dev_command(arguments).envs(environment.iter().copied()), None)
+                .unwrap();
+        Self { addresses_by_kind: process.announcement.clone(), process, extra_processes: Vec::new() }
     }
 
     /// Starts a backup process and a desk. [`Self::addresses_of`] returns their addresses for `"backups"` and
     /// `"desks"`.
     pub(crate) fn with_backups_and_desk(mut self) -> Self {
         for (list, arguments) in [("backups", &["backups", "run", "repository"][..]), ("desks", &["desk"])] {
-            let (directory, address) = (TempDir::new().unwrap(), free_addresses(1)[0].to_string());
+            let (directory, address) = (TempDir::new().unwrap(), reserve_free_addresses(1)[0].to_string());
             let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
             command.args(arguments).args([
                 "--http-listen",
@@ -42,15 +44,15 @@ impl DevCluster {
             ]);
             let log = directory.path().join("log");
             let process = TestProcess::spawn(command.current_dir(&directory), &log, Some(address.clone()));
-            self.extra_processes.push((process.ready_blocking().unwrap(), directory));
-            self.addresses[list] = json!([address]);
+            self.extra_processes.push((process.block_until_ready().unwrap(), directory));
+            self.addresses_by_kind[list] = json!([address]);
         }
         self
     }
 
     /// The addresses of all processes of one kind.
     pub(crate) fn addresses_of(&self, name: &str) -> Vec<String> {
-        let list = self.addresses[name].as_array().unwrap();
+        let list = self.addresses_by_kind[name].as_array().unwrap();
         list.iter().map(|address| address.as_str().unwrap().to_owned()).collect()
     }
 

@@ -49,7 +49,7 @@ fn attribute(attributes: &[KeyValue], key: &str) -> Option<String> {
 /// An in-process OpenTelemetry collector that stores every span it receives. Clones share the stored spans.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SpanCollector {
-    received: Arc<Mutex<Vec<ReceivedSpan>>>,
+    received_spans: Arc<Mutex<Vec<ReceivedSpan>>>,
 }
 
 #[tonic::async_trait]
@@ -63,7 +63,7 @@ impl TraceService for SpanCollector {
             let service = attribute(&attributes, "service.name").unwrap_or_default();
             let spans = resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
             let received = spans.map(|span| ReceivedSpan { service: service.clone(), span });
-            self.received.lock().extend(received);
+            self.received_spans.lock().extend(received);
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -81,7 +81,7 @@ impl SpanCollector {
     }
 
     /// Starts a collector behind a TLS proxy. Returns the proxy's address.
-    pub(crate) async fn start_secured(identity: Identity) -> (Self, SocketAddr) {
+    pub(crate) async fn start_with_tls(identity: Identity) -> (Self, SocketAddr) {
         let (collector, backend) = Self::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -99,12 +99,12 @@ impl SpanCollector {
 
     /// Whether any span was received.
     pub(crate) fn has_spans(&self) -> bool {
-        !self.received.lock().is_empty()
+        !self.received_spans.lock().is_empty()
     }
 
     /// Returns the spans received so far for a trace id, sorted by start time.
     pub(crate) fn trace(&self, trace: &[u8]) -> Trace {
-        let received = self.received.lock();
+        let received = self.received_spans.lock();
         let mut spans: Vec<ReceivedSpan> = received.iter().filter(|it| it.span.trace_id == trace).cloned().collect();
         spans.sort_by_key(|received| received.span.start_time_unix_nano);
         Trace { spans }
@@ -127,13 +127,13 @@ impl Trace {
     }
 
     /// The names of the spans whose parent was not received.
-    pub(crate) fn roots(&self) -> Vec<&str> {
+    pub(crate) fn root_span_names(&self) -> Vec<&str> {
         let roots = self.spans.iter().filter(|received| self.parent(received).is_none());
         roots.map(|received| received.span.name.as_str()).collect()
     }
 
     /// Renders the trace as a tree that shows each span's name, service, start time and duration.
-    pub(crate) fn tree(&self) -> String {
+    pub(crate) fn render_tree(&self) -> String {
         let mut children: BTreeMap<&[u8], Vec<&ReceivedSpan>> = BTreeMap::new();
         for received in &self.spans {
             let parent = self.parent(received).map_or(&[][..], |parent| &parent.span.span_id);

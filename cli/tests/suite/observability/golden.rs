@@ -13,7 +13,7 @@ pub(crate) struct MetricFamily {
     pub(crate) kind: String,
     unit: String,
     pub(crate) labels: BTreeSet<String>,
-    meaning: String,
+    help_text: String,
 }
 
 /// One sample in a metrics response.
@@ -36,9 +36,9 @@ impl Scrape {
         let mut scrape = Self::default();
         for line in text.lines() {
             let metadata = |prefix: &str| line.strip_prefix(prefix).and_then(|rest| rest.split_once(' '));
-            if let Some((name, meaning)) = metadata("# HELP ") {
-                let meaning = meaning.trim_end_matches('.').to_owned();
-                scrape.families.push(MetricFamily { name: name.to_owned(), meaning, ..MetricFamily::default() });
+            if let Some((name, help_text)) = metadata("# HELP ") {
+                let help_text = help_text.trim_end_matches('.').to_owned();
+                scrape.families.push(MetricFamily { name: name.to_owned(), help_text, ..MetricFamily::default() });
             } else if let Some((_, kind)) = metadata("# TYPE ") {
                 let family = scrape.families.last_mut().unwrap();
                 family.kind = kind.to_owned();
@@ -80,12 +80,15 @@ impl Scrape {
 }
 
 /// Merges the metric families from the scrapes of one role's processes, preserving their order.
-pub(crate) fn families(scrapes: &[Scrape]) -> Vec<MetricFamily> {
+pub(crate) fn merge_families(scrapes: &[Scrape]) -> Vec<MetricFamily> {
     let mut families: Vec<MetricFamily> = Vec::new();
     for family in scrapes.iter().flat_map(|scrape| &scrape.families) {
         match families.iter_mut().find(|known| known.name == family.name) {
             Some(known) => {
-                assert_eq!((&known.kind, &known.unit, &known.meaning), (&family.kind, &family.unit, &family.meaning));
+                assert_eq!(
+                    (&known.kind, &known.unit, &known.help_text),
+                    (&family.kind, &family.unit, &family.help_text)
+                );
                 known.labels.extend(family.labels.iter().cloned());
             }
             None => families.push(family.clone()),
@@ -98,7 +101,7 @@ pub(crate) fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-fn page_path() -> PathBuf {
+fn metrics_reference_path() -> PathBuf {
     repository_root().join("docs/reference/metrics.md")
 }
 
@@ -122,11 +125,11 @@ This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test l
 ";
 
 /// Generates the content of docs/reference/metrics.md from these metric families.
-pub(crate) fn render_metrics_page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
+pub(crate) fn render_metrics_reference(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     let mut page = INTRODUCTION.to_owned();
     for (role, families) in roles {
         write!(page, "\n## {role}\n\n| Metric | Type | Unit | Labels | Meaning |\n|---|---|---|---|---|\n").unwrap();
-        for MetricFamily { name, kind, unit, labels, meaning } in families {
+        for MetricFamily { name, kind, unit, labels, help_text: meaning } in families {
             let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
             writeln!(page, "| `{name}` | {kind} | {unit} | {} | {meaning} |", labels.join(", ")).unwrap();
         }
@@ -135,12 +138,12 @@ pub(crate) fn render_metrics_page(roles: &[(&str, Vec<MetricFamily>)]) -> String
 }
 
 /// Returns the committed content of docs/reference/metrics.md.
-pub(crate) fn committed_page() -> String {
-    fs::read_to_string(page_path()).unwrap_or_default()
+pub(crate) fn read_metrics_reference() -> String {
+    fs::read_to_string(metrics_reference_path()).unwrap_or_default()
 }
 
 /// Overwrites a generated documentation file in the repository if `SERIATIM_WRITE_DOCS` is set.
-pub(crate) fn write_page(path: &str, page: &str) {
+pub(crate) fn write_docs_if_requested(path: &str, page: &str) {
     if std::env::var_os("SERIATIM_WRITE_DOCS").is_some() {
         fs::write(repository_root().join(path), page).unwrap();
     }
@@ -149,7 +152,7 @@ pub(crate) fn write_page(path: &str, page: &str) {
 /// Returns the labels of every sample that docs/reference/metrics.md documents, by sample name.
 pub(crate) fn documented_labels() -> BTreeMap<String, BTreeSet<String>> {
     let mut documented: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let page = committed_page();
+    let page = read_metrics_reference();
     for row in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let labels = cells[4].split(", ").map(|label| label.trim_matches('`').to_owned());

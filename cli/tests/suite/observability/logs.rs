@@ -10,7 +10,7 @@ use super::cluster::{DevCluster, get, wait_until};
 use super::golden::Scrape;
 
 #[test]
-fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
+fn every_json_log_line_has_a_timestamp_level_and_message() {
     let directory = TempDir::new().unwrap();
     let data_dir = directory.path().to_str().unwrap();
     let arguments = ["--nodes", "1", "--validators", "1", "--provers", "1", "--pairs", "1", "--data-dir", data_dir];
@@ -32,7 +32,7 @@ fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
 
 /// Finds a process by its HTTP address and data directory. The address alone is ambiguous, because a process in another
 /// network namespace may also use it.
-fn process_at(http: &str, directory: &str) -> Pid {
+fn find_process_id(http: &str, directory: &str) -> Pid {
     let process = procfs::process::all_processes().unwrap().flatten().find(|process| {
         let arguments = process.cmdline().unwrap_or_default();
         arguments.iter().any(|it| it == http) && arguments.iter().any(|it| it.starts_with(directory))
@@ -49,7 +49,7 @@ fn a_leader_logs_once_when_a_member_stops_responding_and_once_when_it_recovers()
     let nodes = cluster.addresses_of("http_endpoints");
     let is_leader = |http: &String| get(http, "/v1/status").unwrap().contains(r#""role":"leader""#);
     let leader = nodes.iter().position(is_leader).unwrap();
-    let paused = process_at(&nodes[(leader + 1) % nodes.len()], data_dir);
+    let paused = find_process_id(&nodes[(leader + 1) % nodes.len()], data_dir);
     let log = || fs::read_to_string(directory.path().join(format!("node-{}.log", leader + 1))).unwrap();
     let before = log().lines().count();
     let await_line =

@@ -4,12 +4,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::cluster::{DevCluster, get};
-use super::golden::{Scrape, committed_page, families, render_metrics_page, write_page};
+use super::golden::{
+    Scrape, merge_families, read_metrics_reference, render_metrics_reference, write_docs_if_requested,
+};
 
 /// How long to wait for every metric of the cluster to have a value.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-const STAGES: [&str; 6] = ["admission", "queueing", "validation", "ordering", "apply", "response"];
+const TRANSACTION_STAGES: [&str; 6] = ["admission", "queueing", "validation", "ordering", "apply", "response"];
 
 fn scrape(addresses: &[String]) -> Vec<Scrape> {
     addresses.iter().map(|address| Scrape::parse(&get(address, "/metrics").unwrap_or_default())).collect()
@@ -44,7 +46,7 @@ impl ClusterScrapes {
         };
         let over_nodes =
             |name: &str, labels: &[(&str, &str)]| -> f64 { self.nodes.iter().map(|node| node.sum(name, labels)).sum() };
-        for stage in STAGES {
+        for stage in TRANSACTION_STAGES {
             let count = over_nodes("seriatim_stage_seconds_count", &[("stage", stage)]);
             expect(format!("stage {stage}"), count > 0.0);
         }
@@ -85,15 +87,15 @@ fn the_list_of_metrics_matches_a_running_cluster() {
     };
     cluster.stop();
 
-    let generated = render_metrics_page(&[
-        ("Nodes", families(&scrapes.nodes)),
-        ("Validators", families(&scrapes.validators)),
-        ("Provers", families(&scrapes.provers)),
-        ("Backups", families(&scrapes.backups)),
-        ("Desks", families(&scrapes.desks)),
+    let generated = render_metrics_reference(&[
+        ("Nodes", merge_families(&scrapes.nodes)),
+        ("Validators", merge_families(&scrapes.validators)),
+        ("Provers", merge_families(&scrapes.provers)),
+        ("Backups", merge_families(&scrapes.backups)),
+        ("Desks", merge_families(&scrapes.desks)),
     ]);
-    write_page("docs/reference/metrics.md", &generated);
-    let committed_text = committed_page();
+    write_docs_if_requested("docs/reference/metrics.md", &generated);
+    let committed_text = read_metrics_reference();
     let lines_only_in = |page: &str, other: &str| -> Vec<String> {
         page.lines().filter(|line| !other.lines().any(|known| known == *line)).map(str::to_owned).collect()
     };
@@ -104,12 +106,12 @@ fn the_list_of_metrics_matches_a_running_cluster() {
         "not in docs/reference/metrics.md: {undocumented:#?}; no longer served: {obsolete:#?}"
     );
     assert_eq!(generated, committed_text, "the order of docs/reference/metrics.md");
-    assert_conventions(&scrapes);
+    assert_metric_conventions(&scrapes);
 }
 
 /// Asserts that metric names follow the Prometheus conventions, such as base units, and that each histogram's count
 /// matches its buckets.
-fn assert_conventions(scrapes: &ClusterScrapes) {
+fn assert_metric_conventions(scrapes: &ClusterScrapes) {
     for scrape in scrapes
         .nodes
         .iter()

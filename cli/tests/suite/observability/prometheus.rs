@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::cluster::{DevCluster, wait_until};
 use super::golden::repository_root;
-use super::queries::{Query, alert_queries, dashboards, queries, selectors, substitute_variables};
+use super::queries::{Query, alert_queries, dashboard_queries, load_dashboards, selectors, substitute_variables};
 use crate::fixtures::http::get_with_status;
 use crate::fixtures::process::TestProcess;
 
@@ -20,8 +20,8 @@ use crate::fixtures::process::TestProcess;
 const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-const CLUSTER: &str = "tested";
-const ALERTS: &str = "deploy/observability/alerts.yml";
+const CLUSTER_LABEL: &str = "tested";
+const ALERT_RULES_PATH: &str = "deploy/observability/alerts.yml";
 
 /// A Prometheus process on loopback with a temporary data directory. Dropping it kills the process.
 struct Prometheus {
@@ -43,7 +43,7 @@ impl Prometheus {
             .args(["--web.listen-address=127.0.0.1:0", "--log.format=json"]);
         let mut process = TestProcess::spawn(&mut command, &directory.path().join("log"), None);
         wait_until("Prometheus listens", || {
-            assert!(process.try_exit().is_none(), "Prometheus exited:\n{}", process.log());
+            assert!(process.try_wait().is_none(), "Prometheus exited:\n{}", process.log());
             listen_address(&process.log()).is_some()
         });
         let address = listen_address(&process.log()).unwrap();
@@ -61,7 +61,7 @@ impl Prometheus {
     }
 
     /// The current values of a query.
-    fn values(&self, query: &str) -> Result<Vec<f64>, String> {
+    fn query_values(&self, query: &str) -> Result<Vec<f64>, String> {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let response = self.get(&format!("/api/v1/query?query={encoded}"))?;
         let series = response["data"]["result"].as_array().unwrap();
@@ -80,13 +80,13 @@ impl Prometheus {
 /// Builds a Prometheus scrape configuration with the same labels as the configuration in `deploy/`.
 fn scrape_config(cluster: &DevCluster) -> Value {
     let job = |component: &str, list: &str| {
-        let labels = json!({"cluster": CLUSTER, "component": component});
+        let labels = json!({"cluster": CLUSTER_LABEL, "component": component});
         let targets = cluster.addresses_of(list);
         json!({"job_name": format!("seriatim-{component}s"), "static_configs": [{"targets": targets, "labels": labels}]})
     };
     json!({
         "global": {"scrape_interval": "2s", "scrape_timeout": "2s", "evaluation_interval": "2s"},
-        "rule_files": [repository_root().join(ALERTS)],
+        "rule_files": [repository_root().join(ALERT_RULES_PATH)],
         "scrape_configs":
             [job("node", "http_endpoints"), job("validator", "validator_http_endpoints"), job("prover", "provers"),
              job("backup", "backups"), job("desk", "desks")],
@@ -107,19 +107,22 @@ fn may_be_empty((_, query): &Query) -> bool {
 
 /// Returns the queries that must have a result: the dashboard queries, and the metric selectors of the alert rules.
 fn required_queries() -> Vec<Query> {
-    let panels = dashboards().into_iter().flat_map(|(name, dashboard)| queries(&name, &dashboard));
-    let alert_selectors = alert_queries(ALERTS).into_iter().flat_map(|(location, query)| {
+    let panels = load_dashboards().into_iter().flat_map(|(name, dashboard)| dashboard_queries(&name, &dashboard));
+    let alert_selectors = alert_queries(ALERT_RULES_PATH).into_iter().flat_map(|(location, query)| {
         let parts = selectors(&query);
         assert!(!parts.is_empty(), "{location}");
         parts.into_iter().map(move |part| (location.clone(), part))
     });
-    panels.chain(alert_selectors).map(|(location, query)| (location, substitute_variables(&query, CLUSTER))).collect()
+    panels
+        .chain(alert_selectors)
+        .map(|(location, query)| (location, substitute_variables(&query, CLUSTER_LABEL)))
+        .collect()
 }
 
 /// Returns the queries that have no result yet. Panics if a query fails.
 fn queries_without_result(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
     let is_missing = |(location, query): &&Query| {
-        let values = prometheus.values(query).unwrap_or_else(|fault| panic!("{location}: {query}: {fault}"));
+        let values = prometheus.query_values(query).unwrap_or_else(|fault| panic!("{location}: {query}: {fault}"));
         values.iter().all(|value| value.is_nan())
     };
     all.iter().filter(is_missing).cloned().collect()
@@ -129,7 +132,7 @@ fn queries_without_result(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> 
 fn assert_alerts_quiet(prometheus: &Prometheus) {
     let loaded = prometheus.rules();
     let names: BTreeSet<&str> = loaded.keys().map(String::as_str).collect();
-    let defined = alert_queries(ALERTS);
+    let defined = alert_queries(ALERT_RULES_PATH);
     let defined: BTreeSet<&str> = defined.iter().filter_map(|(location, _)| location.rsplit(' ').next()).collect();
     assert_eq!(names, defined);
     for (name, rule) in &loaded {

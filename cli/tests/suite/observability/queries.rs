@@ -22,16 +22,16 @@ pub(crate) type Query = (String, String);
 
 /// Collects the labels of a PromQL expression, and any uses of unknown metrics or labels.
 struct QueryVisitor<'a> {
-    documented: &'a LabelsByMetric,
+    documented_labels: &'a LabelsByMetric,
     /// The union of the labels of the metrics in the expression.
     labels: BTreeSet<String>,
-    faults: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl<'a> QueryVisitor<'a> {
     fn visit(documented: &'a LabelsByMetric, expression: &Expr) -> Self {
         let labels = TARGET_LABELS.map(str::to_owned).into();
-        let mut visitor = Self { documented, labels, faults: Vec::new() };
+        let mut visitor = Self { documented_labels: documented, labels, errors: Vec::new() };
         walk_expr(&mut visitor, expression).unwrap();
         visitor
     }
@@ -39,25 +39,25 @@ impl<'a> QueryVisitor<'a> {
     fn check_selector(&mut self, selector: &parser::VectorSelector) {
         let name = selector.name.clone().unwrap_or_default();
         let none = BTreeSet::new();
-        let metric_labels = match self.documented.get(&name) {
+        let metric_labels = match self.documented_labels.get(&name) {
             Some(metric_labels) => metric_labels,
             None if BUILT_IN_METRICS.contains(&name.as_str()) => &none,
-            None => return self.faults.push(format!("there is no metric {name:?}")),
+            None => return self.errors.push(format!("there is no metric {name:?}")),
         };
         self.labels.extend(metric_labels.iter().cloned());
         let alternatives = selector.matchers.or_matchers.iter().flatten();
         for matcher in selector.matchers.matchers.iter().chain(alternatives) {
             if !metric_labels.contains(&matcher.name) && !TARGET_LABELS.contains(&matcher.name.as_str()) {
-                self.faults.push(format!("{name} has no label {}", matcher.name));
+                self.errors.push(format!("{name} has no label {}", matcher.name));
             }
         }
     }
 
     /// Checks that the labels used for grouping or joining exist on the expression's metrics.
     fn check_grouping(&mut self, expression: &Expr, labels: &Labels) {
-        let inner = Self::visit(self.documented, expression);
+        let inner = Self::visit(self.documented_labels, expression);
         let unknown = labels.labels.iter().filter(|label| !inner.labels.contains(*label));
-        self.faults.extend(unknown.map(|label| format!("nothing in `{expression}` has a label {label}")));
+        self.errors.extend(unknown.map(|label| format!("nothing in `{expression}` has a label {label}")));
     }
 }
 
@@ -87,9 +87,9 @@ impl ExprVisitor for QueryVisitor<'_> {
 }
 
 /// Returns a query's syntax errors and its uses of undocumented metrics or labels.
-fn query_faults(documented: &LabelsByMetric, query: &str) -> Vec<String> {
+fn query_errors(documented: &LabelsByMetric, query: &str) -> Vec<String> {
     match parser::parse(&substitute_variables(query, "c")) {
-        Ok(parsed) => QueryVisitor::visit(documented, &parsed).faults,
+        Ok(parsed) => QueryVisitor::visit(documented, &parsed).errors,
         Err(fault) => vec![format!("not PromQL: {fault}")],
     }
 }
@@ -100,9 +100,9 @@ pub(crate) fn substitute_variables(query: &str, cluster: &str) -> String {
 }
 
 /// A PromQL visitor that collects the metric selectors of a query.
-struct Selectors(Vec<String>);
+struct SelectorCollector(Vec<String>);
 
-impl ExprVisitor for Selectors {
+impl ExprVisitor for SelectorCollector {
     type Error = std::convert::Infallible;
 
     fn pre_visit(&mut self, expression: &Expr) -> Result<bool, Self::Error> {
@@ -118,12 +118,12 @@ impl ExprVisitor for Selectors {
 
 /// Returns the metric selectors of a PromQL query. Each selector is itself a valid query.
 pub(crate) fn selectors(query: &str) -> Vec<String> {
-    let mut selectors = Selectors(Vec::new());
+    let mut selectors = SelectorCollector(Vec::new());
     walk_expr(&mut selectors, &parser::parse(query).unwrap()).unwrap();
     selectors.0
 }
 
-pub(crate) fn dashboards() -> Vec<(String, Value)> {
+pub(crate) fn load_dashboards() -> Vec<(String, Value)> {
     let mut dashboards = Vec::new();
     for file in fs::read_dir(repository_root().join("deploy/observability/dashboards")).unwrap() {
         let path = file.unwrap().path();
@@ -135,7 +135,7 @@ pub(crate) fn dashboards() -> Vec<(String, Value)> {
 }
 
 /// Returns the queries of a dashboard's panels, with their locations.
-pub(crate) fn queries(name: &str, dashboard: &Value) -> Vec<Query> {
+pub(crate) fn dashboard_queries(name: &str, dashboard: &Value) -> Vec<Query> {
     let mut queries = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         let title = panel["title"].as_str().unwrap();
@@ -164,15 +164,15 @@ fn every_query_uses_documented_metrics_and_labels() {
     let only_queries = |rules: &[Query]| rules.iter().map(|(_, query)| query.clone()).collect::<Vec<_>>();
     assert_eq!(only_queries(&all), only_queries(&kubernetes_rules));
     all.extend(kubernetes_rules);
-    for (name, dashboard) in dashboards() {
-        let found = queries(&name, &dashboard);
+    for (name, dashboard) in load_dashboards() {
+        let found = dashboard_queries(&name, &dashboard);
         assert!(found.len() >= 5, "{name} has {} queries", found.len());
         all.extend(found);
     }
     let wrong: Vec<String> = all
         .iter()
         .flat_map(|(location, query)| {
-            query_faults(&documented, query).into_iter().map(move |fault| format!("{location}: {fault}, in {query}"))
+            query_errors(&documented, query).into_iter().map(move |fault| format!("{location}: {fault}, in {query}"))
         })
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -190,7 +190,7 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
         "sum by (cluster) (seriatim_ready) / count(up)",
         "histogram_quantile(0.5, sum by (stage, le) (rate(seriatim_stage_seconds_bucket{cluster=\"$cluster\"}[$__rate_interval])))",
     ] {
-        assert_eq!(query_faults(&documented, right), Vec::<String>::new(), "{right}");
+        assert_eq!(query_errors(&documented, right), Vec::<String>::new(), "{right}");
     }
     for wrong in [
         "seriatim_redy",
@@ -201,17 +201,17 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
         "max(max by (reason) (rate(seriatim_stage_seconds_bucket[1m])))",
         "sum(",
     ] {
-        assert!(!query_faults(&documented, wrong).is_empty(), "{wrong}");
+        assert!(!query_errors(&documented, wrong).is_empty(), "{wrong}");
     }
 }
 
 #[test]
 fn dashboards_have_unique_ids_and_panels_that_do_not_overlap() {
-    let names: Vec<String> = dashboards().into_iter().map(|(name, _)| name).collect();
+    let names: Vec<String> = load_dashboards().into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["cluster.json", "contention.json", "desk.json", "proof.json", "settlement.json"]);
     let documented = documented_labels();
     let mut identifiers = BTreeSet::new();
-    for (name, dashboard) in dashboards() {
+    for (name, dashboard) in load_dashboards() {
         assert!(identifiers.insert(dashboard["uid"].as_str().unwrap().to_owned()), "{name}: another has this uid");
         let variable = &dashboard["templating"]["list"][0];
         let variable_query = variable["query"].as_str().unwrap();

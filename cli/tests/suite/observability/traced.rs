@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The spans expected for each transaction, as tuples of span name, parent span name and service name.
-const STAGES: [(&str, &str, &str); 16] = [
+const STAGE_SPANS: [(&str, &str, &str); 16] = [
     ("submit", "settlement", "test-client"),
     ("submission", "submit", "seriatim-node"),
     ("admission", "submission", "seriatim-node"),
@@ -47,7 +47,7 @@ const STAGES: [(&str, &str, &str); 16] = [
 ];
 
 /// Installs a global OpenTelemetry tracer provider and enables the client's traces, as an application would.
-fn traced_application(endpoint: &str) -> SdkTracerProvider {
+fn install_tracer_provider(endpoint: &str) -> SdkTracerProvider {
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build().unwrap();
     let resource = Resource::builder().with_service_name("test-client").build();
     let provider = SdkTracerProvider::builder().with_resource(resource).with_batch_exporter(exporter).build();
@@ -59,14 +59,14 @@ fn traced_application(endpoint: &str) -> SdkTracerProvider {
 
 /// Returns the gRPC address of a follower. A follower must forward submissions to the leader, which adds spans to the
 /// trace.
-fn follower(cluster: &DevCluster) -> String {
+fn follower_address(cluster: &DevCluster) -> String {
     let http = cluster.addresses_of("http_endpoints");
-    let is_leader = |address: &String| metrics(address).sum("seriatim_raft_role", &[("role", "leader")]) > 0.5;
+    let is_leader = |address: &String| scrape_metrics(address).sum("seriatim_raft_role", &[("role", "leader")]) > 0.5;
     let other = http.iter().position(|address| !is_leader(address)).unwrap();
     cluster.addresses_of("endpoints")[other].clone()
 }
 
-async fn wait_until_seen(client: &Client, account: &Account, outcome: &Outcome) {
+async fn wait_until_wallet_has_outcome(client: &Client, account: &Account, outcome: &Outcome) {
     let Outcome::Committed { batch, .. } = outcome else { panic!("not committed: {outcome:?}") };
     account.wallet().wait_until_batch(client, *batch).await.unwrap();
 }
@@ -78,7 +78,7 @@ async fn settle(endpoint: &str) -> Vec<u8> {
     let (bank, alice, bob) = (open(1).await.unwrap(), open(2).await.unwrap(), open(3).await.unwrap());
     for (account, asset) in [(&alice, "USD"), (&bob, "EUR")] {
         let issued = bank.issue(asset.parse().unwrap(), account.party(), Quantity::new(1_000)).await.unwrap();
-        wait_until_seen(&client, account, &issued).await;
+        wait_until_wallet_has_outcome(&client, account, &issued).await;
     }
     let leg = |payer: &Account, receiver: &Account, asset: &str, units: i128| Leg {
         payer: payer.party(),
@@ -94,7 +94,7 @@ async fn settle(endpoint: &str) -> Vec<u8> {
     let trace = context.span().span_context().trace_id().to_bytes().to_vec();
     let traded = async {
         let (outcome, _) = alice.propose(&terms, client.now().plus_millis(60_000)).await.unwrap();
-        wait_until_seen(&client, &bob, &outcome).await;
+        wait_until_wallet_has_outcome(&client, &bob, &outcome).await;
         let proposal = bob.wallet().proposal(&terms.id()).unwrap();
         assert!(bob.settle(&proposal).await.unwrap().is_committed());
     };
@@ -114,20 +114,23 @@ fn count_stage_spans(trace: &Trace, (name, parent, service): (&str, &str, &str))
 /// validated by two validators.
 fn missing_spans(trace: &Trace) -> Vec<String> {
     let expected = |name: &str| if ["validate", "check"].contains(&name) { 4 } else { 2 };
-    let stages = STAGES.into_iter().filter(|stage| count_stage_spans(trace, *stage) < expected(stage.0));
+    let stages = STAGE_SPANS.into_iter().filter(|stage| count_stage_spans(trace, *stage) < expected(stage.0));
     let stages = stages.map(|stage| format!("{stage:?}"));
-    let orphans =
-        trace.roots().into_iter().filter(|name| *name != "settlement").map(|name| format!("the parent of {name}"));
+    let orphans = trace
+        .root_span_names()
+        .into_iter()
+        .filter(|name| *name != "settlement")
+        .map(|name| format!("the parent of {name}"));
     stages.chain(orphans).collect()
 }
 
 /// Settles through a follower and returns the trace, or `None` if the follower became the leader in the meantime.
-async fn traced_settlement(
+async fn settle_and_collect_trace(
     cluster: &DevCluster,
     collector: &SpanCollector,
     provider: &SdkTracerProvider,
 ) -> Option<Trace> {
-    let node = follower(cluster);
+    let node = follower_address(cluster);
     let trace_id = settle(&node).await;
     tokio::task::block_in_place(|| provider.force_flush()).unwrap();
     let started = Instant::now();
@@ -137,18 +140,18 @@ async fn traced_settlement(
         if missing.is_empty() {
             return Some(trace);
         }
-        if follower(cluster) != node {
+        if follower_address(cluster) != node {
             return None;
         }
-        assert!(started.elapsed() < TIMEOUT, "missing: {missing:?} in\n{}", trace.tree());
+        assert!(started.elapsed() < TIMEOUT, "missing: {missing:?} in\n{}", trace.render_tree());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_settlement_is_one_trace_with_all_its_stages() {
+async fn a_settlement_produces_one_trace_with_a_span_for_every_stage() {
     // Run this test in a separate process, because tracing cannot be disabled once it is enabled.
-    if !crate::own_process::is_alone_or_rerun() {
+    if !crate::own_process::ensure_own_process() {
         return;
     }
     let (collector, address) = SpanCollector::start().await;
@@ -158,18 +161,18 @@ async fn one_settlement_is_one_trace_with_all_its_stages() {
         DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1"], &environment)
     });
     let required = Command::new(env!("CARGO_BIN_EXE_seriatim"))
-        .args(["admin", "require-certificates", "2", "--endpoint", &follower(&cluster)])
+        .args(["admin", "require-certificates", "2", "--endpoint", &follower_address(&cluster)])
         .output()
         .unwrap();
     assert!(required.status.success(), "{}", String::from_utf8_lossy(&required.stderr));
 
-    let provider = traced_application(&endpoint);
+    let provider = install_tracer_provider(&endpoint);
     let trace = loop {
-        if let Some(trace) = traced_settlement(&cluster, &collector, &provider).await {
+        if let Some(trace) = settle_and_collect_trace(&cluster, &collector, &provider).await {
             break trace;
         }
     };
-    println!("{}", trace.tree());
+    println!("{}", trace.render_tree());
     assert_well_formed(&trace);
     let is_counted = || cluster.addresses_of("http_endpoints").iter().any(|node| span_count(node, "sent") > 0.0);
     tokio::task::block_in_place(|| wait_until("sent spans are counted", is_counted));
@@ -177,11 +180,11 @@ async fn one_settlement_is_one_trace_with_all_its_stages() {
 }
 
 /// Returns how many spans of a process had the given export result: `sent`, `failed` or `dropped`.
-fn span_count(address: &str, fate: &str) -> f64 {
-    metrics(address).sum("seriatim_trace_spans_total", &[("fate", fate)])
+fn span_count(address: &str, export_result: &str) -> f64 {
+    scrape_metrics(address).sum("seriatim_trace_spans_total", &[("fate", export_result)])
 }
 
-fn metrics(address: &str) -> Scrape {
+fn scrape_metrics(address: &str) -> Scrape {
     Scrape::parse(&get(address, "/metrics").unwrap())
 }
 
@@ -199,23 +202,23 @@ fn an_unresponsive_collector_delays_no_settlement() {
         DevCluster::start(&["--nodes", "1", "--validators", "1", "--provers", "1", "--pairs", "4"], &environment);
     let node = &cluster.addresses_of("http_endpoints")[0];
     wait_until("spans are dropped", || span_count(node, "dropped") > 0.0);
-    let committed = || metrics(node).sum("seriatim_ordered_transactions_total", &[("outcome", "committed")]);
+    let committed = || scrape_metrics(node).sum("seriatim_ordered_transactions_total", &[("outcome", "committed")]);
     let before = committed();
     wait_until("settlements continue", || committed() > before + 500.0);
-    let queued = metrics(node).sum("seriatim_trace_spans_queued", &[]);
+    let queued = scrape_metrics(node).sum("seriatim_trace_spans_queued", &[]);
     assert!(queued <= 64.0, "{queued} spans are held");
     assert!(span_count(node, "sent") < 0.5);
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spans_are_sent_to_a_secured_collector() {
+async fn spans_are_sent_to_a_collector_over_tls() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::create(directory.path()).unwrap();
     let issue = |role, file| authority.issue(role, &[], Duration::from_secs(86_400), directory.path(), file).unwrap();
     let identity = Identity::serving(issue(Role::Prover, "collector").files, Role::Prover).unwrap();
     let client_files = issue(Role::Client, "own").files.own.unwrap();
-    let (collector, address) = SpanCollector::start_secured(identity).await;
+    let (collector, address) = SpanCollector::start_with_tls(identity).await;
     // The exporter must also use TLS if the endpoint has no URL scheme.
     for scheme in ["https://", ""] {
         let endpoint = format!("{scheme}localhost:{}", address.port());
@@ -241,16 +244,16 @@ async fn spans_are_sent_to_a_secured_collector() {
 /// Asserts that the trace has a single root and no orphaned spans, that bundle and submission spans link to each other,
 /// and that the batches are attested.
 fn assert_well_formed(trace: &Trace) {
-    assert_eq!(trace.roots(), ["settlement"], "{}", trace.tree());
+    assert_eq!(trace.root_span_names(), ["settlement"], "{}", trace.render_tree());
     let names: BTreeSet<&str> = trace.spans.iter().map(|received| received.span.name.as_str()).collect();
-    let known: BTreeSet<&str> = STAGES.iter().map(|(name, _, _)| *name).chain(["settlement"]).collect();
+    let known: BTreeSet<&str> = STAGE_SPANS.iter().map(|(name, _, _)| *name).chain(["settlement"]).collect();
     assert_eq!(names, known);
     for bundle in trace.spans_named("bundle") {
         let submission = trace.parent(bundle).unwrap();
         let links = |from: &ReceivedSpan, to: &ReceivedSpan| {
             from.span.links.iter().any(|link| link.span_id == to.span.span_id && link.trace_id == to.span.trace_id)
         };
-        assert!(links(bundle, submission) && links(submission, bundle), "{}", trace.tree());
+        assert!(links(bundle, submission) && links(submission, bundle), "{}", trace.render_tree());
         assert!(bundle.attribute("seriatim.bundle").is_some_and(|digest| digest.len() == 64));
         assert!(submission.attribute("seriatim.batch").is_some());
         assert_eq!(submission.attribute("seriatim.outcome").as_deref(), Some("committed"));

@@ -10,7 +10,7 @@ use client::{Client, Consistency, Outcome, ProblemKind, SignedTransaction};
 use ledger::Head;
 use tempfile::TempDir;
 
-use super::clients::{commit_sample_transaction, eventually, issue, key, with_timeout};
+use super::clients::{build_signed_issuance, commit_sample_transaction, eventually, key, with_timeout};
 use super::process::NodeProcess;
 use crate::fixtures::process::ProcessExit;
 
@@ -21,7 +21,7 @@ const EXIT_FATAL: i32 = 70;
 async fn commit_many(client: &Client, count: i128) -> Vec<SignedTransaction> {
     let mut committed = Vec::new();
     for quantity in 1..=count {
-        let transaction = issue(client, &key(1), key(2).party(), quantity).await;
+        let transaction = build_signed_issuance(client, &key(1), key(2).party(), quantity).await;
         super::clients::commit(client, &transaction).await;
         committed.push(transaction);
     }
@@ -73,12 +73,12 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
     let mut node = NodeProcess::start(&data, 1).unwrap();
     let mut acknowledged = commit_many(&node.client(), 20).await;
     let filler = disk.fill(512 * 1024);
-    let client = Client::builder().endpoint(&node.grpc).deadline(Duration::from_secs(2)).connect().unwrap();
+    let client = Client::builder().endpoint(&node.grpc_address).deadline(Duration::from_secs(2)).connect().unwrap();
     // Submit large transactions to fill the disk quickly. Tolerate some failures, because on a busy machine a
     // transaction may time out before the disk is full.
     let mut failures = 0;
     for quantity in 1.. {
-        if node.process.try_exit().is_some() || failures == 30 {
+        if node.process.try_wait().is_some() || failures == 30 {
             break;
         }
         let Ok(mut builder) = client.begin().await else {
@@ -97,16 +97,16 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
         }
     }
     let exit = eventually(|| {
-        let exit = node.process.try_exit();
+        let exit = node.process.try_wait();
         async { exit }
     })
     .await;
-    assert_eq!(exit.status.code(), Some(EXIT_FATAL), "{}", exit.errors);
-    assert!(exit.errors.contains("no space left") && exit.errors.contains("restart the node"), "{}", exit.errors);
+    assert_eq!(exit.status.code(), Some(EXIT_FATAL), "{}", exit.log);
+    assert!(exit.log.contains("no space left") && exit.log.contains("restart the node"), "{}", exit.log);
 
     // If the node cannot restart on the full disk, its log must report the reason.
     let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
-    if let Err(ProcessExit { status, errors }) = &again {
+    if let Err(ProcessExit { status, log: errors }) = &again {
         assert!(status.code().is_some() && errors.to_lowercase().contains("no space left"), "{errors}");
     }
     drop(again);
@@ -132,12 +132,12 @@ async fn a_directory_of_another_node_or_in_use_is_refused_with_advice() {
     commit_sample_transaction(&node.client()).await;
     let in_use = NodeProcess::start(&data, 1).err().unwrap();
     assert_eq!(in_use.status.code(), Some(1));
-    assert!(in_use.errors.contains("is in use by process"), "{}", in_use.errors);
+    assert!(in_use.log.contains("is in use by process"), "{}", in_use.log);
     commit_sample_transaction(&node.client()).await;
     node.stop();
     let other = NodeProcess::start(&data, 2).err().unwrap();
     assert_eq!(other.status.code(), Some(1));
-    assert!(other.errors.contains("belongs to node \"test node 1\""), "{}", other.errors);
+    assert!(other.log.contains("belongs to node \"test node 1\""), "{}", other.log);
     let node = NodeProcess::start(&data, 1).unwrap();
     commit_sample_transaction(&node.client()).await;
     node.stop();
@@ -164,22 +164,22 @@ fn copy_directory(from: &Path, to: &Path) {
 #[derive(Debug, PartialEq, Eq)]
 enum CorruptionReaction {
     /// The node serves everything that it had acknowledged.
-    Intact,
+    ServesIntactData,
     /// The node fails to start, exits, or refuses requests, and always reports the reason.
-    Refused,
+    ReportsError,
 }
 
 async fn reaction_to_corruption(data: &Path, head: &Head, committed: &[SignedTransaction]) -> CorruptionReaction {
     let mut node = match NodeProcess::start(data, 1) {
         Ok(node) => node,
-        Err(ProcessExit { status, errors }) => {
+        Err(ProcessExit { status, log: errors }) => {
             assert!(matches!(status.code(), Some(1 | EXIT_FATAL)), "{status}: {errors}");
             let advised = ["data directory", "needs a new node", "Start the version", "Restore the original key file"];
             assert!(advised.iter().any(|advice| errors.contains(advice)), "{errors}");
-            return CorruptionReaction::Refused;
+            return CorruptionReaction::ReportsError;
         }
     };
-    let client = Client::builder().endpoint(&node.grpc).deadline(Duration::from_secs(5)).connect().unwrap();
+    let client = Client::builder().endpoint(&node.grpc_address).deadline(Duration::from_secs(5)).connect().unwrap();
     let mut refused = false;
     match with_timeout(client.head(Consistency::Linearizable)).await {
         Ok(found) => {
@@ -202,27 +202,27 @@ async fn reaction_to_corruption(data: &Path, head: &Head, committed: &[SignedTra
             }
         }
     }
-    if let Some(ProcessExit { status, errors }) = node.process.try_exit() {
+    if let Some(ProcessExit { status, log: errors }) = node.process.try_wait() {
         assert_eq!(status.code(), Some(EXIT_FATAL), "{errors}");
         refused = true;
     }
-    if refused { CorruptionReaction::Refused } else { CorruptionReaction::Intact }
+    if refused { CorruptionReaction::ReportsError } else { CorruptionReaction::ServesIntactData }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_byte_anywhere_on_disk_is_never_served() {
-    assert_flips_are_never_served(|length| vec![length / 2]).await;
+    assert_corruption_is_never_served(|length| vec![length / 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
-    assert_flips_are_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
+async fn a_flipped_byte_at_the_start_middle_or_end_of_any_file_is_never_served() {
+    assert_corruption_is_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
 }
 
 /// Corrupts one byte at a time in each of a node's files, and asserts that the node never serves corrupt data.
 /// `offsets` maps a file's length to the offsets to corrupt.
-async fn assert_flips_are_never_served(offsets: fn(u64) -> Vec<u64>) {
+async fn assert_corruption_is_never_served(offsets: fn(u64) -> Vec<u64>) {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("original");
     let node = NodeProcess::start(&original, 1).unwrap();
@@ -249,5 +249,8 @@ async fn assert_flips_are_never_served(offsets: fn(u64) -> Vec<u64>) {
             findings.push(finding);
         }
     }
-    assert!(findings.contains(&CorruptionReaction::Refused) && findings.contains(&CorruptionReaction::Intact));
+    assert!(
+        findings.contains(&CorruptionReaction::ReportsError)
+            && findings.contains(&CorruptionReaction::ServesIntactData)
+    );
 }

@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use super::clients::{commit, issue, key, with_timeout};
+use super::clients::{build_signed_issuance, commit, key, with_timeout};
 use super::process::NodeProcess;
 
 /// The number of transactions that the honest client commits in each measurement.
-const HONEST_TRANSACTIONS: i128 = 300;
+const HONEST_TRANSACTION_COUNT: i128 = 300;
 /// The lowest thread priority of the operating system.
 const LOWEST_PRIORITY: i32 = 19;
 /// Number of connections that send nothing, or only half of a request.
-const HALF_OPEN_CONNECTIONS: usize = 2_000;
+const HALF_OPEN_CONNECTION_COUNT: usize = 2_000;
 /// The limit of the node's memory during the attack, in bytes: 256 MiB of incomplete messages, 64 MiB of queued transactions,
 /// RocksDB's buffers, and the allocator's overhead.
 const RESIDENT_BYTES_MAX: u64 = 1_536 * 1024 * 1024;
@@ -33,8 +33,8 @@ const RESIDENT_BYTES_MAX: u64 = 1_536 * 1024 * 1024;
 /// The median latency of the honest client's transactions.
 async fn median_latency(client: &Client) -> Duration {
     let mut latencies = Vec::new();
-    for quantity in 1..=HONEST_TRANSACTIONS {
-        let transaction = issue(client, &key(1), key(2).party(), quantity).await;
+    for quantity in 1..=HONEST_TRANSACTION_COUNT {
+        let transaction = build_signed_issuance(client, &key(1), key(2).party(), quantity).await;
         let begin = Instant::now();
         commit(client, &transaction).await;
         latencies.push(begin.elapsed());
@@ -43,7 +43,7 @@ async fn median_latency(client: &Client) -> Duration {
     latencies[latencies.len() / 2]
 }
 
-async fn stub(node: &str) -> LedgerClient<Channel> {
+async fn connect_grpc(node: &str) -> LedgerClient<Channel> {
     LedgerClient::connect(format!("http://{node}")).await.unwrap()
 }
 
@@ -59,7 +59,7 @@ async fn hold_half_open(address: String, sent: Vec<u8>) {
 async fn flood(node: String, requests: Vec<wire::SubmitRequest>, reads_responses: bool) {
     loop {
         let endless = tokio_stream::iter(requests.clone().into_iter().cycle());
-        let Ok(responses) = stub(&node).await.submit_batches(endless).await else { continue };
+        let Ok(responses) = connect_grpc(&node).await.submit_batches(endless).await else { continue };
         let mut responses = responses.into_inner();
         if !reads_responses {
             tokio::time::sleep(Duration::from_secs(600)).await;
@@ -71,7 +71,7 @@ async fn flood(node: String, requests: Vec<wire::SubmitRequest>, reads_responses
 /// Sends messages above the size limit, one after another.
 async fn send_oversized(node: String) {
     let transactions = vec![Bytes::from(vec![0; 12 * 1024 * 1024])];
-    let mut stub = stub(&node).await;
+    let mut stub = connect_grpc(&node).await;
     loop {
         let submission = wire::Submission { tag: 1, transactions: transactions.clone() };
         let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
@@ -80,24 +80,24 @@ async fn send_oversized(node: String) {
 }
 
 /// Subscribes to all updates and reads none.
-async fn stalled_subscriber(node: String) {
+async fn subscribe_without_reading(node: String) {
     let request = wire::WatchUpdatesRequest { from_batch: 1, with_records: true, ..Default::default() };
-    let updates = stub(&node).await.watch_updates(request).await;
+    let updates = connect_grpc(&node).await.watch_updates(request).await;
     std::future::pending::<()>().await;
     drop(updates);
 }
 
-fn request<'a>(members: impl IntoIterator<Item = &'a Bytes>) -> wire::SubmitRequest {
+fn build_submit_request<'a>(members: impl IntoIterator<Item = &'a Bytes>) -> wire::SubmitRequest {
     let submission = |bytes: &Bytes| wire::Submission { tag: 1, transactions: vec![bytes.clone()] };
     wire::SubmitRequest { submissions: members.into_iter().map(submission).collect(), timeout_ms: 0 }
 }
 
 /// Builds two lists of requests: the first with valid transactions, and the second with copies whose signatures are
 /// corrupt.
-async fn requests(client: &Client) -> [Vec<wire::SubmitRequest>; 2] {
+async fn valid_and_invalid_requests(client: &Client) -> [Vec<wire::SubmitRequest>; 2] {
     let mut valid = Vec::new();
     for quantity in 1..=2_000 {
-        valid.push(issue(client, &key(9), key(10).party(), quantity).await.bytes().clone());
+        valid.push(build_signed_issuance(client, &key(9), key(10).party(), quantity).await.bytes().clone());
     }
     let falsified = |bytes: &Bytes| {
         let mut bytes = bytes.to_vec();
@@ -105,49 +105,49 @@ async fn requests(client: &Client) -> [Vec<wire::SubmitRequest>; 2] {
         Bytes::from(bytes)
     };
     let invalid: Vec<Bytes> = valid.iter().map(falsified).collect();
-    [valid, invalid].map(|all| all.chunks(100).map(request).collect())
+    [valid, invalid].map(|all| all.chunks(100).map(build_submit_request).collect())
 }
 
 /// The tasks that simulate hostile clients, and their low-priority runtime. Dropping this value cancels the tasks.
 struct Attackers {
-    threads: Option<Runtime>,
+    runtime: Option<Runtime>,
     tasks: JoinSet<()>,
 }
 
 impl Attackers {
     fn new() -> Self {
         let lower_priority = || rustix::process::setpriority_process(None, LOWEST_PRIORITY).map(drop).unwrap();
-        let threads =
+        let runtime =
             Builder::new_multi_thread().worker_threads(2).enable_all().on_thread_start(lower_priority).build();
-        Self { threads: Some(threads.unwrap()), tasks: JoinSet::new() }
+        Self { runtime: Some(runtime.unwrap()), tasks: JoinSet::new() }
     }
 
     fn spawn(&mut self, attacker: impl Future<Output = ()> + Send + 'static) {
-        let threads = self.threads.as_ref().unwrap().handle();
-        self.tasks.spawn_on(attacker, threads);
+        let runtime = self.runtime.as_ref().unwrap().handle();
+        self.tasks.spawn_on(attacker, runtime);
     }
 }
 
 impl Drop for Attackers {
     fn drop(&mut self) {
-        self.threads.take().unwrap().shutdown_background();
+        self.runtime.take().unwrap().shutdown_background();
     }
 }
 
 /// Starts all attacks that never commit a transaction.
-fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
+fn start_attacks(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
     let mut attackers = Attackers::new();
-    let (grpc, http) = (|| node.grpc.clone(), || node.http.clone());
+    let (grpc, http) = (|| node.grpc_address.clone(), || node.http_address.clone());
     let half_openings: [(String, &[u8]); 4] = [
         (grpc(), b""),
         (grpc(), b"PRI * HTTP/2.0\r\n"),
         (http(), b""),
         (http(), b"POST /v1/submissions HTTP/1.1\r\nContent-Le"),
     ];
-    for (address, sent) in half_openings.iter().cycle().take(HALF_OPEN_CONNECTIONS) {
+    for (address, sent) in half_openings.iter().cycle().take(HALF_OPEN_CONNECTION_COUNT) {
         attackers.spawn(hold_half_open(address.clone(), sent.to_vec()));
     }
-    let large = vec![request(&vec![Bytes::from(vec![0; 255 * 1024]); 30])];
+    let large = vec![build_submit_request(&vec![Bytes::from(vec![0; 255 * 1024]); 30])];
     for reads_responses in [true, false, false] {
         attackers.spawn(flood(grpc(), invalid.to_vec(), reads_responses));
         attackers.spawn(flood(grpc(), large.clone(), reads_responses));
@@ -159,7 +159,7 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
         attackers.spawn(hold_half_open(http(), [&head[..], &[b' '; 4_000_000]].concat()));
     }
     for _ in 0..100 {
-        attackers.spawn(stalled_subscriber(grpc()));
+        attackers.spawn(subscribe_without_reading(grpc()));
     }
     attackers
 }
@@ -169,14 +169,14 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
 struct ClientMeasurements {
     latency: Duration,
     /// The node's highest memory use during the measurement, in bytes.
-    resident_bytes: u64,
+    peak_resident_bytes: u64,
 }
 
 async fn measure(node: &NodeProcess, client: &Client) -> ClientMeasurements {
-    let mut resident_bytes = 0;
+    let mut peak_resident_bytes = 0;
     let watching = async {
         loop {
-            resident_bytes = node.resident_bytes().max(resident_bytes);
+            peak_resident_bytes = node.resident_bytes().max(peak_resident_bytes);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -185,7 +185,7 @@ async fn measure(node: &NodeProcess, client: &Client) -> ClientMeasurements {
         latency = median_latency(client) => latency,
         () = watching => unreachable!("it never ends"),
     };
-    ClientMeasurements { latency, resident_bytes }
+    ClientMeasurements { latency, peak_resident_bytes }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -195,12 +195,12 @@ async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = NodeProcess::start(&directory.path().join("data"), 1).unwrap();
     let client = node.client();
-    let [valid, invalid] = requests(&client).await;
+    let [valid, invalid] = valid_and_invalid_requests(&client).await;
     let baseline = measure(&node, &client).await;
-    let mut attackers = attack(&node, &invalid);
+    let mut attackers = start_attacks(&node, &invalid);
     let attacked = measure(&node, &client).await;
     for reads_responses in [true, false, false] {
-        attackers.spawn(flood(node.grpc.clone(), valid.clone(), reads_responses));
+        attackers.spawn(flood(node.grpc_address.clone(), valid.clone(), reads_responses));
     }
     let flooded = measure(&node, &client).await;
     drop(attackers);
@@ -212,16 +212,16 @@ async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
         ("afterwards", &afterwards),
     ] {
         let ratio = measured.latency.div_duration_f64(baseline.latency);
-        let mebibytes = measured.resident_bytes / 1024 / 1024;
+        let mebibytes = measured.peak_resident_bytes / 1024 / 1024;
         eprintln!("{phase}: median latency {:?}, {ratio:.1} times as long as alone; {mebibytes} MiB", measured.latency);
-        assert!(measured.resident_bytes < RESIDENT_BYTES_MAX, "{phase}");
+        assert!(measured.peak_resident_bytes < RESIDENT_BYTES_MAX, "{phase}");
     }
-    assert!(node.process.try_exit().is_none());
+    assert!(node.process.try_wait().is_none());
     node.stop();
 }
 
 /// Requests the node's health over this connection, and returns the first line of the response.
-async fn status_line(connection: &mut TcpStream) -> String {
+async fn fetch_health_status_line(connection: &mut TcpStream) -> String {
     connection.write_all(b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     let mut response = [0; 4_096];
     let read = with_timeout(connection.read(&mut response)).await.unwrap();
@@ -233,11 +233,11 @@ async fn connections_without_a_complete_request_are_closed() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("data"), 1).unwrap();
     let closures = [
-        (&node.grpc, &b""[..]),
-        (&node.grpc, b"PRI * HTTP/2.0\r\n"),
-        (&node.http, b""),
-        (&node.http, b"GET /v1/status HT"),
-        (&node.http, b"POST /v1/submissions HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n{"),
+        (&node.grpc_address, &b""[..]),
+        (&node.grpc_address, b"PRI * HTTP/2.0\r\n"),
+        (&node.http_address, b""),
+        (&node.http_address, b"GET /v1/status HT"),
+        (&node.http_address, b"POST /v1/submissions HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n{"),
     ]
     .map(|(address, sent)| async move {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -248,10 +248,10 @@ async fn connections_without_a_complete_request_are_closed() {
     });
     // A connection that has completed a request must stay open, because load balancers reuse connections after long
     // idle periods.
-    let mut persistent = TcpStream::connect(&node.http).await.unwrap();
-    assert_eq!(status_line(&mut persistent).await, "HTTP/1.1 200 OK");
+    let mut persistent = TcpStream::connect(&node.http_address).await.unwrap();
+    assert_eq!(fetch_health_status_line(&mut persistent).await, "HTTP/1.1 200 OK");
     with_timeout(futures::future::join_all(closures)).await;
-    assert_eq!(status_line(&mut persistent).await, "HTTP/1.1 200 OK");
-    commit(&node.client(), &issue(&node.client(), &key(1), key(2).party(), 1).await).await;
+    assert_eq!(fetch_health_status_line(&mut persistent).await, "HTTP/1.1 200 OK");
+    commit(&node.client(), &build_signed_issuance(&node.client(), &key(1), key(2).party(), 1).await).await;
     node.stop();
 }

@@ -31,11 +31,11 @@ const STRATEGIES: [&str; 7] =
 /// The number of settlements in flight at once.
 const CONCURRENCY: usize = 6;
 /// The minimum number of settlements that each trading process completes before it is killed.
-const SETTLED_MIN: usize = 20;
+const SETTLEMENTS_PER_RUN_MIN: usize = 20;
 const INITIAL_HOLDING: i128 = 1_000_000;
 
-const ACKNOWLEDGED_FILE: &str = "told";
-const RECOVERED_FILE: &str = "found";
+const ACKNOWLEDGED_SETTLEMENTS_FILE: &str = "told";
+const RECOVERED_SETTLEMENTS_FILE: &str = "found";
 
 fn cash() -> AssetType {
     asset(&key(1))
@@ -51,7 +51,7 @@ fn append_line(file: &Path, line: &str) {
     file.write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
-fn lines(path: &Path) -> BTreeSet<String> {
+fn read_unique_lines(path: &Path) -> BTreeSet<String> {
     File::open(path).map(|file| BufReader::new(file).lines().map(Result::unwrap).collect()).unwrap_or_default()
 }
 
@@ -60,7 +60,7 @@ async fn recover(client: &Client, outbox: &Outbox, directory: &Path) {
     for (transaction, outcome) in outbox.recover(client).await.unwrap() {
         assert!(outcome.is_definite(), "{outcome:?}");
         for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
-            append_line(&directory.join(RECOVERED_FILE), &terms.to_string());
+            append_line(&directory.join(RECOVERED_SETTLEMENTS_FILE), &terms.to_string());
         }
     }
 }
@@ -83,7 +83,7 @@ async fn trade(node: &str, strategy: &str) {
             let (id, expires_at) = (terms.id(), client.now().plus_millis(3_600_000));
             let proposed = buying.settle(Request::Propose { terms, expires_at }).await.unwrap();
             let settled = selling.settle(Request::Settle(proposed.proposal.unwrap())).await.unwrap();
-            append_line(Path::new(ACKNOWLEDGED_FILE), &id.to_string());
+            append_line(Path::new(ACKNOWLEDGED_SETTLEMENTS_FILE), &id.to_string());
             drop(settled);
         }
     });
@@ -126,16 +126,19 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
     }
     let file = |name: &str| -> PathBuf { directory.path().join(name) };
     for (run, strategy) in (0_u64..).zip(STRATEGIES) {
-        let before = lines(&file(ACKNOWLEDGED_FILE)).len();
+        let before = read_unique_lines(&file(ACKNOWLEDGED_SETTLEMENTS_FILE)).len();
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args(["a_killed_trader_recovers", "--nocapture"])
-            .env(TRADER_VARIABLE, format!("{} {strategy}", node.grpc))
+            .env(TRADER_VARIABLE, format!("{} {strategy}", node.grpc_address))
             .current_dir(directory.path());
         let mut trader = TestProcess::spawn(&mut command, &file(&format!("{run}.log")), None);
         eventually(|| {
-            assert!(trader.try_exit().is_none(), "{strategy}: {}", trader.log());
-            ready((lines(&file(ACKNOWLEDGED_FILE)).len() >= before + SETTLED_MIN).then_some(()))
+            assert!(trader.try_wait().is_none(), "{strategy}: {}", trader.log());
+            ready(
+                (read_unique_lines(&file(ACKNOWLEDGED_SETTLEMENTS_FILE)).len() >= before + SETTLEMENTS_PER_RUN_MIN)
+                    .then_some(()),
+            )
         })
         .await;
         // Vary the delay, so that each trading process is killed at a different point in its work.
@@ -144,9 +147,9 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
 
     let outbox = Outbox::open(file("outbox")).unwrap();
     recover(&client, &outbox, directory.path()).await;
-    let mut settled = lines(&file(ACKNOWLEDGED_FILE));
+    let mut settled = read_unique_lines(&file(ACKNOWLEDGED_SETTLEMENTS_FILE));
     let reported = settled.len();
-    settled.extend(lines(&file(RECOVERED_FILE)));
+    settled.extend(read_unique_lines(&file(RECOVERED_SETTLEMENTS_FILE)));
     let stock_balance = buyer_stock_balance(&client).await;
     println!(
         "{reported} settlements were acknowledged, {} were recovered, {stock_balance} happened",

@@ -20,12 +20,12 @@ impl DeskProcess {
     }
 
     /// Sends all payments, and returns the references and transaction ids from at least the first `count` responses.
-    async fn pay(&self, payments: usize, count: usize) -> Vec<(String, String)> {
+    async fn pay(&self, payment_count: usize, count: usize) -> Vec<(String, String)> {
         let line = |number| {
             let reference = format!("P-{number}");
             json!({ "action": "pay", "reference": reference, "party": "alice", "counterparty": "bob", "deliver": "1 USD@alice" })
         };
-        let lines = (0..payments).map(|number| format!("{}\n", line(number))).collect();
+        let lines = (0..payment_count).map(|number| format!("{}\n", line(number))).collect();
         let mut body = self.post_streaming("settlements", "application/x-ndjson", lines).await;
         let (mut unread, mut responses) = (Vec::new(), Vec::new());
         while responses.len() < count {
@@ -51,16 +51,16 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
 /// stage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed_in_full() {
+async fn each_reference_is_settled_exactly_once_when_a_saturated_desk_is_killed() {
     assert_settled_once(30_000, &[3_000, 11_000, 19_000]).await;
 }
 
 /// Asserts that every payment settles exactly once although the desk is killed. Each element of `responses_before_kill`
 /// is the number of responses to wait for before one kill.
-async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
+async fn assert_settled_once(payment_count: usize, responses_before_kill: &[usize]) {
     let directory = tempfile::tempdir().unwrap();
     let (node, data) = (NodeProcess::start(&directory.path().join("node"), 1).unwrap(), directory.path().join("desk"));
-    let mut desk = DeskProcess::start(&node.grpc, &data);
+    let mut desk = DeskProcess::start(&node.grpc_address, &data);
     let issue = json!({ "action": "issue", "reference": "funds", "party": "alice", "deliver": "1000000 USD@alice" });
     for (path, body) in
         [("parties", json!({ "name": "alice" })), ("parties", json!({ "name": "bob" })), ("settlements", issue)]
@@ -68,12 +68,12 @@ async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
         drop(desk.post_streaming(path, "application/json", body.to_string()).await);
     }
     let mut acknowledged = Vec::new();
-    for count in killed_at.iter().copied() {
-        acknowledged.extend(desk.pay(payments, count).await);
+    for count in responses_before_kill.iter().copied() {
+        acknowledged.extend(desk.pay(payment_count, count).await);
         drop(desk);
-        desk = DeskProcess::start(&node.grpc, &data);
+        desk = DeskProcess::start(&node.grpc_address, &data);
     }
-    acknowledged.extend(desk.pay(payments, payments).await);
+    acknowledged.extend(desk.pay(payment_count, payment_count).await);
 
     // Read the payments directly from the ledger, bypassing the desk.
     let client = node.client();
@@ -86,11 +86,11 @@ async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
             assert_eq!(paid.insert(event.references[0].1.to_string(), event.transaction.to_string()), None);
         }
     }
-    assert_eq!(paid.len(), payments);
+    assert_eq!(paid.len(), payment_count);
     assert!(acknowledged.iter().all(|(reference, transaction)| paid[reference] == *transaction));
     let bob = client::Key::load(&data.join("keys/bob.key")).unwrap().party();
     let held = client.all_holdings(&bob).await.unwrap();
     let received: i128 =
         held.iter().filter_map(|output| output.contract.value()).map(|(_, units)| units.minor_units()).sum();
-    assert_eq!(received, i128::try_from(payments).unwrap());
+    assert_eq!(received, i128::try_from(payment_count).unwrap());
 }

@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use client::{Access, Client, Consistency};
 use ledger::Party;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use serde_json::Value;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 
-use super::clients::{eventually, issue, key, long_deadline_client};
-use super::site::{Server, TestSite};
+use super::clients::{build_signed_issuance, eventually, key, long_deadline_client};
+use super::site::{Server, TestDeployment};
 
-struct PruningLedger {
+struct PrunedLedgerFixture {
     _node: Server,
-    site: TestSite,
+    site: TestDeployment,
     endpoint: String,
     client: Client,
 }
 
-impl PruningLedger {
+impl PrunedLedgerFixture {
     fn start() -> Self {
-        let site = TestSite::new();
+        let site = TestDeployment::new();
         let ([_node], endpoints) = site.cluster("");
         // Use a short validity period, because a transaction is pruned only after it has expired.
         let client =
@@ -36,7 +36,7 @@ impl PruningLedger {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    fn register(&self, name: &str) -> Party {
+    fn register_prover(&self, name: &str) -> Party {
         let key = self.run_ok(&format!("key {name}.key"));
         self.run_ok(&format!("admin add-prover {key}"));
         key.parse().unwrap()
@@ -49,9 +49,9 @@ impl PruningLedger {
         ))
     }
 
-    async fn commit_until(&self, condition: impl Fn(&Coverage) -> bool) {
+    async fn commit_until(&self, condition: impl Fn(&ProofCoverage) -> bool) {
         eventually(|| async {
-            drop(self.client.submit(&issue(&self.client, &key(1), key(2).party(), 1).await).await);
+            drop(self.client.submit(&build_signed_issuance(&self.client, &key(1), key(2).party(), 1).await).await);
             // Pause between commits. Pruning depends on log time, so committing more batches would not speed it up.
             tokio::time::sleep(Duration::from_millis(200)).await;
             self.client.coverage(Consistency::Linearizable).await.ok().filter(&condition)
@@ -73,8 +73,8 @@ impl PruningLedger {
     async fn wait_until_attesting(&self, prover: Party) {
         let next = self.next_batch().await;
         self.commit_until(|it| {
-            it.proved_by.get(&prover).is_some_and(|batches| batches.last() >= Some(next))
-                && it.proved.first_missing(1) > next
+            it.batches_by_prover.get(&prover).is_some_and(|batches| batches.last() >= Some(next))
+                && it.proved_batches.first_missing(1) > next
         })
         .await;
     }
@@ -93,10 +93,10 @@ impl PruningLedger {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer() {
-    let ledger = PruningLedger::start();
-    let [main_key, spare_key] = ["main", "spare"].map(|name| ledger.register(name));
+    let ledger = PrunedLedgerFixture::start();
+    let [main_key, spare_key] = ["main", "spare"].map(|name| ledger.register_prover(name));
     let main = ledger.spawn_prover("main", "--peers '' --archive '' --archive-key-file '' --archive-env ''");
-    let peers = format!("--peers {},{}", free_addresses(1)[0], main.process.http());
+    let peers = format!("--peers {},{}", reserve_free_addresses(1)[0], main.process.http_address());
     let spare = ledger.spawn_prover("spare", &peers);
     ledger.wait_until_attesting(spare_key).await;
     spare.stop().await;
@@ -108,7 +108,7 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
 
     drop(main);
     fs::remove_dir_all(ledger.site.path("main")).unwrap();
-    let main = ledger.spawn_prover("main", &format!("--peers {}", spare.process.http()));
+    let main = ledger.spawn_prover("main", &format!("--peers {}", spare.process.http_address()));
     ledger.wait_until_attesting(main_key).await;
     ledger.wait_for_doctor_verdict("attestation", "passed", "").await;
     for log in [spare.process.log(), main.process.log()] {
@@ -118,8 +118,8 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_without_peers_resumes_once_the_archive_is_readable() {
-    let ledger = PruningLedger::start();
-    let key = ledger.register("only");
+    let ledger = PrunedLedgerFixture::start();
+    let key = ledger.register_prover("only");
     ledger.run_ok("key backup.key");
     ledger.run_ok("admin prune-unarchived deny");
     // Start the prover before its archive repository exists.

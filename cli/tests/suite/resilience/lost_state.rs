@@ -4,20 +4,20 @@ use std::fs;
 
 use service::lost_state::INVENTORY_FILE;
 
-use super::site::TestSite;
+use super::site::TestDeployment;
 
 /// Asserts that the process refuses to start. Runs it twice, because a refusal must not create a replacement for the
 /// lost file.
-async fn assert_refused(site: &TestSite, command: &str, file: &str, name: &str) {
+async fn assert_refused(site: &TestDeployment, command: &str, file: &str, name: &str) {
     for _ in 0..2 {
         let mut refused = site.spawn(command);
-        assert_eq!(refused.process.exited().await.code(), Some(1));
+        assert_eq!(refused.process.wait_for_exit_status().await.code(), Some(1));
         let (log, file) = (refused.process.log(), file.rsplit('/').next().unwrap());
         assert!(log.contains(file) && log.contains(&format!("`--accept-lost {name}`")), "{log}");
     }
 }
 
-async fn assert_loss_needs_override(site: &TestSite, command: &str, file: &str, name: &str) {
+async fn assert_loss_needs_override(site: &TestDeployment, command: &str, file: &str, name: &str) {
     fs::remove_file(site.path(file)).unwrap();
     assert_refused(site, command, file, name).await;
     site.spawn(&format!("{command} --accept-lost {name}")).stop().await;
@@ -26,7 +26,7 @@ async fn assert_loss_needs_override(site: &TestSite, command: &str, file: &str, 
 
 #[tokio::test]
 async fn no_role_silently_replaces_its_lost_key() {
-    let site = TestSite::new();
+    let site = TestDeployment::new();
     let ([node], addresses) = site.cluster("");
     let validator = "validator --listen 127.0.0.1:0".to_owned();
     let prover = format!("prover --nodes {}", addresses[0]);
@@ -45,21 +45,21 @@ async fn no_role_silently_replaces_its_lost_key() {
     rekeyed.wait_until_not_ready("no_validator").await;
     let admit = format!("admin add-validator --key-file data/node-1/node.key --endpoint {}", addresses[0]);
     assert!(site.run(&admit).status.success());
-    assert!(rekeyed.ready().has_condition("wrong_key"));
+    assert!(rekeyed.block_until_ready().has_health_condition("wrong_key"));
 }
 
 #[tokio::test]
 async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
-    let site = TestSite::new();
+    let site = TestDeployment::new();
     let ([_node], addresses) = site.cluster("");
     let command = format!("desk --endpoints {}", addresses[0]);
-    let desk = site.spawn(&command).ready();
+    let desk = site.spawn(&command).block_until_ready();
     for (request, body) in [
         ("POST /v1/parties", r#"{"name": "alice"}"#),
         ("POST /v1/parties", r#"{"name": "bob"}"#),
         ("POST /v1/tokens", r#"{"name": "reader", "rights": ["see"]}"#),
     ] {
-        assert!(desk.send(request, &site.token(), body).status().is_success());
+        assert!(desk.send(request, &site.desk_admin_token(), body).status().is_success());
     }
     desk.stop().await;
     let path = |file: &str| site.path("data/desk").join(file);
@@ -73,11 +73,11 @@ async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
     for file in ["journal.sqlite", "movements.sqlite", "admin.token"] {
         fs::remove_file(path(file)).unwrap();
     }
-    site.spawn(&command).ready().stop().await;
+    site.spawn(&command).block_until_ready().stop().await;
 
     // Remove the inventory file, to simulate a data directory from an earlier release.
     fs::remove_file(path(INVENTORY_FILE)).unwrap();
-    site.spawn(&command).ready().stop().await;
+    site.spawn(&command).block_until_ready().stop().await;
     fs::remove_file(path(INVENTORY_FILE)).unwrap();
     fs::write(path("instructions.sqlite"), "").unwrap();
     assert_refused(&site, &command, "instructions.sqlite", "instructions").await;

@@ -13,8 +13,8 @@ use crate::fixtures::process::{ProcessExit, TestProcess};
 pub(crate) struct NodeProcess {
     pub(crate) process: TestProcess,
     _log: NamedTempFile,
-    pub(crate) grpc: String,
-    pub(crate) http: String,
+    pub(crate) grpc_address: String,
+    pub(crate) http_address: String,
 }
 
 impl NodeProcess {
@@ -27,7 +27,7 @@ impl NodeProcess {
     /// exits.
     pub(crate) fn start_for_ledger(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, ProcessExit> {
         let node = Self::spawn(directory, id, ledger, listen)?;
-        Ok(Self { process: node.process.ready_blocking()?, ..node })
+        Ok(Self { process: node.process.block_until_ready()?, ..node })
     }
 
     /// Spawns a node without waiting for it to become ready.
@@ -39,13 +39,13 @@ impl NodeProcess {
             .args(["node", "--attached", "--ready-json", "--initialize", "--cluster", ledger])
             .args(["--listen", listen, "--http-listen", "127.0.0.1:0"])
             .args(["--id", &id.to_string(), "--data-dir", directory.to_str().unwrap()]);
-        let process = TestProcess::announced(&mut command, Some(log.path()))?;
-        let grpc = process.announcement["grpc"].as_str().unwrap().to_owned();
-        Ok(Self { grpc, http: process.http().to_owned(), process, _log: log })
+        let process = TestProcess::spawn_and_read_addresses(&mut command, Some(log.path()))?;
+        let grpc_address = process.announcement["grpc"].as_str().unwrap().to_owned();
+        Ok(Self { grpc_address, http_address: process.http_address().to_owned(), process, _log: log })
     }
 
     pub(crate) fn client(&self) -> Client {
-        connect([&self.grpc])
+        connect([&self.grpc_address])
     }
 
     /// Returns the node's resident memory in bytes. The source is `VmRSS` in proc(5), which is reported in KiB.

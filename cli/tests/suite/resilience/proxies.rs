@@ -8,18 +8,20 @@ use std::time::Duration;
 use client::{Client, Consistency, Submitter, SubmitterOptions, Watch};
 use futures::StreamExt;
 use seams::process::Signal;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 use test_cluster::proxy::TcpProxy;
 
-use super::clients::{HANG_TIMEOUT, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
-use super::host_names::NamedCluster;
-use super::site::TestSite;
+use super::clients::{
+    HANG_TIMEOUT, build_signed_issuance, commit, commit_sample_transaction, eventually, key, with_timeout,
+};
+use super::host_names::HostNameCluster;
+use super::site::TestDeployment;
 use crate::fixtures::http::{Request, body_lines};
 use crate::fixtures::process::TestProcess;
 
 /// Connects a client through the balancer. Pings are disabled, because a ping timeout would also close the connection
 /// to a frozen node.
-fn client_of(balancer: &TcpProxy) -> Client {
+fn connect_through_balancer(balancer: &TcpProxy) -> Client {
     let builder = Client::builder().endpoint(balancer.address().to_string());
     builder.deadline(HANG_TIMEOUT).ping_interval(Duration::from_secs(3_600)).connect().unwrap()
 }
@@ -27,9 +29,9 @@ fn client_of(balancer: &TcpProxy) -> Client {
 /// Injects a fault, and asserts that a unary call, a submission pipeline and an update stream all recover. Each uses a
 /// separate connection.
 async fn assert_clients_recover(balancer: &TcpProxy, inject_fault: impl FnOnce()) {
-    let [calling, piping, watching] = [(); 3].map(|()| client_of(balancer));
+    let [calling, piping, watching] = [(); 3].map(|()| connect_through_balancer(balancer));
     let submitter = Submitter::start(&piping, SubmitterOptions::default());
-    let transaction = async || issue(&calling, &key(1), key(2).party(), 1).await;
+    let transaction = async || build_signed_issuance(&calling, &key(1), key(2).party(), 1).await;
     assert!(submitter.submit(transaction().await).await.is_committed());
     let (first, second) = (transaction().await, transaction().await);
     let mut updates = watching.updates(&Watch::default()).await.unwrap();
@@ -42,12 +44,12 @@ async fn assert_clients_recover(balancer: &TcpProxy, inject_fault: impl FnOnce()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
-    let cluster = NamedCluster::new();
+async fn clients_behind_a_load_balancer_fail_over_from_a_partitioned_node() {
+    let cluster = HostNameCluster::new();
     let links = [
-        cluster.behind_proxy(1, &["3"]).await,
-        cluster.behind_proxy(2, &["3"]).await,
-        cluster.behind_proxy(3, &["1", "2"]).await,
+        cluster.route_through_proxy(1, &["3"]).await,
+        cluster.route_through_proxy(2, &["3"]).await,
+        cluster.route_through_proxy(3, &["1", "2"]).await,
     ];
     let _nodes = cluster.start("export VIEW=$id");
     let balancer = TcpProxy::start(cluster.addresses[2]).await;
@@ -59,8 +61,8 @@ async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_a_balancer_leave_a_frozen_node() {
-    let site = TestSite::new();
+async fn clients_behind_a_load_balancer_fail_over_from_a_frozen_node() {
+    let site = TestDeployment::new();
     let (nodes, addresses) = site.cluster::<3>("");
     let balancer = TcpProxy::start(addresses[2].parse().unwrap()).await;
     assert_clients_recover(&balancer, || {
@@ -72,10 +74,10 @@ async fn clients_of_a_balancer_leave_a_frozen_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_keeps_its_connection_while_no_node_is_ready() {
-    let site = TestSite::new();
+    let site = TestDeployment::new();
     let ([node, other], addresses) = site.cluster::<2>("");
     let balancer = TcpProxy::start(addresses[0].parse().unwrap()).await;
-    let client = client_of(&balancer);
+    let client = connect_through_balancer(&balancer);
     commit_sample_transaction(&client).await;
     drop(other);
     node.wait_until_not_ready("no_leader").await;
@@ -90,11 +92,11 @@ async fn a_client_keeps_its_connection_while_no_node_is_ready() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs nginx"]
 async fn event_streams_pass_through_nginx_with_default_settings() {
-    let site = TestSite::new();
+    let site = TestDeployment::new();
     let ([node], addresses) = site.cluster("");
-    let desk = site.spawn(&format!("desk --endpoints {}", addresses[0])).ready();
-    let ports = free_addresses(2);
-    let servers = [(ports[0], node.process.http()), (ports[1], desk.process.http())]
+    let desk = site.spawn(&format!("desk --endpoints {}", addresses[0])).block_until_ready();
+    let ports = reserve_free_addresses(2);
+    let servers = [(ports[0], node.process.http_address()), (ports[1], desk.process.http_address())]
         .map(|(listen, target)| format!("server {{ listen {listen}; location / {{ proxy_pass http://{target}; }} }}"));
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};"));
     let process = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}";
@@ -108,7 +110,7 @@ async fn event_streams_pass_through_nginx_with_default_settings() {
     let mut streams = Vec::new();
     for (server, path) in [(0, "/v1/updates"), (0, "/v1/attestations/watch"), (1, "/v1/events"), (1, "/")] {
         let request = Request::new(&ports[server].to_string(), &format!("GET {path}"));
-        let request = if server == 1 { request.bearer(&site.token()) } else { request };
+        let request = if server == 1 { request.bearer_auth(&site.desk_admin_token()) } else { request };
         streams.push((path, request.header("accept", "text/event-stream").send_blocking().unwrap()));
     }
     // Check that nginx does not buffer the streams. An idle stream sends only keep-alive comments, which prevent the

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use super::site::TestSite;
+use super::site::TestDeployment;
 
 #[tokio::test]
 async fn storage_settings_reach_rocksdb() {
-    let site = TestSite::new();
+    let site = TestDeployment::new();
     let ([node], _) =
         site.cluster("export SERIATIM_DATA_DIR=node SERIATIM_CACHE_BYTES=7MiB SERIATIM_BACKGROUND_THREADS=5");
     node.stop().await;
@@ -17,7 +17,7 @@ async fn storage_settings_reach_rocksdb() {
 #[test]
 fn a_storage_setting_out_of_range_is_rejected_by_name() {
     for flag in ["--cache-bytes", "--background-threads", "--write-bytes-per-second", "--flush-rows"] {
-        let output = TestSite::new().run(&format!("node --id 1 {flag} 1"));
+        let output = TestDeployment::new().run(&format!("node --id 1 {flag} 1"));
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(flag), "{output:?}");
     }
 }

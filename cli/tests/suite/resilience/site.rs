@@ -6,21 +6,21 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use super::clients::eventually;
 use crate::fixtures::http::{Request, Response, http_get};
 use crate::fixtures::process::TestProcess;
 
-pub(super) struct TestSite(TempDir);
+pub(super) struct TestDeployment(TempDir);
 
 /// A process that serves HTTP, which is killed on drop.
 pub(super) struct Server {
     pub(super) process: TestProcess,
 }
 
-impl TestSite {
+impl TestDeployment {
     pub(super) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -46,7 +46,7 @@ impl TestSite {
     }
 
     pub(super) fn spawn_with_setup(&self, setup: &str, arguments: &str) -> Server {
-        let http = free_addresses(1)[0].to_string();
+        let http = reserve_free_addresses(1)[0].to_string();
         let log = self.path(&format!("{http}.log"));
         let mut command = self.command(setup, &format!("{arguments} --http-listen {http}"));
         Server { process: TestProcess::spawn(&mut command, &log, Some(http)) }
@@ -55,38 +55,38 @@ impl TestSite {
     /// Starts a cluster, and returns its ready nodes and their gRPC addresses. The shell script `setup` runs before
     /// each node, with the node id in `$id`.
     pub(super) fn cluster<const N: usize>(&self, setup: &str) -> ([Server; N], Vec<String>) {
-        let addresses: Vec<String> = free_addresses(N).iter().map(ToString::to_string).collect();
+        let addresses: Vec<String> = reserve_free_addresses(N).iter().map(ToString::to_string).collect();
         let members =
             (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(",");
         let nodes = std::array::from_fn(|index| {
             let node = format!("node --initialize --id $id --members {members} --listen {}", addresses[index]);
             self.spawn_with_setup(&format!("id={}\n{setup}", index + 1), &node)
         });
-        (nodes.map(Server::ready), addresses)
+        (nodes.map(Server::block_until_ready), addresses)
     }
 
     /// Reads the administrator token of the desk that uses the default data directory.
-    pub(super) fn token(&self) -> String {
+    pub(super) fn desk_admin_token(&self) -> String {
         fs::read_to_string(self.path("data/desk/admin.token")).unwrap().trim().to_owned()
     }
 }
 
 impl Server {
-    pub(super) fn ready(self) -> Self {
-        Self { process: self.process.ready_blocking().unwrap() }
+    pub(super) fn block_until_ready(self) -> Self {
+        Self { process: self.process.block_until_ready().unwrap() }
     }
 
     /// Sends a GET request, and returns the response's body if the status is 200.
     pub(super) fn get(&self, path: &str) -> Option<String> {
-        http_get(self.process.http(), path).map(|body| String::from_utf8(body).unwrap())
+        http_get(self.process.http_address(), path).map(|body| String::from_utf8(body).unwrap())
     }
 
     /// Sends a request such as `GET /v1/events`.
     pub(super) fn send(&self, request: &str, token: &str, body: &str) -> Response {
-        Request::new(self.process.http(), request).bearer(token).body(body).send_blocking().unwrap()
+        Request::new(self.process.http_address(), request).bearer_auth(token).body(body).send_blocking().unwrap()
     }
 
-    pub(super) fn has_condition(&self, name: &str) -> bool {
+    pub(super) fn has_health_condition(&self, name: &str) -> bool {
         self.get("/health/conditions").is_some_and(|body| {
             let report: Value = serde_json::from_str(&body).unwrap();
             report["conditions"].as_array().unwrap().iter().any(|condition| condition["name"] == name)
@@ -98,7 +98,7 @@ impl Server {
     pub(super) async fn wait_until_not_ready(&self, condition: &str) {
         let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
         eventually(|| async {
-            let is_reported = self.has_condition(condition) && self.get("/metrics")?.contains(&sample);
+            let is_reported = self.has_health_condition(condition) && self.get("/metrics")?.contains(&sample);
             (is_reported && self.process.log().contains(condition) && self.get("/health/ready").is_none()).then_some(())
         })
         .await;

@@ -9,15 +9,15 @@ use ledger::ClusterId;
 use serde_json::Value;
 
 use super::clients::{eventually, with_timeout};
-use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
+use super::runner::{LEDGER_NAME, RunbookRunner, http_get, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 /// The runbook host on which the prover runs. Hosts are identified by letters.
 pub(crate) const PROVER_HOST: char = 'f';
 
-pub(crate) fn new_runner(page: &'static str) -> RunbookRunner {
-    let mut runner = RunbookRunner::new(page);
-    let (http, keys) = (runner.hosts[&PROVER_HOST].http.clone(), runner.path("keys").display().to_string());
+pub(crate) fn new_runner(runbook: &'static str) -> RunbookRunner {
+    let mut runner = RunbookRunner::new(runbook);
+    let (http, keys) = (runner.hosts[&PROVER_HOST].http_address.clone(), runner.path("keys").display().to_string());
     runner.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
     runner.environment.push(("SERIATIM_TRUST", runner.path("trust.toml").display().to_string()));
     runner
@@ -30,7 +30,7 @@ pub(crate) fn split_arguments(line: &str) -> Vec<String> {
 /// Runs a command in the runner's directory, with the node on host `a` as the default endpoint.
 async fn run(runner: &RunbookRunner, line: &str) -> Output {
     let mut command = runner.command(split_arguments(line));
-    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc_address('a'));
     with_timeout(tokio::process::Command::from(command).output()).await.unwrap()
 }
 
@@ -51,7 +51,8 @@ pub(crate) async fn assert_fails(runner: &RunbookRunner, line: &str, reason: &st
 }
 
 pub(crate) async fn fingerprint(runner: &RunbookRunner, node: char) -> String {
-    let status = assert_succeeds(runner, &format!("admin status --json --endpoint {}", runner.grpc(node))).await;
+    let status =
+        assert_succeeds(runner, &format!("admin status --json --endpoint {}", runner.grpc_address(node))).await;
     status["fingerprint"].as_str().unwrap().to_owned()
 }
 
@@ -63,9 +64,9 @@ pub(crate) fn spawn_prover(
     key_file: &str,
     flags: &str,
 ) -> TestProcess {
-    let (host, node) = (&runner.hosts[&machine], runner.grpc(node));
-    let host_flags = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
-    let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {host_flags} {flags}");
+    let (host, node) = (&runner.hosts[&machine], runner.grpc_address(node));
+    let host_flags = format!("--data-dir {}-prover --http-listen {}", host.data_dir.display(), host.http_address);
+    let line = format!("prover --cluster {LEDGER_NAME} --key-file {key_file} --nodes {node} {host_flags} {flags}");
     runner.spawn(&format!("prover-{machine}"), split_arguments(&line))
 }
 
@@ -81,7 +82,7 @@ pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
 /// Waits until a host reports exactly the expected health conditions among `proof_refuted` and `proof_inconclusive`.
 pub(crate) async fn wait_for_conditions(runner: &RunbookRunner, machine: char, expected: &[&str]) {
     eventually(|| async {
-        let report = String::from_utf8(http_get(&runner.hosts[&machine].http, "/health/conditions")?).unwrap();
+        let report = String::from_utf8(http_get(&runner.hosts[&machine].http_address, "/health/conditions")?).unwrap();
         let matches = |name: &&str| report.contains(name) == expected.contains(name);
         ["proof_refuted", "proof_inconclusive"].iter().all(matches).then_some(())
     })
@@ -90,7 +91,7 @@ pub(crate) async fn wait_for_conditions(runner: &RunbookRunner, machine: char, e
 
 /// Runs the diagnosis commands of the proof alarms runbook for a batch, and returns the error output of the failed
 /// audit.
-pub(crate) async fn diagnose(runner: &mut RunbookRunner, batch: u64) -> String {
+pub(crate) async fn diagnose_alarm(runner: &mut RunbookRunner, batch: u64) -> String {
     runner.replacements.push(("BATCH", batch.to_string()));
     let status = runner.run_on('d', "seriatim admin status --endpoint a:7400").await;
     assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("batch {batch}")), "{status:?}");
@@ -107,10 +108,16 @@ pub(crate) fn refuted_verdict() -> Verdict {
 /// Signs a verdict on a valid batch as a faulty prover would. Any batches since the key's last attestation are first
 /// attested as proved.
 pub(crate) async fn attest(client: &Client, key_file: &str, batch: u64, verdict: Verdict) {
-    attest_from(client, Replay::genesis(ClusterId::of_name(LEDGER), 0, 1), key_file, batch, verdict).await;
+    attest_from_replay(client, Replay::genesis(ClusterId::of_name(LEDGER_NAME), 0, 1), key_file, batch, verdict).await;
 }
 
-pub(crate) async fn attest_from(client: &Client, mut replay: Replay, key_file: &str, batch: u64, verdict: Verdict) {
+pub(crate) async fn attest_from_replay(
+    client: &Client,
+    mut replay: Replay,
+    key_file: &str,
+    batch: u64,
+    verdict: Verdict,
+) {
     let (key, cluster) = (Key::load(key_file.as_ref()).unwrap(), replay.identity().0);
     let status = client.proof_status(Consistency::Linearizable).await.unwrap();
     let prover_status = status.prover(&key.party()).unwrap();

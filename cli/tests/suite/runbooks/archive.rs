@@ -18,9 +18,9 @@ const AUDIT_COMMAND: &str = "seriatim verify ledger --trust trust.toml --archive
 async fn new_runner() -> RunbookRunner {
     let mut runner = RunbookRunner::new(PAGE);
     for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json"] {
-        runner.replacements.push((name, runner.file(name)));
+        runner.replacements.push((name, runner.path_string(name)));
     }
-    let http = runner.hosts[&'v'].http.clone();
+    let http = runner.hosts[&'v'].http_address.clone();
     runner.environment.extend([("SERIATIM_HTTP_LISTEN", http), ("SERIATIM_BACKUP_LOG_EVERY", "1s".to_owned())]);
     for line in ["key backup.key", "wallet keygen"] {
         runner.exec_ok('a', line).await;
@@ -31,7 +31,7 @@ async fn new_runner() -> RunbookRunner {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk() {
     let mut runner = new_runner().await;
-    let (node, prover) = (runner.start_pruning_ledger().await, runner.spawn_empty_prover('a', ""));
+    let (node, prover) = (runner.start_pruning_ledger().await, runner.spawn_fresh_prover('a', ""));
     runner.run_ok("seriatim admin prune-unarchived deny --endpoint a:7400").await;
     runner.exec_ok('a', "wallet issue USD 100 --reference INV-1").await;
     let payment = runner.exec_json('a', &format!("wallet transfer {} 7 USD", key(2).party())).await;
@@ -99,7 +99,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
 
 /// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
 async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last: u64) {
-    let (address, data) = (runner.grpc('d'), runner.hosts[&'d'].data.display());
+    let (address, data) = (runner.grpc_address('d'), runner.hosts[&'d'].data_dir.display());
     let target = format!("--until {restored_batch} --cluster venue --id 4 --advertise {address} --data-dir {data}");
     runner.exec_ok('d', &format!("restore backups/venue --key-file backup.key {target}")).await;
     let _node = runner.start_single_node('d', "--id 4").await;
@@ -128,9 +128,12 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
     let is_continued = |log: &serde_json::Value| log["missing"] == json!([]) && log["restores"] != json!([]);
     eventually(|| async { is_continued(&list().await["log"]).then_some(()) }).await;
     fs::remove_dir_all(runner.path("backups/venue")).unwrap();
-    let archive =
-        format!(" --archive {} --archive-key-file {}", runner.file("backups/venue-2"), runner.file("backup.key"));
-    let _prover = runner.spawn_empty_prover('d', &archive);
+    let archive = format!(
+        " --archive {} --archive-key-file {}",
+        runner.path_string("backups/venue-2"),
+        runner.path_string("backup.key")
+    );
+    let _prover = runner.spawn_fresh_prover('d', &archive);
     let newest = runner.commit_expiring_transaction('d').await;
     runner.wait_for_batch('d', "/proofs/attested_batch", newest).await;
 
@@ -147,11 +150,11 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     let runner = new_runner().await;
-    let (_node, _prover) = (runner.start_pruning_ledger().await, runner.spawn_empty_prover('a', ""));
+    let (_node, _prover) = (runner.start_pruning_ledger().await, runner.spawn_fresh_prover('a', ""));
     let first = runner.commit_expiring_transaction('a').await;
     runner.wait_for_batch('a', "/proofs/attested_batch", first).await;
     // Back up to an ordinary repository. Unlike an archive, it stores the log only from its first snapshot onwards.
-    let run = ["backups", "run", &runner.file("old"), "--keep", "1day", "--endpoint", runner.grpc('a')];
+    let run = ["backups", "run", &runner.path_string("old"), "--keep", "1day", "--endpoint", runner.grpc_address('a')];
     let backups = runner.start_process("backups", run.map(str::to_owned).into()).await;
     runner.commit_until('a', |status| has_pruned(status, first)).await;
     runner.exec_ok('a', "admin keep-history everything").await;
@@ -200,18 +203,18 @@ async fn a_shorter_retention_frees_space_on_a_completely_full_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_continued_archive_keeps_attestations_that_are_newer_than_their_batches_snapshot() {
+async fn continuing_an_archive_retains_attestations_made_after_a_batch_was_backed_up() {
     let runner = new_runner().await;
     let _node = runner.start_pruning_ledger().await;
     runner.commit_expiring_transaction('a').await;
     // Set a retention period, so that the repository's log starts after the first snapshot, as in release 0.4.0.
     let old = "backups run old --once --keep 1h";
     let unattested = runner.exec_json('a', old).await["batch"].as_u64().unwrap();
-    let _prover = runner.spawn_empty_prover('a', "");
+    let _prover = runner.spawn_fresh_prover('a', "");
     runner.wait_for_batch('a', "/proofs/attested_batch", unattested).await;
     let _backups = runner.spawn(
         "backups",
-        ["backups", "run", &runner.file("old"), "--keep", "1h", "--endpoint", runner.grpc('a')]
+        ["backups", "run", &runner.path_string("old"), "--keep", "1h", "--endpoint", runner.grpc_address('a')]
             .map(str::to_owned)
             .into(),
     );

@@ -9,26 +9,28 @@ use client::{Client, Consistency};
 use ledger::Head;
 use serde_json::Value;
 
-use super::clients::{eventually, issue, key, with_timeout};
+use super::clients::{build_signed_issuance, eventually, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, commit_with_retries};
 use super::runner::{RunbookRunner, http_get, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
-const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
+const TESTED_SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
 const BACKUPS_RUN_COMMAND: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
-async fn three_nodes(runner: &RunbookRunner) -> Vec<TestProcess> {
+async fn start_three_nodes(runner: &RunbookRunner) -> Vec<TestProcess> {
     let nodes = runner.start_cluster(&[]).await.into();
     runner.wait_for_leader("abc").await;
     nodes
 }
 
 /// Commits five transactions at a later log time than any earlier transaction, and returns the resulting head.
-async fn commit_some(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> Head {
+async fn commit_transactions(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> Head {
     tokio::time::sleep(Duration::from_millis(20)).await;
     for quantity in 1..=5 {
-        outcomes.push(commit_with_retries(client, issue(client, &key(1), key(2).party(), quantity).await).await);
+        outcomes.push(
+            commit_with_retries(client, build_signed_issuance(client, &key(1), key(2).party(), quantity).await).await,
+        );
     }
     client.position(Consistency::Linearizable).await.unwrap()
 }
@@ -46,29 +48,29 @@ async fn run_json(runner: &RunbookRunner, line: &str) -> Value {
 /// Waits until the backup process's metrics show that the batch of `head` is backed up.
 async fn wait_until_backed_up(runner: &RunbookRunner, head: &Head) {
     let batch = || {
-        let metrics = String::from_utf8(http_get(&runner.hosts[&'v'].http, "/metrics")?).unwrap();
+        let metrics = String::from_utf8(http_get(&runner.hosts[&'v'].http_address, "/metrics")?).unwrap();
         metrics.lines().find_map(|line| line.strip_prefix("seriatim_backup_batch ")?.parse::<u64>().ok())
     };
     eventually(|| async { batch().filter(|batch| *batch >= head.batch) }).await;
 }
 
-fn objects(directory: &Path) -> Vec<PathBuf> {
+fn list_objects(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths
 }
 
 /// Starts node 4, which has been restored on host `d`.
-async fn start_restored(runner: &RunbookRunner) -> TestProcess {
+async fn start_restored_node(runner: &RunbookRunner) -> TestProcess {
     let host = &runner.hosts[&'d'];
     let node = format!(
         "node --cluster venue --id 4 --data-dir {} --listen {} --http-listen {}",
-        host.data.display(),
-        host.grpc,
-        host.http
+        host.data_dir.display(),
+        host.grpc_address,
+        host.http_address
     );
     let node = runner.spawn("restored", node.split(' ').map(str::to_owned).collect());
-    runner.ready('d').await;
+    runner.wait_until_ready('d').await;
     node
 }
 
@@ -76,33 +78,33 @@ async fn start_restored(runner: &RunbookRunner) -> TestProcess {
 async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
     let key_file = runner.path("backup.key").display().to_string();
     runner.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
-    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http.clone()));
-    let mut nodes = three_nodes(&runner).await;
+    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http_address.clone()));
+    let mut nodes = start_three_nodes(&runner).await;
     let (client, mut surviving, mut lost) =
         (runner.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
     runner.run_ok("seriatim key backup.key").await;
-    let first = commit_some(&client, &mut surviving).await;
+    let first = commit_transactions(&client, &mut surviving).await;
     let running = runner.start('v', BACKUPS_RUN_COMMAND).await;
     wait_until_backed_up(&runner, &first).await;
-    let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", runner.grpc('a'));
+    let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", runner.grpc_address('a'));
     assert_eq!(run_json(&runner, &second).await["fault"], "SecondWriter");
 
     // Kill the backup process, and the first node in its endpoint list.
     drop((running, nodes.remove(1)));
-    let recovery_point = commit_some(&client, &mut surviving).await;
+    let recovery_point = commit_transactions(&client, &mut surviving).await;
     let running = runner.start('v', BACKUPS_RUN_COMMAND).await;
-    let last = commit_some(&client, &mut lost).await;
+    let last = commit_transactions(&client, &mut lost).await;
     wait_until_backed_up(&runner, &last).await;
     running.stop().await;
     drop(nodes);
-    assert_eq!(objects(&runner.path("backups/venue/writers")).len(), 1);
+    assert_eq!(list_objects(&runner.path("backups/venue/writers")).len(), 1);
 
     let listed = runner.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
     assert!(listed.lines().count() == 3 && listed.contains(&format!("to batch {} ", last.batch)), "{listed}");
     let verified = runner.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
     assert!(verified.contains(&last.hash().to_string()), "{verified}");
     assert_eq!(run_json(&runner, &format!("backups list {location}")).await["fault"], "WrongKey");
-    for object in objects(&runner.path("backups/venue/log")) {
+    for object in list_objects(&runner.path("backups/venue/log")) {
         assert!(!fs::read(object).unwrap().windows(32).any(|bytes| bytes == last.log_root.as_bytes()));
     }
 
@@ -112,7 +114,7 @@ async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
                 --advertise d:7400 --data-dir /var/lib/seriatim";
     let restored = runner.run_ok(line).await;
     assert!(restored.contains(&recovery_point.hash().to_string()), "{restored}");
-    let _node = start_restored(&runner).await;
+    let _node = start_restored_node(&runner).await;
     let client = runner.client("d");
     assert_outcomes_unchanged(&client, &surviving).await;
     for (transaction, _) in &lost {
@@ -124,11 +126,11 @@ async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
     // The old repository must refuse the restored cluster as a fork, whether that cluster's history is shorter or
     // longer than the stored history.
     for _ in 0..2 {
-        let again = format!("backups run {location} --key-file {key_file} --endpoint {}", runner.grpc('d'));
+        let again = format!("backups run {location} --key-file {key_file} --endpoint {}", runner.grpc_address('d'));
         assert_eq!(run_json(&runner, &again).await["fault"], "Forked");
-        commit_some(&client, &mut surviving).await;
+        commit_transactions(&client, &mut surviving).await;
     }
-    runner.assert_all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,7 +149,7 @@ async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
         command
     };
     let mut runner = RunbookRunner::new(PAGE);
-    let address = runner.hosts[&'f'].http.clone();
+    let address = runner.hosts[&'f'].http_address.clone();
     fs::create_dir(runner.path("backups")).unwrap();
     let _server = TestProcess::spawn(serve(&["--addr", &address]).arg(runner.path("")), &runner.path("s3.log"), None);
     eventually(|| async { std::net::TcpStream::connect(&address).ok() }).await;
@@ -166,15 +168,19 @@ async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_share_files_expire_and_report_corruption() {
     let runner = RunbookRunner::new(PAGE);
-    let _nodes = three_nodes(&runner).await;
+    let _nodes = start_three_nodes(&runner).await;
     let (client, directory) = (runner.client("a"), runner.path("repository"));
     let back_up = async |keep: &str| {
-        let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
+        let head = commit_transactions(&client, &mut AcknowledgedOutcomes::new()).await;
         (
             head.batch,
             run_json(
                 &runner,
-                &format!("backups run {} --once --keep {keep} --endpoint {}", directory.display(), runner.grpc('a')),
+                &format!(
+                    "backups run {} --once --keep {keep} --endpoint {}",
+                    directory.display(),
+                    runner.grpc_address('a')
+                ),
             )
             .await,
         )
@@ -197,7 +203,7 @@ async fn snapshots_share_files_expire_and_report_corruption() {
         assert_eq!(verify(batch).await["head"]["batch"], batch);
     }
 
-    let chunks = objects(&directory.join("chunks"));
+    let chunks = list_objects(&directory.join("chunks"));
     // Wait until the first two snapshots are older than `--keep 6s`. The period is long enough that the third snapshot
     // stays within it, even if that backup is slow.
     tokio::time::sleep(Duration::from_millis(6_100)).await;
@@ -210,15 +216,15 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     }
 
     // Truncate the repository's chunk files. The next backup must upload them again.
-    objects(&directory.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
+    list_objects(&directory.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
     assert_eq!(verify(third).await["fault"], "ObjectDamaged");
     let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
-    fs::write(objects(&directory.join("log")).last().unwrap(), [0; 100]).unwrap();
+    fs::write(list_objects(&directory.join("log")).last().unwrap(), [0; 100]).unwrap();
     assert_eq!(verify(fourth + 1).await["fault"], "ObjectDamaged");
     assert_eq!(verify(fourth).await["valid"], true);
 
     // A corrupt snapshot does not stop later backups, and an older snapshot restores the same ledger as a newer one.
-    fs::write(&objects(&directory.join("snapshots"))[0], []).unwrap();
+    fs::write(&list_objects(&directory.join("snapshots"))[0], []).unwrap();
     let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
     let verified = run_json(&runner, &format!("verify backup {} --snapshot {sixth}", directory.display())).await;
     assert_eq!(verified["head"], verify(seventh).await["head"]);
@@ -226,7 +232,7 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     // Delete a log segment that follows the newest remaining snapshot. The next backup must upload the missing batches
     // again.
     let (eighth, _) = back_up("1day").await;
-    let (snapshots, log) = (objects(&directory.join("snapshots")), objects(&directory.join("log")));
+    let (snapshots, log) = (list_objects(&directory.join("snapshots")), list_objects(&directory.join("log")));
     snapshots.iter().rev().take(2).chain(log.iter().nth_back(1)).for_each(|object| fs::remove_file(object).unwrap());
     assert_eq!(verify(eighth).await["fault"], "NotCovered");
     back_up("1day").await;
@@ -240,15 +246,15 @@ async fn snapshots_share_files_expire_and_report_corruption() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_continue_after_a_pruning_gap_and_report_the_missing_range() {
     let mut runner = RunbookRunner::new(PAGE);
-    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http.clone()));
-    let _nodes = three_nodes(&runner).await;
-    let (directory, node) = (runner.path("repository").display().to_string(), runner.grpc('a'));
+    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http_address.clone()));
+    let _nodes = start_three_nodes(&runner).await;
+    let (directory, node) = (runner.path("repository").display().to_string(), runner.grpc_address('a'));
     run_json(&runner, &format!("admin keep-history 10s --endpoint {node}")).await;
     let run = format!("backups run {directory} --log-every 1s --endpoint {node}");
     let before = run_json(&runner, &format!("{run} --once")).await["batch"].as_u64().unwrap();
     let client = runner.client_with_validity("a", Duration::from_secs(9));
     let head = eventually(|| async {
-        let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
+        let head = commit_transactions(&client, &mut AcknowledgedOutcomes::new()).await;
         (runner.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
     })
     .await;
@@ -268,25 +274,25 @@ async fn backups_continue_after_a_pruning_gap_and_report_the_missing_range() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
     let runner = RunbookRunner::new(PAGE);
-    let _nodes = three_nodes(&runner).await;
+    let _nodes = start_three_nodes(&runner).await;
     let (client, directory) = (runner.client("a"), runner.path("repository"));
-    let (location, old, new) = (directory.display(), runner.grpc('a'), runner.grpc('d'));
-    commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
+    let (location, old, new) = (directory.display(), runner.grpc_address('a'), runner.grpc_address('d'));
+    commit_transactions(&client, &mut AcknowledgedOutcomes::new()).await;
     run_json(&runner, &format!("backups run {location} --once --endpoint {old}")).await;
-    let data = runner.hosts[&'d'].data.display();
+    let data = runner.hosts[&'d'].data_dir.display();
     run_json(&runner, &format!("restore {location} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
-    assert!(objects(&directory.join("readers")).is_empty(), "a reader removes its pin");
-    commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
+    assert!(list_objects(&directory.join("readers")).is_empty(), "a reader removes its pin");
+    commit_transactions(&client, &mut AcknowledgedOutcomes::new()).await;
     run_json(&runner, &format!("backups run {location} --once --endpoint {old}")).await;
-    let _successor = start_restored(&runner).await;
+    let _successor = start_restored_node(&runner).await;
     for _ in 0..3 {
-        commit_some(&runner.client("d"), &mut AcknowledgedOutcomes::new()).await;
+        commit_transactions(&runner.client("d"), &mut AcknowledgedOutcomes::new()).await;
     }
 
     let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| directory.join(name));
     let notes = directory.join("notes#1");
     unfinished.iter().chain([&notes]).for_each(|file| fs::write(file, "half").unwrap());
-    let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
+    let head = commit_transactions(&client, &mut AcknowledgedOutcomes::new()).await;
     run_json(&runner, &format!("backups run {location} --once --endpoint {new},{old}")).await;
     assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
     assert_eq!(

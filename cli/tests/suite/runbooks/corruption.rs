@@ -17,12 +17,12 @@ const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400";
 /// Takes a backup from one node, which also makes it write its tables to files.
 async fn back_up(runner: &RunbookRunner, letter: char, name: &str) -> Result<(), String> {
     let output =
-        run(&["admin", "backup", runner.path(name).to_str().unwrap(), "--endpoint", runner.grpc(letter)]).await;
+        run(&["admin", "backup", runner.path(name).to_str().unwrap(), "--endpoint", runner.grpc_address(letter)]).await;
     if output.status.success() { Ok(()) } else { Err(stderr_text(&output)) }
 }
 
 fn tables_directory(runner: &RunbookRunner, letter: char) -> PathBuf {
-    let ledger = runner.hosts[&letter].data.join("ledger");
+    let ledger = runner.hosts[&letter].data_dir.join("ledger");
     ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER")).unwrap().trim())
 }
 
@@ -44,7 +44,7 @@ fn corrupt_owner_index(runner: &RunbookRunner, letter: char) {
 async fn wait_for_status(runner: &RunbookRunner, letter: char, is_expected: impl Fn(&Value) -> bool) {
     eventually(|| async {
         for probe in ["/health/live", "/health/startup"] {
-            assert!(http_get(&runner.hosts[&letter].http, probe).is_some(), "{probe} fails");
+            assert!(http_get(&runner.hosts[&letter].http_address, probe).is_some(), "{probe} fails");
         }
         is_expected(&runner.http_status(letter).await).then_some(())
     })
@@ -61,7 +61,7 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
     let [_one, _two, three] = runner.start_cluster(&["--scrub-interval", "off"]).await;
     let load = BackgroundLoad::start(runner.client("ab"));
     load.wait_for_progress().await;
-    let transfer = ["admin", "transfer-leader", "2", "--endpoint", runner.grpc('b')];
+    let transfer = ["admin", "transfer-leader", "2", "--endpoint", runner.grpc_address('b')];
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
     back_up(&runner, 'b', "intact").await.unwrap();
     assert_eq!(runner.run_ok(SCRUB_COMMAND).await.matches("clean").count(), 3);
@@ -84,7 +84,7 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
     wait_for_status(&runner, 'b', is_repaired).await;
     assert_outcomes_unchanged(&runner.client("b"), &load.stop().await).await;
     assert_same_ledger(&runner, "abc").await;
-    assert!(runner.hosts[&'b'].data.join("ledger/quarantine/ledger-1").is_dir());
+    assert!(runner.hosts[&'b'].data_dir.join("ledger/quarantine/ledger-1").is_dir());
     runner.run_ok(SCRUB_COMMAND).await;
     assert!(runner.run_ok(STATUS_COMMAND).await.contains("WARNING: node 2: the node has recovered from corruption"));
     runner.run_ok("seriatim admin scrub --node 2 --clear-warning --endpoint a:7400").await;
@@ -101,11 +101,11 @@ async fn a_node_that_lost_its_tables_keeps_running_until_a_repair_source_returns
         commit_sample_transaction(&client).await;
     }
     drop((one, two, three));
-    fs::remove_dir_all(runner.hosts[&'b'].data.join("ledger")).unwrap();
+    fs::remove_dir_all(runner.hosts[&'b'].data_dir.join("ledger")).unwrap();
     let _two = runner.spawn_initial_node(2, &[]);
     assert_eq!(runner.http_status('b').await["health"], "repairing");
     wait_for_status(&runner, 'b', |status| status["warnings"].to_string().contains("restore a backup")).await;
-    assert_eq!(http_get(&runner.hosts[&'b'].http, "/health/ready"), None);
+    assert_eq!(http_get(&runner.hosts[&'b'].http_address, "/health/ready"), None);
     assert_eq!(runner.status('b').await["integrity"]["repairing"], true);
     let _others = [1, 3].map(|number| runner.spawn_initial_node(number, &[]));
     wait_for_status(&runner, 'b', is_repaired).await;
@@ -118,9 +118,9 @@ async fn a_node_that_lost_its_tables_keeps_running_until_a_repair_source_returns
 async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
     let runner = RunbookRunner::new("");
     let _nodes = runner.start_cluster(&["--scrub-interval", "off"]).await;
-    let scrub = ["admin", "scrub", "--node", "2", "--endpoint", runner.grpc('b')];
+    let scrub = ["admin", "scrub", "--node", "2", "--endpoint", runner.grpc_address('b')];
     let names = ["log/FORMAT", "log/IDENTITY", "ledger/FORMAT", "ledger/IDENTITY", "ledger/CURRENT_LEDGER", "node.key"];
-    let files = names.map(|name| runner.hosts[&'b'].data.join(name));
+    let files = names.map(|name| runner.hosts[&'b'].data_dir.join(name));
     let assert_all_reported = async || {
         let output = run(&scrub).await;
         let shown = String::from_utf8(output.stdout).unwrap();

@@ -21,7 +21,7 @@ impl Deployment {
     async fn new(options: &[&str]) -> Self {
         let runner = RunbookRunner::new("");
         let directory = runner.path("venue").display().to_string();
-        let endpoints = ['a', 'b', 'c'].map(|host| runner.grpc(host)).join(",");
+        let endpoints = ['a', 'b', 'c'].map(|host| runner.grpc_address(host)).join(",");
         let init = ["init", &directory, "--platform", "package", "--hosts", "a,b,c"];
         expect_success(run(&[&init, options].concat()).await);
         Self { runner, directory, endpoints }
@@ -43,10 +43,17 @@ impl Deployment {
     fn spawn_node(&self, host: char) -> TestProcess {
         let node_host = &self.runner.hosts[&host];
         let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
-        let (members, data) = (members.join(","), node_host.data.display().to_string());
+        let (members, data) = (members.join(","), node_host.data_dir.display().to_string());
         let arguments = [
             &["node", "--config", "/etc/seriatim/node.toml", "--data-dir", &data, "--members", &members][..],
-            &["--listen", &node_host.grpc, "--advertise", &node_host.grpc, "--http-listen", &node_host.http],
+            &[
+                "--listen",
+                &node_host.grpc_address,
+                "--advertise",
+                &node_host.grpc_address,
+                "--http-listen",
+                &node_host.http_address,
+            ],
             &["--validators", &self.endpoints],
         ];
         self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
@@ -58,7 +65,7 @@ impl Deployment {
         let key = format!("{}/hosts/a/backup.key", self.directory);
         // Use the HTTP ports of hosts `d` and `e`, which are free because no node runs there.
         let [listen_address, peer] =
-            if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.runner.hosts[&it].http.as_str());
+            if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.runner.hosts[&it].http_address.as_str());
         let storage = format!("{}/hosts/a/archive.env", self.directory);
         let arguments = [
             &["prover", "--config", "/etc/seriatim/prover.toml", "--key-file", "/etc/seriatim/prover-signing.key"][..],
@@ -78,34 +85,35 @@ impl Deployment {
     }
 
     /// Runs a `seriatim` command with a single node as its endpoint, as an operator would through a forwarded port.
-    async fn command(&self, command: &str, options: &[&str]) -> Output {
-        run(&[&[command, &self.directory, "--endpoint", self.runner.grpc('a'), "--json"], options].concat()).await
+    async fn run_command(&self, command: &str, options: &[&str]) -> Output {
+        run(&[&[command, &self.directory, "--endpoint", self.runner.grpc_address('a'), "--json"], options].concat())
+            .await
     }
 
     /// Runs `seriatim doctor`, and returns the names of the failed checks, or `None` if the cluster could not be
     /// checked.
     async fn failing_checks(&self, options: &[&str]) -> Option<String> {
-        let output = self.command("doctor", options).await;
-        let report = json(&output);
+        let output = self.run_command("doctor", options).await;
+        let report = parse_stdout_json(&output);
         let checks = report["checks"].as_array()?.iter().filter(|check| check["verdict"] == "failed");
         let names: Vec<&str> = checks.map(|check| check["check"].as_str().unwrap()).collect();
         assert_eq!(output.status.success(), names.is_empty(), "{report:#}");
         Some(names.join(" "))
     }
 
-    async fn wait_until_failing(&self, expected: &str) {
+    async fn wait_for_failing_checks(&self, expected: &str) {
         eventually(|| async { self.failing_checks(&[]).await.filter(|found| found == expected) }).await;
     }
 
-    async fn sign(&self, governor: &str) {
+    async fn sign_appointment(&self, governor: &str) {
         let (file, key) = (format!("{}/appoint.txt", self.directory), self.runner.path(governor));
         expect_success(run(&["admin", "sign", &file, "--key-file", key.to_str().unwrap(), "--yes"]).await);
     }
 
-    async fn signatures_missing(&self) -> Value {
-        let output = self.command("init", &["--finish"]).await;
+    async fn missing_signature_count(&self) -> Value {
+        let output = self.run_command("init", &["--finish"]).await;
         assert_eq!(output.status.code(), Some(1), "{}", stderr_text(&output));
-        json(&output)["signatures_missing"].clone()
+        parse_stdout_json(&output)["signatures_missing"].clone()
     }
 
     /// Sets the deployment's governors to the three named key files, and creates the files if necessary.
@@ -124,7 +132,7 @@ fn expect_success(output: Output) -> String {
     printed
 }
 
-fn json(output: &Output) -> Value {
+fn parse_stdout_json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|fault| panic!("{fault}: {}", stderr_text(output)))
 }
 
@@ -132,48 +140,53 @@ fn json(output: &Output) -> Value {
 async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_node() {
     let site = Deployment::new(&["--no-governors", "--backups", "/var/lib/seriatim/backups", "--private"]).await;
     site.choose_governors(["x", "y", "z"]).await;
-    let early = site.command("init", &["--finish", "--timeout", "0s"]).await;
+    let early = site.run_command("init", &["--finish", "--timeout", "0s"]).await;
     assert!(!early.status.success() && stderr_text(&early).contains("check that the cluster is running"));
     assert_eq!(site.failing_checks(&[]).await, None);
 
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    site.wait_until_failing("stolen-key backup attestation retention offline-key deployment").await;
-    assert_eq!(site.signatures_missing().await, 2);
+    site.wait_for_failing_checks("stolen-key backup attestation retention offline-key deployment").await;
+    assert_eq!(site.missing_signature_count().await, 2);
     // `init --finish` must apply the first retention period, but not the second, which would shorten it.
     for period in ["30days", "1h"] {
         expect_success(run(&["init", &site.directory, "--keep-history", period]).await);
-        assert_eq!(stderr_text(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
+        assert_eq!(
+            stderr_text(&site.run_command("init", &["--finish"]).await).contains("period differs"),
+            period == "1h"
+        );
     }
     let _provers = ['a', 'c'].map(|host| site.spawn_prover(host));
-    site.wait_until_failing("stolen-key backup archive offline-key prover-recovery deployment").await;
+    site.wait_for_failing_checks("stolen-key backup archive offline-key prover-recovery deployment").await;
     expect_success(run(&["init", &site.directory, "--keep-history", "30days"]).await);
 
     // Sign the appointment, then choose different governors. `init --finish` must neither submit nor discard the
     // outdated signatures.
-    site.sign("x").await;
-    site.sign("y").await;
+    site.sign_appointment("x").await;
+    site.sign_appointment("y").await;
     site.choose_governors(["ann", "bob", "cat"]).await;
-    let refused = site.command("init", &["--finish"]).await;
+    let refused = site.run_command("init", &["--finish"]).await;
     assert!(
         stderr_text(&refused).contains("does not match the ledger or deployment.toml"),
         "{}",
         stderr_text(&refused)
     );
     fs::remove_file(format!("{}/appoint.txt", site.directory)).unwrap();
-    assert_eq!(site.signatures_missing().await, 2);
-    site.sign("ann").await;
-    assert_eq!(site.signatures_missing().await, 1);
-    site.sign("cat").await;
+    assert_eq!(site.missing_signature_count().await, 2);
+    site.sign_appointment("ann").await;
+    assert_eq!(site.missing_signature_count().await, 1);
+    site.sign_appointment("cat").await;
 
     let _backups = site.spawn_backups();
-    site.wait_until_failing("stolen-key").await;
+    site.wait_for_failing_checks("stolen-key").await;
     for _ in 0..2 {
-        expect_success(site.command("init", &["--finish"]).await);
+        expect_success(site.run_command("init", &["--finish"]).await);
     }
     let operator = |file| format!("{}/secrets/tls/operator/{file}", site.directory);
     let (ca, certificate, key) = (operator("ca.crt"), operator("tls.crt"), operator("tls.key"));
     let tls = ["--tls-ca", &ca, "--tls-certificate", &certificate, "--tls-key", &key];
-    let status = json(&run(&[&["admin", "status", "--json", "--endpoint", &site.endpoints], &tls[..]].concat()).await);
+    let status = parse_stdout_json(
+        &run(&[&["admin", "status", "--json", "--endpoint", &site.endpoints], &tls[..]].concat()).await,
+    );
     assert_eq!(
         (&status["stolen_keys_needed"], &status["nodes"][0]["private"]),
         (&2.into(), &true.into()),
@@ -185,25 +198,25 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     let rebuilt = site.runner.path("rebuilt");
     fs::create_dir(&rebuilt).unwrap();
     std::os::unix::fs::symlink(format!("{}/offline", site.directory), rebuilt.join("offline")).unwrap();
-    let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.runner.grpc('a')];
+    let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.runner.grpc_address('a')];
     let summary = expect_success(run(&[&init[..], &["--rebuild"]].concat()).await);
     assert!(summary.contains("nodes: 30days") && !summary.contains("does not list"), "{summary}");
     expect_success(run(&[&init[..], &["--finish"]].concat()).await);
 
     drop(c);
-    site.wait_until_failing("fault-tolerance health").await;
+    site.wait_for_failing_checks("fault-tolerance health").await;
     let accepting = ["--accept", "fault-tolerance,health"];
     eventually(|| async { site.failing_checks(&accepting).await.filter(String::is_empty) }).await;
 
     site.choose_governors(["x", "y", "z"]).await;
-    assert!(stderr_text(&site.command("init", &["--finish"]).await).contains("the ledger has other governors"));
+    assert!(stderr_text(&site.run_command("init", &["--finish"]).await).contains("the ledger has other governors"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declined_protections_are_reported_as_accepted() {
     let site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    let report: Value = serde_json::from_str(&expect_success(site.command("init", &["--finish"]).await)).unwrap();
+    let report: Value = serde_json::from_str(&expect_success(site.run_command("init", &["--finish"]).await)).unwrap();
     let accepted = report["checks"].as_array().unwrap().iter().filter(|check| check["verdict"] == "accepted");
     let accepted: Vec<_> =
         accepted.map(|check| (check["check"].as_str().unwrap(), check["findings"].as_array().unwrap().len())).collect();
@@ -223,14 +236,14 @@ async fn declined_protections_are_reported_as_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_formed_with_an_old_protocol_is_raised_before_it_is_hardened() {
+async fn init_finish_raises_an_old_protocol_version_before_it_applies_settings() {
     let mut site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
     site.runner.limit_protocol(Some("4"));
     let old = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    site.wait_until_failing("retention").await;
+    site.wait_for_failing_checks("retention").await;
     drop(old);
     site.runner.limit_protocol(None);
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    site.wait_until_failing("retention health").await;
-    expect_success(site.command("init", &["--finish"]).await);
+    site.wait_for_failing_checks("retention health").await;
+    expect_success(site.run_command("init", &["--finish"]).await);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use client::party_file::PartyFile;
 use serde_json::Value;
 
-use super::restore_hold::{run_json, spawn, try_run};
+use super::restore_hold::{run_json, spawn_node, try_run};
 use super::runner::RunbookRunner;
 use Step::*;
 
@@ -54,7 +54,7 @@ struct WalletOwner {
     node_id: u64,
     /// Enables an injected bug: after a restore, the new key's file name is derived from the policy version alone,
     /// which can reuse a retired key.
-    reuses_files: bool,
+    reuses_key_files: bool,
 }
 
 impl WalletOwner {
@@ -62,13 +62,13 @@ impl WalletOwner {
         run_json(&self.runner, 'a', line).await
     }
 
-    async fn wallet(&self, line: &str) -> Value {
+    async fn run_wallet(&self, line: &str) -> Value {
         self.run(&format!("wallet --key alice.key {line}")).await
     }
 
     /// Returns the version of the party's signing policy and its current spend key.
     async fn policy(&self) -> (u64, String) {
-        let shown = self.wallet("policy show").await;
+        let shown = self.run_wallet("policy show").await;
         (shown["version"].as_u64().unwrap(), shown["policy"]["spend"]["keys"][0].as_str().unwrap().to_owned())
     }
 
@@ -82,7 +82,7 @@ impl WalletOwner {
 
     async fn prepare_rotation(&self, options: &str) {
         self.remove("request");
-        self.wallet(&format!("rotate --prepare request{options}")).await;
+        self.run_wallet(&format!("rotate --prepare request{options}")).await;
     }
 
     async fn back_up(&self) {
@@ -92,7 +92,7 @@ impl WalletOwner {
 
     /// Updates the party file to match the ledger: discards policy changes that are not on the ledger, and locates the
     /// current key.
-    async fn reconcile(&self) {
+    async fn reconcile_party_file(&self) {
         if let Ok(file) = PartyFile::load(&self.runner.path("alice.party")) {
             let committed = self.runner.client("a").policy_changes(&file.party).await.unwrap();
             let shared = file
@@ -102,13 +102,13 @@ impl WalletOwner {
                 .take_while(|(recorded, other)| recorded.change == other.change)
                 .count();
             if shared < file.changes.len() {
-                self.wallet(&format!("policy reapply --yes --discard-from {}", shared + 1)).await;
+                self.run_wallet(&format!("policy reapply --yes --discard-from {}", shared + 1)).await;
             }
             if shared == committed.len() && shared < file.changes.len() {
                 return;
             }
         }
-        self.wallet("policy attach").await;
+        self.run_wallet("policy attach").await;
     }
 
     async fn apply_step(&mut self, step: Step) {
@@ -118,25 +118,25 @@ impl WalletOwner {
             self.remove("alice.party");
         }
         match step {
-            Rotate => drop(self.wallet("rotate").await),
-            Revoke => drop(self.wallet("rotate --withdraw").await),
+            Rotate => drop(self.run_wallet("rotate").await),
+            Revoke => drop(self.run_wallet("rotate --withdraw").await),
             StopBeforeSubmitting => self.prepare_rotation("").await,
             StopAfterCommitting => {
                 self.prepare_rotation("").await;
                 self.run("admin reapply request").await;
-                assert_eq!(self.wallet("rotate").await["earlier"], true);
+                assert_eq!(self.run_wallet("rotate").await["earlier"], true);
             }
             KillAfterMillis(millis) => {
                 let rotation = try_run(&self.runner, 'a', "wallet --key alice.key rotate");
                 drop(tokio::time::timeout(Duration::from_millis(millis.into()), rotation).await);
-                self.wallet("rotate").await;
+                self.run_wallet("rotate").await;
             }
             CopyPartyFile => self.copy("alice.party", "copy"),
-            UseOldPartyFile | LosePartyFile => self.reconcile().await,
+            UseOldPartyFile | LosePartyFile => self.reconcile_party_file().await,
             LoseKey => {
-                self.remove(self.wallet("rotate").await["new_key"]["source"].as_str().unwrap());
-                self.wallet("policy recover --sign-with recovery.key").await;
-                self.wallet("policy complete --wait").await;
+                self.remove(self.run_wallet("rotate").await["new_key"]["source"].as_str().unwrap());
+                self.run_wallet("policy recover --sign-with recovery.key").await;
+                self.run_wallet("policy complete --wait").await;
                 // Take a new backup, so that a later restore does not have to reapply the key recovery and wait for its
                 // delay again.
                 self.back_up().await;
@@ -151,27 +151,27 @@ impl WalletOwner {
     async fn restore(&mut self, reapplies: bool) {
         (self.node, self.node_id) = (None, self.node_id + 1);
         self.remove("a");
-        let (id, address) = (self.node_id, self.runner.grpc('a'));
+        let (id, address) = (self.node_id, self.runner.grpc_address('a'));
         self.run(&format!("restore backup --cluster venue --id {id} --advertise {address} --data-dir a")).await;
-        self.node = Some(spawn(&self.runner, 'a', &format!("--id {id}")).ready().await);
+        self.node = Some(spawn_node(&self.runner, 'a', &format!("--id {id}")).wait_until_ready().await);
         if !reapplies {
-            self.reconcile().await;
+            self.reconcile_party_file().await;
             let by_version = format!(" --new-key alice.{}.key", self.policy().await.0 + 1);
-            self.prepare_rotation(if self.reuses_files { &by_version } else { "" }).await;
+            self.prepare_rotation(if self.reuses_key_files { &by_version } else { "" }).await;
         }
         self.run(if reapplies { "admin reapply alice.party" } else { "admin reapply request" }).await;
         self.run("admin resume").await;
     }
 }
 
-async fn check_steps(steps: &[Step], reuses_files: bool) -> Result<(), String> {
+async fn check_steps(steps: &[Step], reuses_key_files: bool) -> Result<(), String> {
     let runner = RunbookRunner::with_quick_elections("");
-    let node = Some(spawn(&runner, 'a', "--id 1 --initialize").ready().await);
-    let mut owner = WalletOwner { runner, node, node_id: 1, reuses_files };
-    owner.wallet("keygen").await;
+    let node = Some(spawn_node(&runner, 'a', "--id 1 --initialize").wait_until_ready().await);
+    let mut owner = WalletOwner { runner, node, node_id: 1, reuses_key_files };
+    owner.run_wallet("keygen").await;
     owner.run("key --policy recovery.key").await;
-    owner.wallet("issue CASH 1").await;
-    owner.wallet("policy set --recovery recovery.key --recovery-delay 1s").await;
+    owner.run_wallet("issue CASH 1").await;
+    owner.run_wallet("policy set --recovery recovery.key --recovery-delay 1s").await;
     let (mut current, mut retired) = (owner.policy().await.1, BTreeSet::new());
     for step in [BackUp, CopyPartyFile].iter().chain(steps) {
         println!("{step:?}");
@@ -186,8 +186,8 @@ async fn check_steps(steps: &[Step], reuses_files: bool) -> Result<(), String> {
         if retired.contains(&current) {
             return Err(format!("a retired key controls the party after {step:?}"));
         }
-        owner.wallet("policy check").await;
-        owner.wallet("issue CASH 1").await;
+        owner.run_wallet("policy check").await;
+        owner.run_wallet("issue CASH 1").await;
     }
     Ok(())
 }
@@ -200,7 +200,7 @@ async fn the_owner_keeps_control_and_no_retired_key_regains_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; nightly"]
-async fn the_owner_keeps_control_and_no_retired_key_regains_it_in_full() {
+async fn the_owner_keeps_control_and_no_retired_key_regains_it_across_many_seeds() {
     let first = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     for seed in first..first + 20 {
         println!("seed {seed}");
@@ -209,7 +209,7 @@ async fn the_owner_keeps_control_and_no_retired_key_regains_it_in_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_model_finds_a_key_that_is_reused_by_its_file_name() {
+async fn the_model_detects_the_reuse_of_a_retired_key_file() {
     let found = check_steps(&[Rotate, Revoke, RestoreWithoutPartyFile], true).await;
     assert_eq!(found.unwrap_err(), "a retired key controls the party after RestoreWithoutPartyFile");
 }

@@ -8,7 +8,7 @@ use ledger::{AssetType, Contract, Party};
 use seams::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use super::clients::{eventually, issue, key, with_timeout};
+use super::clients::{build_signed_issuance, eventually, key, with_timeout};
 use super::pace::LoadThrottle;
 use super::runner::RunbookRunner;
 
@@ -43,7 +43,7 @@ impl BackgroundLoad {
         let task = tokio::spawn(async move {
             loop {
                 task_throttle.tick().await;
-                let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+                let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
                 // Resubmit until the transaction commits, so that no committed transaction goes unrecorded.
                 let outcome = loop {
                     let outcome = client.submit(&transaction).await;
@@ -102,7 +102,7 @@ pub(crate) async fn assert_same_ledger(runner: &RunbookRunner, host_letters: &st
 }
 
 /// Returns a party's balance of an asset, and the number of outputs that make up the balance.
-pub(crate) async fn total_held(client: &Client, owner: &Party, asset: AssetType) -> (i128, usize) {
+pub(crate) async fn balance_and_output_count(client: &Client, owner: &Party, asset: AssetType) -> (i128, usize) {
     let (mut sum, mut count, mut after) = (0, 0, None);
     loop {
         let page =

@@ -13,7 +13,7 @@ use proto::wire;
 use proto::wire::admin_client::AdminClient;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::clients::{asset, commit_sample_transaction, eventually, issue, key, with_timeout};
+use super::clients::{asset, build_signed_issuance, commit_sample_transaction, eventually, key, with_timeout};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
 use super::runner::{RunbookRunner, run, stderr_text};
 use crate::fixtures::process::TestProcess;
@@ -24,18 +24,18 @@ const SHORT_LOG_FLAGS: [&str; 2] = ["--log-bytes-max", "500000"];
 
 /// Returns the health that a node reports, or an empty string if the node does not respond.
 async fn health(runner: &RunbookRunner, letter: char) -> String {
-    let printed = run(&["health", "ready", "--http", &runner.hosts[&letter].http]).await;
+    let printed = run(&["health", "ready", "--http", &runner.hosts[&letter].http_address]).await;
     String::from_utf8(printed.stdout).unwrap()
 }
 
-fn first_node_command(node_id: usize) -> String {
+fn initial_node_command(node_id: usize) -> String {
     format!(
         "seriatim node --initialize --cluster venue --id {node_id} --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
     )
 }
 
-fn later_node_command(node_id: usize, host: char) -> String {
+fn joining_node_command(node_id: usize, host: char) -> String {
     format!(
         "seriatim node --cluster venue --id {node_id} --members 1=a:7400,2=b:7400,3=c:7400 --advertise {host}:7400 \
          --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
@@ -47,7 +47,7 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     let mut runner = RunbookRunner::new(PAGE);
     let mut nodes: BTreeMap<char, TestProcess> = ('a'..='c')
         .zip(1..)
-        .map(|(host, node_id)| (host, runner.spawn_line(host, &first_node_command(node_id))))
+        .map(|(host, node_id)| (host, runner.spawn_runbook_command(host, &initial_node_command(node_id))))
         .collect();
     for host in 'a'..='c' {
         runner.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
@@ -60,18 +60,18 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     load.wait_for_progress().await;
 
     // Grow the cluster from three nodes to five.
-    nodes.insert('d', runner.spawn_line('d', &later_node_command(4, 'd')));
+    nodes.insert('d', runner.spawn_runbook_command('d', &joining_node_command(4, 'd')));
     let printed = runner.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "node 4 votes\n");
-    nodes.insert('e', runner.spawn_line('e', &later_node_command(5, 'e')));
+    nodes.insert('e', runner.spawn_runbook_command('e', &joining_node_command(5, 'e')));
     runner.run_ok("seriatim admin add-learner 5 e:7400 --endpoint a:7400,b:7400,c:7400").await;
     eventually(|| async { (health(&runner, 'e').await == "learner\n").then_some(()) }).await;
     runner.retry_until("seriatim admin status --endpoint a:7400", |shown| shown.contains("learner")).await;
     runner.retry("seriatim admin promote 5 --endpoint a:7400,b:7400,c:7400").await;
-    runner.ready('e').await;
+    runner.wait_until_ready('e').await;
     load.wait_for_progress().await;
 
-    let lost_disk = lose_a_disk(&mut runner, &mut nodes, &load).await;
+    let lost_disk = replace_node_after_disk_loss(&mut runner, &mut nodes, &load).await;
     start_on_old_disk(&runner, &lost_disk, &load).await;
 
     let printed = runner.run_ok("seriatim admin remove 5 --endpoint a:7400,b:7400,c:7400").await;
@@ -82,7 +82,7 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     assert_eq!(nodes.remove(&'e').unwrap().wait_for_exit().await, Some(0));
     // Used node ids are refused, both the id of a removed node and the id of a node whose disk was lost.
     for node_id in ["5", "2"] {
-        let refused = run(&["admin", "add-learner", node_id, "f:7400", "--endpoint", runner.grpc('a')]).await;
+        let refused = run(&["admin", "add-learner", node_id, "f:7400", "--endpoint", runner.grpc_address('a')]).await;
         assert!(stderr_text(&refused).contains("choose an id that was never used"), "{}", stderr_text(&refused));
     }
     runner.wait_for_voters('a', &[1, 3, 4, 6]).await;
@@ -94,7 +94,7 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
 }
 
 /// Removes node 2's disk and replaces the node as the runbook describes. Returns the path of the old disk.
-async fn lose_a_disk(
+async fn replace_node_after_disk_loss(
     runner: &mut RunbookRunner,
     nodes: &mut BTreeMap<char, TestProcess>,
     load: &BackgroundLoad,
@@ -102,16 +102,16 @@ async fn lose_a_disk(
     // Kill the node under load.
     drop(nodes.remove(&'b'));
     let lost_disk = runner.path("lost");
-    fs::rename(&runner.hosts[&'b'].data, &lost_disk).unwrap();
-    let refused = runner.run_on('b', &first_node_command(2)).await;
+    fs::rename(&runner.hosts[&'b'].data_dir, &lost_disk).unwrap();
+    let refused = runner.run_on('b', &initial_node_command(2)).await;
     assert_eq!(refused.status.code(), Some(1), "{}", stderr_text(&refused));
     assert!(stderr_text(&refused).contains("its disk was lost"), "{}", stderr_text(&refused));
     load.wait_for_progress().await;
     runner.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
-    nodes.insert('b', runner.spawn_line('b', &later_node_command(6, 'b')));
+    nodes.insert('b', runner.spawn_runbook_command('b', &joining_node_command(6, 'b')));
     let printed = runner.run_ok("seriatim admin join 6 b:7400 --endpoint a:7400,c:7400").await;
     assert_eq!(printed, "node 6 votes\n");
-    runner.ready('b').await;
+    runner.wait_until_ready('b').await;
     load.wait_for_progress().await;
     lost_disk.display().to_string()
 }
@@ -123,8 +123,8 @@ async fn start_on_old_disk(runner: &RunbookRunner, lost_disk: &str, load: &Backg
     let before = term().await;
     let host = &runner.hosts[&'f'];
     let arguments = [
-        ["node", "--cluster", super::runner::LEDGER].as_slice(),
-        &["--id", "2", "--data-dir", lost_disk, "--listen", &host.grpc, "--http-listen", &host.http],
+        ["node", "--cluster", super::runner::LEDGER_NAME].as_slice(),
+        &["--id", "2", "--data-dir", lost_disk, "--listen", &host.grpc_address, "--http-listen", &host.http_address],
     ];
     let old = runner.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
     assert_eq!(old.wait_for_exit().await, Some(0));
@@ -135,31 +135,34 @@ async fn start_on_old_disk(runner: &RunbookRunner, lost_disk: &str, load: &Backg
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
+async fn retrying_an_interrupted_bootstrap_forms_a_single_cluster() {
     let runner = RunbookRunner::new(PAGE);
     // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
     let start = || (1..=3).map(|node_id| runner.spawn_initial_node(node_id, &[])).collect::<Vec<TestProcess>>();
     let nodes = start();
-    let log = runner.hosts[&'a'].data.join("log");
+    let log = runner.hosts[&'a'].data_dir.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
     drop(nodes);
     let nodes = start();
-    let http_address = &runner.hosts[&'a'].http;
+    let http_address = &runner.hosts[&'a'].http_address;
     let started = || async { run(&["health", "startup", "--http", http_address]).await.status.success().then_some(()) };
     eventually(started).await;
     drop(nodes);
     let nodes = runner.start_cluster(&[]).await;
     // Raise the protocol version, as the runbook prescribes after an interrupted first start.
-    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", runner.grpc('a')]).await;
+    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", runner.grpc_address('a')]).await;
     for letter in "abc".chars() {
         eventually(|| async { runner.http_status(letter).await["incarnation"].as_str().map(drop) }).await;
-        runner.ready(letter).await;
+        runner.wait_until_ready(letter).await;
         runner.wait_for_voters(letter, &[1, 2, 3]).await;
     }
     let mut outcomes = Vec::new();
     for letter in "abc".chars() {
         let node_client = runner.client(&letter.to_string());
-        outcomes.push(commit_with_retries(&node_client, issue(&node_client, &key(1), key(2).party(), 1).await).await);
+        outcomes.push(
+            commit_with_retries(&node_client, build_signed_issuance(&node_client, &key(1), key(2).party(), 1).await)
+                .await,
+        );
     }
     assert_same_ledger(&runner, "abc").await;
     drop(nodes);
@@ -190,8 +193,8 @@ struct JoinProcess {
 
 impl JoinProcess {
     fn start(runner: &RunbookRunner, node_id: &str, host: char, endpoints: &str) -> Self {
-        let endpoints: Vec<&str> = endpoints.chars().map(|letter| runner.grpc(letter)).collect();
-        let arguments = ["admin", "join", node_id, runner.grpc(host), "--endpoint", &endpoints.join(",")];
+        let endpoints: Vec<&str> = endpoints.chars().map(|letter| runner.grpc_address(letter)).collect();
+        let arguments = ["admin", "join", node_id, runner.grpc_address(host), "--endpoint", &endpoints.join(",")];
         let mut command = runner.command(arguments.map(str::to_owned).to_vec());
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(process.stderr.take().unwrap());
@@ -221,7 +224,7 @@ impl JoinProcess {
 }
 
 /// Whether a node is receiving a snapshot, or was when it was killed.
-fn receives_a_snapshot(data: &Path) -> bool {
+fn has_partial_snapshot(data: &Path) -> bool {
     let is_partial =
         |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name().to_string_lossy().ends_with(".partial");
     fs::read_dir(data.join("ledger")).is_ok_and(|mut entries| entries.any(|entry| entry.is_ok_and(is_partial)))
@@ -230,7 +233,7 @@ fn receives_a_snapshot(data: &Path) -> bool {
 /// Kills a node as soon as it receives a snapshot.
 fn kill_during_snapshot(data: PathBuf, node: TestProcess) -> JoinHandle<()> {
     spawn_blocking(move || {
-        while !receives_a_snapshot(&data) {
+        while !has_partial_snapshot(&data) {
             std::thread::sleep(Duration::from_millis(1));
         }
         drop(node);
@@ -250,17 +253,17 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;
 
-    let data = runner.hosts[&'d'].data.clone();
+    let data = runner.hosts[&'d'].data_dir.clone();
     let killed = kill_during_snapshot(data.clone(), runner.spawn_node('d', 4, &["node"]));
     let joining = JoinProcess::start(&runner, "4", 'd', "abc").wait_until_added().await;
     with_timeout(killed).await.unwrap();
-    assert!(receives_a_snapshot(&data), "it was killed in the middle");
+    assert!(has_partial_snapshot(&data), "it was killed in the middle");
     assert!(!runner.voters('a').await.contains(&4), "it had not caught up");
     load.wait_for_progress().await;
     let _learner = runner.spawn_node('d', 4, &["node"]);
     let joined = joining.wait_for_exit().await;
     assert!(joined.status.success(), "{}", stderr_text(&joined));
-    runner.ready('d').await;
+    runner.wait_until_ready('d').await;
     runner.wait_for_voters('a', &[1, 2, 3, 4]).await;
     let outcomes = load.stop().await;
     assert_outcomes_unchanged(&runner.client("d"), &outcomes).await;
@@ -269,7 +272,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
 
 /// Polls every millisecond until a host lists `node` as a voter, even if the membership change is not committed yet.
 async fn wait_until_listed_as_voter(runner: &RunbookRunner, letter: char, node: u64) {
-    let admin = AdminClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
+    let admin = AdminClient::connect(format!("http://{}", runner.grpc_address(letter))).await.unwrap();
     let polling = async {
         loop {
             let status = admin.clone().get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
@@ -311,7 +314,7 @@ async fn a_promotion_completes_after_the_leader_is_killed() {
         let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
         nodes.push((leader, killed, runner.spawn_node(leader, killed, arguments)));
         for letter in letters.chars().chain([host]) {
-            runner.ready(letter).await;
+            runner.wait_until_ready(letter).await;
         }
         let expected: Vec<u64> = (1..=u64::try_from(node_id).unwrap()).collect();
         for letter in letters.chars().chain([host]) {
@@ -326,7 +329,7 @@ async fn a_promotion_completes_after_the_leader_is_killed() {
 
 /// The index of the last entry in a node's log.
 async fn last_log_index(runner: &RunbookRunner, letter: char) -> u64 {
-    let mut admin = AdminClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
+    let mut admin = AdminClient::connect(format!("http://{}", runner.grpc_address(letter))).await.unwrap();
     with_timeout(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
 }
 
@@ -354,8 +357,9 @@ async fn a_removal_completes_after_the_leader_is_killed() {
 
     // Pause two of the four voters, so that the removal cannot commit.
     stay.iter().for_each(|letter| nodes[letter].1.pause());
-    let all_endpoints = "abcd".chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
-    let (at_the_leader, removed) = (runner.grpc(leader).to_owned(), node_id.clone());
+    let all_endpoints =
+        "abcd".chars().map(|letter| runner.grpc_address(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let (at_the_leader, removed) = (runner.grpc_address(leader).to_owned(), node_id.clone());
     let removing = tokio::spawn(async move { run(&["admin", "remove", &removed, "--endpoint", &at_the_leader]).await });
     eventually(|| async { (last_log_index(&runner, leader).await > before).then_some(()) }).await;
     assert!(!removing.is_finished(), "the leader is killed in the middle");
@@ -375,7 +379,7 @@ async fn a_removal_completes_after_the_leader_is_killed() {
     let expected: Vec<u64> = nodes.values().map(|(node_id, _)| u64::try_from(*node_id).unwrap()).collect();
     let remaining: String = nodes.keys().collect();
     for letter in remaining.chars() {
-        runner.ready(letter).await;
+        runner.wait_until_ready(letter).await;
         runner.wait_for_voters(letter, &expected).await;
     }
     load.wait_for_progress().await;
@@ -388,7 +392,7 @@ async fn a_removal_completes_after_the_leader_is_killed() {
 async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
     let runner = RunbookRunner::new(PAGE);
     let key = client::Key::from_seed([7; 32]).party().to_string();
-    let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", runner.grpc('a')];
+    let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", runner.grpc_address('a')];
     let _admission = runner.spawn("admission", super::roles::to_strings(&arguments));
     let prints =
         |text| std::future::ready(fs::read_to_string(runner.path("admission.log")).unwrap().find::<&str>(text));

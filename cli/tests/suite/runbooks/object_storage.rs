@@ -18,12 +18,12 @@ use super::runner::{RunbookRunner, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/object-storage.md");
 
-type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
+type ObjectsByPath = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
 /// Handles a request to the mock S3 server. Uploads to the bucket `bucket` need a checksum, as with Object Lock, and
 /// uploads to other buckets must not have one. Deletions are refused.
-async fn respond(
-    State(objects): State<Objects>,
+async fn handle_s3_request(
+    State(objects): State<ObjectsByPath>,
     Query(query): Query<BTreeMap<String, String>>,
     request: Parts,
     body: Bytes,
@@ -59,16 +59,16 @@ async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disa
     let issued = authority.issue(Role::Desk, &[], Duration::from_secs(86_400), &runner.path(""), "s3").unwrap();
     let (identity, router) = (
         Identity::serving(issued.files, Role::Desk).unwrap(),
-        Router::new().fallback(respond).with_state(Objects::default()),
+        Router::new().fallback(handle_s3_request).with_state(ObjectsByPath::default()),
     );
     let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, Some(&identity)).await.unwrap();
     runner.environment.extend([
         ("AWS_ENDPOINT_URL", format!("https://{}", server.address())),
         ("AWS_ACCESS_KEY_ID", "tester".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
-        ("AWS_CA_BUNDLE", runner.file("authority/ca.crt")),
+        ("AWS_CA_BUNDLE", runner.path_string("authority/ca.crt")),
     ]);
-    runner.replacements.push(("backup.key", runner.file("backup.key")));
+    runner.replacements.push(("backup.key", runner.path_string("backup.key")));
     runner.exec_ok('a', "key backup.key").await;
     runner.run_ok("seriatim backups run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
     runner.run_ok("seriatim backups list s3://bucket/venue --key-file backup.key").await;

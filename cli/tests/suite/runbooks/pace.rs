@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The number of requests sent at full speed after the test has seen progress, so that the test's next fault or command
 /// happens under load.
-const BURST_REQUESTS: u32 = 20;
+const REQUESTS_PER_BURST: u32 = 20;
 /// The pause before each request after a burst. The pause is well below an election timeout, so a request still arrives
 /// during every outage.
 const REQUEST_PAUSE: Duration = Duration::from_millis(150);
@@ -29,6 +29,6 @@ impl LoadThrottle {
         let before = count();
         self.0.store(u32::MAX, Ordering::Relaxed);
         super::clients::eventually(|| async { (count() > before + increase).then_some(()) }).await;
-        self.0.store(BURST_REQUESTS, Ordering::Relaxed);
+        self.0.store(REQUESTS_PER_BURST, Ordering::Relaxed);
     }
 }

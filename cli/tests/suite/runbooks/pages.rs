@@ -9,14 +9,14 @@ const TESTS_DIRECTORY: &str = "tests/suite/runbooks";
 const RUNBOOKS_DIRECTORY: &str = "../docs/runbooks";
 
 /// Returns the path and content of each file in a directory that has the given extension.
-fn files(directory: &str, ending: &str) -> Vec<(PathBuf, String)> {
+fn read_files(directory: &str, file_extension: &str) -> Vec<(PathBuf, String)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == ending));
+    let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == file_extension));
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-fn name(path: &Path) -> &str {
+fn file_name(path: &Path) -> &str {
     path.file_name().unwrap().to_str().unwrap()
 }
 
@@ -33,18 +33,18 @@ fn runs_section(source: &str, page: &str, title: &str) -> bool {
 
 #[test]
 fn every_section_has_a_test_that_runs_all_of_its_commands() {
-    let (pages, mut sources) = (files(RUNBOOKS_DIRECTORY, "md"), files(TESTS_DIRECTORY, "rs"));
+    let (pages, mut sources) = (read_files(RUNBOOKS_DIRECTORY, "md"), read_files(TESTS_DIRECTORY, "rs"));
     let module_declarations =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TESTS_DIRECTORY).with_extension("rs")).unwrap();
     // Ignore source files that are not declared as modules, because their tests never run.
     sources.retain(|(path, _)| {
-        module_declarations.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", "")))
+        module_declarations.lines().any(|line| line == format!("mod {};", file_name(path).replace(".rs", "")))
     });
     for (path, page) in &pages {
-        assert!(!commands_of(page).is_empty(), "{} has no commands", name(path));
+        assert!(!commands_of(page).is_empty(), "{} has no commands", file_name(path));
         for (title, _) in sections_of(page).filter(|(_, text)| !commands_of(text).is_empty()) {
-            let is_run = sources.iter().any(|(_, source)| runs_section(source, name(path), title));
-            assert!(is_run, "no test runs \"{title}\" of {}", name(path));
+            let is_run = sources.iter().any(|(_, source)| runs_section(source, file_name(path), title));
+            assert!(is_run, "no test runs \"{title}\" of {}", file_name(path));
         }
     }
     assert!(!pages.is_empty(), "no runbooks were found");
@@ -52,9 +52,9 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
 
 /// Checks that every runbook command is in an `sh` code block, because the runbook tests read no other blocks.
 #[test]
-fn every_command_of_a_page_is_in_a_shell_block() {
-    for (path, page) in files(RUNBOOKS_DIRECTORY, "md") {
-        let page_name = name(&path);
+fn every_runbook_command_is_in_a_shell_block() {
+    for (path, page) in read_files(RUNBOOKS_DIRECTORY, "md") {
+        let page_name = file_name(&path);
         for fence in page.lines().filter(|line| line.trim_start().starts_with("```")) {
             assert!(["```sh", "```"].contains(&fence), "{page_name}: {fence}");
         }

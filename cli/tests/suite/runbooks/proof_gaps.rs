@@ -8,7 +8,7 @@ use super::single::{has_pruned, has_warning};
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-gaps.md");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gap_holds_back_attestation_until_it_is_acknowledged_and_is_always_listed() {
+async fn a_proof_gap_blocks_attestation_until_acknowledged_and_stays_listed() {
     let mut runner = RunbookRunner::new(PAGE);
     let _node = runner.start_pruning_ledger().await;
     runner.exec_ok('a', "admin prune-unarchived deny").await;
@@ -24,7 +24,7 @@ async fn a_gap_holds_back_attestation_until_it_is_acknowledged_and_is_always_lis
 
     // Create a proof gap: start the prover from a checkpoint after the pruned batches, without access to the archive.
     runner.exec_ok('a', &format!("{replay} --archive archive --to {end} --save-replay start.copy")).await;
-    let _prover = runner.spawn_empty_prover('a', &format!(" --replay-copy {}", runner.file("start.copy")));
+    let _prover = runner.spawn_fresh_prover('a', &format!(" --replay-copy {}", runner.path_string("start.copy")));
     runner.wait_for_batch('a', "/proofs/provers/0/last_batch", end + 1).await;
     let (status, gap) = (runner.status('a').await, json!([{ "first_batch": 1, "last_batch": end }]));
     assert!(status["proofs"]["gaps"] == gap && status["proofs"]["attested_batch"] == 0, "{status}");

@@ -13,22 +13,22 @@ use proto::wire::ledger_client::LedgerClient;
 use seams::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use super::clients::{asset, eventually, issue, key, with_timeout};
-use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, assert_same_ledger, total_held};
+use super::clients::{asset, build_signed_issuance, eventually, key, with_timeout};
+use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, assert_same_ledger, balance_and_output_count};
 use super::pace::LoadThrottle;
-use super::roles::{INITIAL_HOSTS, key_file, last_attested_batch, prover, run_ok, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, run, stderr_text};
+use super::roles::{INITIAL_HOSTS, ensure_key_file, last_attested_batch, prover, run_ok, wait_for_node_keys};
+use super::runner::{LEDGER_NAME, RunbookRunner, run, stderr_text};
 use super::single::has_warning;
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
-const SECTIONS: &[&str] =
+const TESTED_SECTIONS: &[&str] =
     &["Set the retention period", "References", "Effects on clients", "Audits and provers", "Backups"];
-const WAITING_SECTIONS: &[&str] = &["Pruning waits for provers"];
+const PROVER_OUTAGE_SECTIONS: &[&str] = &["Pruning waits for provers"];
 /// The history retention period, used instead of the runbook's 30 days.
 const HISTORY_RETENTION: &str = "20s";
 /// The validity period of transactions, which is shorter than the history retention period and longer than an election.
-const VALIDITY: Duration = Duration::from_secs(15);
+const TRANSACTION_VALIDITY: Duration = Duration::from_secs(15);
 
 /// A load that submits one transaction after another. A transaction that expires while a node is down has no effect,
 /// and is not resubmitted.
@@ -41,7 +41,7 @@ struct IssueLoad {
 #[derive(Default)]
 struct IssueResults {
     committed: AcknowledgedOutcomes,
-    unknown: usize,
+    unknown_outcome_count: usize,
 }
 
 impl IssueLoad {
@@ -53,13 +53,13 @@ impl IssueLoad {
         let task = tokio::spawn(async move {
             loop {
                 task_throttle.tick().await;
-                let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+                let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
                 let outcome = client.submit(&transaction).await;
                 let mut results = shared_results.lock();
                 if outcome.is_committed() {
                     results.committed.push((transaction, outcome));
                 } else if matches!(outcome, client::Outcome::Unknown { .. }) {
-                    results.unknown += 1;
+                    results.unknown_outcome_count += 1;
                 }
             }
         });
@@ -76,7 +76,7 @@ impl IssueLoad {
         self.task.abort();
         drop(self.task.await);
         let mut results = std::mem::take(&mut *self.results.lock());
-        results.unknown += 1;
+        results.unknown_outcome_count += 1;
         results
     }
 }
@@ -108,8 +108,8 @@ async fn earliest_batch_in_refusal(runner: &RunbookRunner, letter: char) -> u64 
 }
 
 /// Resubmits a transaction to one node, and returns the node's decision.
-async fn decision(runner: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
-    let mut ledger = LedgerClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
+async fn resubmit(runner: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
+    let mut ledger = LedgerClient::connect(format!("http://{}", runner.grpc_address(letter))).await.unwrap();
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
     let response = with_timeout(ledger.submit(request)).await.unwrap().into_inner();
@@ -163,7 +163,8 @@ async fn check_pruned_reads_are_refused(runner: &mut RunbookRunner) {
 
 /// Verifies the ledger from a prover checkpoint, which is required because the first batches are pruned.
 async fn verify_from_checkpoint(runner: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
-    let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", runner.grpc('a'), "--node-key", node_keys];
+    let without =
+        ["verify", "ledger", "--cluster", LEDGER_NAME, "--endpoint", runner.grpc_address('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
     let reason = stderr_text(&refused);
     assert!(reason.contains("has pruned its first batches") && reason.contains("--replay-copy FILE"), "{reason}");
@@ -175,7 +176,7 @@ async fn verify_from_checkpoint(runner: &mut RunbookRunner, node_keys: &str, pro
         loop {
             runner.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
             drop(fs::remove_file(&trust));
-            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc('a')]).await;
+            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc_address('a')]).await;
             let line = "seriatim verify ledger --trust trust.toml --endpoint a:7400 --replay-copy replay.copy";
             let verified = runner.run_on('d', line).await;
             if verified.status.success() {
@@ -195,12 +196,12 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     fs::create_dir(runner.path("keys")).unwrap();
     let mut nodes: BTreeMap<char, TestProcess> = INITIAL_HOSTS.chars().zip(runner.start_cluster(&[]).await).collect();
     let node_keys = wait_for_node_keys(&runner).await.join(",");
-    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
-    let proving_at = runner.hosts[&'f'].http.clone();
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover.key").await;
+    let proving_at = runner.hosts[&'f'].http_address.clone();
     runner.replacements.extend([("30days", HISTORY_RETENTION.to_owned()), ("prover:7680", proving_at.clone())]);
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc_address('a')]).await;
     let _prover = prover(&runner, "prover", &prover_file, runner.path("proving").to_str().unwrap(), &proving_at).await;
-    let issuing = IssueLoad::start(runner.client_with_validity(INITIAL_HOSTS, VALIDITY));
+    let issuing = IssueLoad::start(runner.client_with_validity(INITIAL_HOSTS, TRANSACTION_VALIDITY));
     issuing.wait_for_progress().await;
 
     let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
@@ -234,7 +235,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     );
     wait_until_pruned(&runner, 'a', pruned_until).await;
 
-    let refused = run(&["admin", "keep-references", "10years", "--endpoint", runner.grpc('a')]).await;
+    let refused = run(&["admin", "keep-references", "10years", "--endpoint", runner.grpc_address('a')]).await;
     assert!(
         stderr_text(&refused).contains("is PAID AGAIN") && !refused.status.success(),
         "{}",
@@ -269,20 +270,26 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     }
 
     // Check that pruning has neither lost nor duplicated any unspent output.
-    let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
+    let balance = balance_and_output_count(&client, &key(2).party(), asset(&key(1))).await;
     let committed = results.committed.len();
-    assert!((committed..=committed + results.unknown).contains(&balance.1), "{balance:?} of {committed}");
+    assert!(
+        (committed..=committed + results.unknown_outcome_count).contains(&balance.1),
+        "{balance:?} of {committed}"
+    );
     assert_eq!(balance.0, i128::try_from(balance.1).unwrap());
     // a pruned transaction is never committed again, whichever node receives it
     for letter in INITIAL_HOSTS.chars() {
-        let again = decision(&runner, letter, &results.committed[0].0).await;
+        let again = resubmit(&runner, letter, &results.committed[0].0).await;
         assert!(matches!(again, Decision::Unknown(_)), "{letter}: {again:?}");
     }
-    assert_eq!(total_held(&client, &key(2).party(), asset(&key(1))).await, balance);
+    assert_eq!(balance_and_output_count(&client, &key(2).party(), asset(&key(1))).await, balance);
     let newest = results.committed.into_iter().rev().take(10).collect();
     assert_outcomes_unchanged(&client, &newest).await;
-    println!("{committed} transactions, {} unknown; history from batch {first}", results.unknown - 1);
-    runner.assert_all_ran_in(SECTIONS);
+    println!(
+        "{committed} transactions, {} unknown; history from batch {first}",
+        results.unknown_outcome_count - 1
+    );
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,11 +297,11 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     let mut runner = RunbookRunner::new(PAGE);
     fs::create_dir(runner.path("keys")).unwrap();
     let _nodes = runner.start_cluster(&[]).await;
-    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
-    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc('a')]).await;
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc_address('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc_address('a')]).await;
     let directory = runner.path("proving").display().to_string();
-    let start_prover = || prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&'f'].http);
+    let start_prover = || prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&'f'].http_address);
     let held_back =
         || eventually(|| async { Some(runner.status('a').await).filter(|it| has_warning(it, "pruning_held_back")) });
     let running = start_prover().await;
@@ -304,11 +311,11 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     // dropping a process sends SIGKILL, so the prover writes no final checkpoint
     drop(running);
     held_back().await;
-    runner.ready('a').await;
+    runner.wait_until_ready('a').await;
     let (retained, history) = (earliest_batch_in_refusal(&runner, 'a').await, earliest_batch(&runner, 'a').await);
     assert!(retained < history, "{retained}, {history}");
-    run_ok(&["admin", "backup", runner.path("held").to_str().unwrap(), "--endpoint", runner.grpc('a')]).await;
-    run_ok(&["verify", "backup", runner.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
+    run_ok(&["admin", "backup", runner.path("held").to_str().unwrap(), "--endpoint", runner.grpc_address('a')]).await;
+    run_ok(&["verify", "backup", runner.path("held").to_str().unwrap(), "--cluster", LEDGER_NAME]).await;
     let running = start_prover().await;
     eventually(|| async { (earliest_evidence_batch(&runner, 'a').await >= history).then_some(()) }).await;
 
@@ -323,7 +330,7 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     eventually(|| async { has_warning(&runner.status('a').await, "pruning_held_back").then_some(()) }).await;
     assert!(has_warning(&runner.status('a').await, "proof_gap"), "the prover is still stranded");
     issuing.stop().await;
-    runner.assert_all_ran_in(WAITING_SECTIONS);
+    runner.assert_all_ran_in(PROVER_OUTAGE_SECTIONS);
 }
 
 /// When the retention period is shortened, the ledger prunes all older batches at once. A prover must therefore write a
@@ -333,10 +340,11 @@ async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalid
     let runner = RunbookRunner::new(PAGE);
     fs::create_dir(runner.path("keys")).unwrap();
     let _nodes = runner.start_cluster(&[]).await;
-    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc_address('a')]).await;
     let directory = runner.path("proving");
-    let _prover = prover(&runner, "prover", &prover_file, directory.to_str().unwrap(), &runner.hosts[&'f'].http).await;
+    let _prover =
+        prover(&runner, "prover", &prover_file, directory.to_str().unwrap(), &runner.hosts[&'f'].http_address).await;
     let client = runner.client(INITIAL_HOSTS);
     let attest_all = async || {
         let newest = with_timeout(client.position(Consistency::Linearizable)).await.unwrap().batch;
@@ -347,16 +355,16 @@ async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalid
     };
     let has_checkpoint = |batch: u64| directory.join(format!("replay-{batch:020}.copy")).exists();
     for _ in 0..30 {
-        assert!(client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await.is_committed());
+        assert!(client.submit(&build_signed_issuance(&client, &key(1), key(2).party(), 1).await).await.is_committed());
     }
     attest_all().await;
-    run_ok(&["admin", "keep-history", "1day", "--endpoint", runner.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "1day", "--endpoint", runner.grpc_address('a')]).await;
     let before = attest_all().await;
 
     // Wait until the prover's checkpoint is older than a third of the retention period that is set next. No batch is
     // committed in the meantime.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc_address('a')]).await;
     let after = attest_all().await;
     assert!((before + 1..=after).any(has_checkpoint), "no checkpoint after batch {before}, up to {after}");
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::clients::{commit_sample_transaction, eventually};
-use super::rolling::RollingCluster;
-use super::runner::{RunbookRunner, run, seriatim, stderr_text};
-use super::settling::{SettlementLoad, TimedSettlement, assert_settled_once, longest_gap};
+use super::rolling::RollingRestartCluster;
+use super::runner::{RunbookRunner, run, run_seriatim, stderr_text};
+use super::settling::{SettlementLoad, TimedSettlement, assert_settled_once, longest_stall};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
-const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
+const TESTED_SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
 /// The maximum number of elections allowed after one crash. Votes can split, but rarely this often in a row.
 const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
 
@@ -22,9 +22,9 @@ async fn highest_term(runner: &RunbookRunner) -> u64 {
 }
 
 /// Prints the longest time without a settlement.
-fn print_gap(settled: &[TimedSettlement], scenario: &str) {
+fn print_longest_stall(settled: &[TimedSettlement], scenario: &str) {
     let slowest = settled.iter().map(|settled| settled.finished_at - settled.started_at).max().unwrap();
-    let gap = longest_gap(settled);
+    let gap = longest_stall(settled);
     println!(
         "{} settlements {scenario}; longest gap between two of them {gap:?}, slowest {slowest:?}",
         settled.len()
@@ -32,19 +32,24 @@ fn print_gap(settled: &[TimedSettlement], scenario: &str) {
 }
 
 /// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
-async fn restart(nodes: &mut RollingCluster, runner: &mut RunbookRunner, letter: char, settling: &SettlementLoad) {
+async fn restart(
+    nodes: &mut RollingRestartCluster,
+    runner: &mut RunbookRunner,
+    letter: char,
+    settling: &SettlementLoad,
+) {
     nodes.stop(runner, letter).await;
     // A leader must transfer leadership before it stops, so that no client waits for an election timeout.
-    assert!(!RollingCluster::stopped_as_leader(runner, letter), "{letter} stopped without handing over");
+    assert!(!RollingRestartCluster::stopped_as_leader(runner, letter), "{letter} stopped without handing over");
     settling.wait_for_progress().await;
     nodes.start(runner, letter).await;
     settling.wait_for_progress().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_restart_one_after_another_fail_no_settlement() {
+async fn no_settlement_fails_during_a_rolling_restart() {
     let mut runner = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let mut nodes = RollingRestartCluster::start_all(&mut runner).await;
     let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
@@ -69,14 +74,17 @@ async fn nodes_that_restart_one_after_another_fail_no_settlement() {
     assert!(failed.is_empty(), "{failed:?}");
     // no settlement is missing, and none happened twice
     assert_settled_once(&client, &settled).await;
-    print_gap(&settled.concat(), &format!("while three nodes restarted, {leader_restarts} of them as leader"));
-    runner.assert_all_ran_in(SECTIONS);
+    print_longest_stall(
+        &settled.concat(),
+        &format!("while three nodes restarted, {leader_restarts} of them as leader"),
+    );
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() {
+async fn no_settlement_fails_if_the_leader_is_killed_during_a_rolling_restart() {
     let mut runner = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let mut nodes = RollingRestartCluster::start_all(&mut runner).await;
     let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
@@ -97,17 +105,17 @@ async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() 
     let (settled, failed) = settling.stop().await;
     assert!(failed.is_empty(), "{failed:?}");
     assert_settled_once(&client, &settled).await;
-    print_gap(&settled.concat(), &format!("while the leader was killed, {elections} elections"));
+    print_longest_stall(&settled.concat(), &format!("while the leader was killed, {elections} elections"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
+async fn no_settlement_fails_if_the_leader_is_killed_during_a_leadership_transfer() {
     const TRANSFER_COMMAND: &str = "seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400";
     let mut runner = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let mut nodes = RollingRestartCluster::start_all(&mut runner).await;
     if runner.wait_for_leader("abc").await == 'b' {
         eventually(|| async {
-            let away = ["admin", "transfer-leader", "1", "--endpoint", runner.grpc('a')];
+            let away = ["admin", "transfer-leader", "1", "--endpoint", runner.grpc_address('a')];
             run(&away).await.status.success().then_some(())
         })
         .await;
@@ -122,7 +130,7 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     // sequences no transactions during a transfer.
     nodes.pause('b');
     let arguments = runner.arguments('d', TRANSFER_COMMAND);
-    let transfer_task = tokio::spawn(seriatim(arguments));
+    let transfer_task = tokio::spawn(run_seriatim(arguments));
     settling.wait_for_stall().await;
     assert!(!transfer_task.is_finished(), "the leader is killed in the middle");
     nodes.kill(leader);
@@ -154,7 +162,7 @@ async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     let successor = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let (node_id, process) = nodes.remove(&successor).unwrap();
     drop(process);
-    let transfer = ["admin", "transfer-leader", &node_id.to_string(), "--endpoint", runner.grpc(leader)];
+    let transfer = ["admin", "transfer-leader", &node_id.to_string(), "--endpoint", runner.grpc_address(leader)];
     let refused = run(&transfer).await;
     assert!(!refused.status.success());
     assert!(stderr_text(&refused).contains("did not take over"), "{}", stderr_text(&refused));

@@ -7,18 +7,18 @@ use std::process::Output;
 use client::Key;
 use serde_json::Value;
 
-use super::clients::{issue, with_timeout};
+use super::clients::{build_signed_issuance, with_timeout};
 use super::runner::{RunbookRunner, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
-const SECTIONS: &[&str] = &["Restore hold"];
+const TESTED_SECTIONS: &[&str] = &["Restore hold"];
 const BACKUP_COMMAND: &str = "backups run backups/venue --once --key-file backup.key";
 
 /// Runs a command in the runner's directory, against the node on this host.
 pub(super) async fn try_run(runner: &RunbookRunner, host: char, line: &str) -> Output {
     let mut command = tokio::process::Command::from(runner.command(line.split(' ').map(str::to_owned).collect()));
-    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc(host)).kill_on_drop(true);
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc_address(host)).kill_on_drop(true);
     with_timeout(command.output()).await.unwrap()
 }
 
@@ -33,20 +33,22 @@ pub(super) async fn run_json(runner: &RunbookRunner, host: char, line: &str) -> 
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-pub(super) fn spawn(runner: &RunbookRunner, host: char, options: &str) -> TestProcess {
+pub(super) fn spawn_node(runner: &RunbookRunner, host: char, options: &str) -> TestProcess {
     let addresses = &runner.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",
-        addresses.data.display(),
-        addresses.grpc,
-        addresses.http
+        addresses.data_dir.display(),
+        addresses.grpc_address,
+        addresses.http_address
     );
     runner.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
 }
 
 async fn restore(runner: &RunbookRunner, source: &str, data_dir: &str) -> Value {
-    let line =
-        format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", runner.grpc('d'));
+    let line = format!(
+        "restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}",
+        runner.grpc_address('d')
+    );
     run_json(runner, 'd', &line).await
 }
 
@@ -54,13 +56,14 @@ async fn restore(runner: &RunbookRunner, source: &str, data_dir: &str) -> Value 
 /// `expected`.
 async fn assert_response(runner: &RunbookRunner, host: char, name: &str, expected: &str) {
     let (client, key) = (runner.client(&host.to_string()), Key::load(&runner.path(name)).unwrap());
-    let transactions = vec![issue(&client, &key, key.party(), 1).await.bytes().clone()];
+    let transactions = vec![build_signed_issuance(&client, &key, key.party(), 1).await.bytes().clone()];
     let request = proto::wire::SubmitRequest {
         submissions: vec![proto::wire::Submission { tag: 0, transactions }],
         timeout_ms: 0,
     };
-    let mut node =
-        proto::wire::ledger_client::LedgerClient::connect(format!("http://{}", runner.grpc(host))).await.unwrap();
+    let mut node = proto::wire::ledger_client::LedgerClient::connect(format!("http://{}", runner.grpc_address(host)))
+        .await
+        .unwrap();
     let response = node.submit(request).await.unwrap().into_inner();
     let result = format!("{:?}", proto::convert::SubmissionResult::try_from(&response.results[0]).unwrap());
     assert!(result.contains(expected), "{name} on {host}: {result}");
@@ -85,7 +88,7 @@ async fn the_runbook_commands_keep_revoked_keys_revoked() {
     for file in ["backup.key", "bob.party", "carol.key", "carol.request"] {
         runner.replacements.push((file, runner.path(file).display().to_string()));
     }
-    let old = spawn(&runner, 'a', "--id 1 --initialize").ready().await;
+    let old = spawn_node(&runner, 'a', "--id 1 --initialize").wait_until_ready().await;
     let batch = back_up(&runner).await;
     for line in [
         "wallet --key alice.key rotate",
@@ -103,13 +106,17 @@ async fn the_runbook_commands_keep_revoked_keys_revoked() {
     let restored = restore(&runner, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await;
     assert!(restored["held"] == true && restored["lost_policy_changes"] == 2, "{restored}");
 
-    drop(spawn(&runner, 'd', "--id 4").ready().await);
-    let _d = spawn(&runner, 'd', "--id 4").ready().await;
-    let _e = spawn(&runner, 'e', &format!("--id 5 --members 4={} --advertise {}", runner.grpc('d'), runner.grpc('e')));
+    drop(spawn_node(&runner, 'd', "--id 4").wait_until_ready().await);
+    let _d = spawn_node(&runner, 'd', "--id 4").wait_until_ready().await;
+    let _e = spawn_node(
+        &runner,
+        'e',
+        &format!("--id 5 --members 4={} --advertise {}", runner.grpc_address('d'), runner.grpc_address('e')),
+    );
     runner.http_status('e').await;
-    run_json(&runner, 'd', &format!("admin join 5 {}", runner.grpc('e'))).await;
+    run_json(&runner, 'd', &format!("admin join 5 {}", runner.grpc_address('e'))).await;
     for host in ['d', 'e'] {
-        let status = runner.ready(host).await;
+        let status = runner.wait_until_ready(host).await;
         assert!(
             status["restore_held"] == true && status["warnings"].to_string().contains("admin resume"),
             "{status}"
@@ -131,18 +138,18 @@ async fn the_runbook_commands_keep_revoked_keys_revoked() {
         assert_response(&runner, 'e', name, "Rejected").await;
         run_json(&runner, 'e', &format!("wallet --key {name} issue NEW 1")).await;
     }
-    runner.assert_all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_rotation() {
+async fn restoring_an_old_protocol_backup_blocks_writes_if_a_later_snapshot_has_a_key_rotation() {
     let mut runner = RunbookRunner::new(PAGE);
     runner.limit_protocol(Some("10"));
-    let old = spawn(&runner, 'a', "--id 1 --initialize").ready().await;
+    let old = spawn_node(&runner, 'a', "--id 1 --initialize").wait_until_ready().await;
     runner.limit_protocol(None);
     let batch = back_up(&runner).await;
     old.stop().await;
-    let old = spawn(&runner, 'a', "--id 1").ready().await;
+    let old = spawn_node(&runner, 'a', "--id 1").wait_until_ready().await;
     for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACKUP_COMMAND] {
         run_json(&runner, 'a', line).await;
     }
@@ -153,7 +160,7 @@ async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_ro
         true
     );
 
-    let _d = spawn(&runner, 'd', "--id 4").ready().await;
+    let _d = spawn_node(&runner, 'd', "--id 4").wait_until_ready().await;
     assert_response(&runner, 'd', "alice.key", "admin resume").await;
     // Resume the ledger before reapplying Alice's key rotation. She must stay blocked, because the restore detected
     // that her rotation was lost.

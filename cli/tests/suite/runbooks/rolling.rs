@@ -12,22 +12,22 @@ const START_NODE_A_COMMAND: &str = "seriatim node --initialize --cluster venue -
 const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
 
 /// A three-node cluster for rolling restarts. It maps each host letter to its running node process.
-pub(crate) struct RollingCluster(BTreeMap<char, TestProcess>);
+pub(crate) struct RollingRestartCluster(BTreeMap<char, TestProcess>);
 
-impl RollingCluster {
+impl RollingRestartCluster {
     /// Starts all three nodes, and waits for a leader.
     pub(crate) async fn start_all(runner: &mut RunbookRunner) -> Self {
         let mut rolling = Self(BTreeMap::new());
         for letter in "abc".chars() {
-            rolling.run(runner, letter);
+            rolling.spawn_node(runner, letter);
         }
         runner.wait_for_leader("abc").await;
         rolling
     }
 
-    fn run(&mut self, runner: &mut RunbookRunner, letter: char) {
+    fn spawn_node(&mut self, runner: &mut RunbookRunner, letter: char) {
         let started = if letter == 'a' {
-            runner.spawn_line('a', START_NODE_A_COMMAND)
+            runner.spawn_runbook_command('a', START_NODE_A_COMMAND)
         } else {
             runner.spawn_initial_node(node_id_of(letter), &[])
         };
@@ -67,7 +67,7 @@ impl RollingCluster {
 
     /// Starts a node again, and waits until it is ready.
     pub(crate) async fn start(&mut self, runner: &mut RunbookRunner, letter: char) {
-        self.run(runner, letter);
+        self.spawn_node(runner, letter);
         let printed = runner.run_ok_on(letter, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
         assert_eq!(printed, "ready\n");
     }

@@ -13,14 +13,14 @@ use seams::sync::Mutex;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::clients::{asset, eventually, issue, key, with_timeout};
-use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, total_held};
+use super::clients::{asset, build_signed_issuance, eventually, key, with_timeout};
+use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, balance_and_output_count};
 use super::pace::LoadThrottle;
 use super::roles::{
-    INITIAL_HOSTS, key_file, last_attested_batch, prover, require_validator, run_ok, spawn_prover, spawn_validator,
-    to_strings, validator, validator_state,
+    INITIAL_HOSTS, ensure_key_file, last_attested_batch, prover, run_ok, set_sole_validator, spawn_prover,
+    spawn_validator, start_validator, to_strings, validator_state,
 };
-use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
+use super::runner::{LEDGER_NAME, RunbookRunner, http_get, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
@@ -32,29 +32,29 @@ const PROVER_HOST: char = 'f';
 /// never resubmits.
 struct SubmissionLoad {
     outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
-    stopping: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     throttle: LoadThrottle,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl SubmissionLoad {
     fn start(runner: &RunbookRunner) -> Self {
-        let (outcomes, stopping) = (Arc::<Mutex<AcknowledgedOutcomes>>::default(), Arc::<AtomicBool>::default());
+        let (outcomes, should_stop) = (Arc::<Mutex<AcknowledgedOutcomes>>::default(), Arc::<AtomicBool>::default());
         let throttle = LoadThrottle::default();
         let submit = |client: Client| {
             let throttle = throttle.clone();
-            let (outcomes, stopping) = (Arc::clone(&outcomes), Arc::clone(&stopping));
+            let (outcomes, should_stop) = (Arc::clone(&outcomes), Arc::clone(&should_stop));
             async move {
-                while !stopping.load(Ordering::SeqCst) {
+                while !should_stop.load(Ordering::SeqCst) {
                     throttle.tick().await;
-                    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+                    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
                     let outcome = client.submit(&transaction).await;
                     outcomes.lock().push((transaction, outcome));
                 }
             }
         };
         let tasks = (0..3).map(|_| tokio::spawn(submit(runner.client(INITIAL_HOSTS)))).collect();
-        Self { outcomes, stopping, throttle, tasks }
+        Self { outcomes, should_stop, throttle, tasks }
     }
 
     /// Waits until more transactions are committed.
@@ -66,7 +66,7 @@ impl SubmissionLoad {
     /// Stops the load and waits for all outstanding responses. Returns the committed transactions and the other
     /// outcomes.
     async fn stop(self) -> (AcknowledgedOutcomes, Vec<Outcome>) {
-        self.stopping.store(true, Ordering::SeqCst);
+        self.should_stop.store(true, Ordering::SeqCst);
         for client in self.tasks {
             with_timeout(client).await.unwrap();
         }
@@ -78,9 +78,9 @@ impl SubmissionLoad {
 }
 
 /// Commits a transaction through one node, which makes that node request a validator certificate.
-async fn submit_at(runner: &RunbookRunner, letter: char) {
+async fn commit_through_node(runner: &RunbookRunner, letter: char) {
     let client = runner.client(&letter.to_string());
-    let transaction = issue(&client, &key(1), key(3).party(), 1).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(3).party(), 1).await;
     let outcome = with_timeout(client.submit(&transaction)).await;
     assert!(outcome.is_committed(), "{outcome:?}");
 }
@@ -105,7 +105,7 @@ async fn rotate_validator_key(
     old: TestProcess,
     node: TestProcess,
 ) -> [TestProcess; 2] {
-    let (_, old_key) = key_file(runner, "validator-1.key").await;
+    let (_, old_key) = ensure_key_file(runner, "validator-1.key").await;
     let printed = runner.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
     let new_key = printed.trim().to_owned();
     assert_eq!(runner.run_ok("seriatim key /etc/seriatim/validator-1.key").await.trim(), old_key);
@@ -121,7 +121,7 @@ async fn rotate_validator_key(
     let node = runner.start_initial_node(3).await;
     for letter in INITIAL_HOSTS.chars() {
         let used = || async {
-            submit_at(runner, letter).await;
+            commit_through_node(runner, letter).await;
             let (state, bundles) = validator_state(&runner.status(letter).await, &new_key)?;
             (state == "healthy" && bundles > 0).then_some(())
         };
@@ -145,7 +145,7 @@ async fn rotate_validator_key(
 
 /// Restarts a validator with the retired key, and checks that no node sends it any bundles.
 async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &SubmissionLoad) -> TestProcess {
-    let (file, old_key) = key_file(runner, "validator-1.key").await;
+    let (file, old_key) = ensure_key_file(runner, "validator-1.key").await;
     let returned = spawn_validator(runner, &file);
     let host = runner.hosts[&'v'].clone();
     for letter in INITIAL_HOSTS.chars() {
@@ -154,22 +154,22 @@ async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &Subm
             (state == "unknown key").then_some(())
         };
         eventually(is_unknown).await;
-        submit_at(runner, letter).await;
+        commit_through_node(runner, letter).await;
     }
     load.wait_for_progress().await;
-    let checked = || async { metric(&host.http, "seriatim_validation_transactions_total") };
+    let checked = || async { metric(&host.http_address, "seriatim_validation_transactions_total") };
     assert_eq!(eventually(checked).await, 0.0);
     returned
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
 async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, old: TestProcess) -> TestProcess {
-    let (_, old_key) = key_file(runner, "prover-1.key").await;
+    let (_, old_key) = ensure_key_file(runner, "prover-1.key").await;
     let new_key = runner.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
     assert_eq!(runner.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
     runner.replacements.extend([("OLD-PROVER-KEY", old_key.clone()), ("NEW-PROVER-KEY", new_key.clone())]);
     let trust = runner.path("trust.toml").display().to_string();
-    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc('a')]).await;
+    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc_address('a')]).await;
     runner.environment.push(("SERIATIM_TRUST", trust));
     assert_eq!(runner.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
     eventually(|| async { last_attested_batch(&runner.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
@@ -196,7 +196,7 @@ async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, ol
 /// Checks that the old and new prover keys together attest every batch exactly once, that each key counts only for its
 /// own batches, and that new attestations by the old key are refused.
 async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
-    let (file, old_key) = key_file(runner, "prover-1.key").await;
+    let (file, old_key) = ensure_key_file(runner, "prover-1.key").await;
     let old: Party = old_key.parse().unwrap();
     let attestations = client.attestations(1).await.unwrap();
     let mut next = 1;
@@ -217,7 +217,7 @@ async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, nod
     assert_eq!(refused.kind, ProblemKind::AttestationRefused, "{refused}");
     assert!(refused.message.contains("is not a trusted prover"), "{refused}");
 
-    let (endpoint, node_keys) = (runner.grpc('a').to_owned(), node_keys.join(","));
+    let (endpoint, node_keys) = (runner.grpc_address('a').to_owned(), node_keys.join(","));
     let status = super::runner::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
     runner.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
@@ -227,17 +227,17 @@ async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, nod
     super::roles::run_ok(&["verify", "ledger", "--trust", &trust, "--endpoint", &endpoint]).await;
     let verify = |key: String, to: Option<u64>| {
         let base_arguments =
-            ["verify", "ledger", "--cluster", LEDGER, "--endpoint", &endpoint, "--node-key", &node_keys];
+            ["verify", "ledger", "--cluster", LEDGER_NAME, "--endpoint", &endpoint, "--node-key", &node_keys];
         let to = to.map(|to| ["--to".to_owned(), to.to_string()]);
         [to_strings(&base_arguments), to_strings(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
     };
-    let both = super::runner::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
+    let both = super::runner::run_seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
     let verified = String::from_utf8_lossy(&both.stdout);
     assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
     let last_batch = last.findings.statement.last_batch;
-    let within_range = super::runner::seriatim(verify(old_key.clone(), Some(last_batch))).await;
+    let within_range = super::runner::run_seriatim(verify(old_key.clone(), Some(last_batch))).await;
     assert!(within_range.status.success(), "{}", stderr_text(&within_range));
-    let beyond = super::runner::seriatim(verify(old_key, Some(last_batch + 1))).await;
+    let beyond = super::runner::run_seriatim(verify(old_key, Some(last_batch + 1))).await;
     assert!(stderr_text(&beyond).contains("1 batches are not attested"), "{}", stderr_text(&beyond));
 }
 
@@ -248,25 +248,25 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     let (second, host) = (runner.hosts[&SECOND_VALIDATOR_HOST].clone(), runner.hosts[&PROVER_HOST].clone());
     runner.replacements.extend([
         ("/etc/seriatim", keys),
-        ("0.0.0.0:7501", second.grpc.clone()),
-        ("v:7501", second.grpc),
-        ("0.0.0.0:7581", second.http),
-        ("0.0.0.0:7680", host.http.clone()),
+        ("0.0.0.0:7501", second.grpc_address.clone()),
+        ("v:7501", second.grpc_address),
+        ("0.0.0.0:7581", second.http_address),
+        ("0.0.0.0:7680", host.http_address.clone()),
     ]);
     fs::create_dir(runner.path("keys")).unwrap();
-    let (validator_file, validator_key) = key_file(&runner, "validator-1.key").await;
-    let (prover_file, prover_key) = key_file(&runner, "prover-1.key").await;
+    let (validator_file, validator_key) = ensure_key_file(&runner, "validator-1.key").await;
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover-1.key").await;
     let mut first: Vec<TestProcess> = runner.start_cluster(&[]).await.into();
-    let node_keys = require_validator(&runner, &validator_key).await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
-    let validating = validator(&runner, &validator_file).await;
-    let data_dir = format!("{}-prover", host.data.display());
-    let proving = prover(&runner, "old-prover", &prover_file, &data_dir, &host.http).await;
+    let node_keys = set_sole_validator(&runner, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc_address('a')]).await;
+    let validating = start_validator(&runner, &validator_file).await;
+    let data_dir = format!("{}-prover", host.data_dir.display());
+    let proving = prover(&runner, "old-prover", &prover_file, &data_dir, &host.http_address).await;
 
     // Retry the first transaction until it commits, because transactions get no response until the validator is
     // available.
     let client = runner.client(INITIAL_HOSTS);
-    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+    let transaction = build_signed_issuance(&client, &key(1), key(2).party(), 1).await;
     let first_outcome = eventually(|| async {
         let outcome = client.submit(&transaction).await;
         outcome.is_committed().then_some(outcome)
@@ -282,7 +282,7 @@ async fn the_runbook_commands_rotate_keys_under_load() {
 
     // Restart the old prover. It must wait instead of attesting, because its key is no longer configured.
     let elsewhere = runner.path("elsewhere").display().to_string();
-    let _refused = spawn_prover(&runner, "refused-prover", &prover_file, &elsewhere, &runner.hosts[&'d'].http);
+    let _refused = spawn_prover(&runner, "refused-prover", &prover_file, &elsewhere, &runner.hosts[&'d'].http_address);
     let log = runner.path("refused-prover.log");
     let refused = || async { fs::read_to_string(&log).ok()?.contains("key is not configured").then_some(()) };
     eventually(refused).await;
@@ -292,7 +292,7 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     assert!(failed.is_empty(), "{failed:?}");
     committed.push((transaction, first_outcome));
     assert_outcomes_unchanged(&client, &committed).await;
-    let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
+    let balance = balance_and_output_count(&client, &key(2).party(), asset(&key(1))).await;
     assert_eq!(balance, (i128::try_from(committed.len()).unwrap(), committed.len()));
     let status = client.proof_status(Consistency::Linearizable).await.unwrap();
     assert!(status.provers.iter().all(|prover| prover.alarm.is_none()), "{status:?}");

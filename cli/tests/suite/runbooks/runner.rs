@@ -13,7 +13,7 @@ use std::time::Duration;
 use client::{Access, Client};
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::addresses::free_addresses;
+use test_cluster::addresses::reserve_free_addresses;
 use test_cluster::clients::long_deadline_client;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
@@ -21,7 +21,7 @@ use super::clients::{eventually, with_timeout};
 pub(crate) use crate::fixtures::http::http_get;
 use crate::fixtures::process::TestProcess;
 
-pub(crate) const LEDGER: &str = "venue";
+pub(crate) const LEDGER_NAME: &str = "venue";
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
 /// The letters that name the hosts: `a` to `f` for nodes, and `v` for a validator.
 const HOST_LETTERS: &str = "abcdefv";
@@ -29,9 +29,9 @@ const HOST_LETTERS: &str = "abcdefv";
 /// The local addresses and data directory that stand in for one of a runbook's hosts.
 #[derive(Debug, Clone)]
 pub(crate) struct Host {
-    pub(crate) grpc: String,
-    pub(crate) http: String,
-    pub(crate) data: PathBuf,
+    pub(crate) grpc_address: String,
+    pub(crate) http_address: String,
+    pub(crate) data_dir: PathBuf,
 }
 
 impl Drop for RunbookRunner {
@@ -68,10 +68,11 @@ impl RunbookRunner {
     /// Creates a runner with the default election timeout. The test must not assume that the leader stays the same.
     pub(crate) fn with_quick_elections(runbook: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let addresses: Vec<_> = free_addresses(2 * HOST_LETTERS.len()).iter().map(ToString::to_string).collect();
+        let addresses: Vec<_> =
+            reserve_free_addresses(2 * HOST_LETTERS.len()).iter().map(ToString::to_string).collect();
         let host = |(host_letter, pair): (char, &[String])| {
-            let data = directory.path().join(host_letter.to_string());
-            (host_letter, Host { grpc: pair[0].clone(), http: pair[1].clone(), data })
+            let data_dir = directory.path().join(host_letter.to_string());
+            (host_letter, Host { grpc_address: pair[0].clone(), http_address: pair[1].clone(), data_dir })
         };
         let hosts = HOST_LETTERS.chars().zip(addresses.chunks(2)).map(host).collect();
         Self {
@@ -86,17 +87,17 @@ impl RunbookRunner {
 
     /// Limits the protocol version of all processes that are started from now on. `None` removes the limit.
     pub(crate) fn limit_protocol(&mut self, version: Option<&'static str>) {
-        const VARIABLE: &str = "SERIATIM_PROTOCOL_NEWEST";
-        self.environment.retain(|(name, _)| *name != VARIABLE);
-        self.environment.extend(version.map(|version| (VARIABLE, version.to_owned())));
+        const PROTOCOL_LIMIT_VARIABLE: &str = "SERIATIM_PROTOCOL_NEWEST";
+        self.environment.retain(|(name, _)| *name != PROTOCOL_LIMIT_VARIABLE);
+        self.environment.extend(version.map(|version| (PROTOCOL_LIMIT_VARIABLE, version.to_owned())));
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    pub(crate) fn grpc(&self, host_letter: char) -> &str {
-        &self.hosts[&host_letter].grpc
+    pub(crate) fn grpc_address(&self, host_letter: char) -> &str {
+        &self.hosts[&host_letter].grpc_address
     }
 
     pub(crate) fn client(&self, host_letters: &str) -> Client {
@@ -106,7 +107,7 @@ impl RunbookRunner {
 
     /// Connects a client to the given hosts. The client's transactions expire after `validity`.
     pub(crate) fn client_with_validity(&self, host_letters: &str, validity: Duration) -> Client {
-        let endpoints = host_letters.chars().map(|host_letter| self.grpc(host_letter).to_owned());
+        let endpoints = host_letters.chars().map(|host_letter| self.grpc_address(host_letter).to_owned());
         long_deadline_client(&Access::plain(endpoints)).validity(validity).connect().unwrap()
     }
 
@@ -137,24 +138,24 @@ impl RunbookRunner {
         }
         for (original, replacement) in [
             (" /backups/", format!(" {}", local_path("backups/"))),
-            ("/var/lib/seriatim", current_host.data.display().to_string()),
+            ("/var/lib/seriatim", current_host.data_dir.display().to_string()),
             ("validator.key", local_path("validator.key")),
             ("new.key", local_path("new.key")),
             ("head.json", local_path("head.json")),
             (" >replay.copy", format!(" >{}", local_path("replay.copy"))),
             ("--replay-copy replay.copy", format!("--replay-copy {}", local_path("replay.copy"))),
-            ("0.0.0.0:7400", current_host.grpc.clone()),
-            ("0.0.0.0:7480", current_host.http.clone()),
-            ("127.0.0.1:7480", current_host.http.clone()),
-            ("0.0.0.0:7500", validator.grpc.clone()),
-            ("0.0.0.0:7580", validator.http.clone()),
-            ("d:7500", validator.grpc.clone()),
+            ("0.0.0.0:7400", current_host.grpc_address.clone()),
+            ("0.0.0.0:7480", current_host.http_address.clone()),
+            ("127.0.0.1:7480", current_host.http_address.clone()),
+            ("0.0.0.0:7500", validator.grpc_address.clone()),
+            ("0.0.0.0:7580", validator.http_address.clone()),
+            ("d:7500", validator.grpc_address.clone()),
         ] {
             text = text.replace(original, &replacement);
         }
         for (host_letter, host) in &self.hosts {
-            text = text.replace(&format!("{host_letter}:7400"), &host.grpc);
-            text = text.replace(&format!("http://{host_letter}:7480"), &format!("http://{}", host.http));
+            text = text.replace(&format!("{host_letter}:7400"), &host.grpc_address);
+            text = text.replace(&format!("http://{host_letter}:7480"), &format!("http://{}", host.http_address));
         }
         text
     }
@@ -189,7 +190,7 @@ impl RunbookRunner {
     pub(crate) async fn retry_until(&mut self, line: &str, is_expected: impl Fn(&str) -> bool) -> String {
         let (arguments, last) = (self.arguments('d', line), RefCell::new(None));
         eventually(|| async {
-            let output = seriatim(arguments.clone()).await;
+            let output = run_seriatim(arguments.clone()).await;
             let printed = String::from_utf8(output.stdout.clone()).unwrap();
             if output.status.success() && is_expected(&printed) {
                 return Some(printed);
@@ -205,17 +206,17 @@ impl RunbookRunner {
 
     /// Starts a runbook command that runs until it is stopped.
     pub(crate) async fn start(&mut self, host: char, line: &str) -> TestProcess {
-        self.spawn_line(host, line).ready().await
+        self.spawn_runbook_command(host, line).wait_until_ready().await
     }
 
-    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> TestProcess {
+    pub(crate) fn spawn_runbook_command(&mut self, host: char, line: &str) -> TestProcess {
         let arguments = self.arguments(host, line);
         self.spawn(&host.to_string(), arguments)
     }
 
     /// Starts a process that is not in the runbook. `name` is the name of its log file.
     pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> TestProcess {
-        self.spawn(name, arguments).ready().await
+        self.spawn(name, arguments).wait_until_ready().await
     }
 
     pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> TestProcess {
@@ -234,12 +235,12 @@ impl RunbookRunner {
     /// Starts the three initial nodes on hosts `a`, `b` and `c`, and waits until they are ready.
     pub(crate) async fn start_cluster(&self, extra_flags: &[&str]) -> [TestProcess; 3] {
         let [a, b, c] = [1, 2, 3].map(|node_id| self.spawn_initial_node(node_id, extra_flags));
-        [a.ready().await, b.ready().await, c.ready().await]
+        [a.wait_until_ready().await, b.wait_until_ready().await, c.wait_until_ready().await]
     }
 
     /// Restarts one of the three initial nodes, and waits until it is ready.
     pub(crate) async fn start_initial_node(&self, node_id: usize) -> TestProcess {
-        self.spawn_initial_node(node_id, &[]).ready().await
+        self.spawn_initial_node(node_id, &[]).wait_until_ready().await
     }
 
     pub(crate) fn spawn_initial_node(&self, node_id: usize, extra_flags: &[&str]) -> TestProcess {
@@ -251,33 +252,36 @@ impl RunbookRunner {
     /// Spawns a node with the first three nodes as its `--members`.
     pub(crate) fn spawn_node(&self, host_letter: char, node_id: usize, arguments: &[&str]) -> TestProcess {
         let first: Vec<&Host> = "abc".chars().map(|host_letter| &self.hosts[&host_letter]).collect();
-        let members: Vec<String> = (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc)).collect();
+        let members: Vec<String> =
+            (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc_address)).collect();
         let host = &self.hosts[&host_letter];
-        let (node_id, data, members) = (node_id.to_string(), host.data.display().to_string(), members.join(","));
+        let (node_id, data, members) = (node_id.to_string(), host.data_dir.display().to_string(), members.join(","));
         let node_flags = [
-            &["--cluster", LEDGER, "--id", &node_id, "--data-dir", &data, "--advertise", &host.grpc][..],
-            &["--listen", &host.grpc, "--http-listen", &host.http, "--members", &members],
+            &["--cluster", LEDGER_NAME, "--id", &node_id, "--data-dir", &data, "--advertise", &host.grpc_address][..],
+            &["--listen", &host.grpc_address, "--http-listen", &host.http_address, "--members", &members],
         ];
         let arguments = [arguments, &node_flags.concat()].concat();
         self.spawn(&format!("node-{node_id}"), arguments.into_iter().map(str::to_owned).collect())
     }
 
     /// Waits until the node on a host is ready, and returns its status.
-    pub(crate) async fn ready(&self, host_letter: char) -> Value {
-        eventually(|| async { http_get(&self.hosts[&host_letter].http, "/health/ready") }).await;
+    pub(crate) async fn wait_until_ready(&self, host_letter: char) -> Value {
+        eventually(|| async { http_get(&self.hosts[&host_letter].http_address, "/health/ready") }).await;
         self.status(host_letter).await
     }
 
     /// Fetches a node's status over HTTP, which works even if the node is still starting or is not a member.
     pub(crate) async fn http_status(&self, host_letter: char) -> Value {
-        eventually(|| async { serde_json::from_slice(&http_get(&self.hosts[&host_letter].http, "/v1/status")?).ok() })
-            .await
+        eventually(|| async {
+            serde_json::from_slice(&http_get(&self.hosts[&host_letter].http_address, "/v1/status")?).ok()
+        })
+        .await
     }
 
     /// Waits until the nodes on the given hosts are ready and have a leader. Returns the leader's host.
     pub(crate) async fn wait_for_leader(&self, host_letters: &str) -> char {
         for host_letter in host_letters.chars() {
-            self.ready(host_letter).await;
+            self.wait_until_ready(host_letter).await;
         }
         eventually(|| async {
             for host_letter in host_letters.chars() {
@@ -292,12 +296,13 @@ impl RunbookRunner {
 
     /// A node's status, as the node itself reports it.
     pub(crate) async fn status(&self, host_letter: char) -> Value {
-        let shown = run(&["admin", "status", "--json", "--endpoint", self.grpc(host_letter)]).await;
+        let shown = run(&["admin", "status", "--json", "--endpoint", self.grpc_address(host_letter)]).await;
         assert!(shown.status.success(), "{}", stderr_text(&shown));
         let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
         let nodes = shown["nodes"].as_array().unwrap();
         let mut members = nodes.iter().flat_map(|node| node["members"].as_array().into_iter().flatten());
-        let node_id = members.find(|member| member["address"] == self.grpc(host_letter)).unwrap()["node"].clone();
+        let node_id =
+            members.find(|member| member["address"] == self.grpc_address(host_letter)).unwrap()["node"].clone();
         nodes.iter().find(|node| node["node"] == node_id).unwrap().clone()
     }
 
@@ -348,14 +353,14 @@ pub(crate) fn commands_of(runbook: &str) -> Vec<&str> {
     commands
 }
 
-pub(crate) async fn seriatim(arguments: Vec<String>) -> Output {
+pub(crate) async fn run_seriatim(arguments: Vec<String>) -> Output {
     let mut command = Command::new(BINARY);
     command.args(arguments);
     with_timeout(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
 }
 
 pub(crate) async fn run(arguments: &[&str]) -> Output {
-    seriatim(arguments.iter().map(|argument| (*argument).to_owned()).collect()).await
+    run_seriatim(arguments.iter().map(|argument| (*argument).to_owned()).collect()).await
 }
 
 pub(crate) fn stderr_text(output: &Output) -> String {

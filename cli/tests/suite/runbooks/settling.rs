@@ -10,11 +10,11 @@ use ledger::{AssetType, Leg, Quantity, Terms};
 use seams::sync::Mutex;
 
 use super::clients::{eventually, key, with_timeout};
-use super::load::total_held;
+use super::load::balance_and_output_count;
 use super::pace::LoadThrottle;
 
 /// The number of pairs of parties that trade concurrently. Each pair settles one trade at a time.
-pub(crate) const PAIRS: u8 = 4;
+pub(crate) const PARTY_PAIR_COUNT: u8 = 4;
 /// The quantity of its own asset that each party starts with. It is large enough that no party runs out during a test.
 const ISSUED_UNITS: i128 = 1_000_000;
 
@@ -27,12 +27,12 @@ pub(crate) struct TimedSettlement {
 
 /// A background load in which pairs of parties settle until they are stopped.
 pub(crate) struct SettlementLoad {
-    stop: Arc<AtomicBool>,
-    count: Arc<AtomicUsize>,
+    should_stop: Arc<AtomicBool>,
+    finished_count: Arc<AtomicUsize>,
     /// Descriptions of the settlements that failed.
     failures: Arc<Mutex<Vec<String>>>,
     throttle: LoadThrottle,
-    pairs: Vec<tokio::task::JoinHandle<Vec<TimedSettlement>>>,
+    tasks: Vec<tokio::task::JoinHandle<Vec<TimedSettlement>>>,
 }
 
 /// Two parties, each of which issues the asset that it pays.
@@ -77,38 +77,39 @@ impl IssuerPair {
 
 impl SettlementLoad {
     pub(crate) async fn start(client: &Client) -> Self {
-        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        let (should_stop, finished_count) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let failures = Arc::<Mutex<Vec<String>>>::default();
-        let (throttle, mut pairs) = (LoadThrottle::default(), Vec::new());
-        for number in 0..PAIRS {
+        let (throttle, mut tasks) = (LoadThrottle::default(), Vec::new());
+        for number in 0..PARTY_PAIR_COUNT {
             let (pair, client) = (IssuerPair::open(client, number).await, client.clone());
-            let (stop, count, failures) = (Arc::clone(&stop), Arc::clone(&count), Arc::clone(&failures));
+            let (should_stop, finished_count, failures) =
+                (Arc::clone(&should_stop), Arc::clone(&finished_count), Arc::clone(&failures));
             let throttle = throttle.clone();
-            pairs.push(tokio::spawn(async move {
+            tasks.push(tokio::spawn(async move {
                 let mut settled = Vec::new();
-                while !stop.load(Ordering::Relaxed) {
+                while !should_stop.load(Ordering::Relaxed) {
                     throttle.tick().await;
                     let started_at = Instant::now();
                     match pair.settle(&client).await {
                         Ok(()) => settled.push(TimedSettlement { started_at, finished_at: Instant::now() }),
                         Err(reason) => failures.lock().push(reason),
                     }
-                    count.fetch_add(1, Ordering::Relaxed);
+                    finished_count.fetch_add(1, Ordering::Relaxed);
                 }
                 settled
             }));
         }
-        Self { stop, count, failures, throttle, pairs }
+        Self { should_stop, finished_count, failures, throttle, tasks }
     }
 
     /// Waits until more settlements have finished, whether they succeeded or failed.
     pub(crate) async fn wait_for_progress(&self) {
-        self.throttle.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
+        self.throttle.wait_for_progress(20, || self.finished_count.load(Ordering::Relaxed)).await;
     }
 
     /// Waits until the load stalls, which means that no settlement finishes during more than 50 consecutive polls.
     pub(crate) async fn wait_for_stall(&self) {
-        let count = || self.count.load(Ordering::Relaxed);
+        let count = || self.finished_count.load(Ordering::Relaxed);
         let (mut last, mut idle_polls) = (count(), 0);
         eventually(|| {
             idle_polls = if count() == last { idle_polls + 1 } else { 0 };
@@ -121,15 +122,15 @@ impl SettlementLoad {
 
     /// Stops the load. Returns the successful settlements of each pair of parties, and descriptions of the failures.
     pub(crate) async fn stop(self) -> (Vec<Vec<TimedSettlement>>, Vec<String>) {
-        self.stop.store(true, Ordering::Relaxed);
-        let results = with_timeout(join_all(self.pairs)).await;
+        self.should_stop.store(true, Ordering::Relaxed);
+        let results = with_timeout(join_all(self.tasks)).await;
         let failures = self.failures.lock().clone();
         (results.into_iter().map(Result::unwrap).collect(), failures)
     }
 }
 
 /// The longest time in which no client completed a settlement.
-pub(crate) fn longest_gap(settled: &[TimedSettlement]) -> Duration {
+pub(crate) fn longest_stall(settled: &[TimedSettlement]) -> Duration {
     let mut ends: Vec<Instant> = settled.iter().map(|settled| settled.finished_at).collect();
     ends.sort();
     ends.windows(2).map(|two| two[1] - two[0]).max().unwrap()
@@ -137,11 +138,11 @@ pub(crate) fn longest_gap(settled: &[TimedSettlement]) -> Duration {
 
 /// Asserts, from the parties' balances, that every acknowledged settlement was applied exactly once.
 pub(crate) async fn assert_settled_once(client: &Client, settled: &[Vec<TimedSettlement>]) {
-    for (number, settled) in (0..PAIRS).zip(settled) {
+    for (number, settled) in (0..PARTY_PAIR_COUNT).zip(settled) {
         let (payer, seller) = (key(100 + number).party(), key(200 + number).party());
         let cash = AssetType { issuer: payer, symbol: "CASH".parse().unwrap() };
         let units = i128::try_from(settled.len()).unwrap();
-        assert_eq!(total_held(client, &seller, cash).await.0, units);
-        assert_eq!(total_held(client, &payer, cash).await.0, ISSUED_UNITS - units);
+        assert_eq!(balance_and_output_count(client, &seller, cash).await.0, units);
+        assert_eq!(balance_and_output_count(client, &payer, cash).await.0, ISSUED_UNITS - units);
     }
 }

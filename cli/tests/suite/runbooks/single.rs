@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::clients::{eventually, issue, key, with_timeout};
+use super::clients::{build_signed_issuance, eventually, key, with_timeout};
 use super::runner::{RunbookRunner, stderr_text};
 use crate::fixtures::process::TestProcess;
 
@@ -16,14 +16,14 @@ fn split_arguments(line: &str) -> Vec<String> {
 
 impl RunbookRunner {
     /// The path of a file in this test's directory.
-    pub(super) fn file(&self, name: &str) -> String {
+    pub(super) fn path_string(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 
     /// Runs a command that is not in the runbook, in this test's directory and against one host's node.
     pub(super) async fn try_exec(&self, host_letter: char, line: &str) -> Output {
         let mut command = tokio::process::Command::from(self.command(split_arguments(line)));
-        command.current_dir(self.path("")).env("SERIATIM_ENDPOINTS", self.grpc(host_letter));
+        command.current_dir(self.path("")).env("SERIATIM_ENDPOINTS", self.grpc_address(host_letter));
         with_timeout(command.kill_on_drop(true).output()).await.unwrap()
     }
 
@@ -41,7 +41,7 @@ impl RunbookRunner {
     /// Starts the only node of a ledger.
     pub(super) async fn start_single_node(&self, host_letter: char, options: &str) -> TestProcess {
         let host = &self.hosts[&host_letter];
-        let (data, grpc, http) = (host.data.display(), &host.grpc, &host.http);
+        let (data, grpc, http) = (host.data_dir.display(), &host.grpc_address, &host.http_address);
         let line = format!("node --cluster venue {options} --data-dir {data} --listen {grpc} --http-listen {http}");
         self.start_process(&format!("node-{host_letter}"), split_arguments(&line)).await
     }
@@ -57,9 +57,13 @@ impl RunbookRunner {
 
     /// Spawns a prover with `prover.key` and an empty data directory. `options` holds extra flags, and must begin with
     /// a space unless it is empty.
-    pub(super) fn spawn_empty_prover(&self, host_letter: char, options: &str) -> TestProcess {
-        let (directory, key, node, http) =
-            (self.file("proving"), self.file("prover.key"), self.grpc(host_letter), &self.hosts[&'f'].http);
+    pub(super) fn spawn_fresh_prover(&self, host_letter: char, options: &str) -> TestProcess {
+        let (directory, key, node, http) = (
+            self.path_string("proving"),
+            self.path_string("prover.key"),
+            self.grpc_address(host_letter),
+            &self.hosts[&'f'].http_address,
+        );
         drop(fs::remove_dir_all(&directory));
         let line = format!(
             "prover --cluster venue --nodes {node} --data-dir {directory} --key-file {key} --http-listen {http}{options}"
@@ -71,7 +75,7 @@ impl RunbookRunner {
     pub(super) async fn commit_expiring_transaction(&self, host_letter: char) -> u64 {
         let client = self.client_with_validity(&host_letter.to_string(), Duration::from_secs(8));
         let commit = || async {
-            let outcome = client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await;
+            let outcome = client.submit(&build_signed_issuance(&client, &key(1), key(2).party(), 1).await).await;
             outcome.is_committed().then_some(())
         };
         eventually(commit).await;

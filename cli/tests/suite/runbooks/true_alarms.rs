@@ -6,40 +6,42 @@ use std::fs;
 use test_cluster::byzantine::{start_approving_validator, with_forged_signature};
 
 use super::alarms::{
-    PROVER_HOST, assert_fails, assert_succeeds, diagnose, fingerprint, new_runner, spawn_prover, split_arguments,
+    PROVER_HOST, assert_fails, assert_succeeds, diagnose_alarm, fingerprint, new_runner, spawn_prover, split_arguments,
     wait_for_conditions, wait_for_prover,
 };
-use super::clients::{commit, issue, key};
-use super::roles::{key_file, node_addresses, prover, require_validator};
-use super::runner::LEDGER;
+use super::clients::{build_signed_issuance, commit, key};
+use super::roles::{ensure_key_file, node_addresses, prover, set_sole_validator};
+use super::runner::LEDGER_NAME;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
-const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is right"];
+const TESTED_SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is right"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_audit() {
     let mut runner = new_runner(PAGE);
     let old_nodes = runner.start_cluster(&[]).await;
     let (client, all, faulty) = (runner.client("abc"), node_addresses(&runner), key(66));
-    start_approving_validator(LEDGER, &faulty, &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
-    let node_keys = require_validator(&runner, &faulty.party().to_string()).await.join(",");
-    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    start_approving_validator(LEDGER_NAME, &faulty, &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
+    let node_keys = set_sole_validator(&runner, &faulty.party().to_string()).await.join(",");
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover.key").await;
     assert_succeeds(&runner, &format!("admin add-prover {prover_key}")).await;
-    let directory = format!("{}-prover", runner.hosts[&PROVER_HOST].data.display());
-    let proving = prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&PROVER_HOST].http).await;
+    let directory = format!("{}-prover", runner.hosts[&PROVER_HOST].data_dir.display());
+    let proving = prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&PROVER_HOST].http_address).await;
     assert_succeeds(&runner, "trust init").await;
     let back_up = "backups run backups/venue --once";
     assert_succeeds(&runner, back_up).await;
 
-    let earlier = issue(&client, &key(1), key(2).party(), 5).await;
+    let earlier = build_signed_issuance(&client, &key(1), key(2).party(), 5).await;
     commit(&client, &earlier).await;
-    let theft = with_forged_signature(&issue(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
+    let theft =
+        with_forged_signature(&build_signed_issuance(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
     let batch = commit(&client, &theft).await;
     wait_for_conditions(&runner, PROVER_HOST, &["proof_refuted"]).await;
-    let later = issue(&client, &key(1), key(2).party(), 7).await;
+    let later = build_signed_issuance(&client, &key(1), key(2).party(), 7).await;
     commit(&client, &later).await;
     assert_succeeds(&runner, back_up).await;
-    let (error, refuted) = (diagnose(&mut runner, batch).await, format!("batch {batch} is refuted by the replay"));
+    let (error, refuted) =
+        (diagnose_alarm(&mut runner, batch).await, format!("batch {batch} is refuted by the replay"));
     assert!(error.contains(&refuted) && error.contains(&theft.id().to_string()), "{error}");
     let mut files = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(files.any(|name| name.starts_with(&format!("refuted-{batch}-")) && name.ends_with(".record")));
@@ -53,10 +55,11 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
 
     // Replace the prover's key, as an operator would after a false alarm. The new prover must refute the batch too.
     proving.stop().await;
-    let (new_file, new_key) = key_file(&runner, "successor.key").await;
+    let (new_file, new_key) = ensure_key_file(&runner, "successor.key").await;
     assert_succeeds(&runner, &format!("admin add-prover {new_key}")).await;
     assert_succeeds(&runner, &format!("admin remove-prover {prover_key}")).await;
-    let flags = format!("--succeeds {prover_key} --data-dir {directory} --http-listen {}", runner.hosts[&'e'].http);
+    let flags =
+        format!("--succeeds {prover_key} --data-dir {directory} --http-listen {}", runner.hosts[&'e'].http_address);
     let successor = runner.spawn(
         "successor",
         split_arguments(&format!("prover --cluster venue --key-file {new_file} --nodes {all} {flags}")),
@@ -80,10 +83,15 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     runner.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await;
     runner.run_ok("seriatim admin remove-validator FAULTY-VALIDATOR-KEY --endpoint d:7400").await;
     let (host, file) = (&runner.hosts[&'v'], runner.path("new.key"));
-    let flags = format!("--nodes {} --listen {} --http-listen {}", runner.grpc('d'), host.grpc, host.http);
+    let flags = format!(
+        "--nodes {} --listen {} --http-listen {}",
+        runner.grpc_address('d'),
+        host.grpc_address,
+        host.http_address
+    );
     let validator = format!("validator --cluster venue --key-file {} {flags}", file.display());
     let _validator = runner.start_process("validator", split_arguments(&validator)).await;
-    let _prover = spawn_prover(&runner, PROVER_HOST, 'd', &prover_file, "").ready().await;
+    let _prover = spawn_prover(&runner, PROVER_HOST, 'd', &prover_file, "").wait_until_ready().await;
 
     let client = runner.client("d");
     assert!(commit(&client, &earlier).await < batch && commit(&client, &later).await > batch);
@@ -94,5 +102,5 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     runner.run_ok("seriatim trust update --accept FINGERPRINT --accept-history --endpoint d:7400").await;
     let audit = runner.run_ok("seriatim verify ledger --endpoint d:7400").await;
     assert!(audit.contains("\n  12 minor units of USD") && !audit.contains("superseded"), "{audit}");
-    runner.assert_all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }

@@ -10,20 +10,20 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::{commit_sample_transaction, eventually};
-use super::roles::{key_file, last_attested_batch, prover, to_strings, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, commands_of, sections_of, stderr_text};
+use super::roles::{ensure_key_file, last_attested_batch, prover, to_strings, wait_for_node_keys};
+use super::runner::{LEDGER_NAME, RunbookRunner, commands_of, sections_of, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 /// The titles of the trust file guide's sections that contain commands. One test runs the first three sections, and
 /// another test runs the rest.
-const SECTIONS: &[&str] =
+const TESTED_SECTIONS: &[&str] =
     &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
 /// Runs a command in the runner's directory, with the node on host `a` as the default endpoint.
 async fn run(runner: &RunbookRunner, line: &str) -> Output {
     let mut command = runner.command(line.split(' ').map(str::to_owned).collect());
-    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc_address('a'));
     tokio::process::Command::from(command).output().await.unwrap()
 }
 
@@ -70,7 +70,7 @@ async fn wait_until_attested(runner: &RunbookRunner, prover: &str) {
 /// Returns the address of a proxy that forwards only one connection to the node on host `a`. This simulates a node that
 /// fails after its first response.
 async fn failing_endpoint(runner: &RunbookRunner) -> String {
-    let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), runner.grpc('a').to_owned());
+    let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), runner.grpc_address('a').to_owned());
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let (mut caller, _) = listener.accept().await.unwrap();
@@ -85,10 +85,10 @@ async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_comma
     let mut runner = new_runner();
     let _nodes = runner.start_cluster(&[]).await;
     wait_for_node_keys(&runner).await;
-    let (old_file, old_key) = key_file(&runner, "prover-1.key").await;
+    let (old_file, old_key) = ensure_key_file(&runner, "prover-1.key").await;
     run_ok(&runner, &format!("admin add-prover {old_key}")).await;
     let proving = runner.path("proving").display().to_string();
-    let old_prover = prover(&runner, "prover-1", &old_file, &proving, &runner.hosts[&'f'].http).await;
+    let old_prover = prover(&runner, "prover-1", &old_file, &proving, &runner.hosts[&'f'].http_address).await;
     let bank = Account::open(&runner.client("abc"), Key::from_seed([1; 32])).await.unwrap();
     assert!(bank.describe("USD".parse().unwrap(), "Dollar".parse().unwrap(), 2).await.unwrap().is_committed());
     for (symbol, units) in [("USD", 100_000), ("USD", 50), ("BOND", 7)] {
@@ -113,7 +113,7 @@ async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_comma
     ] {
         assert!(verified.contains(part), "{part}: {verified}");
     }
-    runner.assert_all_ran_in(&SECTIONS[..3]);
+    runner.assert_all_ran_in(&TESTED_SECTIONS[..3]);
     run_failing(&runner, "verify ledger --cluster other", "is for ledger \"venue\"").await;
     run_failing(&runner, "verify ledger --require-provers 2", "are not attested").await;
     let supply = run_json(&runner, "verify ledger --save-replay early.copy").await["supply"].clone();
@@ -128,13 +128,14 @@ async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_comma
     run_failing(&runner, &format!("trust update --accept {first}"), "has appointed its first governors").await;
     run_ok(&runner, &format!("trust update --accept {}", refusal["found_fingerprint"].as_str().unwrap())).await;
 
-    let (new_file, new_key) = key_file(&runner, "prover-2.key").await;
+    let (new_file, new_key) = ensure_key_file(&runner, "prover-2.key").await;
     run_ok(&runner, &format!("admin add-prover {new_key} --prepare add.txt")).await;
     sign_and_submit(&runner, "add.txt").await;
     old_prover.stop().await;
     let nodes = super::roles::node_addresses(&runner);
-    let successor = ["prover", "--cluster", LEDGER, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
-    let flags = ["--data-dir", &proving, "--http-listen", &runner.hosts[&'f'].http];
+    let successor =
+        ["prover", "--cluster", LEDGER_NAME, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
+    let flags = ["--data-dir", &proving, "--http-listen", &runner.hosts[&'f'].http_address];
     let _prover = runner.start_process("prover-2", to_strings(&[&successor[..], &flags].concat())).await;
     assert!(bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
     wait_until_attested(&runner, &new_key).await;
@@ -173,7 +174,7 @@ async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_comma
 #[test]
 fn every_section_with_commands_is_tested() {
     for (title, text) in sections_of(PAGE) {
-        assert_eq!(SECTIONS.contains(&title), !commands_of(text).is_empty(), "{title}");
+        assert_eq!(TESTED_SECTIONS.contains(&title), !commands_of(text).is_empty(), "{title}");
     }
 }
 
@@ -182,10 +183,10 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     let mut runner = RunbookRunner::new(PAGE);
     let _nodes = runner.start_cluster(&[]).await;
     wait_for_node_keys(&runner).await;
-    let (file, key) = key_file(&runner, "prover.key").await;
+    let (file, key) = ensure_key_file(&runner, "prover.key").await;
     run_ok(&runner, &format!("admin add-prover {key}")).await;
     let proving = runner.path("proving").display().to_string();
-    let _prover = prover(&runner, "prover", &file, &proving, &runner.hosts[&'f'].http).await;
+    let _prover = prover(&runner, "prover", &file, &proving, &runner.hosts[&'f'].http_address).await;
     run_ok(&runner, "trust init").await;
     for name in ["alice", "bob"] {
         let party = run_ok(&runner, &format!("wallet --key {name}.key keygen")).await;
@@ -197,7 +198,7 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     runner.replacements.push(("TRANSACTION", paid["transaction"].as_str().unwrap().to_owned()));
     wait_until_attested(&runner, &key).await;
 
-    for (_, text) in sections_of(PAGE).filter(|(title, _)| SECTIONS[3..].contains(title)) {
+    for (_, text) in sections_of(PAGE).filter(|(title, _)| TESTED_SECTIONS[3..].contains(title)) {
         let commands = commands_of(text);
         let [fetch, verify] = [commands[0], commands[1]].map(|line| runner.arguments('d', line).join(" "));
         // Fetch and verify again on failure, because a busy node's signature may be missing from one signed head.
@@ -211,18 +212,18 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
         assert!(printed.starts_with("settled: alice pays bob 1000.50 USD"), "{printed}");
         assert_eq!(run(&runner, &verify.replace("1000.50", "1000.51")).await.status.code(), Some(1));
     }
-    runner.assert_all_ran_in(&SECTIONS[3..]);
+    runner.assert_all_ran_in(&TESTED_SECTIONS[3..]);
 }
 
 async fn start_single_node(runner: &RunbookRunner) -> TestProcess {
     let host = &runner.hosts[&'a'];
     let line = format!(
-        "node --initialize --cluster {LEDGER} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",
-        host.grpc, host.http
+        "node --initialize --cluster {LEDGER_NAME} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",
+        host.grpc_address, host.http_address
     );
     let node =
-        runner.spawn("node", line.split(' ').map(str::to_owned).chain([host.data.display().to_string()]).collect());
-    runner.ready('a').await;
+        runner.spawn("node", line.split(' ').map(str::to_owned).chain([host.data_dir.display().to_string()]).collect());
+    runner.wait_until_ready('a').await;
     node
 }
 
@@ -280,7 +281,7 @@ async fn a_backup_or_checkpoint_of_another_ledger_with_the_same_name_is_detected
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_is_followed_once_the_governors_have_approved_it() {
+async fn a_trust_file_accepts_a_restore_once_the_governors_have_approved_it() {
     let runner = new_runner();
     let node = start_single_node(&runner).await;
     run_ok(&runner, "key governor.key").await;
@@ -299,9 +300,9 @@ async fn a_restore_is_followed_once_the_governors_have_approved_it() {
     node.stop().await;
 
     let host = &runner.hosts[&'a'];
-    let flags = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir", host.grpc);
+    let flags = format!("--cluster {LEDGER_NAME} --id 4 --advertise {} --data-dir", host.grpc_address);
     run_ok(&runner, &format!("restore backup {flags} restored")).await;
-    let line = format!("node --listen {} --http-listen {} {flags}", host.grpc, host.http);
+    let line = format!("node --listen {} --http-listen {} {flags}", host.grpc_address, host.http_address);
     let data = runner.path("restored").display().to_string();
     let _node = runner.spawn("restored", line.split(' ').map(str::to_owned).chain([data]).collect());
     let is_waiting =

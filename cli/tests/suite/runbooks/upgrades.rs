@@ -5,13 +5,15 @@ use std::fs;
 use ledger::protocol::Protocol;
 
 use super::clients::{commit_sample_transaction, eventually};
-use super::roles::{key_file, last_attested_batch, prover, require_validator, run_ok, validator, validator_state};
-use super::rolling::RollingCluster;
-use super::runner::{RunbookRunner, run, seriatim, stderr_text};
+use super::roles::{
+    ensure_key_file, last_attested_batch, prover, run_ok, set_sole_validator, start_validator, validator_state,
+};
+use super::rolling::RollingRestartCluster;
+use super::runner::{RunbookRunner, run, run_seriatim, stderr_text};
 use super::settling::{SettlementLoad, assert_settled_once};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
-const SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];
+const TESTED_SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];
 const RAISE_PROTOCOL_COMMAND: &str = "seriatim admin raise-protocol --endpoint a:7400,b:7400,c:7400";
 
 const NEWEST_PROTOCOL: u8 = Protocol::NEWEST.number();
@@ -28,7 +30,7 @@ async fn wait_for_versions(runner: &RunbookRunner, active: u8, newest: u8) {
 }
 
 /// Waits until the validator has validated new bundles for every node, and the prover has attested the latest batch.
-async fn wait_until_workers_serve(runner: &RunbookRunner, validator: &str, prover: &str) {
+async fn wait_for_validator_and_prover_progress(runner: &RunbookRunner, validator: &str, prover: &str) {
     for letter in "abc".chars() {
         let bundles =
             async || validator_state(&runner.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
@@ -50,48 +52,53 @@ async fn wait_until_workers_serve(runner: &RunbookRunner, validator: &str, prove
 async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let mut runner = RunbookRunner::new(PAGE);
     runner.limit_protocol(Some("1"));
-    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let mut nodes = RollingRestartCluster::start_all(&mut runner).await;
     // Upgrade the validator and the prover before the nodes. Make that validator the only one, so that every commit
     // depends on it.
     runner.limit_protocol(None);
     fs::create_dir(runner.path("keys")).unwrap();
-    let (validator_file, validator_key) = key_file(&runner, "validator.key").await;
-    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
-    require_validator(&runner, &validator_key).await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
-    let _validator = validator(&runner, &validator_file).await;
-    let _prover =
-        prover(&runner, "prover", &prover_file, runner.path("proving").to_str().unwrap(), &runner.hosts[&'f'].http)
-            .await;
+    let (validator_file, validator_key) = ensure_key_file(&runner, "validator.key").await;
+    let (prover_file, prover_key) = ensure_key_file(&runner, "prover.key").await;
+    set_sole_validator(&runner, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc_address('a')]).await;
+    let _validator = start_validator(&runner, &validator_file).await;
+    let _prover = prover(
+        &runner,
+        "prover",
+        &prover_file,
+        runner.path("proving").to_str().unwrap(),
+        &runner.hosts[&'f'].http_address,
+    )
+    .await;
     let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
     wait_for_versions(&runner, 1, 1).await;
-    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
+    wait_for_validator_and_prover_progress(&runner, &validator_key, &prover_key).await;
 
     for letter in "abc".chars() {
         nodes.stop(&mut runner, letter).await;
         nodes.start(&mut runner, letter).await;
         settling.wait_for_progress().await;
         if letter == 'b' {
-            let early = run(&["admin", "raise-protocol", "--endpoint", runner.grpc('a')]).await;
+            let early = run(&["admin", "raise-protocol", "--endpoint", runner.grpc_address('a')]).await;
             assert!(!early.status.success());
             let reason = stderr_text(&early);
             assert!(reason.contains("310") && reason.contains("node 3 supports only up to version 1"), "{reason}");
         }
     }
     wait_for_versions(&runner, 1, NEWEST_PROTOCOL).await;
-    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
+    wait_for_validator_and_prover_progress(&runner, &validator_key, &prover_key).await;
 
     // The leader is killed during the protocol upgrade. The third node is paused, so the command has to wait for that
     // node's response.
     let leader = runner.wait_for_leader("abc").await;
     let others: Vec<char> = "abc".chars().filter(|letter| *letter != leader).collect();
-    let address = runner.grpc(others[0]).to_owned();
+    let address = runner.grpc_address(others[0]).to_owned();
     nodes.pause(others[1]);
     let raising = eventually(|| async {
         let raise = ["admin".to_owned(), "raise-protocol".to_owned(), "--endpoint".to_owned(), address.clone()];
-        let raising = tokio::spawn(seriatim(raise.to_vec()));
+        let raising = tokio::spawn(run_seriatim(raise.to_vec()));
         settling.wait_for_progress().await;
         // The command waits only five seconds for the paused node's response. If a busy machine delayed the settlements
         // for longer, the command is started again.
@@ -110,7 +117,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     );
     wait_for_versions(&runner, NEWEST_PROTOCOL, NEWEST_PROTOCOL).await;
     settling.wait_for_progress().await;
-    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
+    wait_for_validator_and_prover_progress(&runner, &validator_key, &prover_key).await;
 
     // The old binary can no longer join the cluster.
     nodes.stop(&mut runner, 'c').await;
@@ -131,5 +138,5 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     assert!(failed.is_empty(), "{failed:?}");
     assert_settled_once(&client, &settled).await;
     commit_sample_transaction(&client).await;
-    runner.assert_all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(TESTED_SECTIONS);
 }

@@ -15,7 +15,7 @@ use crate::runner::STEP_TIMEOUT;
 pub(crate) enum Language {
     Rust,
     Python,
-    Asyncio,
+    PythonAsyncio,
 }
 
 impl Language {
@@ -23,12 +23,12 @@ impl Language {
         let rust_driver = Path::new(env!("CARGO_BIN_EXE_conformance_driver"));
         let command = match self {
             Self::Rust => Command::new(rust_driver),
-            Self::Python | Self::Asyncio => {
+            Self::Python | Self::PythonAsyncio => {
                 let package = rust_driver.with_file_name("../python");
                 ensure!(package.exists(), "the Python package is not built: run client/python/develop");
                 let mut python = Command::new("python3");
                 python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests/driver.py"));
-                python.args((self == Self::Asyncio).then_some("--asyncio")).env("PYTHONPATH", package);
+                python.args((self == Self::PythonAsyncio).then_some("--asyncio")).env("PYTHONPATH", package);
                 python
             }
         };

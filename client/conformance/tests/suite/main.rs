@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use futures::{StreamExt, stream};
 
-use drivers::Language::{self, Asyncio, Python, Rust};
+use drivers::Language::{self, Python, PythonAsyncio, Rust};
 
 /// The number of scenarios that run concurrently. Many scenarios spend their time waiting for a timeout.
 const CONCURRENT_SCENARIOS: usize = 4;
@@ -57,13 +57,13 @@ async fn blocking_python_sdk_passes_the_scenarios() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs python-sdk"]
 async fn asyncio_python_sdk_passes_the_scenarios() -> Result<()> {
-    run_scenarios(&[[Asyncio, Asyncio]]).await
+    run_scenarios(&[[PythonAsyncio, PythonAsyncio]]).await
 }
 
 #[tokio::test]
 #[ignore = "needs python-sdk"]
 async fn python_sdk_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
-    let pairs = [[Rust, Python], [Rust, Asyncio], [Python, Asyncio]];
+    let pairs = [[Rust, Python], [Rust, PythonAsyncio], [Python, PythonAsyncio]];
     run_scenarios(pairs.map(|[a, b]| [[a, b], [b, a]]).as_flattened()).await
 }
 

@@ -9,17 +9,17 @@ use serde_json::{Map, Value, json};
 use crate::venue::{PARTIES, key};
 
 /// Replaces the party and asset ids in responses with the names that scenario files use.
-pub(crate) struct Notation {
-    names: BTreeMap<String, &'static str>,
+pub(crate) struct ScenarioNotation {
+    names_by_party_id: BTreeMap<String, &'static str>,
 }
 
-impl Notation {
+impl ScenarioNotation {
     pub(crate) fn new() -> Result<Self> {
         let names = PARTIES.into_iter().map(|name| Ok((key(name)?.party().to_string(), name)));
-        Ok(Self { names: names.collect::<Result<_>>()? })
+        Ok(Self { names_by_party_id: names.collect::<Result<_>>()? })
     }
 
-    pub(crate) fn observe(&self, response: Response) -> Result<Value> {
+    pub(crate) fn convert_response(&self, response: Response) -> Result<Value> {
         self.rewrite(response.unwrap_or_else(|failure| {
             json!({
                 "error": failure.kind,
@@ -33,7 +33,7 @@ impl Notation {
 
     fn rewrite(&self, value: Value) -> Result<Value> {
         Ok(match value {
-            Value::String(text) => self.name(&text).unwrap_or(text).into(),
+            Value::String(text) => self.name_for_id(&text).unwrap_or(text).into(),
             Value::Array(items) => {
                 let mut items = items.into_iter().map(|item| self.rewrite(item)).collect::<Result<Vec<_>>>()?;
                 // Sort transfers, references and balances by their string form, because the SDK does not specify their
@@ -49,14 +49,16 @@ impl Notation {
         })
     }
 
-    fn name(&self, id: &str) -> Option<String> {
-        let Some((symbol, issuer)) = id.split_once('@') else { return self.names.get(id).map(ToString::to_string) };
-        Some(format!("{symbol}@{}", self.names.get(issuer)?).replace("@bank", ""))
+    fn name_for_id(&self, id: &str) -> Option<String> {
+        let Some((symbol, issuer)) = id.split_once('@') else {
+            return self.names_by_party_id.get(id).map(ToString::to_string);
+        };
+        Some(format!("{symbol}@{}", self.names_by_party_id.get(issuer)?).replace("@bank", ""))
     }
 }
 
 fn abbreviate(fields: Map<String, Value>) -> Result<Value> {
-    let field = |name: &str| text(&fields[name]);
+    let field = |name: &str| value_to_string(&fields[name]);
     let mut names: Vec<&str> = fields.keys().map(String::as_str).collect();
     names.sort_unstable();
     Ok(match names[..] {
@@ -107,7 +109,7 @@ pub(crate) fn select(value: &Value, path: &str) -> String {
             (name, _) => values.iter().filter_map(|value| value.get(name)).flat_map(flatten).collect(),
         };
     }
-    values.iter().map(text).collect::<Vec<_>>().join(", ")
+    values.iter().map(value_to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn flatten(value: &Value) -> Vec<Value> {
@@ -117,12 +119,12 @@ fn flatten(value: &Value) -> Vec<Value> {
 fn count_occurrences(values: &[Value]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for value in values {
-        *counts.entry(text(value)).or_default() += 1;
+        *counts.entry(value_to_string(value)).or_default() += 1;
     }
     counts
 }
 
-fn text(value: &Value) -> String {
+fn value_to_string(value: &Value) -> String {
     short_form(value).map_or_else(|| value.to_string(), str::to_owned)
 }
 

@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::drivers::{DriverPool, Language};
-use crate::observation::{Notation, select};
+use crate::observation::{ScenarioNotation, select};
 use crate::scenario::{Scenario, Step};
-use crate::venue::{LEDGER_NAME, LedgerFixture, asset, key};
+use crate::venue::{LEDGER_NAME, LedgerFixture, key, parse_asset};
 
 /// The time limit of a scenario step. It exceeds the SDK's default timeout, so that only a call that hangs reaches it.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,30 +24,30 @@ const EVENTS_WAIT_MS: u64 = 40_000;
 const SETTLEMENT_FIELDS: [&str; 8] =
     ["kind", "time_ms", "state", "transaction", "batch", "terms", "transfers", "references"];
 
-type Call = JoinHandle<Result<Response, NoResponse>>;
+type PendingCall = JoinHandle<Result<Response, NoResponse>>;
 
-struct Run {
+struct ScenarioRun {
     fixture: LedgerFixture,
-    notation: Notation,
+    notation: ScenarioNotation,
     pool: Arc<DriverPool>,
     languages: [Language; 2],
-    sessions: [Option<Session>; 2],
+    sessions: [Option<DriverSession>; 2],
     /// Calls that were started and not yet awaited, with the index of their driver.
-    background_calls: Vec<(usize, Call)>,
+    background_calls: Vec<(usize, PendingCall)>,
     variables: BTreeMap<String, Value>,
 }
 
 /// An SDK driver process that is connected to the scenario's ledger, and the accounts that it has opened.
-struct Session {
+struct DriverSession {
     driver: DriverProcess,
     accounts: BTreeSet<String>,
 }
 
 pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc<DriverPool>) -> Result<()> {
     let started_at = Instant::now();
-    let mut run = Run {
+    let mut run = ScenarioRun {
         fixture: LedgerFixture::start().await?,
-        notation: Notation::new()?,
+        notation: ScenarioNotation::new()?,
         pool,
         languages,
         sessions: [None, None],
@@ -55,11 +55,11 @@ pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc
         variables: BTreeMap::new(),
     };
     for step in &scenario.steps {
-        let result = timeout(STEP_TIMEOUT, Box::pin(run.step(step))).await;
+        let result = timeout(STEP_TIMEOUT, Box::pin(run.run_step(step))).await;
         result.context("the step hangs").flatten().with_context(|| step.source.clone())?;
     }
     ensure!(run.background_calls.is_empty(), "a call was started and never awaited");
-    ensure!(run.fixture.node.planned_failures() == 0, "a planned failure never happened");
+    ensure!(run.fixture.node.planned_fault_count() == 0, "a planned failure never happened");
     println!("{:5} ms {languages:?} {}", started_at.elapsed().as_millis(), scenario.name);
     for (language, session) in languages.into_iter().zip(run.sessions) {
         if let Some(session) = session {
@@ -69,8 +69,8 @@ pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc
     Ok(())
 }
 
-impl Run {
-    async fn step(&mut self, step: &Step) -> Result<()> {
+impl ScenarioRun {
+    async fn run_step(&mut self, step: &Step) -> Result<()> {
         let mut words = step.command.iter().peekable();
         let is_background = words.next_if(|word| *word == "start").is_some();
         let count =
@@ -83,8 +83,8 @@ impl Run {
             let words = words.collect::<Result<Vec<_>>>()?;
             match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
                 ["await"] => calls.append(&mut self.background_calls),
-                ["node", ref rest @ ..] => self.fixture.node_step(rest).await?,
-                ["ledger", ref rest @ ..] => results.push(self.fixture.ledger_step(rest).await?),
+                ["node", ref rest @ ..] => self.fixture.run_node_step(rest).await?,
+                ["ledger", ref rest @ ..] => results.push(self.fixture.run_ledger_step(rest).await?),
                 [caller, "kill"] => self.kill(parse_caller(caller).1).await?,
                 [caller, operation, ref arguments @ ..] => calls.push(self.call(caller, operation, arguments).await?),
                 _ => bail!("unknown step"),
@@ -94,9 +94,9 @@ impl Run {
             self.background_calls.append(&mut calls);
         }
         for (_, call) in calls {
-            results.push(self.notation.observe(call.await??)?);
+            results.push(self.notation.convert_response(call.await??)?);
         }
-        self.check(&step.expectations, &results.into())
+        self.check_expectations(&step.expectations, &results.into())
     }
 
     async fn kill(&mut self, driver: usize) -> Result<()> {
@@ -108,29 +108,29 @@ impl Run {
     }
 
     /// Sends a request, after connecting the driver and opening the account if necessary.
-    async fn call(&mut self, caller: &str, operation: &str, arguments: &[&str]) -> Result<(usize, Call)> {
+    async fn call(&mut self, caller: &str, operation: &str, arguments: &[&str]) -> Result<(usize, PendingCall)> {
         let (party, index) = parse_caller(caller);
-        let request = self.request(party, operation, arguments)?;
+        let request = self.build_request(party, operation, arguments)?;
         let mut session = match self.sessions[index].take() {
             Some(session) => session,
             None => {
                 let driver = self.pool.take(self.languages[index]).await?;
-                driver.call(self.request("sdk", "connect", &[])?).await??;
-                Session { driver, accounts: BTreeSet::new() }
+                driver.call(self.build_request("sdk", "connect", &[])?).await??;
+                DriverSession { driver, accounts: BTreeSet::new() }
             }
         };
         if operation == "connect" {
             session.accounts.clear();
         } else if party != "sdk" && session.accounts.insert(party.to_owned()) && operation != "account" {
-            session.driver.call(self.request(party, "account", &[])?).await??;
+            session.driver.call(self.build_request(party, "account", &[])?).await??;
         }
         Ok((index, tokio::spawn(self.sessions[index].insert(session).driver.call(request))))
     }
 
-    fn request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
+    fn build_request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
         let mut request = match operation {
             "connect" => json!({ "endpoints": [self.fixture.address.to_string()], "ledger": LEDGER_NAME }),
-            "account" => json!({ "seed": seed(party)?, "party": key(party)?.party().to_string() }),
+            "account" => json!({ "seed": key_seed_hex(party)?, "party": key(party)?.party().to_string() }),
             "events" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
             "verify_proof" => json!({ "trusted": self.fixture.ledger.trusted().to_string() }),
             _ => json!({}),
@@ -157,7 +157,7 @@ impl Run {
         ))
     }
 
-    fn check(&mut self, expectations: &[String], result: &Value) -> Result<()> {
+    fn check_expectations(&mut self, expectations: &[String], result: &Value) -> Result<()> {
         let result_text = || format!("{:.900}", result.to_string());
         let expects_error = expectations.iter().any(|expectation| expectation.starts_with("error"));
         ensure!(
@@ -191,7 +191,7 @@ fn parse_caller(caller: &str) -> (&str, usize) {
     caller.strip_suffix("@B").map_or((caller, 0), |party| (party, 1))
 }
 
-fn seed(name: &str) -> Result<String> {
+fn key_seed_hex(name: &str) -> Result<String> {
     Ok(hex::encode(key(name)?.signing_key().seed()))
 }
 
@@ -202,8 +202,8 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
         "timeout" | "cancel_after" | "expires_in" | "wait" | "delay" => {
             return Ok((format!("{name}_ms"), u64::try_from(humantime::parse_duration(text)?.as_millis())?.into()));
         }
-        "new" => seed(text)?.into(),
-        "keys" => text.split(',').map(seed).collect::<Result<_>>()?,
+        "new" => key_seed_hex(text)?.into(),
+        "keys" => text.split(',').map(key_seed_hex).collect::<Result<_>>()?,
         "spend" | "admin" | "recovery" => {
             let (threshold, names) = text.split_once(':').unwrap_or(("1", text));
             let keys: Result<Value> = names.split(',').map(|name| Ok(key(name)?.party().to_string())).collect();
@@ -218,11 +218,11 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
             text.split_terminator(',').map(payment).collect::<Result<_>>()?
         }
         "payer" | "to" | "party" | "old" => key(text)?.party().to_string().into(),
-        "asset" => asset(text)?.to_string().into(),
+        "asset" => parse_asset(text)?.to_string().into(),
         "amount" | "deliver" | "receive" => {
             let (number, symbol) = text.rsplit_once(' ').context("expected a number and an asset")?;
             let (unit, number) = number.strip_suffix(" minor").map_or(("decimal", number), |it| ("minor_units", it));
-            json!({ "asset": asset(symbol)?.to_string(), unit: number })
+            json!({ "asset": parse_asset(symbol)?.to_string(), unit: number })
         }
         "decimals" | "limit" | "external" => serde_json::from_str(text)?,
         "reference" | "their_reference" | "message" | "after" | "until" | "at" | "proof" | "symbol" | "name"

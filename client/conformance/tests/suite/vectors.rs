@@ -10,7 +10,7 @@ use crate::drivers::Language;
 use crate::observation::select;
 
 /// Pairs of JSON paths to compare: the path in a driver's settlement, and the path in the proof vectors' `index.json`.
-const FIELDS: [(&str, &str); 5] = [
+const COMPARED_FIELDS: [(&str, &str); 5] = [
     ("state", "state"),
     ("references", "references"),
     ("transfers.payer", "legs.payer"),
@@ -24,14 +24,14 @@ async fn verify_vectors(language: Language) -> Result<()> {
     let (ledger, keys) = (ClusterId::of_name(&select(&index, "ledger")), select(&index, "node_keys").replace(',', ""));
     let trusted = format!("{ledger} {} {keys}", index["nodes_required"]);
     let driver = language.spawn()?;
-    for vector in list(&index["valid"])?.iter().chain(list(&index["invalid"])?) {
+    for vector in expect_array(&index["valid"])?.iter().chain(expect_array(&index["invalid"])?) {
         let file = select(vector, "file");
         let proof = hex::encode(std::fs::read(directory.join(&file))?);
         let request =
             json!({ "op": "verify_proof", "proof_hex": proof, "trusted": trusted, "provers": index["prover_keys"] });
         let response = driver.call(request).await?;
         if vector["verdict"] == "settled" {
-            compare(&response.context(file.clone())?, &vector["settlements"][0]).context(file)?;
+            compare_settlement(&response.context(file.clone())?, &vector["settlements"][0]).context(file)?;
         } else {
             ensure!(response.as_ref().is_err_and(|failure| failure.kind == "invalid"), "{file}: {response:?}");
         }
@@ -39,11 +39,11 @@ async fn verify_vectors(language: Language) -> Result<()> {
     Ok(())
 }
 
-fn compare(actual: &Value, expected: &Value) -> Result<()> {
-    for (path, path_in_index) in FIELDS {
+fn compare_settlement(actual: &Value, expected: &Value) -> Result<()> {
+    for (path, path_in_index) in COMPARED_FIELDS {
         ensure!(select(actual, path) == select(expected, path_in_index), "{path} differs: {actual}");
     }
-    for (transfer, leg) in list(&actual["transfers"])?.iter().zip(list(&expected["legs"])?) {
+    for (transfer, leg) in expect_array(&actual["transfers"])?.iter().zip(expect_array(&expected["legs"])?) {
         let decimals: Option<u8> = serde_json::from_value(leg["decimals"].clone())?;
         let decimal = decimals.map(|decimals| client::with_decimals(&select(leg, "quantity"), decimals));
         let asset = format!("{}@{}", select(leg, "symbol"), select(leg, "issuer"));
@@ -53,7 +53,7 @@ fn compare(actual: &Value, expected: &Value) -> Result<()> {
     Ok(())
 }
 
-fn list(value: &Value) -> Result<&Vec<Value>> {
+fn expect_array(value: &Value) -> Result<&Vec<Value>> {
     value.as_array().context("expected a list")
 }
 
@@ -66,5 +66,5 @@ async fn rust_accepts_exactly_the_vectors_that_prove_a_settlement() -> Result<()
 #[ignore = "needs python-sdk"]
 async fn python_sdk_accepts_exactly_the_vectors_that_prove_a_settlement() -> Result<()> {
     verify_vectors(Language::Python).await?;
-    verify_vectors(Language::Asyncio).await
+    verify_vectors(Language::PythonAsyncio).await
 }

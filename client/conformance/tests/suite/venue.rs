@@ -29,19 +29,19 @@ pub(crate) fn key(name: &str) -> Result<Key> {
 }
 
 /// Parses an asset written as `SYMBOL@issuer`. If the issuer is omitted, it is the bank.
-pub(crate) fn asset(text: &str) -> Result<AssetType> {
+pub(crate) fn parse_asset(text: &str) -> Result<AssetType> {
     let (symbol, issuer) = text.split_once('@').unwrap_or((text, "bank"));
     Ok(AssetType { issuer: key(issuer)?.party(), symbol: symbol.parse()? })
 }
 
-fn amount(text: &str) -> Result<(AssetType, Quantity)> {
+fn parse_amount(text: &str) -> Result<(AssetType, Quantity)> {
     let (number, symbol) = text.split_once(' ').context("expected a number and an asset")?;
     let decimals = ASSETS.iter().find(|(described, _)| *described == symbol).map(|(_, decimals)| *decimals);
-    Ok((asset(symbol)?, number.parse::<DecimalAmount>()?.quantity(decimals)?))
+    Ok((parse_asset(symbol)?, number.parse::<DecimalAmount>()?.quantity(decimals)?))
 }
 
-fn leg(payer: &str, receiver: &str, text: &str) -> Result<Leg> {
-    let (asset, quantity) = amount(text)?;
+fn parse_leg(payer: &str, receiver: &str, text: &str) -> Result<Leg> {
+    let (asset, quantity) = parse_amount(text)?;
     Ok(Leg { payer: key(payer)?.party(), receiver: key(receiver)?.party(), asset, quantity })
 }
 
@@ -68,7 +68,7 @@ impl LedgerFixture {
             Self { _clock: follow_system_clock(&ledger), client: ledger.client(), ledger, node, address, backup: None };
         let mut setup = fixture.client.begin().await?;
         for (symbol, decimals) in ASSETS {
-            setup.describe(AssetDescription { asset: asset(symbol)?, name: symbol.parse()?, decimals });
+            setup.describe(AssetDescription { asset: parse_asset(symbol)?, name: symbol.parse()?, decimals });
         }
         fixture.commit(vec![setup.prepare()?]).await?;
         fixture.issue_outputs("alice", "1000 USD", 1).await?;
@@ -76,7 +76,7 @@ impl LedgerFixture {
         Ok(fixture)
     }
 
-    pub(crate) async fn node_step(&self, words: &[&str]) -> Result<()> {
+    pub(crate) async fn run_node_step(&self, words: &[&str]) -> Result<()> {
         match *words {
             ["lose_request"] => self.node.plan([Mishap::LoseRequest]),
             ["lose_response"] => self.node.plan([Mishap::LoseAnswer]),
@@ -93,18 +93,19 @@ impl LedgerFixture {
         Ok(())
     }
 
-    pub(crate) async fn ledger_step(&mut self, words: &[&str]) -> Result<Value> {
+    pub(crate) async fn run_ledger_step(&mut self, words: &[&str]) -> Result<Value> {
         match *words {
-            ["time", offset] => return Ok(self.time(offset)?.unix_millis().into()),
+            ["time", offset] => return Ok(self.time_from_now(offset)?.unix_millis().into()),
             ["size"] => return Ok(self.ledger.size().into()),
             ["since", size] => return Ok((self.ledger.size() - size.parse::<u64>()?).into()),
             ["id", party] => return Ok(key(party)?.party().to_string().into()),
             ["transfer", from, to, text] => {
-                let ((asset, quantity), wallet) = (amount(text)?, Account::open(&self.client, key(from)?).await?);
+                let ((asset, quantity), wallet) = (parse_amount(text)?, Account::open(&self.client, key(from)?).await?);
                 ensure!(wallet.transfer(key(to)?.party(), asset, quantity).await?.is_committed());
             }
             ["redeem", text, ref reference @ ..] => {
-                let ((asset, quantity), mut wallet) = (amount(text)?, Account::open(&self.client, key("bank")?).await?);
+                let ((asset, quantity), mut wallet) =
+                    (parse_amount(text)?, Account::open(&self.client, key("bank")?).await?);
                 if let [reference] = reference {
                     wallet = wallet.with_reference(reference.parse()?);
                 }
@@ -115,7 +116,7 @@ impl LedgerFixture {
             ["give", to, amount, outputs] => self.issue_outputs(to, amount, outputs.parse()?).await?,
             ["batch", to, amount, ref transactions @ ..] => self.commit_batch(to, amount, transactions).await?,
             ["propose", from, to, deliver, receive] => {
-                let legs = vec![leg(from, to, deliver)?, leg(to, from, receive)?];
+                let legs = vec![parse_leg(from, to, deliver)?, parse_leg(to, from, receive)?];
                 return self.propose(from, &Terms { legs, nonce: self.ledger.size() }).await;
             }
             ["propose_again", from, terms] => {
@@ -137,17 +138,17 @@ impl LedgerFixture {
     }
 
     /// The time at an offset from now, such as `+10s` or `-1m`.
-    fn time(&self, offset: &str) -> Result<LogTime> {
+    fn time_from_now(&self, offset: &str) -> Result<LogTime> {
         let millis = u64::try_from(parse_duration(offset.trim_start_matches(['+', '-']))?.as_millis())?;
         let now = self.ledger.clock().unix_millis();
         Ok(LogTime::from_unix_millis(if offset.starts_with('-') { now - millis } else { now + millis }))
     }
 
     /// Issues `output_count` outputs of the same amount to a party, in one transaction without a reference.
-    async fn issue_outputs(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
-        let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
+    async fn issue_outputs(&self, to: &str, amount_text: &str, output_count: usize) -> Result<()> {
+        let (to, (asset, quantity)) = (key(to)?.party(), parse_amount(amount_text)?);
         let mut transaction = self.client.begin().await?;
-        for _ in 0..outputs {
+        for _ in 0..output_count {
             transaction.issue(asset, to, quantity);
         }
         self.commit(vec![transaction.prepare()?]).await
@@ -155,8 +156,8 @@ impl LedgerFixture {
 
     /// Commits several transactions in one batch. Each element of `transactions` is a comma-separated list of
     /// references, and the amount is issued once per reference.
-    async fn commit_batch(&self, to: &str, text: &str, transactions: &[&str]) -> Result<()> {
-        let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
+    async fn commit_batch(&self, to: &str, amount_text: &str, transactions: &[&str]) -> Result<()> {
+        let (to, (asset, quantity)) = (key(to)?.party(), parse_amount(amount_text)?);
         let mut members = Vec::new();
         for references in transactions {
             let mut transaction = self.client.begin().await?;
@@ -190,7 +191,7 @@ impl LedgerFixture {
     /// funds for an hour.
     async fn propose(&self, from: &str, terms: &Terms) -> Result<Value> {
         let account = Account::open(&self.client, key(from)?).await?;
-        let (outcome, _) = account.propose(terms, self.time("+1h")?).await?;
+        let (outcome, _) = account.propose(terms, self.time_from_now("+1h")?).await?;
         ensure!(outcome.is_committed(), "{outcome:?}");
         Ok(terms.id().to_string().into())
     }

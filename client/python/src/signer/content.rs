@@ -9,7 +9,7 @@ use ledger::{Body, Party, UnsignedPass};
 use pyo3::prelude::*;
 
 use super::decoded;
-use crate::failure::{Failure, Fallible};
+use crate::failure::{BindingResult, Failure};
 
 /// The content of a signing request. Requests are sent between machines, so add a new variant instead of changing the
 /// encoding of an existing variant.
@@ -35,7 +35,7 @@ impl Content {
 
 /// Returns the message to sign, the canonical encoding of the content, and the content as JSON.
 #[pyfunction]
-pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48], Vec<u8>, String)> {
+pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> BindingResult<([u8; 48], Vec<u8>, String)> {
     let invalid = |_| Failure::invalid("this is not a signing request: pass the unchanged result of bytes(request)");
     py.detach(|| {
         let (message, encoded, mut json, party, policy) = match borsh::from_slice(bytes).map_err(invalid)? {
@@ -43,16 +43,26 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48]
                 let message_under_policy =
                     |policy| authorization_message(&body.id(), body.atomic.as_ref(), &party, &policy);
                 let message = policy.map_or_else(|| body.signed_message(), message_under_policy);
-                (message, canonical_bytes(&body), decoded::transaction(&body), party, policy)
+                (message, canonical_bytes(&body), decoded::transaction_json(&body), party, policy)
             }
             Content::ReadCredential(policy, credential) => {
                 let message =
                     policy.map_or_else(|| credential.message(), |policy| ReadCredential::message(&credential, &policy));
-                (message, canonical_bytes(&credential), decoded::credential(&credential), credential.party, policy)
+                (
+                    message,
+                    canonical_bytes(&credential),
+                    decoded::credential_json(&credential),
+                    credential.party,
+                    policy,
+                )
             }
-            Content::PolicyChange(change) => {
-                (change.message(), canonical_bytes(&change), decoded::change(&change), change.party, change.previous)
-            }
+            Content::PolicyChange(change) => (
+                change.message(),
+                canonical_bytes(&change),
+                decoded::policy_change_json(&change),
+                change.party,
+                change.previous,
+            ),
         };
         // Add the party and policy id to the JSON only if the party has a signing policy, because a founding key's
         // transaction signature covers neither.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::policy::policy_fields;
 
-pub(super) fn change(change: &PolicyChange) -> Value {
+pub(super) fn policy_change_json(change: &PolicyChange) -> Value {
     let (action, attempt) = match change.action {
         PolicyAction::Set(_) => ("set", None),
         PolicyAction::StartRecovery { attempt, .. } => ("start_recovery", Some(attempt)),
@@ -27,7 +27,7 @@ pub(super) fn change(change: &PolicyChange) -> Value {
     })
 }
 
-pub(super) fn credential(unsigned: &UnsignedPass) -> Value {
+pub(super) fn credential_json(unsigned: &UnsignedPass) -> Value {
     json!({
         "kind": "read_credential",
         "valid_until": unsigned.valid_until.unix_millis(),
@@ -36,13 +36,13 @@ pub(super) fn credential(unsigned: &UnsignedPass) -> Value {
     })
 }
 
-pub(super) fn transaction(body: &Body) -> Value {
+pub(super) fn transaction_json(body: &Body) -> Value {
     let no_movements = Movements { inputs: vec![], references: vec![], outputs: vec![], supply: vec![], terms: vec![] };
     let (movements, command) = match &body.intent {
         Intent::Movements(movements) => (movements, Vec::new()),
-        Intent::Command(Command::Settle { terms }) => (&no_movements, legs(terms)),
+        Intent::Command(Command::Settle { terms }) => (&no_movements, legs_json(terms)),
         &Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
-            (&no_movements, vec![leg(&Leg { payer: from, receiver: to, asset, quantity })])
+            (&no_movements, vec![leg_json(&Leg { payer: from, receiver: to, asset, quantity })])
         }
     };
     let (mut references, mut assets) = (Vec::new(), Vec::new());
@@ -66,15 +66,15 @@ pub(super) fn transaction(body: &Body) -> Value {
         "signers": body.signers.iter().map(ToString::to_string).collect::<Value>(),
         "references": references,
         "assets": assets,
-        "inputs": movements.inputs.iter().map(|input| contract(&input.contract)).collect::<Value>(),
-        "outputs": movements.outputs.iter().map(contract).collect::<Value>(),
-        "supply": movements.supply.iter().map(supply).collect::<Value>(),
-        "terms": movements.terms.iter().map(terms).collect::<Value>(),
+        "inputs": movements.inputs.iter().map(|input| contract_json(&input.contract)).collect::<Value>(),
+        "outputs": movements.outputs.iter().map(contract_json).collect::<Value>(),
+        "supply": movements.supply.iter().map(supply_change_json).collect::<Value>(),
+        "terms": movements.terms.iter().map(terms_json).collect::<Value>(),
         "command": command,
     })
 }
 
-fn contract(contract: &Contract) -> Value {
+fn contract_json(contract: &Contract) -> Value {
     let mut fields = match contract {
         Contract::Position(position) => json!({ "type": "position", "owner": position.owner.to_string() }),
         Contract::Grant(grant) => json!({ "type": "grant", "owner": grant.owner.to_string() }),
@@ -92,24 +92,24 @@ fn contract(contract: &Contract) -> Value {
     fields
 }
 
-fn supply(change: &SupplyChange) -> Value {
+fn supply_change_json(change: &SupplyChange) -> Value {
     json!({ "asset": change.asset.to_string(), "minor_units": change.quantity.minor_units().to_string() })
 }
 
-fn terms(entry: &TermsEntry) -> Value {
+fn terms_json(entry: &TermsEntry) -> Value {
     let action = match entry.action {
         TermsAction::Propose => "propose",
         TermsAction::Settle => "settle",
         TermsAction::Reject => "reject",
     };
-    json!({ "action": action, "id": entry.terms.id().to_string(), "legs": legs(&entry.terms) })
+    json!({ "action": action, "id": entry.terms.id().to_string(), "legs": legs_json(&entry.terms) })
 }
 
-fn legs(terms: &Terms) -> Vec<Value> {
-    terms.legs.iter().map(leg).collect()
+fn legs_json(terms: &Terms) -> Vec<Value> {
+    terms.legs.iter().map(leg_json).collect()
 }
 
-fn leg(leg: &Leg) -> Value {
+fn leg_json(leg: &Leg) -> Value {
     json!({
         "payer": leg.payer.to_string(),
         "receiver": leg.receiver.to_string(),

@@ -7,24 +7,24 @@ use seriatim_client::strategy::{Outbox, Request, StrategyOptions, open};
 use seriatim_client::testkit::LocalLedger;
 use seriatim_client::{Account, AssetType, Key, Leg, Party, Quantity, Rejection};
 
-fn key() -> Key {
+fn alice_key() -> Key {
     Key::from_seed([1; 32])
 }
 
 /// Funds Alice with 1,000 CASH in one position. Returns her account, the asset and Bob's party.
 async fn fund_alice(ledger: &LocalLedger) -> (Account, AssetType, Party) {
-    let alice = Account::open(&ledger.client(), key()).await.unwrap();
+    let alice = Account::open(&ledger.client(), alice_key()).await.unwrap();
     let cash = alice.asset("CASH".parse().unwrap());
     assert!(alice.issue(cash.symbol, alice.party(), Quantity::new(1_000)).await.unwrap().is_committed());
     (alice, cash, Key::from_seed([2; 32]).party())
 }
 
 #[tokio::test]
-async fn a_payment_is_identified_by_its_reference_and_not_by_its_number() {
+async fn payments_are_deduplicated_only_by_their_reference() {
     let ledger = LocalLedger::new("tests");
     let (alice, cash, bob) = fund_alice(&ledger).await;
     let strategy =
-        open(&ledger.client(), key(), &"serial".parse().unwrap(), &StrategyOptions::default()).await.unwrap();
+        open(&ledger.client(), alice_key(), &"serial".parse().unwrap(), &StrategyOptions::default()).await.unwrap();
     let payment = Leg { payer: alice.party(), receiver: bob, asset: cash, quantity: Quantity::new(100) };
     strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap();
     assert_eq!(strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap_err().code(), 214);
@@ -43,7 +43,7 @@ async fn recovery_identifies_a_payment_that_was_not_recorded() {
     payment.spend_all(&alice.wallet().positions(&alice.party(), &cash));
     payment.transfer(alice.party(), bob, cash, Quantity::new(100)).reference(alice.party(), "P-1".parse().unwrap());
     let outbox = Outbox::open(directory.path()).unwrap();
-    outbox.keep(&payment.prepare().unwrap().sign(&key()).unwrap().finish().unwrap()).await.unwrap();
+    outbox.keep(&payment.prepare().unwrap().sign(&alice_key()).unwrap().finish().unwrap()).await.unwrap();
 
     let (transaction, outcome) = outbox.recover(&client).await.unwrap().remove(0);
     assert!(outcome.is_committed());

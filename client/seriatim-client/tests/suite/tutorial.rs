@@ -94,7 +94,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[expect(dead_code, reason = "needs a cluster")]
-async fn on_a_cluster() -> Result<(), Box<dyn std::error::Error>> {
+async fn connect_to_cluster_example() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
     let ledger = Ledger::builder("dev").endpoints(nodes).connect().await?;
     let alice = ledger.account(Key::load("alice.key".as_ref())?).await?;
@@ -113,7 +113,7 @@ fn the_tutorial_runs() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn the_manual_shows_this_code() {
+fn every_example_in_the_sdk_guides_appears_in_this_file() {
     let compact = |code: &str| code.replace([' ', '\n'], "").replace("Ok(())}", "");
     let tested = compact(include_str!("tutorial.rs"));
     for page in [

@@ -13,7 +13,7 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::Party;
 use proto::addressee::LedgerMismatch;
-use proto::privacy::{CredentialRefusal, blocked_party};
+use proto::privacy::{CredentialRefusal, blocked_party_from_problem};
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -27,23 +27,23 @@ use crate::connection::endpoint_table::{AttemptFailure, find_ledger_mismatch};
 const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(100);
 /// How long a call waits for unreachable nodes if all reachable nodes serve another ledger. This is long enough for a
 /// node to restart.
-const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
+const LEDGER_MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 
 /// The attempts of a call that have failed.
 struct FailedAttempts {
-    started: Instant,
+    started_at: Instant,
     deadline: Instant,
     count: u32,
     may_have_executed: bool,
     /// The number of attempts that were refused because of their read credentials.
-    credential_refusals: u32,
+    credential_refusal_count: u32,
     /// The parties whose read credentials were refused, because the ledger has blocked those parties after being
     /// restored from a backup.
     blocked_parties: BTreeSet<Party>,
     /// The latest error for each endpoint that was unreachable or serves another ledger, by endpoint index.
-    unreachable: BTreeMap<usize, Problem>,
+    unreachable_endpoints: BTreeMap<usize, Problem>,
 }
 
 impl Client {
@@ -58,7 +58,7 @@ impl Client {
 
     /// Makes a state-changing call, with the same retries as [`Self::call`]. The error reports an unknown outcome if an
     /// attempt may have executed and no node has since given a final response.
-    pub(super) async fn write<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
+    pub(super) async fn call_mutating<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
     {
@@ -74,9 +74,9 @@ impl Client {
     pub(crate) async fn open_stream<T: Send + 'static, F>(
         &self,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
-    ) -> Result<(usize, Messages<T>), Problem>
+    ) -> Result<(usize, MessageStream<T>), Problem>
     where
-        F: Future<Output = Result<Messages<T>, Problem>>,
+        F: Future<Output = Result<MessageStream<T>, Problem>>,
     {
         let (position, stream) =
             self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
@@ -84,9 +84,9 @@ impl Client {
     }
 
     /// Makes one attempt to open a submission stream to an endpoint.
-    pub(crate) async fn open_pipeline(&self, position: usize) -> Result<BatchStream, Problem> {
-        let end = Instant::now() + self.silence_max();
-        let opening = async {
+    pub(crate) async fn open_submission_stream(&self, position: usize) -> Result<BatchStream, Problem> {
+        let end = Instant::now() + self.response_wait_max();
+        let open_attempt = async {
             let node = self.verified_node(position, end).await?;
             tokio::select! {
                 biased;
@@ -100,7 +100,7 @@ impl Client {
             }
         };
         let BatchStream { outgoing, incoming } =
-            opening.await.map_err(|failure| self.record_failure(position, failure))?;
+            open_attempt.await.map_err(|failure| self.record_failure(position, failure))?;
         Ok(BatchStream { outgoing, incoming: self.monitor_stream(position, incoming) })
     }
 
@@ -115,34 +115,35 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let (started, unreachable) = (Instant::now(), BTreeMap::new());
-        let mut failed = FailedAttempts {
-            started,
+        let mut failed_attempts = FailedAttempts {
+            started_at: started,
             deadline,
             count: 0,
             may_have_executed: false,
-            credential_refusals: 0,
+            credential_refusal_count: 0,
             blocked_parties: BTreeSet::new(),
-            unreachable,
+            unreachable_endpoints: unreachable,
         };
         // Continue to poll earlier attempts on unresponsive nodes, so that a late response is still accepted.
-        let mut overdue = FuturesUnordered::new();
+        let mut overdue_attempts = FuturesUnordered::new();
         loop {
-            let position = self.next_endpoint(&failed);
+            let position = self.next_endpoint(&failed_attempts);
             let end = Instant::now() + self.attempt_time_limit(deadline);
             let result = match self.verified_node(position, end).await {
                 Ok(node) => {
-                    let mut running = Box::pin(attempt(node).map(move |response| response.map(|it| (position, it))));
+                    let mut current_attempt =
+                        Box::pin(attempt(node).map(move |response| response.map(|it| (position, it))));
                     let result = loop {
                         // All branches are cancel safe, because the attempt futures are owned outside the `select!`.
                         tokio::select! {
                             biased;
-                            response = &mut running => break response.map_err(AttemptFailure::from),
-                            Some(late) = overdue.next() => if let Ok(response) = late { break Ok(response) },
+                            response = &mut current_attempt => break response.map_err(AttemptFailure::from),
+                            Some(late) = overdue_attempts.next() => if let Ok(response) = late { break Ok(response) },
                             failure = self.attempt_timeout(position, end) => break Err(failure),
                         }
                     };
                     if result.as_ref().is_err_and(|failure| failure.responsive_endpoint.is_some()) {
-                        overdue.push(running);
+                        overdue_attempts.push(current_attempt);
                     }
                     result
                 }
@@ -156,17 +157,19 @@ impl Client {
                 }
                 Err(failure) => failure,
             };
-            let pause = self.retry_after(&mut failed, position, failure);
-            sleep(pause.map_err(|problem| (problem, failed.may_have_executed))?).await;
+            let pause = self.next_retry_delay(&mut failed_attempts, position, failure);
+            sleep(pause.map_err(|problem| (problem, failed_attempts.may_have_executed))?).await;
         }
     }
 
     /// Chooses the endpoint for the next attempt: the endpoint in use, unless this call has already found it
     /// unreachable and an alternative remains.
-    fn next_endpoint(&self, failed: &FailedAttempts) -> usize {
-        let current = self.endpoint();
+    fn next_endpoint(&self, failed_attempts: &FailedAttempts) -> usize {
+        let current = self.current_endpoint_position();
         let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
-        let next = positions.find(|it| !failed.unreachable.contains_key(&self.table_index(*it))).unwrap_or(current);
+        let next = positions
+            .find(|it| !failed_attempts.unreachable_endpoints.contains_key(&self.table_index(*it)))
+            .unwrap_or(current);
         if next != current {
             self.switch_endpoint(current, next);
         }
@@ -180,11 +183,11 @@ impl Client {
         end: Instant,
     ) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let (endpoint_table, endpoint) = (&self.shared.endpoint_table, self.table_index(position));
-        if let Some(node) = endpoint_table.admitted_node(endpoint) {
+        if let Some(node) = endpoint_table.verified_node(endpoint) {
             return Ok(node);
         }
-        let admitted = timeout_at(end, endpoint_table.admit(endpoint).boxed()).await;
-        admitted.unwrap_or_else(|_elapsed| Err(endpoint_table.no_response_error(endpoint).into()))
+        let verify_result = timeout_at(end, endpoint_table.verify_endpoint(endpoint).boxed()).await;
+        verify_result.unwrap_or_else(|_elapsed| Err(endpoint_table.no_response_error(endpoint).into()))
     }
 
     /// Completes when the attempt reaches its deadline or its node is found unresponsive.
@@ -201,7 +204,7 @@ impl Client {
     }
 
     /// Records a failed attempt. Returns the delay before the next attempt, or the error with which the call fails.
-    fn retry_after(
+    fn next_retry_delay(
         &self,
         failed: &mut FailedAttempts,
         position: usize,
@@ -216,10 +219,10 @@ impl Client {
         }
         failed.may_have_executed |= problem.effect() == Effect::Unknown;
         match problem.kind == ProblemKind::Unreachable && !is_silent {
-            true => failed.unreachable.insert(self.table_index(position), problem.clone()),
-            false => failed.unreachable.remove(&self.table_index(position)),
+            true => failed.unreachable_endpoints.insert(self.table_index(position), problem.clone()),
+            false => failed.unreachable_endpoints.remove(&self.table_index(position)),
         };
-        if blocked_party(&problem)
+        if blocked_party_from_problem(&problem)
             .is_some_and(|it| self.shared.credentials.mark_blocked(&it) && failed.blocked_parties.insert(it))
         {
             // Retry immediately. The next attempt omits the blocked party's read credential, unless the call requires
@@ -228,19 +231,19 @@ impl Client {
         }
         let refusal = CredentialRefusal::from_problem(&problem)
             .filter(|refusal| self.shared.credentials.record_refusal(*refusal));
-        failed.credential_refusals += u32::from(refusal.is_some());
+        failed.credential_refusal_count += u32::from(refusal.is_some());
         // Allow two extra credential refusals if signing policies are in use, because a policy can change again while a
         // read credential is being renewed.
         let refusals_max = self.endpoint_count() + if self.shared.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
             // Retry immediately with read credentials, because the refusal has just revealed that the ledger is
             // private.
-            _ if refusal == Some(CredentialRefusal::Needed) && failed.credential_refusals == 1 => {
+            _ if refusal == Some(CredentialRefusal::Missing) && failed.credential_refusal_count == 1 => {
                 return Ok(Duration::ZERO);
             }
             // Refresh the ledger time and try another node, because a wrong clock on either side can make a read
             // credential appear invalid.
-            _ if refusal == Some(CredentialRefusal::Invalid) && failed.credential_refusals <= refusals_max => {
+            _ if refusal == Some(CredentialRefusal::Invalid) && failed.credential_refusal_count <= refusals_max => {
                 self.invalidate_cluster_cache();
                 self.fail_over_from(position);
             }
@@ -259,29 +262,29 @@ impl Client {
             Retry::Later => {}
             Retry::Elsewhere => self.fail_over_from(position),
         }
-        let all_unreachable =
-            (failed.unreachable.len() == self.shared.endpoints.len()).then(|| all_unreachable(&failed.unreachable));
+        let all_unreachable = (failed.unreachable_endpoints.len() == self.shared.endpoints.len())
+            .then(|| all_unreachable_error(&failed.unreachable_endpoints));
         if let Some(all_unreachable) =
             all_unreachable.as_ref().filter(|all_unreachable| self.should_fail_early(failed, all_unreachable))
         {
             return Err(all_unreachable.clone());
         }
         let pause = self.budgeted_backoff(failed.count, &problem);
-        let needed = if failed.may_have_executed { Duration::ZERO } else { RETRY_TIME_LEFT_MIN };
-        if Instant::now() + pause + needed >= failed.deadline {
+        let time_left_min = if failed.may_have_executed { Duration::ZERO } else { RETRY_TIME_LEFT_MIN };
+        if Instant::now() + pause + time_left_min >= failed.deadline {
             return Err(all_unreachable.unwrap_or(problem));
         }
         Ok(pause)
     }
 
     /// Returns whether to fail a call before its deadline because none of the ledger's nodes could be reached.
-    fn should_fail_early(&self, failed: &FailedAttempts, all_unreachable: &Problem) -> bool {
-        let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
+    fn should_fail_early(&self, failed_attempts: &FailedAttempts, all_unreachable: &Problem) -> bool {
+        let (waited, mismatch) = (failed_attempts.started_at.elapsed(), LedgerMismatch::of(all_unreachable));
         let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
         let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();
         let contact = self.shared.first_contact_timeout.saturating_add(lookup.unwrap_or_default());
-        failed.unreachable.values().all(|problem| LedgerMismatch::of(problem).is_some())
-            || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= MISMATCH_TIMEOUT)
+        failed_attempts.unreachable_endpoints.values().all(|problem| LedgerMismatch::of(problem).is_some())
+            || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= LEDGER_MISMATCH_TIMEOUT)
             || (!self.shared.has_received_response.load(Ordering::Relaxed) && waited >= contact)
     }
 
@@ -296,11 +299,11 @@ impl Client {
     }
 
     /// Wraps a stream so that it ends with an error if its node becomes unresponsive.
-    fn monitor_stream<T: Send + 'static>(&self, position: usize, messages: Messages<T>) -> Messages<T> {
+    fn monitor_stream<T: Send + 'static>(&self, position: usize, messages: MessageStream<T>) -> MessageStream<T> {
         let (client, endpoint_table, endpoint) =
             (self.clone(), Arc::clone(&self.shared.endpoint_table), self.table_index(position));
         let mut open = Some((messages, async move { endpoint_table.watch_stream(endpoint).await }.boxed()));
-        let monitored = stream::poll_fn(move |context| {
+        let monitored_stream = stream::poll_fn(move |context| {
             let Some((messages, failure)) = &mut open else { return Poll::Ready(None) };
             let failure = match messages.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(message))) => {
@@ -320,12 +323,12 @@ impl Client {
             }
             Poll::Ready(failure.map(|failure| Err(client.record_failure(position, failure))))
         });
-        monitored.boxed()
+        monitored_stream.boxed()
     }
 }
 
 /// Builds the error for a call that reached no node of the ledger, with the reason for each endpoint.
-fn all_unreachable(unreachable: &BTreeMap<usize, Problem>) -> Problem {
+fn all_unreachable_error(unreachable: &BTreeMap<usize, Problem>) -> Problem {
     find_ledger_mismatch(unreachable.values()).unwrap_or_else(|| {
         let reasons: Vec<&str> = unreachable.values().map(|problem| problem.message.as_str()).collect();
         Problem::new(ProblemKind::Unreachable, reasons.join("; "))

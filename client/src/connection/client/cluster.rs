@@ -34,12 +34,12 @@ pub(super) struct ClusterCache {
 #[derive(Debug, Default)]
 struct CacheState {
     /// The cached cluster metadata and its expiry time.
-    cached: Option<(Arc<Cluster>, Instant)>,
+    cached_cluster: Option<(Arc<Cluster>, Instant)>,
     /// The highest configuration epoch that the client has seen.
     epoch: u64,
     /// The number of times that the cache has been invalidated.
-    invalidations: u64,
-    invalidations_handled: u64,
+    invalidation_count: u64,
+    handled_invalidation_count: u64,
 }
 
 impl ClusterCache {
@@ -52,7 +52,7 @@ impl ClusterCache {
         let mut state = self.lock();
         if head.epoch > state.epoch {
             state.epoch = head.epoch;
-            state.invalidations += 1;
+            state.invalidation_count += 1;
         }
     }
 
@@ -60,8 +60,8 @@ impl ClusterCache {
     /// only the first caller gets `None`, and other callers use the stale entry during the refresh.
     fn get_fresh(&self) -> Option<Arc<Cluster>> {
         let mut state = self.lock();
-        let is_invalidated = state.invalidations > state.invalidations_handled;
-        let (cluster, until) = state.cached.as_mut().filter(|_| !is_invalidated)?;
+        let is_invalidated = state.invalidation_count > state.handled_invalidation_count;
+        let (cluster, until) = state.cached_cluster.as_mut().filter(|_| !is_invalidated)?;
         let now = Instant::now();
         if now < *until {
             return Some(Arc::clone(cluster));
@@ -88,12 +88,15 @@ impl Client {
         let cache = &self.shared.cluster;
         let (invalidations, was_invalidated) = {
             let state = cache.lock();
-            (state.invalidations, state.invalidations > state.invalidations_handled || state.cached.is_none())
+            (
+                state.invalidation_count,
+                state.invalidation_count > state.handled_invalidation_count || state.cached_cluster.is_none(),
+            )
         };
         let _refresh_guard = cache.refresh_lock.lock().await;
         let (old, invalidations_handled) = {
             let state = cache.lock();
-            (state.cached.clone(), state.invalidations_handled)
+            (state.cached_cluster.clone(), state.handled_invalidation_count)
         };
         let Some((old, _)) = old else { return self.fetch_cluster().await.map(Arc::new) };
         if was_invalidated && invalidations_handled >= invalidations {
@@ -103,8 +106,8 @@ impl Client {
             return Ok(Arc::new(cluster));
         }
         let mut state = cache.lock();
-        state.invalidations_handled = state.invalidations;
-        state.cached.iter_mut().for_each(|(_, until)| *until = Instant::now() + REFRESH_TIMEOUT);
+        state.handled_invalidation_count = state.invalidation_count;
+        state.cached_cluster.iter_mut().for_each(|(_, until)| *until = Instant::now() + REFRESH_TIMEOUT);
         Ok(old)
     }
 
@@ -114,7 +117,7 @@ impl Client {
     /// If no node responds before the client's deadline, or the nodes serve an unexpected ledger.
     #[compiled_once]
     pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
-        let invalidations = self.shared.cluster.lock().invalidations;
+        let invalidations = self.shared.cluster.lock().invalidation_count;
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let response = node.get_cluster(wire::GetClusterRequest {}).await?;
             self.shared.endpoint_table.check_ledger(&response).map(|()| response)
@@ -129,9 +132,9 @@ impl Client {
         let mut state = self.shared.cluster.lock();
         let epoch = response.validators.map_or(state.epoch, |validators| validators.epoch);
         let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
-        state.cached = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
-        (state.epoch, state.invalidations_handled) =
-            (state.epoch.max(epoch), state.invalidations_handled.max(invalidations));
+        state.cached_cluster = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
+        (state.epoch, state.handled_invalidation_count) =
+            (state.epoch.max(epoch), state.handled_invalidation_count.max(invalidations));
         Ok(cluster)
     }
 
@@ -139,7 +142,7 @@ impl Client {
     /// Otherwise, one follower with a fast clock could make swap offers lock funds for up to an hour.
     async fn confirmed_skew(&self, reported: u64) -> u64 {
         let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
-        if !self.shared.confirms_time
+        if !self.shared.cross_checks_clock_skew
             || self.endpoint_count() == 1
             || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX
         {
@@ -155,6 +158,6 @@ impl Client {
     /// Forces a refresh of the limits before the next transaction is built. Used when a submission was not sequenced,
     /// because its validity period may exceed the ledger's current limit.
     pub(crate) fn invalidate_cluster_cache(&self) {
-        self.shared.cluster.lock().invalidations += 1;
+        self.shared.cluster.lock().invalidation_count += 1;
     }
 }

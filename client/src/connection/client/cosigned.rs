@@ -30,10 +30,10 @@ impl Client {
     /// If no node confirms the batch before the client's deadline.
     #[compiled_once]
     pub async fn advance_log_time(&self) -> Result<(), Problem> {
-        let unbuildable =
+        let build_error =
             || Problem::new(ProblemKind::DoubtfulAnswer, "the node reports limits that allow no transaction");
-        let outcome = self.submit(&probe_transaction(self.context().await?).ok_or_else(unbuildable)?).await;
-        self.learn_time(&outcome);
+        let outcome = self.submit(&probe_transaction(self.context().await?).ok_or_else(build_error)?).await;
+        self.observe_log_time(&outcome);
         match outcome {
             Outcome::Committed { .. } | Outcome::Rejected { .. } => Ok(()),
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
@@ -48,7 +48,7 @@ impl Client {
             if let Some(outcome) = self.look_up_outcome(token, deadline).await {
                 return outcome;
             }
-            if is_injected(InjectedBug::AcceptanceGivenUp) {
+            if is_injected(InjectedBug::SignedSwapAbandonedEarly) {
                 return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
             }
             if self.now() >= token.valid_until()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checker::Counterexample;
-use checker::signatures::precheck;
+use checker::signatures::precheck_batches;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
@@ -24,26 +24,26 @@ use super::proofs::decode_records;
 use crate::connection::api::LedgerApi;
 
 /// How long a second node may take to respond when a batch record is cross-checked against it.
-const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
+const CROSS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node is excluded from cross-checking after it fails or serves a different batch record.
-const WITNESS_PAUSE: Duration = Duration::from_secs(10);
+const NODE_EXCLUSION_DURATION: Duration = Duration::from_secs(10);
 /// The maximum total time to wait for one cross-checking node before switching to another, so that a slow node cannot
 /// stall the reader.
-const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
+const CROSS_CHECK_TOTAL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long each node may take to send its version of a batch record that is in dispute.
-const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
+const DISPUTED_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Cross-checks the batch records from one node by streaming the same batches from a second node. Endpoints are
 /// identified by their index in the client's list, from 0.
 pub struct Witnesses {
     client: Client,
-    stream: Option<WitnessStream>,
+    stream: Option<CrossCheckStream>,
     /// The index of the endpoint most recently chosen for cross-checking.
     last_endpoint: usize,
-    paused_until: BTreeMap<usize, Instant>,
+    excluded_until_by_endpoint: BTreeMap<usize, Instant>,
 }
 
-struct WitnessStream {
+struct CrossCheckStream {
     endpoint: usize,
     next_batch: u64,
     records: BoxStream<'static, Result<BatchRecord, Problem>>,
@@ -77,8 +77,8 @@ impl ServedBatch {
     /// earlier history.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        match precheck([&self.record]).pop()? {
-            Ok(screened) => screened.verified_count().err().map(ToString::to_string),
+        match precheck_batches([&self.record]).pop()? {
+            Ok(screened) => screened.verified_signature_count().err().map(ToString::to_string),
             Err(fault) => Some(format!("the record contradicts itself: {fault}")),
         }
     }
@@ -89,8 +89,8 @@ impl ServedBatch {
     #[doc(hidden)]
     #[must_use]
     pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
-        let Some(Ok(screened)) = precheck([&self.record]).pop() else { return true };
-        screened.verified_count().is_err()
+        let Some(Ok(screened)) = precheck_batches([&self.record]).pop() else { return true };
+        screened.verified_signature_count().is_err()
             || screened.uses_policies()
             || refutation.is_some_and(Counterexample::is_unauthorized)
     }
@@ -106,12 +106,12 @@ impl Witnesses {
     /// Creates a cross-checker for the client's nodes, without contacting them.
     #[must_use]
     pub fn new(client: &Client) -> Self {
-        Self { client: client.clone(), stream: None, last_endpoint: 0, paused_until: BTreeMap::new() }
+        Self { client: client.clone(), stream: None, last_endpoint: 0, excluded_until_by_endpoint: BTreeMap::new() }
     }
 
     /// Excludes an endpoint from cross-checking for ten seconds.
     pub fn pause(&mut self, endpoint: usize) {
-        self.paused_until.insert(endpoint, Instant::now() + WITNESS_PAUSE);
+        self.excluded_until_by_endpoint.insert(endpoint, Instant::now() + NODE_EXCLUSION_DURATION);
     }
 
     /// Compares `record`, which endpoint `source` served, with another node's record of the same batch. Consecutive
@@ -122,23 +122,25 @@ impl Witnesses {
         for _ in 0..self.client.endpoint_count() {
             let started = Instant::now();
             let open = self.stream.take().filter(|open| {
-                open.endpoint != source && open.next_batch == batch && open.total_wait < WITNESS_WAIT_MAX
+                open.endpoint != source && open.next_batch == batch && open.total_wait < CROSS_CHECK_TOTAL_WAIT_MAX
             });
-            let Some(endpoint) = open.as_ref().map(|open| open.endpoint).or_else(|| self.next_witness(source)) else {
+            let Some(endpoint) =
+                open.as_ref().map(|open| open.endpoint).or_else(|| self.next_cross_check_endpoint(source))
+            else {
                 break;
             };
-            let (client, end) = (&self.client, started + WITNESS_TIMEOUT);
+            let (client, end) = (&self.client, started + CROSS_CHECK_TIMEOUT);
             let read = async {
                 let (mut records, total_wait) = match open {
                     Some(open) => (open.records, open.total_wait),
-                    None => (client.evidence_at(endpoint, batch, end).await?, Duration::ZERO),
+                    None => (client.open_batch_record_stream(endpoint, batch, end).await?, Duration::ZERO),
                 };
                 Some((records.next().await?.ok()?, records, total_wait))
             };
             match timeout_at(end, read).await.ok().flatten() {
                 Some((witness_record, records, total_wait)) if witness_record == *record => {
                     let (next_batch, total_wait) = (batch.saturating_add(1), total_wait + started.elapsed());
-                    self.stream = Some(WitnessStream { endpoint, next_batch, records, total_wait });
+                    self.stream = Some(CrossCheckStream { endpoint, next_batch, records, total_wait });
                     return SecondOpinion::Same;
                 }
                 Some(_) => {
@@ -151,9 +153,10 @@ impl Witnesses {
         SecondOpinion::Missing
     }
 
-    fn next_witness(&mut self, source: usize) -> Option<usize> {
+    fn next_cross_check_endpoint(&mut self, source: usize) -> Option<usize> {
         let (count, now) = (self.client.shared.endpoints.len(), Instant::now());
-        let is_paused = |endpoint: &usize| self.paused_until.get(endpoint).is_some_and(|until| *until > now);
+        let is_paused =
+            |endpoint: &usize| self.excluded_until_by_endpoint.get(endpoint).is_some_and(|until| *until > now);
         let mut endpoints = (1..=count).map(|step| (self.last_endpoint + step) % count);
         self.last_endpoint = endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
         Some(self.last_endpoint)
@@ -166,9 +169,10 @@ impl Client {
     /// omitted.
     #[compiled_once]
     pub async fn versions_of_batch(&self, source: usize, record: &BatchRecord) -> Vec<ServedBatch> {
-        let end = Instant::now() + DISPUTE_TIMEOUT;
+        let end = Instant::now() + DISPUTED_BATCH_TIMEOUT;
         let query = |endpoint: usize| async move {
-            let read = async { self.evidence_at(endpoint, record.head.batch, end).await?.next().await?.ok() };
+            let read =
+                async { self.open_batch_record_stream(endpoint, record.head.batch, end).await?.next().await?.ok() };
             Some((endpoint, timeout_at(end, read).await.ok()??))
         };
         let mut versions = vec![ServedBatch { record: record.clone(), endpoints: vec![source] }];
@@ -195,19 +199,19 @@ impl Client {
         self.fetch_cluster().await.is_ok_and(|cluster| cluster.members.iter().filter(|member| member.voter).count() > 1)
     }
 
-    /// Returns the latest head of each node other than `source` that responds within `WITNESS_TIMEOUT`.
+    /// Returns the latest head of each node other than `source` that responds within `CROSS_CHECK_TIMEOUT`.
     pub(crate) async fn heads_of_other_nodes(&self, source: usize) -> Vec<SignedHead> {
-        let end = Instant::now() + WITNESS_TIMEOUT;
+        let end = Instant::now() + CROSS_CHECK_TIMEOUT;
         let query = |endpoint: usize| async move {
             let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
             let response = timeout_at(end, self.node_at(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
-            convert::canonical("signed_head", &response.signed_head).ok()
+            convert::decode_canonical("signed_head", &response.signed_head).ok()
         };
         join_all(self.other_nodes(source).map(query)).await.into_iter().flatten().collect()
     }
 
     /// Returns an endpoint's name for messages: its address, or its index if it has no address.
-    pub(crate) fn name_of(&self, endpoint: usize) -> String {
+    pub(crate) fn name_of_endpoint(&self, endpoint: usize) -> String {
         self.shared.endpoint_table.name(self.table_index(endpoint))
     }
 
@@ -227,13 +231,14 @@ impl Client {
     }
 
     /// Makes one attempt to open a stream of batch records from an endpoint.
-    async fn evidence_at(
+    async fn open_batch_record_stream(
         &self,
         endpoint: usize,
         from_batch: u64,
         end: Instant,
     ) -> Option<BoxStream<'static, Result<BatchRecord, Problem>>> {
-        let opened = self.node_at(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
-        Some(decode_records(opened.ok()?, from_batch))
+        let open_result =
+            self.node_at(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
+        Some(decode_records(open_result.ok()?, from_batch))
     }
 }

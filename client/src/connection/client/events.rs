@@ -13,12 +13,12 @@ use proto::convert::{self, AssetStatus, BatchChanges, BatchEvents, Consistency, 
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::read_credentials::Readers;
+use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
-type Messages<T> = BoxStream<'static, Result<T, Problem>>;
-type OpenStreamFuture<T> = BoxFuture<'static, Result<Messages<T>, Problem>>;
+type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
+type OpenStreamFuture<T> = BoxFuture<'static, Result<MessageStream<T>, Problem>>;
 /// A function that opens an event stream, paired with a function that extracts the head from each message.
 type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> OpenStreamFuture<W>, fn(&W) -> &Bytes);
 
@@ -64,10 +64,10 @@ impl Client {
         &self,
         from_batch: u64,
         parties: &[Party],
-    ) -> Result<Messages<BatchEvents>, Problem> {
+    ) -> Result<MessageStream<BatchEvents>, Problem> {
         let settlements = |BatchChanges { head, mut events }| {
             events.retain(|it| {
-                matches!(it.source, EventSource::Stated | EventSource::Inferred) || !it.event.references.is_empty()
+                matches!(it.source, EventSource::Declared | EventSource::Inferred) || !it.event.references.is_empty()
             });
             BatchEvents { head, events: events.into_iter().map(|it| it.event).collect() }
         };
@@ -81,7 +81,11 @@ impl Client {
 
     /// Streams an event for every change of these parties' holdings.
     #[compiled_once]
-    pub(crate) async fn changes(&self, from_batch: u64, parties: &[Party]) -> Result<Messages<BatchChanges>, Problem> {
+    pub(crate) async fn watch_holding_changes(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+    ) -> Result<MessageStream<BatchChanges>, Problem> {
         self.watch_events(WATCH_CHANGES, from_batch, parties, false)
             .await
             .map_err(super::reconciliation::with_upgrade_hint)
@@ -93,7 +97,7 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
         with_unattributed: bool,
-    ) -> Result<Messages<T>, Problem> {
+    ) -> Result<MessageStream<T>, Problem> {
         let parties: Arc<[Party]> = parties.into();
         let open = move |client: Self, from_batch| {
             let parties = Arc::clone(&parties);
@@ -102,7 +106,7 @@ impl Client {
         let stream = self.reopen_on_credential_expiry(open(self.clone(), from_batch).await?, open);
         let (cache, (_, head_of)) = (Arc::clone(&self.shared.cluster), call);
         let convert = move |message: W| {
-            cache.observe_epoch(&convert::canonical("head", head_of(&message))?);
+            cache.observe_epoch(&convert::decode_canonical("head", head_of(&message))?);
             T::try_from(&message)
         };
         Ok(stream.map(move |message| convert(message?).map_err(|fault| invalid_response(&fault))).boxed())
@@ -114,9 +118,9 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
         with_unattributed: bool,
-    ) -> Result<Messages<W>, Problem> {
+    ) -> Result<MessageStream<W>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let credentials = self.encoded_credentials(Readers::Named(parties)).await?;
+            let credentials = self.encoded_credentials(CredentialSelection::Listed(parties)).await?;
             let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
             watch(&*node, wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes: credentials })
                 .await
@@ -147,7 +151,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let credentials = self.encoded_credentials(Readers::OrCounterparties(party)).await?;
+                let credentials = self.encoded_credentials(CredentialSelection::PartyOrCounterparties(party)).await?;
                 let response = node.find_reference(wire::FindReferenceRequest { passes: credentials, ..request });
                 let Some(found) = response.await?.found else { return Ok(None) };
                 let BatchEvents { head, events } =
@@ -187,13 +191,13 @@ impl Client {
     pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
         // Try a local read first. An asset description never changes, so a linearizable read is needed only to confirm
         // that there is none.
-        match self.signed_description_as_of(asset, Consistency::Local).await? {
+        match self.fetch_signed_description(asset, Consistency::Local).await? {
             Some(found) => Ok(Some(found)),
-            None => self.signed_description_as_of(asset, Consistency::Linearizable).await,
+            None => self.fetch_signed_description(asset, Consistency::Linearizable).await,
         }
     }
 
-    async fn signed_description_as_of(
+    async fn fetch_signed_description(
         &self,
         asset: &AssetType,
         consistency: Consistency,
@@ -204,7 +208,7 @@ impl Client {
             let response = node.get_signed_description(request.clone());
             async move {
                 let bytes = response.await?.description;
-                let found = (!bytes.is_empty()).then(|| convert::canonical("description", &bytes));
+                let found = (!bytes.is_empty()).then(|| convert::decode_canonical("description", &bytes));
                 found.transpose().map_err(|fault| invalid_response(&fault))
             }
         };

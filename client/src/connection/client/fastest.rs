@@ -26,7 +26,7 @@ const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 pub(crate) struct FasterEndpoint {
     pub(crate) position: usize,
     /// Whether the switch is from a nearby follower to the leader, and so saves only one short network hop.
-    pub(crate) is_local_hop: bool,
+    pub(crate) is_switch_to_nearby_leader: bool,
 }
 
 /// The state of the search for a faster endpoint, for submissions that are not sent over a stream.
@@ -40,38 +40,38 @@ pub(super) struct BackgroundSearch {
 impl Client {
     /// Whether to search for an endpoint that is faster than `from`. Under heavy load, the client stays with a nearby
     /// endpoint, which spreads the load across the nodes.
-    pub(crate) fn may_find_faster(&self, from: usize, is_light_load: bool) -> bool {
+    pub(crate) fn should_seek_faster_endpoint(&self, from: usize, is_light_load: bool) -> bool {
         self.shared.prefers_leader
             && self.endpoint_count() > 1
-            && (is_light_load || self.round_trip(from) > NEARBY_ROUND_TRIP_MAX)
+            && (is_light_load || self.round_trip_time(from) > NEARBY_ROUND_TRIP_MAX)
     }
 
     /// Searches for an endpoint that commits faster than `from`. The leader's id is taken only from `from`, which has
     /// just responded, because a partitioned former leader would still report itself as leader.
     pub(crate) async fn find_faster_endpoint(&self, from: usize, is_light_load: bool) -> Option<FasterEndpoint> {
         let (_, current_info) = self.fetch_cluster_info(from).await?;
-        if current_info.node == current_info.leader || !self.may_find_faster(from, is_light_load) {
+        if current_info.node == current_info.leader || !self.should_seek_faster_endpoint(from, is_light_load) {
             return None;
         }
-        let is_near = |position| self.round_trip(position) <= NEARBY_ROUND_TRIP_MAX;
-        let mut others: FuturesUnordered<_> =
+        let is_near = |position| self.round_trip_time(position) <= NEARBY_ROUND_TRIP_MAX;
+        let mut endpoint_probes: FuturesUnordered<_> =
             (1..self.shared.endpoints.len()).map(|step| self.fetch_cluster_info(from.wrapping_add(step))).collect();
         let mut nearest = from;
-        while let Some(response) = others.next().await {
+        while let Some(response) = endpoint_probes.next().await {
             let Some((position, candidate_info)) = response else { continue };
             if candidate_info.node == current_info.leader {
                 if is_near(position) || !is_near(nearest) {
-                    return Some(FasterEndpoint { position, is_local_hop: is_near(from) });
+                    return Some(FasterEndpoint { position, is_switch_to_nearby_leader: is_near(from) });
                 }
                 break;
             }
             if candidate_info.leader == current_info.leader
-                && self.round_trip(position) + NEARBY_ROUND_TRIP_MAX < self.round_trip(nearest)
+                && self.round_trip_time(position) + NEARBY_ROUND_TRIP_MAX < self.round_trip_time(nearest)
             {
                 nearest = position;
             }
         }
-        (nearest != from).then_some(FasterEndpoint { position: nearest, is_local_hop: false })
+        (nearest != from).then_some(FasterEndpoint { position: nearest, is_switch_to_nearby_leader: false })
     }
 
     /// Switches to the faster endpoint, if the background search found one. Call this only just before a submission;
@@ -86,8 +86,10 @@ impl Client {
     /// Starts a background search for a faster endpoint, at most once per `SEARCH_INTERVAL`. Called after each
     /// non-streamed submission.
     pub(super) fn search_in_background(&self) {
-        let (from, mut search) = (self.endpoint(), self.background_search());
-        if self.may_find_faster(from, false) && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
+        let (from, mut search) = (self.current_endpoint_position(), self.background_search());
+        if self.should_seek_faster_endpoint(from, false)
+            && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL)
+        {
             search.started_at = Some(Instant::now());
             let client = self.clone();
             drop(seams::tasks::spawn(async move {
@@ -111,7 +113,7 @@ impl Client {
         Some((position, info))
     }
 
-    fn round_trip(&self, position: usize) -> Duration {
+    fn round_trip_time(&self, position: usize) -> Duration {
         self.shared.endpoint_table.round_trip(self.table_index(position)).get().unwrap_or_default()
     }
 

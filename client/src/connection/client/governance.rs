@@ -17,7 +17,7 @@ impl Client {
     /// [`ProblemKind::Unsupported`].
     #[compiled_once]
     pub async fn governance(&self, consistency: Consistency) -> Result<GovernanceStatus, Problem> {
-        Ok(self.governance_page(None, consistency).await?.0)
+        Ok(self.fetch_governance_page(None, consistency).await?.0)
     }
 
     /// Returns the ledger's settings and the signed changes that led to them, starting with change number `first`.
@@ -33,7 +33,7 @@ impl Client {
     ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
         let (mut next, mut changes) = (first.max(1), Vec::new());
         loop {
-            let (status, page) = self.governance_page(Some(next), consistency).await?;
+            let (status, page) = self.fetch_governance_page(Some(next), consistency).await?;
             let is_empty = page.is_empty();
             next = next.saturating_add(saturating::to_u64(page.len()));
             changes.extend(page);
@@ -46,7 +46,7 @@ impl Client {
         }
     }
 
-    async fn governance_page(
+    async fn fetch_governance_page(
         &self,
         first_change: Option<u64>,
         consistency: Consistency,
@@ -54,8 +54,8 @@ impl Client {
         let request = wire::GetGovernanceRequest { first_change, consistency: Some(consistency.into()) };
         let attempt = |node: std::sync::Arc<dyn crate::connection::api::LedgerApi>| async move {
             let response = node.get_governance(request).await?;
-            let changes = response.changes.iter().map(|change| convert::canonical("changes", change));
-            let decoded = convert::canonical("status", &response.status)
+            let changes = response.changes.iter().map(|change| convert::decode_canonical("changes", change));
+            let decoded = convert::decode_canonical("status", &response.status)
                 .and_then(|status| Ok((status, changes.collect::<Result<_, _>>()?)));
             decoded.map_err(|fault| invalid_response(&fault))
         };
@@ -70,7 +70,7 @@ impl Client {
     #[compiled_once]
     pub async fn submit_change(&self, signed: &SignedChange) -> Result<String, Problem> {
         let request = wire::SubmitChangeRequest { change: canonical_bytes(signed).into() };
-        Ok(self.write(|node| node.submit_change(request.clone())).await?.message)
+        Ok(self.call_mutating(|node| node.submit_change(request.clone())).await?.message)
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) struct ObservedHeads {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Observation {
+struct HeadObservation {
     head: SeenHead,
     /// The endpoint that reported the head, as an index into the endpoint table.
     source: usize,
@@ -53,25 +53,25 @@ struct Observation {
 
 #[derive(Debug, Default)]
 struct HeadState {
-    latest: Option<Observation>,
+    latest: Option<HeadObservation>,
     /// The smallest log size that includes every transaction whose outcome the client has received.
     acknowledged_size: Sequence,
     /// The ledger heads that this client recently included in its transactions. Heads supplied by the application or a
     /// counterparty are not listed.
-    chosen_heads: VecDeque<Observation>,
+    chosen_heads: VecDeque<HeadObservation>,
     /// The newest ledger head that was included in a committed transaction. The ledger has verified this head, so a
     /// single node cannot have forged it.
     confirmed_head: Option<SeenHead>,
     /// A head that the client signed and the ledger rejected. Cleared once it has been checked against the nodes.
-    rejected_head: Option<Observation>,
+    rejected_head: Option<HeadObservation>,
     /// A head that must be checked against the nodes before the client signs another head, because a connection failed,
     /// a conflicting head arrived or the head is too old. Cleared after the check.
-    unchecked_head: Option<Observation>,
+    unchecked_head: Option<HeadObservation>,
     /// An endpoint whose reported head was missing from the ledger, and the time until which its heads are ignored.
-    distrusted: Option<(usize, Instant)>,
+    distrusted_endpoint: Option<(usize, Instant)>,
     /// The number of times that verifying the observed heads against the nodes has failed. If the number rises while a
     /// caller waits for a head, the caller returns `last_failure`.
-    failures: u64,
+    failed_check_count: u64,
     last_failure: Option<Problem>,
 }
 
@@ -89,11 +89,11 @@ impl HeadState {
         if self.latest.is_some_and(|latest| latest.head.size == head.size && latest.head != head) {
             self.require_check();
         }
-        self.latest = Some(Observation { head, source, observed_at: Instant::now() });
+        self.latest = Some(HeadObservation { head, source, observed_at: Instant::now() });
     }
 
     fn distrusted_source(&self) -> Option<usize> {
-        self.distrusted.filter(|(_, until)| Instant::now() < *until).map(|(source, _)| source)
+        self.distrusted_endpoint.filter(|(_, until)| Instant::now() < *until).map(|(source, _)| source)
     }
 
     fn require_check(&mut self) {
@@ -106,7 +106,7 @@ impl HeadState {
 
     /// Selects the latest observed head for signing, and records the choice. Returns `None` if the head's log size is
     /// below `size_min`, or if a check against the nodes is pending.
-    fn choose(&mut self, size_min: Sequence) -> Option<SeenHead> {
+    fn choose_head(&mut self, size_min: Sequence) -> Option<SeenHead> {
         let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
         if self.chosen_heads.back().is_none_or(|last| last.head != latest.head) {
             if self.chosen_heads.len() == CHOSEN_HEADS_MAX {
@@ -121,7 +121,7 @@ impl HeadState {
 impl Client {
     /// Returns the observed ledger head to include in a new transaction, or `None` if `sign_observed_head` is disabled.
     pub(crate) async fn head_to_sign(&self, limits: &Limits) -> Result<Option<SeenHead>, Problem> {
-        let Some(heads) = &self.shared.heads else { return Ok(None) };
+        let Some(heads) = &self.shared.observed_heads else { return Ok(None) };
         let (size_min, failures) = {
             let mut state = heads.lock();
             // Recheck a head that is so old that it could be pruned before the transaction expires. Nodes retain
@@ -131,10 +131,10 @@ impl Client {
                 state.require_check();
             }
             let size_min = state.acknowledged_size;
-            if let Some(head) = state.choose(size_min) {
+            if let Some(head) = state.choose_head(size_min) {
                 return Ok(Some(head));
             }
-            (size_min, state.failures)
+            (size_min, state.failed_check_count)
         };
         self.await_head(heads, size_min, failures).await.map(Some)
     }
@@ -147,10 +147,10 @@ impl Client {
         loop {
             let (needs_check, acknowledged_size) = {
                 let mut state = heads.lock();
-                if let Some(problem) = state.last_failure.as_ref().filter(|_| state.failures > failures) {
+                if let Some(problem) = state.last_failure.as_ref().filter(|_| state.failed_check_count > failures) {
                     return Err(problem.clone());
                 }
-                if let Some(head) = state.choose(size_min) {
+                if let Some(head) = state.choose_head(size_min) {
                     return Ok(head);
                 }
                 (state.needs_check(), state.acknowledged_size)
@@ -158,13 +158,13 @@ impl Client {
             if std::mem::take(&mut is_first_query) && !needs_check {
                 // Request a head explicitly, because the client is new or its node sends no heads with outcomes. If
                 // this read fails, the next iteration queries all nodes.
-                let is_new = acknowledged_size == Sequence::default();
+                let has_no_outcomes = acknowledged_size == Sequence::default();
                 let consistency =
-                    if is_new { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
-                drop(timeout(self.silence_max(), self.head(consistency)).await);
+                    if has_no_outcomes { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
+                drop(timeout(self.response_wait_max(), self.head(consistency)).await);
             } else if let Err(problem) = self.check_heads(heads, deadline).await {
                 let mut state = heads.lock();
-                state.failures += 1;
+                state.failed_check_count += 1;
                 state.last_failure = Some(problem);
             }
         }
@@ -172,7 +172,7 @@ impl Client {
 
     /// Records a head that the endpoint at `position` reported, as a candidate for signing into transactions.
     pub(super) fn observe_head(&self, position: usize, head: &Head) {
-        if let Some(heads) = &self.shared.heads {
+        if let Some(heads) = &self.shared.observed_heads {
             heads.lock().observe(SeenHead { size: head.size, log_root: head.log_root }, self.table_index(position));
         }
     }
@@ -180,7 +180,7 @@ impl Client {
     /// Records the encoded head from a node's response to a submission. A missing or malformed head is ignored, because
     /// the client can request a head later.
     pub(crate) fn observe_response_head(&self, position: usize, bytes: &[u8]) {
-        if let Some(heads) = &self.shared.heads
+        if let Some(heads) = &self.shared.observed_heads
             && let Ok(head) = borsh::from_slice(bytes)
         {
             heads.lock().observe(head, self.table_index(position));
@@ -189,7 +189,7 @@ impl Client {
 
     /// Records the outcome of an encoded transaction. Must be called before the application can see the outcome.
     pub(crate) fn observe_outcome(&self, transaction: &[u8], outcome: &Outcome) {
-        let Some(heads) = &self.shared.heads else { return };
+        let Some(heads) = &self.shared.observed_heads else { return };
         let (Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. }) = outcome else {
             return;
         };
@@ -198,7 +198,7 @@ impl Client {
         state.acknowledged_size = state.acknowledged_size.max(Sequence::new(record.sequence.get().saturating_add(1)));
         if outcome.is_committed() {
             state.confirmed_head = signed.into_iter().chain(state.confirmed_head).max_by_key(|head| head.size);
-        } else if outcome.has_unknown_head() && state.rejected_head.is_none() {
+        } else if outcome.is_rejected_for_unknown_head() && state.rejected_head.is_none() {
             state.rejected_head = state.chosen_heads.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
         }
     }
@@ -207,7 +207,7 @@ impl Client {
     /// backup while the client is disconnected, and accepting a newer head unchecked would hide that restore.
     pub(super) fn observe_failure(&self, problem: &Problem) {
         use ProblemKind::{OutcomeUnknown, ShuttingDown, Unreachable};
-        if let Some(heads) = &self.shared.heads
+        if let Some(heads) = &self.shared.observed_heads
             && matches!(problem.kind, Unreachable | ShuttingDown | OutcomeUnknown)
         {
             heads.lock().require_check();
@@ -236,7 +236,7 @@ impl Client {
         messages: BoxStream<'static, Result<T, Problem>>,
         head_of: fn(&T) -> &Bytes,
     ) -> BoxStream<'static, Result<T, Problem>> {
-        if self.shared.heads.is_none() {
+        if self.shared.observed_heads.is_none() {
             return messages;
         }
         let client = self.clone();

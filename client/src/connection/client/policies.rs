@@ -23,12 +23,12 @@ use super::{Client, ClientInner, invalid_response};
 use crate::connection::api::LedgerApi;
 use crate::connection::policy::{ChangeOutcome, PolicyStatus};
 use crate::connection::rebuild::REBUILDS_MAX;
-use crate::connection::rebuild::Rebuilds;
+use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::SignedTransaction;
 
 /// The maximum number of parties in one policy request.
-const PARTIES_MAX: usize = 256;
+const PARTIES_PER_REQUEST_MAX: usize = 256;
 /// The maximum number of policy changes that one call collects. A faulty node could otherwise send an endless list.
 const CHANGES_MAX: usize = 100_000;
 /// How often the client rereads the signing policies of open accounts, to detect that a key recovery has started.
@@ -42,14 +42,14 @@ pub(super) struct PolicyCache(Mutex<KnownPolicies>);
 
 #[derive(Debug, Default)]
 struct KnownPolicies {
-    newest: BTreeMap<Party, Arc<PolicyState>>,
+    newest_by_party: BTreeMap<Party, Arc<PolicyState>>,
     /// The parties that have a [`crate::PolicySigner`].
-    followed_parties: BTreeSet<Party>,
+    policy_signer_parties: BTreeSet<Party>,
     /// The parties whose policies are polled for pending key recoveries. Each value is the last policy revision for
     /// which a warning was logged.
     watched_parties: BTreeMap<Party, u64>,
     /// The client that the background task uses to poll the policies of `watched_parties`.
-    watcher: Weak<ClientInner>,
+    polling_client: Weak<ClientInner>,
 }
 
 impl PolicyCache {
@@ -58,26 +58,26 @@ impl PolicyCache {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().newest.is_empty()
+        self.lock().newest_by_party.is_empty()
     }
 
     pub(super) fn stop_watching(&self, party: &Party) {
         self.lock().watched_parties.remove(party);
     }
 
-    fn observe(&self, status: &PolicyStatus) {
+    fn insert_if_newer(&self, status: &PolicyStatus) {
         let Some(state) = &status.state else { return };
-        let mut known = self.lock();
-        if known.newest.get(&status.party).is_none_or(|newest| newest.revision < state.revision) {
-            known.newest.insert(status.party, Arc::clone(state));
-            known.warn_about_recovery(&status.party);
+        let mut known_policies = self.lock();
+        if known_policies.newest_by_party.get(&status.party).is_none_or(|newest| newest.revision < state.revision) {
+            known_policies.newest_by_party.insert(status.party, Arc::clone(state));
+            known_policies.warn_about_recovery(&status.party);
         }
     }
 }
 
 impl KnownPolicies {
     fn warn_about_recovery(&mut self, party: &Party) {
-        if let (Some(state), Some(logged)) = (self.newest.get(party), self.watched_parties.get_mut(party))
+        if let (Some(state), Some(logged)) = (self.newest_by_party.get(party), self.watched_parties.get_mut(party))
             && let Some(pending) = &state.pending
             && std::mem::replace(logged, state.revision) < state.revision
         {
@@ -108,26 +108,31 @@ impl Client {
     #[compiled_once]
     pub async fn policies(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
         let mut statuses = Vec::with_capacity(parties.len());
-        for parties in parties.chunks(PARTIES_MAX) {
+        for parties in parties.chunks(PARTIES_PER_REQUEST_MAX) {
             // Capture the cached policies for the rollback check before the read, because a concurrent read may cache a
             // newer policy.
-            let pinned: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
-            let mut page = self.policy_page(parties, consistency).await?;
-            if consistency != Consistency::Linearizable && check_no_policy_rollback(&page, &pinned).is_err() {
+            let pinned_policies: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
+            let mut page = self.fetch_policy_page(parties, consistency).await?;
+            if consistency != Consistency::Linearizable && check_no_policy_rollback(&page, &pinned_policies).is_err() {
                 // Repeat the read linearizably before reporting a rollback, because the node may only be lagging.
-                page = self.policy_page(parties, Consistency::Linearizable).await?;
+                page = self.fetch_policy_page(parties, Consistency::Linearizable).await?;
             }
-            check_no_policy_rollback(&page, &pinned)?;
-            page.iter().for_each(|status| self.shared.policies.observe(status));
+            check_no_policy_rollback(&page, &pinned_policies)?;
+            page.iter().for_each(|status| self.shared.policies.insert_if_newer(status));
             statuses.append(&mut page);
         }
         Ok(statuses)
     }
 
-    async fn policy_page(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
+    async fn fetch_policy_page(
+        &self,
+        parties: &[Party],
+        consistency: Consistency,
+    ) -> Result<Vec<PolicyStatus>, Problem> {
         let consistency = Some(consistency.into());
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let request = wire::GetPoliciesRequest { parties: parties.iter().map(bytes_of).collect(), consistency };
+            let request =
+                wire::GetPoliciesRequest { parties: parties.iter().map(party_to_bytes).collect(), consistency };
             let response = node.get_policies(request).await;
             let is_supported = response.is_ok();
             let (states, head, elapsed_ms) = match response {
@@ -151,7 +156,14 @@ impl Client {
             let (clock, mut page) = (RecoveryClock { elapsed_ms, log_time: head.log_time }, Vec::new());
             for (&party, bytes) in parties.iter().zip(&states) {
                 let state = if bytes.is_empty() { None } else { Some(Arc::new(decode("states", bytes)?)) };
-                page.push(PolicyStatus { party, head, state, clock, read_at: self.now(), is_supported });
+                page.push(PolicyStatus {
+                    party,
+                    head,
+                    state,
+                    recovery_clock: clock,
+                    read_at: self.now(),
+                    node_supports_policies: is_supported,
+                });
             }
             Ok(page)
         };
@@ -164,7 +176,7 @@ impl Client {
     /// If no node responds in time.
     #[compiled_once]
     pub async fn policy_changes(&self, party: &Party) -> Result<Vec<SignedPolicyChange>, Problem> {
-        Ok(self.policy_records(party).await?.into_iter().map(|record| record.signed).collect())
+        Ok(self.policy_records(party).await?.into_iter().map(|record| record.signed_change).collect())
     }
 
     /// Returns a party's committed policy changes, oldest first, each with its log position and the resulting policy
@@ -178,7 +190,7 @@ impl Client {
         let (mut records, mut after_revision) = (Vec::new(), 0);
         loop {
             let consistency = Some(Consistency::Linearizable.into());
-            let request = wire::ListPolicyChangesRequest { party: bytes_of(party), after_revision, consistency };
+            let request = wire::ListPolicyChangesRequest { party: party_to_bytes(party), after_revision, consistency };
             let page = match self.call(|node| node.list_policy_changes(request.clone())).await {
                 Err(problem) if problem.kind == ProblemKind::Unsupported && records.is_empty() => return Ok(records),
                 page => page?,
@@ -187,7 +199,7 @@ impl Client {
             for bytes in &page.records {
                 let record: PolicyRecord = decode("records", bytes)?;
                 after_revision += 1;
-                is_valid &= (record.signed.change.party, record.state.revision) == (*party, after_revision);
+                is_valid &= (record.signed_change.change.party, record.state.revision) == (*party, after_revision);
                 records.push(record);
             }
             if !is_valid {
@@ -214,7 +226,7 @@ impl Client {
         sequence: Sequence,
     ) -> Result<Option<SignedPolicyStatement>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let request = wire::GetPolicyStatementRequest { party: bytes_of(party), sequence: sequence.get() };
+            let request = wire::GetPolicyStatementRequest { party: party_to_bytes(party), sequence: sequence.get() };
             let bytes = node.get_policy_statement(request).await?.statement;
             if bytes.is_empty() {
                 return Ok(None);
@@ -249,10 +261,10 @@ impl Client {
     #[compiled_once]
     pub async fn relay_policy_change(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
         let (party, deadline) = (&signed.change.party, self.deadline());
-        let (mut has_advanced_time, mut attempts, mut rebuilds) = (false, 0, Rebuilds::default());
+        let (mut has_advanced_time, mut attempts, mut rebuilds) = (false, 0, RebuildCounter::default());
         loop {
             let status = self.policy(party, Consistency::Linearizable).await?;
-            match status.check_at(signed, status.clock) {
+            match status.check_at(signed, status.recovery_clock) {
                 Ok(()) => {}
                 Err(ChangeRefusal::TooEarly { .. }) if !has_advanced_time => {
                     self.advance_log_time().await?;
@@ -342,16 +354,16 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
-        self.shared.policies.lock().newest.get(party).cloned()
+        self.shared.policies.lock().newest_by_party.get(party).cloned()
     }
 
-    pub(crate) fn follow_policy(&self, party: Party) {
-        self.shared.policies.lock().followed_parties.insert(party);
+    pub(crate) fn register_policy_signer(&self, party: Party) {
+        self.shared.policies.lock().policy_signer_parties.insert(party);
     }
 
     /// Rereads a party's policy if the party has a policy signer or a known policy.
     pub(crate) async fn refresh_policy(&self, party: &Party) -> Result<(), Problem> {
-        let is_followed = self.shared.policies.lock().followed_parties.contains(party);
+        let is_followed = self.shared.policies.lock().policy_signer_parties.contains(party);
         if is_followed || self.known_policy(party).is_some() {
             self.policy(party, Consistency::Linearizable).await?;
         }
@@ -361,15 +373,15 @@ impl Client {
     /// Starts polling a party's signing policy, and logs a warning for each pending key recovery for as long as the
     /// client exists. Does nothing unless the party has a [`crate::PolicySigner`].
     pub(super) fn watch_policy(&self, party: Party) {
-        let mut known = self.shared.policies.lock();
-        if !known.followed_parties.contains(&party) {
+        let mut known_policies = self.shared.policies.lock();
+        if !known_policies.policy_signer_parties.contains(&party) {
             return;
         }
-        known.watched_parties.entry(party).or_default();
-        known.warn_about_recovery(&party);
-        if known.watcher.strong_count() == 0 && Handle::try_current().is_ok() {
-            known.watcher = Arc::downgrade(&self.shared);
-            drop(seams::tasks::spawn(poll_watched_policies(Weak::clone(&known.watcher))));
+        known_policies.watched_parties.entry(party).or_default();
+        known_policies.warn_about_recovery(&party);
+        if known_policies.polling_client.strong_count() == 0 && Handle::try_current().is_ok() {
+            known_policies.polling_client = Arc::downgrade(&self.shared);
+            drop(seams::tasks::spawn(poll_watched_policies(Weak::clone(&known_policies.polling_client))));
         }
     }
 }
@@ -379,8 +391,9 @@ async fn poll_watched_policies(client: Weak<ClientInner>) {
         sleep(WATCH_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
         let parties: Vec<Party> = shared.policies.lock().watched_parties.keys().copied().collect();
-        if let Err(problem) =
-            (Client { shared, readers: None, archive: None }).policies(&parties, Consistency::Linearizable).await
+        if let Err(problem) = (Client { shared, credential_parties: None, archive: None })
+            .policies(&parties, Consistency::Linearizable)
+            .await
         {
             tracing::warn!(%problem, "cannot check the signing policies for pending recoveries");
         }
@@ -405,9 +418,9 @@ fn check_no_policy_rollback(page: &[PolicyStatus], pinned: &[Option<Arc<PolicySt
 }
 
 fn decode<T: borsh::BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, Problem> {
-    convert::canonical(field, bytes).map_err(|fault| invalid_response(&fault))
+    convert::decode_canonical(field, bytes).map_err(|fault| invalid_response(&fault))
 }
 
-fn bytes_of(party: &Party) -> Bytes {
+fn party_to_bytes(party: &Party) -> Bytes {
     Bytes::copy_from_slice(party.as_bytes())
 }

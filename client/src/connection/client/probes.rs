@@ -74,13 +74,13 @@ impl Client {
     /// another ledger.
     #[compiled_once]
     pub async fn survey(&self) -> Result<Vec<Result<Addressee, Problem>>, Problem> {
-        let mut all = self.shared.endpoint_table.survey().await?;
-        let client_endpoints = all.drain(self.shared.endpoints.clone());
+        let mut endpoint_results = self.shared.endpoint_table.verify_all_endpoints().await?;
+        let client_endpoints = endpoint_results.drain(self.shared.endpoints.clone());
         let found: Vec<_> = client_endpoints.map(|admission| admission.map(|(ledger, _)| ledger)).collect();
-        let unreachable =
+        let unreachable_errors =
             found.iter().filter_map(|it| it.as_ref().err()).filter(|it| it.kind == ProblemKind::Unreachable);
-        match find_ledger_mismatch(unreachable.clone()) {
-            Some(mismatch) if unreachable.count() == found.len() => Err(mismatch),
+        match find_ledger_mismatch(unreachable_errors.clone()) {
+            Some(mismatch) if unreachable_errors.count() == found.len() => Err(mismatch),
             Some(_) | None => Ok(found),
         }
     }
@@ -93,7 +93,7 @@ async fn probe(endpoint_table: &EndpointTable, node: &dyn LedgerApi) -> Result<N
     endpoint_table.check_ledger(&info)?;
     let head = node.get_head(wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) }).await?;
     let head: SignedHead =
-        convert::canonical("signed_head", &head.signed_head).map_err(|fault| invalid_response(&fault))?;
+        convert::decode_canonical("signed_head", &head.signed_head).map_err(|fault| invalid_response(&fault))?;
     Ok(NodeProbe {
         node: info.node,
         leader: Some(info.leader).filter(|leader| *leader != 0),

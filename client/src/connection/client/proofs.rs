@@ -9,7 +9,7 @@ use checker::Attestation;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::batch::BatchRecord;
-use ledger::coverage::Coverage;
+use ledger::coverage::ProofCoverage;
 use ledger::identifier::canonical_bytes;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::convert::{self, Consistency, ProofStatus};
@@ -63,7 +63,7 @@ impl Client {
             let request = wire::SubmitAttestationRequest { attestation: bytes.clone() };
             async move { node.submit_attestation(request).await.map(|_response| ()) }
         };
-        self.write(attempt).await
+        self.call_mutating(attempt).await
     }
 
     /// Returns the attestations that cover a batch. They are not verified.
@@ -85,9 +85,9 @@ impl Client {
     /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem> {
-        let mut all = Vec::new();
-        self.for_each_attestation(from, |found| all.push(found)).await?;
-        Ok(all)
+        let mut attestations = Vec::new();
+        self.for_each_attestation(from, |found| attestations.push(found)).await?;
+        Ok(attestations)
     }
 
     /// Like [`Self::attestations`], but holds only one page of attestations in memory.
@@ -136,10 +136,10 @@ impl Client {
     /// If no node responds before the client's deadline.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
+    pub async fn coverage(&self, consistency: Consistency) -> Result<ProofCoverage, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
-            Coverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)
+            ProofCoverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)
                 .map_err(|fault| invalid_response(&fault))
         };
         self.call(attempt).await
@@ -161,7 +161,7 @@ impl Client {
         let found = requested.iter().zip(roots).filter(|(_, root)| !root.is_empty());
         found
             .map(|(subtree, root)| {
-                Ok((*subtree, convert::canonical("root", &root).map_err(|it| invalid_response(&it))?))
+                Ok((*subtree, convert::decode_canonical("root", &root).map_err(|it| invalid_response(&it))?))
             })
             .collect()
     }
@@ -214,7 +214,7 @@ pub(super) fn decode_records(
     let read = move |message: Result<wire::BatchEvidence, Problem>| {
         let message = message?;
         let record: BatchRecord =
-            convert::canonical("record", &message.record).map_err(|fault| invalid_response(&fault))?;
+            convert::decode_canonical("record", &message.record).map_err(|fault| invalid_response(&fault))?;
         if record.head.batch != message.batch || message.batch != expected {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is for a different batch"));
         }
@@ -229,6 +229,7 @@ fn empty_if_unsupported<T: Default>(response: Result<T, Problem>) -> Result<T, P
 }
 
 fn decode_attestation(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {
-    let attestation = convert::canonical("attestation", &wire.attestation).map_err(|fault| invalid_response(&fault))?;
+    let attestation =
+        convert::decode_canonical("attestation", &wire.attestation).map_err(|fault| invalid_response(&fault))?;
     Ok(Numbered { number: wire.number, attestation })
 }

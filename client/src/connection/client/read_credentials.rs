@@ -30,9 +30,9 @@ use crate::connection::signer::Signer;
 const CREDENTIAL_VALIDITY_MS: u64 = 10 * 60 * 1_000;
 /// How long multi-party reads omit a party's credential after a node reports the party as blocked. Parties can be
 /// blocked after the ledger is restored from a backup.
-const BLOCKED_PARTY_PAUSE: Duration = Duration::from_secs(10);
+const BLOCKED_PARTY_SKIP_DURATION: Duration = Duration::from_secs(10);
 
-type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadCredentials {
@@ -43,7 +43,7 @@ pub(super) struct ReadCredentials {
     /// Whether the signing policies must be reread. Set when a node refuses a read credential, because a policy change
     /// may have revoked it.
     needs_policy_refresh: AtomicBool,
-    parties: Mutex<BTreeMap<Party, CredentialSource>>,
+    sources_by_party: Mutex<BTreeMap<Party, CredentialSource>>,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ struct CredentialSource {
     /// concurrent calls still include the party.
     is_refused: bool,
     /// The signing policy that removed read access from all of the signer's keys, if any.
-    retired_by: Option<PolicyId>,
+    retired_by_policy: Option<PolicyId>,
     /// When a node last reported that the party is blocked because the ledger was restored from a backup.
     blocked_at: Option<Instant>,
     /// A lock held while the credential is renewed, so that concurrent calls share one signing request.
@@ -62,26 +62,26 @@ struct CredentialSource {
 }
 
 impl CredentialSource {
-    fn is_paused(&self) -> bool {
-        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PARTY_PAUSE)
+    fn is_recently_blocked(&self) -> bool {
+        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PARTY_SKIP_DURATION)
     }
 }
 
 /// Selects the parties whose read credentials a call sends.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Readers<'a> {
+pub(super) enum CredentialSelection<'a> {
     /// All parties for which the client has a signer or a read credential.
     All,
     /// The listed parties, or all parties if the list is empty.
-    Named(&'a [Party]),
+    Listed(&'a [Party]),
     /// Sends this party's credential if the client has one. Otherwise, sends all credentials, because they may belong
     /// to the party's counterparties.
-    OrCounterparties(&'a Party),
+    PartyOrCounterparties(&'a Party),
 }
 
 impl ReadCredentials {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, CredentialSource>> {
-        self.parties.lock()
+        self.sources_by_party.lock()
     }
 
     pub(super) fn signer_of(&self, party: &Party) -> Option<Arc<dyn Signer>> {
@@ -127,7 +127,7 @@ impl Client {
         // Do not replace a signer with one whose keys are retired, because that would break the reads of the party's
         // other accounts.
         if !is_retired || source.signer.is_none() {
-            (source.signer, source.retired_by) = (Some(signer), None);
+            (source.signer, source.retired_by_policy) = (Some(signer), None);
         }
     }
 
@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Returns whether a node has reported the party as blocked after a restore from backup. The result stays true
-    /// until [`Self::recheck_block`] finds that the block has been lifted.
+    /// until [`Self::recheck_blocked_party`] finds that the block has been lifted.
     #[doc(hidden)]
     #[must_use]
     pub fn is_known_blocked(&self, party: &Party) -> bool {
@@ -150,7 +150,7 @@ impl Client {
     /// read now succeeds.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn recheck_block(&self, party: &Party) -> bool {
+    pub async fn recheck_blocked_party(&self, party: &Party) -> bool {
         if !self.is_known_blocked(party) || self.holdings(party, None, 1, Consistency::Local).await.is_err() {
             return false;
         }
@@ -173,14 +173,16 @@ impl Client {
     /// # Errors
     /// If the signature is invalid. Only a node can tell whether the key may read for the party.
     pub fn add_read_credential(&self, credential: ReadCredential) -> Result<(), PassFault> {
-        if !credential.claim().is_valid() {
+        if !credential.signature_to_verify().is_valid() {
             return Err(PassFault::FalseSignature);
         }
         let rank = |credential: &ReadCredential| (policy_version(credential), credential.content.valid_until);
         let now = self.now();
         let mut parties = self.shared.credentials.lock();
         let existing = &mut parties.entry(credential.content.party).or_default().credential;
-        if existing.is_none_or(|existing| rank(&existing) < rank(&credential) || !self.is_usable(&existing, now)) {
+        if existing
+            .is_none_or(|existing| rank(&existing) < rank(&credential) || !self.is_credential_usable(&existing, now))
+        {
             *existing = Some(credential);
         }
         Ok(())
@@ -212,7 +214,7 @@ impl Client {
     /// no valid credential, so it never mistakes a hidden transaction of these parties for a missing one.
     #[must_use]
     pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
-        Self { readers: Some(parties.into_iter().collect()), ..self.clone() }
+        Self { credential_parties: Some(parties.into_iter().collect()), ..self.clone() }
     }
 
     /// Returns whether the ledger is private. Queries a node unless the ledger is already known to be private.
@@ -243,13 +245,13 @@ impl Client {
     /// restore.
     #[must_use]
     pub fn can_read_for(&self, party: &Party) -> bool {
-        let is_retired = self.is_retired(party);
+        let is_retired = self.is_signer_retired(party);
         let is_ready = |source: &CredentialSource| {
             (source.signer.is_some() && !is_retired)
-                || source.credential.is_some_and(|credential| self.is_usable(&credential, self.now()))
+                || source.credential.is_some_and(|credential| self.is_credential_usable(&credential, self.now()))
         };
         !self.is_known_private()
-            || self.shared.credentials.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
+            || self.shared.credentials.lock().get(party).is_some_and(|it| !it.is_recently_blocked() && is_ready(it))
     }
 
     /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
@@ -276,20 +278,21 @@ impl Client {
     pub(crate) fn conceals_balances(&self) -> bool {
         self.shared.credentials.conceals_balances.load(Ordering::Relaxed)
             && self.separates_counterparties()
-            && !injected_bugs::is_injected(injected_bugs::InjectedBug::BalanceShown)
+            && !injected_bugs::is_injected(injected_bugs::InjectedBug::BalanceRevealedToCounterparty)
     }
 
-    fn is_usable(&self, credential: &ReadCredential, at: LogTime) -> bool {
-        self.is_valid(credential, at) && !self.is_revoked(credential)
+    fn is_credential_usable(&self, credential: &ReadCredential, at: LogTime) -> bool {
+        self.is_credential_valid(credential, at) && !self.is_credential_revoked(credential)
     }
 
-    fn is_revoked(&self, credential: &ReadCredential) -> bool {
+    fn is_credential_revoked(&self, credential: &ReadCredential) -> bool {
         let state = self.known_policy(&credential.content.party);
-        state
-            .is_some_and(|state| policy_version(credential) <= state.id.version && !credential.is_current(Some(&state)))
+        state.is_some_and(|state| {
+            policy_version(credential) <= state.id.version && !credential.is_signer_authorized(Some(&state))
+        })
     }
 
-    fn is_valid(&self, credential: &ReadCredential, at: LogTime) -> bool {
+    fn is_credential_valid(&self, credential: &ReadCredential, at: LogTime) -> bool {
         // Check only the credential's expiry if no node has responded yet, because the ledger's identity is still
         // unknown.
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
@@ -299,29 +302,29 @@ impl Client {
 
     /// Returns the canonically encoded read credentials for a call. Parties without a credential are omitted, and the
     /// node reports which are missing.
-    pub(super) async fn encoded_credentials(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
+    pub(super) async fn encoded_credentials(&self, readers: CredentialSelection<'_>) -> Result<Vec<Bytes>, Problem> {
         if !self.is_known_private() {
             return Ok(Vec::new());
         }
-        let mut parties: Vec<Party> = match (readers, &self.readers) {
-            (Readers::Named(named @ [_, ..]), _) => named.to_vec(),
+        let mut parties: Vec<Party> = match (readers, &self.credential_parties) {
+            (CredentialSelection::Listed(named @ [_, ..]), _) => named.to_vec(),
             (_, Some(chosen)) => chosen.to_vec(),
-            (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
+            (CredentialSelection::PartyOrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
             (_, None) => self.shared.credentials.lock().keys().copied().collect(),
         };
         if self.shared.credentials.needs_policy_refresh.load(Ordering::Relaxed) {
             // Reread the policies of all parties, because the node did not say whose credential was revoked. An error
             // is ignored, because the node then refuses the call again.
-            let all: Vec<Party> = self.shared.credentials.lock().keys().copied().collect();
-            let _read = self.policies(&all, Consistency::Local).await;
+            let all_parties: Vec<Party> = self.shared.credentials.lock().keys().copied().collect();
+            let _read = self.policies(&all_parties, Consistency::Local).await;
             self.shared.credentials.needs_policy_refresh.store(false, Ordering::Relaxed);
         }
         // Require every credential only if the read is for specific parties. Otherwise, one party's retired keys would
         // make the reads of all other parties fail.
-        let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
-        if !needs_all {
+        let needs_all_credentials = parties.len() == 1 || matches!(readers, CredentialSelection::Listed([_, ..]));
+        if !needs_all_credentials {
             let sources = self.shared.credentials.lock();
-            let is_open = |party: &Party| sources.get(party).is_some_and(|source| !source.is_paused());
+            let is_open = |party: &Party| sources.get(party).is_some_and(|source| !source.is_recently_blocked());
             // Omit the credentials of blocked parties, unless all parties are blocked. In that case, send them so that
             // the node's refusal states the reason.
             if parties.iter().any(is_open) {
@@ -329,9 +332,9 @@ impl Client {
             }
         }
         for signer in self.signers_due_for_renewal(&parties) {
-            if needs_all || !self.is_retired(&signer.party()) {
-                match self.renew(signer).await {
-                    Err(problem) if !needs_all && is_retired_keys_error(&problem) => {}
+            if needs_all_credentials || !self.is_signer_retired(&signer.party()) {
+                match self.renew_credential(signer).await {
+                    Err(problem) if !needs_all_credentials && is_retired_keys_error(&problem) => {}
                     renewed => renewed?,
                 }
             }
@@ -340,17 +343,18 @@ impl Client {
         let credential_to_send = |source: &CredentialSource| {
             // Send a renewable credential even if a policy change has just revoked it, because the node's refusal
             // triggers another renewal.
-            let is_renewable = source.signer.is_some() && source.retired_by.is_none();
+            let is_renewable = source.signer.is_some() && source.retired_by_policy.is_none();
             source.credential.filter(|credential| {
-                self.is_valid(credential, now) && (needs_all || is_renewable || !self.is_revoked(credential))
+                self.is_credential_valid(credential, now)
+                    && (needs_all_credentials || is_renewable || !self.is_credential_revoked(credential))
             })
         };
         let credentials = parties.iter().filter_map(|party| credential_to_send(sources.get(party)?));
         Ok(credentials.map(|credential| credential.encode().into()).collect())
     }
 
-    fn is_retired(&self, party: &Party) -> bool {
-        let retired_by = self.shared.credentials.lock().get(party).and_then(|source| source.retired_by);
+    fn is_signer_retired(&self, party: &Party) -> bool {
+        let retired_by = self.shared.credentials.lock().get(party).and_then(|source| source.retired_by_policy);
         self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
     }
 
@@ -359,17 +363,17 @@ impl Client {
         let (known, renewal_horizon) =
             (self.shared.credentials.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
-        let due = sources.filter(|source| {
+        let due_sources = sources.filter(|source| {
             source.is_refused
-                || source.credential.is_none_or(|credential| !self.is_usable(&credential, renewal_horizon))
+                || source.credential.is_none_or(|credential| !self.is_credential_usable(&credential, renewal_horizon))
         });
-        due.filter_map(|source| source.signer.clone()).collect()
+        due_sources.filter_map(|source| source.signer.clone()).collect()
     }
 
     /// Renews a party's read credential. While the current credential is valid, a slow or failing signer does not
     /// affect reads.
     #[compiled_once]
-    async fn renew(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
+    async fn renew_credential(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
         let party = signer.party();
         let (renewal_lock, is_valid) = {
             let mut sources = self.shared.credentials.lock();
@@ -377,7 +381,7 @@ impl Client {
             (
                 Arc::clone(&source.renewal_lock),
                 !source.is_refused
-                    && source.credential.is_some_and(|credential| self.is_usable(&credential, self.now())),
+                    && source.credential.is_some_and(|credential| self.is_credential_usable(&credential, self.now())),
             )
         };
         let guard = if is_valid { renewal_lock.try_lock_owned().ok() } else { Some(renewal_lock.lock_owned().await) };
@@ -386,13 +390,13 @@ impl Client {
         }
         let (client, unsigned) =
             (self.clone(), self.prepare_pass(party, Duration::from_millis(CREDENTIAL_VALIDITY_MS)).await?);
-        let mut signing = Box::pin(async move {
+        let mut sign_future = Box::pin(async move {
             let _guard = guard;
             let signed = client.sign_credential_with(&*signer, unsigned).await;
             let mut sources = client.shared.credentials.lock();
             let source = sources.entry(party).or_default();
             let is_retired = signed.as_ref().is_err_and(is_retired_keys_error);
-            source.retired_by = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
+            source.retired_by_policy = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
             match signed {
                 Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
                 signed => (source.credential, source.is_refused) = (Some(signed?), false),
@@ -400,11 +404,11 @@ impl Client {
             Ok(())
         });
         // Poll once before spawning a task, because an in-memory key signs immediately.
-        if let Some(signed) = signing.as_mut().now_or_never() {
+        if let Some(signed) = sign_future.as_mut().now_or_never() {
             return if is_valid { Ok(()) } else { signed };
         }
         // Sign in a separate task, so that the signature is not lost if this read attempt times out.
-        let task = seams::tasks::spawn(signing);
+        let task = seams::tasks::spawn(sign_future);
         if is_valid {
             return Ok(());
         }
@@ -415,10 +419,10 @@ impl Client {
     /// `open` callback resumes at the batch that the node specifies.
     pub(super) fn reopen_on_credential_expiry<T: Send + 'static>(
         &self,
-        messages: Messages<T>,
-        open: impl Fn(Self, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync + 'static,
-    ) -> Messages<T> {
-        let next = |state: Option<(Self, Messages<T>, Arc<ReopenStream<T>>)>| async move {
+        messages: MessageStream<T>,
+        open: impl Fn(Self, u64) -> BoxFuture<'static, Result<MessageStream<T>, Problem>> + Send + Sync + 'static,
+    ) -> MessageStream<T> {
+        let next = |state: Option<(Self, MessageStream<T>, Arc<ReopenStream<T>>)>| async move {
             let (client, mut messages, open) = state?;
             loop {
                 let message = messages.next().await?;
@@ -443,7 +447,7 @@ fn policy_version(credential: &ReadCredential) -> u64 {
     credential.policy_key.map_or(0, |(policy, _)| policy.version)
 }
 
-type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync;
+type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<MessageStream<T>, Problem>> + Send + Sync;
 
 #[cfg(test)]
 mod tests {
@@ -456,7 +460,7 @@ mod tests {
     use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, sign_policy_change};
 
     #[tokio::test(start_paused = true)]
-    async fn after_a_rotation_credentials_are_renewed_or_left_out() {
+    async fn read_credentials_are_renewed_or_omitted_after_a_key_rotation() {
         let ledger = LocalLedger::new("private");
         ledger.set_incarnation([1; 16]);
         let (client, other_client) = (ledger.client(), ledger.client());
@@ -465,7 +469,7 @@ mod tests {
         client.read_for(Arc::new(PolicySigner::new(&client, following.party(), vec![following.clone(), new.clone()])));
         client.read_for(retired.clone());
         let versions = async || -> Vec<u64> {
-            let credentials = client.encoded_credentials(Readers::All).await.unwrap();
+            let credentials = client.encoded_credentials(CredentialSelection::All).await.unwrap();
             credentials.iter().map(|bytes| policy_version(&ReadCredential::decode(bytes).unwrap())).collect()
         };
         assert_eq!(versions().await, [0, 0]);

@@ -12,7 +12,7 @@ use proto::convert::{self, Consistency, Holdings, Proposal, Proposals, TermsStat
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::Instant;
 
-use super::read_credentials::Readers;
+use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::{LedgerApi, UpdateStream};
 
@@ -52,11 +52,11 @@ impl Client {
         consistency: Consistency,
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
-        let status = self.status_with_deadline(transaction, consistency, with_body, self.deadline()).await;
+        let status = self.transaction_status_with_deadline(transaction, consistency, with_body, self.deadline()).await;
         status.map_err(|(problem, _)| problem)
     }
 
-    pub(super) async fn status_with_deadline(
+    pub(super) async fn transaction_status_with_deadline(
         &self,
         transaction: &TransactionId,
         consistency: Consistency,
@@ -64,7 +64,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<TransactionStatus, (Problem, bool)> {
         let request = wire::GetTransactionRequest {
-            transaction: bytes_of(transaction.as_bytes()),
+            transaction: id_to_bytes(transaction.as_bytes()),
             consistency: Some(consistency.into()),
             with_body,
             passes: Vec::new(),
@@ -74,7 +74,7 @@ impl Client {
             async move {
                 let response = node
                     .get_transaction(wire::GetTransactionRequest {
-                        passes: self.encoded_credentials(Readers::All).await?,
+                        passes: self.encoded_credentials(CredentialSelection::All).await?,
                         ..request
                     })
                     .await?;
@@ -93,12 +93,12 @@ impl Client {
     #[compiled_once]
     pub async fn receipt(&self, transaction: &TransactionId) -> Result<Receipt, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let credentials = self.encoded_credentials(Readers::All).await?;
+            let credentials = self.encoded_credentials(CredentialSelection::All).await?;
             let request =
-                wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()), passes: credentials };
+                wire::GetReceiptRequest { transaction: id_to_bytes(transaction.as_bytes()), passes: credentials };
             let response = node.get_receipt(request).await?;
             let receipt: Receipt =
-                convert::canonical("receipt", &response.receipt).map_err(|fault| invalid_response(&fault))?;
+                convert::decode_canonical("receipt", &response.receipt).map_err(|fault| invalid_response(&fault))?;
             if receipt.record.transaction == *transaction {
                 return Ok(receipt);
             }
@@ -116,7 +116,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetHeadRequest { consistency: Some(consistency.into()) };
             let response = node.get_head(request).await?;
-            convert::canonical("signed_head", &response.signed_head).map_err(|fault| invalid_response(&fault))
+            convert::decode_canonical("signed_head", &response.signed_head).map_err(|fault| invalid_response(&fault))
         };
         let signed = self.call_and_observe_head(attempt, |signed: &SignedHead| &signed.head).await?;
         self.shared.cluster.observe_epoch(&signed.head);
@@ -157,7 +157,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Holdings, Problem> {
         let request = wire::ListHoldingsRequest {
-            owner: bytes_of(owner.as_bytes()),
+            owner: id_to_bytes(owner.as_bytes()),
             after: after.cloned().unwrap_or_default(),
             limit,
             consistency: Some(consistency.into()),
@@ -166,10 +166,10 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let credentials = self.encoded_credentials(Readers::Named(&[*owner])).await?;
+                let credentials = self.encoded_credentials(CredentialSelection::Listed(&[*owner])).await?;
                 let page = node.list_holdings(wire::ListHoldingsRequest { passes: credentials, ..request }).await?;
                 let page = Holdings::try_from(&page).map_err(|fault| invalid_response(&fault))?;
-                check_page(&page, owner, after)?;
+                check_holdings_page(&page, owner, after)?;
                 Ok(page)
             }
         };
@@ -199,12 +199,12 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Proposals, Problem> {
         let request = wire::ListProposalsRequest {
-            party: bytes_of(party.as_bytes()),
-            after: after.map(|after| bytes_of(after.as_bytes())).unwrap_or_default(),
+            party: id_to_bytes(party.as_bytes()),
+            after: after.map(|after| id_to_bytes(after.as_bytes())).unwrap_or_default(),
             consistency: Some(consistency.into()),
             ..wire::ListProposalsRequest::default()
         };
-        let page = self.list_proposals(request, Readers::Named(&[*party])).await?;
+        let page = self.list_proposals(request, CredentialSelection::Listed(&[*party])).await?;
         let names_party = |proposal: &Proposal| proposal.terms.names(party) && !proposal.allocations.is_empty();
         let advances = page.next.is_none_or(|next| after.is_none_or(|after| next > *after));
         if page.proposals.iter().all(names_party) && advances {
@@ -252,17 +252,17 @@ impl Client {
 
     pub(crate) async fn query_terms(&self, terms: &TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
         let request = wire::ListProposalsRequest {
-            terms: bytes_of(terms.as_bytes()),
+            terms: id_to_bytes(terms.as_bytes()),
             consistency: Some(consistency.into()),
             ..wire::ListProposalsRequest::default()
         };
-        self.list_proposals(request, Readers::All).await
+        self.list_proposals(request, CredentialSelection::All).await
     }
 
     async fn list_proposals(
         &self,
         request: wire::ListProposalsRequest,
-        readers: Readers<'_>,
+        readers: CredentialSelection<'_>,
     ) -> Result<Proposals, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
@@ -310,10 +310,10 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::WatchUpdatesRequest {
                 from_batch: watch.from_batch,
-                parties: watch.parties.iter().map(|party| bytes_of(party.as_bytes())).collect(),
+                parties: watch.parties.iter().map(|party| id_to_bytes(party.as_bytes())).collect(),
                 with_records: watch.with_records,
                 with_progress: true,
-                passes: self.encoded_credentials(Readers::Named(&watch.parties)).await?,
+                passes: self.encoded_credentials(CredentialSelection::Listed(&watch.parties)).await?,
             };
             node.watch_updates(request).await
         };
@@ -342,7 +342,7 @@ pub(super) fn decode_consistency_proof(
     })
 }
 
-fn check_page(page: &Holdings, owner: &Party, after: Option<&Bytes>) -> Result<(), Problem> {
+fn check_holdings_page(page: &Holdings, owner: &Party, after: Option<&Bytes>) -> Result<(), Problem> {
     let belongs = page.outputs.iter().all(|output| output.contract.holder() == *owner);
     let advances = page.next.is_none() || (page.next.as_ref() != after && !page.outputs.is_empty());
     if belongs && advances {
@@ -351,6 +351,6 @@ fn check_page(page: &Holdings, owner: &Party, after: Option<&Bytes>) -> Result<(
     Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains holdings that were not requested"))
 }
 
-fn bytes_of(identifier: &[u8; 32]) -> Bytes {
+fn id_to_bytes(identifier: &[u8; 32]) -> Bytes {
     Bytes::copy_from_slice(identifier)
 }

@@ -143,7 +143,7 @@ impl Client {
             };
             outcome = Outcome::from_group(self.submit_until(&submission, self.deadline()).await);
             if let (Outcome::Refused { problem }, false) = (&outcome, cannot_commit) {
-                return Outcome::unknown(submission.last_member_token(), problem.clone());
+                return Outcome::unknown(submission.last_transaction_token(), problem.clone());
             }
         }
         outcome
@@ -166,14 +166,14 @@ impl Client {
         signers: &[Arc<dyn Signer>],
     ) -> Result<Option<SignedSubmission>, Problem> {
         let (limits, mut members) = (self.cluster().await?.limits, Vec::new());
-        for bytes in &submission.members {
+        for bytes in &submission.transactions {
             let Some(mut prepared) = Prepared::from_signed(bytes, &limits) else { return Ok(None) };
             let statuses = self.policies(prepared.required_signers(), Consistency::Linearizable).await?;
             for party in statuses.into_iter().map(|status| status.party).collect::<Vec<_>>() {
                 let signer = signers.iter().find(|signer| signer.party() == party);
                 match (self.cached_authorization_fault(&prepared, &party), signer) {
                     (None, _) => {}
-                    (Some(AuthorizationFault::Retired), Some(signer)) => {
+                    (Some(AuthorizationFault::RetiredKeys), Some(signer)) => {
                         if !self.was_authorized(&prepared, &party).await? {
                             return Ok(None);
                         }
@@ -189,6 +189,7 @@ impl Client {
             let Ok(signed) = prepared.finish() else { return Ok(None) };
             members.push(signed);
         }
-        Ok(Some(SignedSubmission::from_transactions(&members)).filter(|signed| signed.members != submission.members))
+        Ok(Some(SignedSubmission::from_transactions(&members))
+            .filter(|signed| signed.transactions != submission.transactions))
     }
 }

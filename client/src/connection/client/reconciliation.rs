@@ -7,19 +7,19 @@ use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{AssetType, LogTime, Party, SettlementReference};
-use proto::convert::{self, Balances, Consistency, LogPosition, REFERENCES_MAX};
+use proto::convert::{self, Balances, Consistency, LogPosition, REFERENCES_PER_LOOKUP_MAX};
 use proto::wire::find_position_request::After;
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::read_credentials::Readers;
+use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 use crate::connection::holdings::snapshot;
 use crate::transaction::outputs::sum_outputs;
 
 /// The maximum number of pages of references that one lookup requests concurrently.
-const PAGES_MAX: usize = 16;
+const CONCURRENT_PAGES_MAX: usize = 16;
 
 impl Client {
     /// Returns an owner's balance of `asset`, or of all assets if `asset` is `None`. Funds in allocations that have
@@ -32,7 +32,7 @@ impl Client {
         now: LogTime,
     ) -> Result<Balances, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let credentials = self.encoded_credentials(Readers::Named(&[owner])).await?;
+            let credentials = self.encoded_credentials(CredentialSelection::Listed(&[owner])).await?;
             let (owner, asset) = (Bytes::copy_from_slice(owner.as_bytes()), asset.as_ref().map(convert::asset_to_wire));
             let response = node
                 .get_balances(wire::GetBalancesRequest { owner, asset, now_ms: now.unix_millis(), passes: credentials })
@@ -42,7 +42,7 @@ impl Client {
         match self.call_and_observe_head(attempt, |balances| &balances.head).await {
             Err(problem) if matches!(problem.kind, ProblemKind::Unsupported | ProblemKind::MessageTooLarge) => {
                 let (outputs, head) = snapshot(self, &owner).await?;
-                Ok(Balances { head, assets: sum_outputs(&outputs, asset, now) })
+                Ok(Balances { head, balances_by_asset: sum_outputs(&outputs, asset, now) })
             }
             result => result,
         }
@@ -56,7 +56,7 @@ impl Client {
             let response = node.find_position(wire::FindPositionRequest { after }).await?;
             LogPosition::try_from(&response).map_err(|fault| invalid_response(&fault))
         };
-        self.call_and_observe_head(attempt, |position| &position.newest).await.map_err(with_upgrade_hint)
+        self.call_and_observe_head(attempt, |position| &position.newest_head).await.map_err(with_upgrade_hint)
     }
 
     /// Returns the status of each reference, in input order. There is no limit on the number of references.
@@ -65,14 +65,20 @@ impl Client {
         &self,
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<ReferenceStatus>, Problem> {
-        let pages: Vec<_> = references.chunks(REFERENCES_MAX).map(|page| self.reference_page(page).boxed()).collect();
-        stream::iter(pages).buffered(PAGES_MAX).try_concat().await
+        let pages: Vec<_> =
+            references.chunks(REFERENCES_PER_LOOKUP_MAX).map(|page| self.fetch_reference_page(page).boxed()).collect();
+        stream::iter(pages).buffered(CONCURRENT_PAGES_MAX).try_concat().await
     }
 
-    async fn reference_page(&self, page: &[(Party, SettlementReference)]) -> Result<Vec<ReferenceStatus>, Problem> {
+    async fn fetch_reference_page(
+        &self,
+        page: &[(Party, SettlementReference)],
+    ) -> Result<Vec<ReferenceStatus>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let (credentials, references) =
-                (self.encoded_credentials(Readers::All).await?, page.iter().map(convert::reference_to_wire).collect());
+            let (credentials, references) = (
+                self.encoded_credentials(CredentialSelection::All).await?,
+                page.iter().map(convert::reference_to_wire).collect(),
+            );
             let response = node.get_references(wire::GetReferencesRequest { references, passes: credentials }).await?;
             let statuses: Result<Vec<_>, _> = response.statuses.iter().map(ReferenceStatus::try_from).collect();
             let statuses = statuses.map_err(|fault| invalid_response(&fault))?;

@@ -9,7 +9,7 @@ use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::read_credentials::Readers;
+use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
@@ -35,7 +35,7 @@ impl Client {
         };
         let request = &request;
         let attempt = |node| async move {
-            let credentials = self.encoded_credentials(Readers::OrCounterparties(party)).await?;
+            let credentials = self.encoded_credentials(CredentialSelection::PartyOrCounterparties(party)).await?;
             let status =
                 query_reference_status(node, &wire::FindReferenceRequest { passes: credentials, ..request.clone() })
                     .await?;
@@ -63,7 +63,7 @@ impl Client {
         let (terms_bytes, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
         let request = &wire::FindReferenceRequest { terms: terms_bytes, consistency, ..Default::default() };
         let attempt = |node| async move {
-            let credentials = self.encoded_credentials(Readers::All).await?;
+            let credentials = self.encoded_credentials(CredentialSelection::All).await?;
             query_reference_status(node, &wire::FindReferenceRequest { passes: credentials, ..request.clone() }).await
         };
         let found = self.call_and_observe_head(attempt, |status| &status.head).await?.found;
@@ -105,8 +105,8 @@ async fn reference_status_from_history(
     let transaction = Bytes::from_static(&[0; 32]);
     let lookup = wire::GetTransactionRequest { transaction, consistency: request.consistency, ..Default::default() };
     let response = node.get_transaction(lookup).await?;
-    let head: Head = convert::canonical("head", &response.head).map_err(|fault| invalid_response(&fault))?;
-    let pruned = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(response.forgotten_until_ms));
-    let pruned = (response.forgotten_until_ms > 0).then(|| pruned.into());
-    Ok(wire::ReferenceStatus { head: response.head, found, ended: None, forgotten: pruned })
+    let head: Head = convert::decode_canonical("head", &response.head).map_err(|fault| invalid_response(&fault))?;
+    let pruning_point = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(response.forgotten_until_ms));
+    let pruning_point = (response.forgotten_until_ms > 0).then(|| pruning_point.into());
+    Ok(wire::ReferenceStatus { head: response.head, found, ended: None, forgotten: pruning_point })
 }

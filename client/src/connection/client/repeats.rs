@@ -14,13 +14,13 @@ use super::Client;
 
 /// An operation's idempotency keys: its references and terms, each of which the ledger commits at most once.
 #[derive(Debug, Default)]
-pub(crate) struct OperationKeys {
+pub(crate) struct IdempotencyKeys {
     /// The operation's references, in the order of the transaction's notes.
     references: Vec<(Party, SettlementReference)>,
     terms: Vec<Terms>,
 }
 
-impl OperationKeys {
+impl IdempotencyKeys {
     /// Collects the idempotency keys to look up after an operation fails with insufficient funds.
     pub(crate) fn new<'a>(
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
@@ -59,7 +59,7 @@ impl Client {
     /// Looks up an operation's idempotency keys with linearizable reads. If a key is already used, returns the
     /// rejection that reports the operation as a duplicate.
     #[compiled_once]
-    pub(crate) async fn find_repeat(&self, keys: &OperationKeys) -> Result<Option<Rejection>, Problem> {
+    pub(crate) async fn find_duplicate_rejection(&self, keys: &IdempotencyKeys) -> Result<Option<Rejection>, Problem> {
         let (mut references, mut settlements) = (Vec::new(), Vec::new());
         for (note, (party, reference)) in (0..).zip(&keys.references) {
             references.push(async move {

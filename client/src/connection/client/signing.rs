@@ -9,7 +9,7 @@ use seams::compiled_once;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::connection::policy::{SigningContent, is_retired_keys_error, retired_keys_error, sign_checked};
+use crate::connection::policy::{SigningContent, is_retired_keys_error, retired_keys_error, sign_and_verify};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
 use crate::transaction::builder::TransactionBuilder;
@@ -18,7 +18,7 @@ use crate::transaction::prepared::{Prepared, SignedTransaction};
 
 /// The asset symbol in the fixed transaction that [`Client::marker_secret`] signs to derive a party's secret. Never
 /// change it, or desks could no longer find their existing on-ledger hold and cancellation records.
-const MARKER_SYMBOL: &str = "seriatim.marker";
+const SECRET_DERIVATION_SYMBOL: &str = "seriatim.marker";
 
 impl Client {
     /// Asks a signer to sign a transaction.
@@ -35,7 +35,9 @@ impl Client {
         // otherwise stay unknown until it expires. With a single signer, the ledger rejects retired keys immediately.
         let is_sole_signer = signed.required_signers().len() == 1;
         for _ in 0..REBUILDS_MAX {
-            if is_sole_signer || self.cached_authorization_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
+            if is_sole_signer
+                || self.cached_authorization_fault(&signed, &party) != Some(AuthorizationFault::RetiredKeys)
+            {
                 break;
             }
             // Sign again, because the policy may have changed while the signer was working.
@@ -43,7 +45,7 @@ impl Client {
         }
         match self.cached_authorization_fault(&signed, &party) {
             None | Some(AuthorizationFault::UnknownPolicy) => Ok(signed),
-            Some(AuthorizationFault::Retired) if is_sole_signer => Ok(signed),
+            Some(AuthorizationFault::RetiredKeys) if is_sole_signer => Ok(signed),
             Some(fault) => Err(retired_keys_error(ProblemKind::Forbidden, &party, fault)),
         }
     }
@@ -56,12 +58,12 @@ impl Client {
     /// If the signer fails or does not hold the founding key.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn marker_secret(&self, founding: &dyn Signer) -> Result<[u8; 32], Problem> {
-        let party = founding.party();
-        let prepared = marker_transaction(self.context().await?, party)?;
-        let first = self.sign_as_founder(founding, prepared.clone()).await?;
-        let material: &[u8] = if first == self.sign_as_founder(founding, prepared).await? {
-            first.bytes()
+    pub async fn marker_secret(&self, founding_signer: &dyn Signer) -> Result<[u8; 32], Problem> {
+        let party = founding_signer.party();
+        let prepared = secret_derivation_transaction(self.context().await?, party)?;
+        let first_signed_copy = self.sign_with_founding_key(founding_signer, prepared.clone()).await?;
+        let material: &[u8] = if first_signed_copy == self.sign_with_founding_key(founding_signer, prepared).await? {
+            first_signed_copy.bytes()
         } else {
             tracing::warn!(
                 party = party.address(),
@@ -72,15 +74,19 @@ impl Client {
         Ok(blake3::derive_key("seriatim desk marker key 1", material))
     }
 
-    async fn sign_as_founder(&self, signer: &dyn Signer, prepared: Prepared) -> Result<SignedTransaction, Problem> {
+    async fn sign_with_founding_key(
+        &self,
+        signer: &dyn Signer,
+        prepared: Prepared,
+    ) -> Result<SignedTransaction, Problem> {
         let party = signer.party();
-        let founding = signer.key_signers().into_iter().find(|key| key.public_key() == party.into());
+        let founding_key = signer.key_signers().into_iter().find(|key| key.public_key() == party.into());
         let sign = |prepared: Prepared| async move {
-            let Some(key) = founding else { return signer.add_signature(prepared).await };
+            let Some(key) = founding_key else { return signer.add_signature(prepared).await };
             let signature =
-                sign_checked(&*key, SigningContent::Transaction(party, None, &prepared), prepared.signing_message())
+                sign_and_verify(&*key, SigningContent::Transaction(party, None, &prepared), prepared.signing_message())
                     .await?;
-            Ok(prepared.with_verified(party, Authorization::FoundingKey(signature)))
+            Ok(prepared.with_verified_authorization(party, Authorization::FoundingKey(signature)))
         };
         let signed = self.call_signer(prepared, sign).await??;
         if !matches!(signed.authorization_of(&party), Some(Authorization::FoundingKey(_))) {
@@ -120,7 +126,7 @@ impl Client {
         signer: &dyn Signer,
         unsigned: UnsignedPass,
     ) -> Result<ReadCredential, Problem> {
-        let limit = self.shared.signer_timeout.unwrap_or(self.shared.policy.attempt_max);
+        let limit = self.shared.signer_timeout.unwrap_or(self.shared.retry_policy.attempt_max);
         let was_rotated = self.known_policy(&unsigned.party).is_some();
         let failure = |kind, reason: String| {
             let party = unsigned.party.address();
@@ -132,7 +138,9 @@ impl Client {
                 &unsigned.party,
                 "a signing policy has replaced its founding key",
             )),
-            Ok(Ok(credential)) if credential.content.party == unsigned.party && credential.claim().is_valid() => {
+            Ok(Ok(credential))
+                if credential.content.party == unsigned.party && credential.signature_to_verify().is_valid() =>
+            {
                 Ok(credential)
             }
             Ok(Ok(_)) => failure(ProblemKind::Unauthenticated, "the signature is not valid for this party".to_owned()),
@@ -146,8 +154,9 @@ impl Client {
     }
 }
 
-fn marker_transaction(context: Context, party: ledger::Party) -> Result<Prepared, Problem> {
-    let asset = AssetType { issuer: party, symbol: MARKER_SYMBOL.parse().expect("the constant is a symbol") };
+fn secret_derivation_transaction(context: Context, party: ledger::Party) -> Result<Prepared, Problem> {
+    let asset =
+        AssetType { issuer: party, symbol: SECRET_DERIVATION_SYMBOL.parse().expect("the constant is a symbol") };
     let mut transaction = TransactionBuilder::new(Context { valid_until: LogTime::ZERO, nonce: 0, ..context });
     transaction.grant(asset, party).prepare().map_err(|fault| Problem::bad_request("party", fault.to_string()))
 }
@@ -168,14 +177,14 @@ mod tests {
     use crate::testkit::LocalLedger;
 
     /// A mock signer that signs read credentials after a delay. Its party's key is generated from seed 1, so any other
-    /// `seed` produces invalid signatures.
+    /// `key_seed` produces invalid signatures.
     #[derive(Debug)]
-    struct KeyService {
-        seed: u8,
-        seconds: u64,
+    struct MockKeyService {
+        key_seed: u8,
+        delay_seconds: u64,
     }
 
-    impl Signer for KeyService {
+    impl Signer for MockKeyService {
         fn party(&self) -> Party {
             Key::from_seed([1; 32]).party()
         }
@@ -185,8 +194,8 @@ mod tests {
         }
 
         fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-            let signed = credential.sign(Key::from_seed([self.seed; 32]).signing_key());
-            sleep(Duration::from_secs(self.seconds)).map(move |()| Ok(signed)).boxed()
+            let signed = credential.sign(Key::from_seed([self.key_seed; 32]).signing_key());
+            sleep(Duration::from_secs(self.delay_seconds)).map(move |()| Ok(signed)).boxed()
         }
     }
 
@@ -201,10 +210,17 @@ mod tests {
             client.read_for(Arc::clone(&signer));
             client.all_holdings(&signer.party()).await.map(drop).map_err(|problem| problem.kind)
         };
-        assert_eq!(read(Arc::new(KeyService { seed: 2, seconds: 1 })).await, Err(ProblemKind::Unauthenticated));
-        assert_eq!(read(Arc::new(KeyService { seed: 1, seconds: 15 })).await, Ok(()), "slower than one attempt");
+        assert_eq!(
+            read(Arc::new(MockKeyService { key_seed: 2, delay_seconds: 1 })).await,
+            Err(ProblemKind::Unauthenticated)
+        );
+        assert_eq!(
+            read(Arc::new(MockKeyService { key_seed: 1, delay_seconds: 15 })).await,
+            Ok(()),
+            "slower than one attempt"
+        );
 
-        let silent = Arc::new(KeyService { seed: 1, seconds: 9_999 });
+        let silent = Arc::new(MockKeyService { key_seed: 1, delay_seconds: 9_999 });
         ledger.clock().advance(Duration::from_secs(360));
         assert_eq!(read(silent.clone()).await, Ok(()), "the credential is due for renewal, but still valid");
         ledger.clock().advance(Duration::from_secs(360));

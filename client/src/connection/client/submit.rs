@@ -42,16 +42,16 @@ impl Client {
         let (span, trace) = (&span, &span.parent());
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::SubmitRequest {
-                submissions: vec![wire::Submission { tag: 1, transactions: submission.members.clone() }],
+                submissions: vec![wire::Submission { tag: 1, transactions: submission.transactions.clone() }],
                 timeout_ms: timeout_millis(self.attempt_time_limit(deadline)),
             };
             // Record the server's address on the span. Each retry overwrites the previous address.
             node.address().into_iter().for_each(|address| span.name_server(address));
-            let submitted = {
+            let pending_response = {
                 let _entered = trace.enter();
                 node.submit(request)
             };
-            let response = submitted.await?;
+            let response = pending_response.await?;
             let [result] = response.results.as_slice() else {
                 let message = format!("{} results for one submission", response.results.len());
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, message));
@@ -81,7 +81,11 @@ impl Client {
         let outcome =
             |(member, decision)| Outcome::from_decision(decision, || Unresolved::from_submission(submission, member));
         let outcomes: Vec<Outcome> = decisions.into_iter().enumerate().map(outcome).collect();
-        submission.members.iter().zip(&outcomes).for_each(|(member, outcome)| self.observe_outcome(member, outcome));
+        submission
+            .transactions
+            .iter()
+            .zip(&outcomes)
+            .for_each(|(member, outcome)| self.observe_outcome(member, outcome));
         outcomes
     }
 
@@ -107,9 +111,10 @@ impl Client {
             // (126) is now final even if the client may not read the transaction.
             return self.resolve_signed_bytes(token, deadline).await;
         }
-        let waited = self.await_other_signer(token, deadline).await;
-        if !matches!(&waited, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown) {
-            return waited;
+        let awaited_outcome = self.await_other_signer(token, deadline).await;
+        if !matches!(&awaited_outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown)
+        {
+            return awaited_outcome;
         }
         let message = format!(
             "a signer's keys do not satisfy its signing policy, but its current keys can sign the transaction until {}: \
@@ -126,14 +131,14 @@ impl Client {
         if let Some(outcome) = self.look_up_outcome(token, deadline).await {
             return outcome;
         }
-        let unknown = |problem| Outcome::unknown(token.clone(), problem);
+        let unknown_outcome = |problem| Outcome::unknown(token.clone(), problem);
         let outcomes = self.submit_until(&token.submission(), deadline).await;
-        match outcomes.into_iter().nth(token.member_index()) {
+        match outcomes.into_iter().nth(token.transaction_index()) {
             // Report the outcome as unknown, because an earlier attempt may still be sequenced even though this attempt
             // was refused.
-            Some(Outcome::Refused { problem }) => unknown(problem),
+            Some(Outcome::Refused { problem }) => unknown_outcome(problem),
             Some(outcome) => outcome,
-            None => unknown(Problem::new(
+            None => unknown_outcome(Problem::new(
                 ProblemKind::DoubtfulAnswer,
                 "the response has fewer outcomes than the submission has transactions",
             )),
@@ -143,33 +148,35 @@ impl Client {
     /// Queries a node for the transaction's outcome. Returns `None` if only resubmitting the transaction can determine
     /// the outcome.
     pub(super) async fn look_up_outcome(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
-        let unknown = |problem| Some(Outcome::unknown(token.clone(), problem));
+        let unknown_outcome = |problem| Some(Outcome::unknown(token.clone(), problem));
         // Read with the credentials of the transaction's signers. With other credentials, a committed transaction would
         // be hidden and appear to have expired.
         let client = self.reading_as(token.signers());
-        let status =
-            match client.status_with_deadline(&token.transaction(), Consistency::Linearizable, false, deadline).await {
-                Ok(status) => status,
-                // If the client has no read access, let the caller learn the outcome by resubmitting the signed
-                // transaction.
-                Err((problem, _))
-                    if (CredentialRefusal::from_problem(&problem).is_some() || is_retired_keys_error(&problem))
-                        && !token.is_missing_a_signature() =>
-                {
-                    return None;
-                }
-                Err((problem, _)) => return unknown(problem),
-            };
+        let status = match client
+            .transaction_status_with_deadline(&token.transaction(), Consistency::Linearizable, false, deadline)
+            .await
+        {
+            Ok(status) => status,
+            // If the client has no read access, let the caller learn the outcome by resubmitting the signed
+            // transaction.
+            Err((problem, _))
+                if (CredentialRefusal::from_problem(&problem).is_some() || is_retired_keys_error(&problem))
+                    && !token.is_missing_a_signature() =>
+            {
+                return None;
+            }
+            Err((problem, _)) => return unknown_outcome(problem),
+        };
         if let Some((record, batch)) = status.sequenced {
             let outcome = Outcome::from_decision(Decision::Sequenced { record, batch }, || token.clone());
-            if let Some(member) = token.members.get(token.member_index()) {
+            if let Some(member) = token.transactions.get(token.transaction_index()) {
                 self.observe_outcome(member, &outcome);
             }
             return Some(outcome);
         }
         if token.valid_until() <= status.forgotten_until {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned";
-            return unknown(Problem::new(ProblemKind::PositionUnavailable, message));
+            return unknown_outcome(Problem::new(ProblemKind::PositionUnavailable, message));
         }
         let log_time = status.head.log_time;
         (log_time >= token.valid_until())
@@ -186,7 +193,7 @@ pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) ->
             "the response has outcomes for transactions that were not submitted",
         ));
     }
-    let unknown = results.iter().find_map(|result| match &result.decision {
+    let retryable_problem = results.iter().find_map(|result| match &result.decision {
         // Select only the unknown outcomes that a retry can resolve. A pruned outcome stays unknown.
         Decision::Unknown(problem) if problem.retry() != Retry::Never => Some(problem.clone()),
         Decision::Unknown(_) | Decision::Sequenced { .. } | Decision::Rejected(_) => None,
@@ -200,7 +207,7 @@ pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) ->
         // expiry is within the validity limit.
         return Err(Problem::bad_request(VALID_UNTIL_FIELD, message));
     }
-    match unknown {
+    match retryable_problem {
         // Report an unknown outcome regardless of the node's error, because the transaction may have committed.
         Some(problem) => Err(Problem { kind: ProblemKind::OutcomeUnknown, message: problem.to_string(), ..problem }),
         None if is_partly_committed(&results) => {
@@ -222,11 +229,11 @@ fn is_partly_committed(results: &[Answer]) -> bool {
     if results.iter().any(was_sequenced_alone) {
         return false;
     }
-    let committed = |result: &&Answer| match &result.decision {
+    let is_committed = |result: &&Answer| match &result.decision {
         Decision::Sequenced { record, .. } => matches!(record.outcome, RecordedOutcome::Committed { .. }),
         Decision::Rejected(_) | Decision::Unknown(_) => false,
     };
-    let committed_count = results.iter().filter(committed).count();
+    let committed_count = results.iter().filter(is_committed).count();
     committed_count != 0 && committed_count != results.len()
 }
 

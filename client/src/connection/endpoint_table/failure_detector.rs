@@ -12,7 +12,7 @@ use proto::addressee::LedgerMismatch;
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{EndpointTable, UNCHECKED_AGE_MAX};
+use super::{EndpointTable, REPROBE_INTERVAL};
 use crate::connection::api::LedgerApi;
 
 /// The default time that a node may be silent before it is probed. A call detects an unresponsive node after twice this
@@ -42,24 +42,26 @@ impl From<Problem> for AttemptFailure {
 impl EndpointTable {
     /// Monitors a node while a response is outstanding. Returns only if the client should fail over.
     pub(crate) async fn watch_call(&self, endpoint: usize) -> AttemptFailure {
-        self.watch(endpoint, self.silence_timeout).await
+        self.watch_endpoint(endpoint, self.silence_timeout).await
     }
 
     /// Monitors a node while a stream is open, and returns only if the client should fail over. It probes less often
     /// than [`Self::watch_call`], because a healthy stream can be idle indefinitely.
     pub(crate) async fn watch_stream(&self, endpoint: usize) -> AttemptFailure {
-        self.watch(endpoint, self.silence_timeout * 5 / 2).await
+        self.watch_endpoint(endpoint, self.silence_timeout * 5 / 2).await
     }
 
-    async fn watch(&self, endpoint: usize, silence: Duration) -> AttemptFailure {
-        let mut since = Instant::now();
+    async fn watch_endpoint(&self, endpoint: usize, silence_timeout: Duration) -> AttemptFailure {
+        let mut last_probe_at = Instant::now();
         loop {
-            let Some(due) = self.next_probe_at(endpoint, since, silence) else { return pending().await };
+            let Some(due) = self.next_probe_at(endpoint, last_probe_at, silence_timeout) else {
+                return pending().await;
+            };
             if due > Instant::now() {
                 sleep_until(due).await;
                 continue;
             }
-            match self.admit_unless_unresponsive(endpoint).await {
+            match self.verify_unless_unresponsive(endpoint).await {
                 Err(AttemptFailure { responsive_endpoint, .. }) => {
                     let message = format!("{} has stopped responding", self.name(endpoint));
                     return AttemptFailure {
@@ -73,7 +75,7 @@ impl EndpointTable {
                     return Problem::new(ProblemKind::OutcomeUnknown, problem.message).into();
                 }
                 // Continue monitoring even after a probe error, because a broken connection also fails the call itself.
-                Ok(Ok(_) | Err(_)) => since = Instant::now(),
+                Ok(Ok(_) | Err(_)) => last_probe_at = Instant::now(),
             }
         }
     }
@@ -86,14 +88,14 @@ impl EndpointTable {
         let after = |time: Option<Instant>| time.map_or(since, |time| time.max(since));
         let silent = (self.nodes.len() > 1).then(|| after(endpoint_state.last_response_at) + silence);
         let has_no_incarnation = state.ledger.is_some_and(|ledger| ledger.incarnation().is_none());
-        let outdated = has_no_incarnation
-            .then(|| after(endpoint_state.admitted.as_ref().map(|it| it.admitted_at)) + UNCHECKED_AGE_MAX);
-        silent.into_iter().chain(outdated).min()
+        let reprobe_at = has_no_incarnation
+            .then(|| after(endpoint_state.verified_node.as_ref().map(|it| it.verified_at)) + REPROBE_INTERVAL);
+        silent.into_iter().chain(reprobe_at).min()
     }
 
     /// Probes an endpoint and verifies that it serves the client's ledger. Fails early if its node stays silent while
     /// another node responds.
-    pub(super) async fn admit_unless_unresponsive(
+    pub(super) async fn verify_unless_unresponsive(
         &self,
         endpoint: usize,
     ) -> Result<Result<Arc<dyn LedgerApi>, Problem>, AttemptFailure> {
@@ -101,7 +103,7 @@ impl EndpointTable {
             problem: self.no_response_error(endpoint),
             responsive_endpoint: Some(responsive_endpoint),
         };
-        let unresponsive = self.state.lock().endpoints[endpoint].unresponsive;
+        let unresponsive = self.state.lock().endpoints[endpoint].unresponsive_since;
         if let Some((_, responsive_endpoint)) = unresponsive.filter(|(at, _)| at.elapsed() < UNRESPONSIVE_SKIP_DURATION)
         {
             return Err(silent(responsive_endpoint));
@@ -109,7 +111,7 @@ impl EndpointTable {
         tokio::select! {
             biased;
             // This branch is cancel safe, because it only sends a read-only probe.
-            admission = self.probe_and_admit(endpoint) => Ok(admission),
+            admission = self.probe_and_verify(endpoint) => Ok(admission),
             responsive_endpoint = self.detect_silence(endpoint) => {
                 self.mark_unresponsive(endpoint, responsive_endpoint);
                 Err(silent(responsive_endpoint))
@@ -122,13 +124,14 @@ impl EndpointTable {
     async fn detect_silence(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
-            let silence_timeout = self.silence_timeout * (1 << self.state.lock().failovers.min(TIMEOUT_DOUBLINGS_MAX));
+            let silence_timeout =
+                self.silence_timeout * (1 << self.state.lock().failover_count.min(TIMEOUT_DOUBLINGS_MAX));
             sleep(silence_timeout).await;
             let is_silent = || self.state.lock().endpoints[endpoint].last_response_at.is_none_or(|at| at <= started);
             if !is_silent() {
                 continue;
             }
-            let (responsive_endpoint, round_trip) = self.first_to_respond(endpoint).await;
+            let (responsive_endpoint, round_trip) = self.find_responsive_endpoint(endpoint).await;
             // Extend this node's timeout by the responding node's round-trip time, in case the whole cluster is slow.
             sleep(round_trip).await;
             if is_silent() {
@@ -138,19 +141,19 @@ impl EndpointTable {
     }
 
     /// Waits until another node of the ledger responds to a probe. Returns its endpoint and round-trip time.
-    async fn first_to_respond(&self, except: usize) -> (usize, Duration) {
+    async fn find_responsive_endpoint(&self, except: usize) -> (usize, Duration) {
         let probe_until_response = |other: usize| async move {
             loop {
                 let sent_at = Instant::now();
-                if self.probe_and_admit(other).await.is_ok() {
+                if self.probe_and_verify(other).await.is_ok() {
                     return (other, sent_at.elapsed());
                 }
                 sleep(self.silence_timeout).await;
             }
         };
-        let mut others: FuturesUnordered<_> =
+        let mut endpoint_probes: FuturesUnordered<_> =
             (0..self.nodes.len()).filter(|it| *it != except).map(probe_until_response).collect();
-        match others.next().await {
+        match endpoint_probes.next().await {
             Some(other) => other,
             None => pending().await,
         }
@@ -159,11 +162,11 @@ impl EndpointTable {
     pub(super) fn mark_unresponsive(&self, endpoint: usize, responsive_endpoint: usize) {
         let mut state = self.state.lock();
         let endpoint_state = &mut state.endpoints[endpoint];
-        endpoint_state.admitted = None;
+        endpoint_state.verified_node = None;
         // Count the failover only once, because concurrent calls can detect the same unresponsive node.
-        if endpoint_state.unresponsive.replace((Instant::now(), responsive_endpoint)).is_none() {
+        if endpoint_state.unresponsive_since.replace((Instant::now(), responsive_endpoint)).is_none() {
             tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
-            state.failovers = state.failovers.saturating_add(1);
+            state.failover_count = state.failover_count.saturating_add(1);
         }
     }
 }

@@ -15,17 +15,17 @@ use crate::connection::api::LedgerApi;
 
 /// How long the client waits for the remaining endpoints after the first endpoint has responded to its probe. An
 /// unresponsive node delays the client's startup by this time.
-const STRAGGLERS_TIMEOUT: Duration = Duration::from_secs(1);
+const SLOW_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a failed probe is retried, while the client is still waiting for other endpoints to respond.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 type ProbeResult = Result<Arc<wire::ClusterInfo>, Problem>;
 /// The result of checking an endpoint: the ledger in use and a handle to the node, or the reason why the endpoint is
 /// unusable.
-type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
+type EndpointCheckResult = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
 
 /// A node that responded to a probe, and whose ledger the client may select.
-struct Candidate<'a> {
+struct CandidateNode<'a> {
     endpoint: usize,
     ledger: Addressee,
     info: &'a wire::ClusterInfo,
@@ -36,14 +36,14 @@ impl EndpointTable {
     ///
     /// # Errors
     /// If no ledger is in use yet and the endpoints serve several eligible ledgers.
-    pub(crate) async fn survey(&self) -> Result<Vec<Admission>, Problem> {
-        let descriptions = self.probe_all().await;
+    pub(crate) async fn verify_all_endpoints(&self) -> Result<Vec<EndpointCheckResult>, Problem> {
+        let probe_results = self.probe_all().await;
         let candidate = |endpoint: usize| {
             let info =
-                descriptions[endpoint].as_ref()?.as_deref().ok().filter(|info| self.check_ledger(info).is_ok())?;
-            Some(Candidate { endpoint, ledger: Addressee::served_by(info).ok()?, info })
+                probe_results[endpoint].as_ref()?.as_deref().ok().filter(|info| self.check_ledger(info).is_ok())?;
+            Some(CandidateNode { endpoint, ledger: Addressee::served_by(info).ok()?, info })
         };
-        let candidates: Vec<_> = (0..descriptions.len()).filter_map(candidate).collect();
+        let candidates: Vec<_> = (0..probe_results.len()).filter_map(candidate).collect();
         if self.state.lock().ledger.is_none()
             && candidates.iter().any(|one| candidates.iter().any(|two| one.serves_different_ledger(two)))
         {
@@ -53,7 +53,7 @@ impl EndpointTable {
             // Verify the chosen endpoint first, so that the other endpoints are checked against its ledger's
             // incarnation.
             drop(self.verify_ledger(chosen.endpoint, chosen.info));
-            let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
+            let stragglers = (0..probe_results.len()).filter(|endpoint| probe_results[*endpoint].is_none());
             stragglers.for_each(|endpoint| self.mark_unresponsive(endpoint, chosen.endpoint));
         }
         let admission = |(endpoint, description): (usize, &Option<ProbeResult>)| match description {
@@ -61,7 +61,7 @@ impl EndpointTable {
             Some(Err(problem)) => Err(problem.clone()),
             None => Err(self.no_response_error(endpoint)),
         };
-        Ok(descriptions.iter().enumerate().map(admission).collect())
+        Ok(probe_results.iter().enumerate().map(admission).collect())
     }
 
     /// Returns each endpoint's cluster information, or `None` for an endpoint that is much slower than the first usable
@@ -74,9 +74,9 @@ impl EndpointTable {
             (endpoint, self.shared_probe(endpoint).await)
         };
         let mut probes: FuturesUnordered<_> = (0..self.nodes.len()).map(|endpoint| probe(endpoint, None)).collect();
-        let mut descriptions: Vec<Option<ProbeResult>> = vec![None; self.nodes.len()];
+        let mut probe_results: Vec<Option<ProbeResult>> = vec![None; self.nodes.len()];
         let mut deadline = None;
-        while descriptions.iter().any(Option::is_none) {
+        while probe_results.iter().any(Option::is_none) {
             let next = match deadline {
                 Some(deadline) => timeout_at(deadline, probes.next()).await.unwrap_or_default(),
                 None => probes.next().await,
@@ -84,18 +84,18 @@ impl EndpointTable {
             let Some((endpoint, description)) = next else { break };
             match &description {
                 Ok(info) if self.check_ledger(info).is_ok() => {
-                    deadline.get_or_insert_with(|| Instant::now() + STRAGGLERS_TIMEOUT.max(self.silence_timeout));
+                    deadline.get_or_insert_with(|| Instant::now() + SLOW_ENDPOINT_TIMEOUT.max(self.silence_timeout));
                 }
                 Ok(_) => {}
                 Err(_) => probes.push(probe(endpoint, Some(PROBE_RETRY_DELAY))),
             }
-            descriptions[endpoint] = Some(description);
+            probe_results[endpoint] = Some(description);
         }
-        descriptions
+        probe_results
     }
 
-    fn several_ledgers_error(&self, candidates: &[Candidate<'_>]) -> Problem {
-        let describe = |candidate: &Candidate<'_>| {
+    fn several_ledgers_error(&self, candidates: &[CandidateNode<'_>]) -> Problem {
+        let describe = |candidate: &CandidateNode<'_>| {
             let incarnation = candidate.ledger.incarnation().map(|it| format!(" (incarnation {})", hex::encode(it)));
             let (name, incarnation) = (&candidate.info.cluster_name, incarnation.unwrap_or_default());
             format!("{} serves {name:?}{incarnation}", self.name(candidate.endpoint))
@@ -117,7 +117,7 @@ impl EndpointTable {
     }
 }
 
-impl Candidate<'_> {
+impl CandidateNode<'_> {
     fn serves_different_ledger(&self, other: &Self) -> bool {
         if self.ledger.ledger() != other.ledger.ledger() {
             return true;

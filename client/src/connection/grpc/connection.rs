@@ -33,12 +33,12 @@ use super::CONNECT_TIMEOUT;
 use crate::connection::route::Route;
 
 /// The interval between health checks of a connection, which is also the minimum timeout of a check.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive health checks that must report "not ready" before the client tries to replace the
 /// connection. Most elections finish sooner.
-const UNREADY_CHECKS: u32 = 2;
+const NOT_READY_CHECKS_THRESHOLD: u32 = 2;
 /// The maximum number of times that the backoff doubles between attempts to replace an unhealthy connection.
-const PAUSE_DOUBLINGS_MAX: u32 = 2;
+const BACKOFF_DOUBLINGS_MAX: u32 = 2;
 /// The maximum number of times that the health check timeout doubles during consecutive reconnections. On a slow link,
 /// the checks queue behind the client's own uploads, which must be able to finish.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
@@ -53,7 +53,7 @@ pub(super) struct MonitoredConnection {
 #[derive(Debug)]
 struct MonitorState {
     route: Route,
-    current: Mutex<Arc<Connection>>,
+    current_connection: Mutex<Arc<Connection>>,
     /// The ledger that the client uses.
     ledger: Mutex<Option<Addressee>>,
     call_started: Notify,
@@ -64,7 +64,7 @@ struct Connection {
     channel: Channel,
     dialler: Dialler,
     /// The latest `GetCluster` response on this connection, which identifies the node and its ledger.
-    node: Mutex<Option<wire::ClusterInfo>>,
+    cluster_info: Mutex<Option<wire::ClusterInfo>>,
     /// Whether a response has arrived on this connection since the latest health check began.
     has_responded: AtomicBool,
     /// Signals that the connection has been replaced. Each open call holds a receiver.
@@ -82,27 +82,32 @@ enum NodeFault {
 pub(super) struct OpenCall {
     connection: Arc<Connection>,
     is_replaced: watch::Receiver<bool>,
-    _monitored: Arc<MonitoredConnection>,
+    _monitored_connection: Arc<MonitoredConnection>,
 }
 
 impl MonitoredConnection {
     /// Creates a lazy connection and spawns its monitor task. Must be called on a tokio runtime.
     pub(super) fn new(route: Route, silence_timeout: Duration) -> Arc<Self> {
         let current = Mutex::new(Connection::new(&route));
-        let state = Arc::new(MonitorState { route, current, ledger: Mutex::default(), call_started: Notify::new() });
-        let monitor = tokio::spawn(Arc::clone(&state).monitor(CHECK_INTERVAL.max(silence_timeout)));
+        let state = Arc::new(MonitorState {
+            route,
+            current_connection: current,
+            ledger: Mutex::default(),
+            call_started: Notify::new(),
+        });
+        let monitor = tokio::spawn(Arc::clone(&state).monitor(HEALTH_CHECK_INTERVAL.max(silence_timeout)));
         Arc::new(Self { state, monitor })
     }
 
-    pub(super) fn expect_ledger(&self, ledger: Addressee) {
+    pub(super) fn set_expected_ledger(&self, ledger: Addressee) {
         *self.state.ledger.lock() = Some(ledger);
     }
 
     pub(super) fn begin_call(self: &Arc<Self>) -> OpenCall {
-        let connection = self.state.current();
+        let connection = self.state.current_connection();
         let is_replaced = connection.is_replaced.subscribe();
         self.state.call_started.notify_waiters();
-        OpenCall { connection, is_replaced, _monitored: Arc::clone(self) }
+        OpenCall { connection, is_replaced, _monitored_connection: Arc::clone(self) }
     }
 }
 
@@ -121,11 +126,14 @@ impl OpenCall {
         *self.is_replaced.borrow()
     }
 
-    pub(super) fn record_node(&self, node: &wire::ClusterInfo) {
-        *self.connection.node.lock() = Some(node.clone());
+    pub(super) fn record_cluster_info(&self, node: &wire::ClusterInfo) {
+        *self.connection.cluster_info.lock() = Some(node.clone());
     }
 
-    pub(super) async fn response<T>(&mut self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    pub(super) async fn await_response<T>(
+        &mut self,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         tokio::select! {
             biased;
             response = call => {
@@ -137,7 +145,7 @@ impl OpenCall {
         }
     }
 
-    pub(super) fn messages<T>(mut self, messages: Streaming<T>) -> impl Stream<Item = Result<T, Status>> {
+    pub(super) fn into_message_stream<T>(mut self, messages: Streaming<T>) -> impl Stream<Item = Result<T, Status>> {
         let mut open =
             Some((messages, Arc::clone(&self.connection), async move { self.wait_until_replaced().await }.boxed()));
         stream::poll_fn(move |context| {
@@ -166,66 +174,68 @@ impl MonitorState {
     async fn monitor(self: Arc<Self>, check_timeout: Duration) {
         // Count failed health checks, attempts to replace the connection, and successful replacements. A successful
         // health check resets all three counters.
-        let (mut failures, mut trials, mut replacements) = (0_u32, 0_u32, 0_u32);
+        let (mut failures, mut replacement_attempts, mut replacements) = (0_u32, 0_u32, 0_u32);
         let mut trial_due = Instant::now();
         self.wait_until_used().await;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(HEALTH_CHECK_INTERVAL).await;
             self.wait_until_used().await;
-            let (current, limit) = (self.current(), check_timeout * (1 << replacements.min(TIMEOUT_DOUBLINGS_MAX)));
-            let Err(fault) = self.check(&current, limit).await else {
-                (failures, trials, replacements) = (0, 0, 0);
+            let (current, limit) =
+                (self.current_connection(), check_timeout * (1 << replacements.min(TIMEOUT_DOUBLINGS_MAX)));
+            let Err(fault) = self.check_health(&current, limit).await else {
+                (failures, replacement_attempts, replacements) = (0, 0, 0);
                 continue;
             };
             failures = failures.saturating_add(1);
-            if (fault == NodeFault::NotReady && failures < UNREADY_CHECKS) || Instant::now() < trial_due {
+            if (fault == NodeFault::NotReady && failures < NOT_READY_CHECKS_THRESHOLD) || Instant::now() < trial_due {
                 continue;
             }
-            if self.try_replacing(&current, limit).await {
+            if self.try_replace_connection(&current, limit).await {
                 tracing::info!(endpoint = %self.route.endpoint.uri(), reason = ?fault, "reconnected to another node");
                 replacements = replacements.saturating_add(1);
             }
             // Add jitter to the backoff, so that the clients of one node do not all reconnect at the same time.
             let percent = 50 + u32::try_from(next_u64(&OsEntropy) % 50).unwrap_or_default();
-            trial_due = Instant::now() + CHECK_INTERVAL * (percent << trials.min(PAUSE_DOUBLINGS_MAX)) / 100;
-            trials = trials.saturating_add(1);
+            trial_due = Instant::now()
+                + HEALTH_CHECK_INTERVAL * (percent << replacement_attempts.min(BACKOFF_DOUBLINGS_MAX)) / 100;
+            replacement_attempts = replacement_attempts.saturating_add(1);
         }
     }
 
     async fn wait_until_used(&self) {
         let call_started = self.call_started.notified();
-        if self.current().is_replaced.receiver_count() == 0 {
+        if self.current_connection().is_replaced.receiver_count() == 0 {
             call_started.await;
         }
     }
 
     /// Opens a new connection, and switches to it if it is healthy while `current` is still unhealthy. Returns whether
     /// the connection was replaced.
-    async fn try_replacing(&self, current: &Connection, limit: Duration) -> bool {
+    async fn try_replace_connection(&self, current: &Connection, limit: Duration) -> bool {
         current.dialler.demote_address();
         let trial = Connection::new(&self.route);
         let mut stub = LedgerClient::new(trial.channel.clone());
         if let Ok(Ok(node)) = timeout(CONNECT_TIMEOUT.max(limit), stub.get_cluster(wire::GetClusterRequest {})).await {
-            *trial.node.lock() = Some(node.into_inner());
+            *trial.cluster_info.lock() = Some(node.into_inner());
         }
-        if trial.node_id().is_none() || self.check(&trial, limit).await.is_err() {
+        if trial.node_id().is_none() || self.check_health(&trial, limit).await.is_err() {
             trial.dialler.demote_address();
             return false;
         }
-        match self.check(current, limit).await {
+        match self.check_health(current, limit).await {
             Ok(()) => false,
             // Do not switch, because the new connection reached the same healthy node. The current connection is either
             // congested, or dead and about to be closed by a ping timeout.
             Err(NodeFault::Silent) if trial.node_id() == current.node_id() => false,
             Err(_) => {
-                *self.current.lock() = trial;
+                *self.current_connection.lock() = trial;
                 current.is_replaced.send_replace(true);
                 true
             }
         }
     }
 
-    async fn check(&self, connection: &Connection, limit: Duration) -> Result<(), NodeFault> {
+    async fn check_health(&self, connection: &Connection, limit: Duration) -> Result<(), NodeFault> {
         let ledger = *self.ledger.lock();
         if ledger.is_some_and(|ledger| connection.serves_other_ledger(&ledger)) {
             return Err(NodeFault::OtherLedger);
@@ -241,8 +251,8 @@ impl MonitorState {
         }
     }
 
-    fn current(&self) -> Arc<Connection> {
-        Arc::clone(&self.current.lock())
+    fn current_connection(&self) -> Arc<Connection> {
+        Arc::clone(&self.current_connection.lock())
     }
 }
 
@@ -252,18 +262,18 @@ impl Connection {
         Arc::new(Self {
             channel: dialler.lazy_channel(&route.endpoint),
             dialler,
-            node: Mutex::default(),
+            cluster_info: Mutex::default(),
             has_responded: AtomicBool::new(false),
             is_replaced: watch::Sender::new(false),
         })
     }
 
     fn node_id(&self) -> Option<u64> {
-        self.node.lock().as_ref().map(|node| node.node)
+        self.cluster_info.lock().as_ref().map(|node| node.node)
     }
 
     fn serves_other_ledger(&self, ledger: &Addressee) -> bool {
         let admit = |node: &wire::ClusterInfo| Addressee::served_by(node)?.admit(&node.cluster_name, ledger);
-        self.node.lock().as_ref().is_some_and(|node| admit(node).is_err())
+        self.cluster_info.lock().as_ref().is_some_and(|node| admit(node).is_err())
     }
 }

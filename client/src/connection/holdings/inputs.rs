@@ -10,7 +10,7 @@ use crate::transaction::builder::TransactionBuilder;
 /// can spend them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Merge {
+pub struct MergePlan {
     /// The positions that the merge spends.
     pub inputs: Vec<LiveOutput>,
     /// An amount to split off into its own position. Used when two positions are so large that their sum would
@@ -18,7 +18,7 @@ pub struct Merge {
     pub split_amount: Option<Quantity>,
 }
 
-impl Merge {
+impl MergePlan {
     /// Plans the next merge or split when the positions total at least `required`, but [`select_inputs`] cannot fit
     /// enough of them into one transaction. The positions must be sorted by descending quantity.
     pub fn plan(descending: impl Iterator<Item = LiveOutput>, required: Quantity, inputs_max: usize) -> Self {
@@ -113,7 +113,7 @@ mod tests {
                     break;
                 }
                 prop_assert!(steps_left > 0);
-                let merge = Merge::plan(held.iter().rev().map(position), required, inputs_max.max(2));
+                let merge = MergePlan::plan(held.iter().rev().map(position), required, inputs_max.max(2));
                 let mut sum = 0_i128;
                 for input in &merge.inputs {
                     let index = held.binary_search(&quantity_of(input).minor_units()).expect("it is held");

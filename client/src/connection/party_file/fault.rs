@@ -63,7 +63,7 @@ pub enum PartyFileFault {
 }
 
 impl PartyFileFault {
-    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn io_error_mapper(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }
     }
 }

@@ -8,7 +8,7 @@ use ledger::Party;
 use ledger::policy::{Policy, PolicyAction, PolicyChange, PublicKey, SignedPolicyChange};
 
 use super::{KeySource, PartyFile};
-use crate::connection::policy::is_operating_key;
+use crate::connection::policy::is_spend_or_read_key;
 
 /// A signing policy change that was prepared or submitted, but is not known to have committed.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -59,13 +59,13 @@ impl PartyFile {
 
     /// Appends the committed policy changes that the file does not contain yet. A change is marked as approved by the
     /// owner only if it was started with this file.
-    pub fn record(&mut self, committed: &[SignedPolicyChange]) {
-        let mut approved = self.approved_version();
+    pub fn record_committed_changes(&mut self, committed: &[SignedPolicyChange]) {
+        let mut approved_version = self.approved_version();
         for signed in committed.iter().skip(self.changes.len()) {
             let before = self.last_policy().keys();
             self.changes.push(signed.clone());
             if self.unfinished_change.take_if(|unfinished| unfinished.change == signed.change).is_some() {
-                approved = policy_version(&self.changes);
+                approved_version = policy_version(&self.changes);
                 // Remove from `discarded_keys` only the keys that the owner's own change has added back to the policy.
                 self.discarded_keys = &self.discarded_keys - &(&self.last_policy().keys() - &before);
             }
@@ -73,7 +73,7 @@ impl PartyFile {
                 unfinished.change.previous == signed.change.previous && sets_policy(&signed.change)
             });
         }
-        self.approve(approved);
+        self.approve(approved_version);
     }
 
     /// The version of the last policy that the owner has set or accepted.
@@ -89,13 +89,14 @@ impl PartyFile {
 
     /// Discards all but the first `retained` changes, and records every key that the discarded changes added or
     /// retired.
-    pub fn discard_after(&mut self, retained: usize) {
+    pub fn discard_changes_after(&mut self, retained: usize) {
         let (all, approved) = (policy_history(self.party, &self.changes), self.approved_version());
-        let lost = self.changes.split_off(retained.min(self.changes.len()));
-        let later = &all[policy_history(self.party, &self.changes).len() - 1..];
-        let named = later.iter().chain(lost.iter().filter_map(|signed| signed.change.action.policy()));
-        let is_untouched = |key: &PublicKey| later.iter().all(|policy| policy.keys().contains(key));
-        self.discarded_keys.extend(named.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
+        let discarded_changes = self.changes.split_off(retained.min(self.changes.len()));
+        let affected_policies = &all[policy_history(self.party, &self.changes).len() - 1..];
+        let referenced_policies =
+            affected_policies.iter().chain(discarded_changes.iter().filter_map(|signed| signed.change.action.policy()));
+        let is_untouched = |key: &PublicKey| affected_policies.iter().all(|policy| policy.keys().contains(key));
+        self.discarded_keys.extend(referenced_policies.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
         self.unfinished_change = None;
         self.approve(approved);
     }
@@ -113,12 +114,12 @@ impl PartyFile {
         let active: Vec<_> =
             changes.filter_map(|change| change.action.policy()).chain(current.or(history.last())).collect();
         let derives_secret = *key == self.party.into() && self.marker_secret.is_none();
-        if derives_secret || active.iter().any(|policy| is_operating_key(policy, key)) {
+        if derives_secret || active.iter().any(|policy| is_spend_or_read_key(policy, key)) {
             return false;
         }
         let newest = active.into_iter().chain(history.iter().rev()).find(|policy| policy.keys().contains(key));
         // If no policy lists the key, treat it as administrative when the file records its public key, because it may
         // be an admin key from an abandoned policy change.
-        newest.map_or(self.public_key_of(source).is_some(), |policy| !is_operating_key(policy, key))
+        newest.map_or(self.public_key_of(source).is_some(), |policy| !is_spend_or_read_key(policy, key))
     }
 }

@@ -12,9 +12,9 @@ use tls::KeyFault;
 use super::{read_if_regular_file, text};
 use crate::transaction::key::Key;
 
-const HEADER: &str = "seriatim policy key";
-const FORMAT: &str = "1";
-pub(super) const URI_ADVICE: &str = "a PKCS#11 URI does not identify a party: use a party file that lists the URI \
+const POLICY_KEY_HEADER: &str = "seriatim policy key";
+const FORMAT_VERSION: &str = "1";
+pub(super) const PKCS11_URI_HINT: &str = "a PKCS#11 URI does not identify a party: use a party file that lists the URI \
     (docs/applications/hsm.md)";
 
 /// Writes a policy key to a new file with mode 0600, atomically and durably. Never replaces a file.
@@ -22,7 +22,7 @@ pub(super) const URI_ADVICE: &str = "a PKCS#11 URI does not identify a party: us
 /// # Errors
 /// If the file exists or cannot be written.
 pub fn write_policy_key(path: &Path, key: &Key) -> Result<(), KeyFault> {
-    let content = format!("{HEADER} {FORMAT}\n{}\n", hex::encode(key.signing_key().seed()));
+    let content = format!("{POLICY_KEY_HEADER} {FORMAT_VERSION}\n{}\n", hex::encode(key.signing_key().seed()));
     create_private_file(path, content.as_bytes()).map_err(|source| KeyFault::File { path: path.to_owned(), source })
 }
 
@@ -32,9 +32,9 @@ pub fn write_policy_key(path: &Path, key: &Key) -> Result<(), KeyFault> {
 /// Returns the same errors as [`Key::load`].
 pub fn read_key(path: &Path) -> Result<Key, KeyFault> {
     let (content, mut seed) = (tls::read_secret(path)?, [0; 32]);
-    let mut lines = lines(&content).peekable();
-    if let Some(header) = lines.next_if(|line| line.starts_with(HEADER))
-        && header.trim_start_matches(HEADER).trim() != FORMAT
+    let mut lines = non_comment_lines(&content).peekable();
+    if let Some(header) = lines.next_if(|line| line.starts_with(POLICY_KEY_HEADER))
+        && header.trim_start_matches(POLICY_KEY_HEADER).trim() != FORMAT_VERSION
     {
         return Err(invalid_key_file(path, "this policy key has an unknown format: upgrade Seriatim"));
     }
@@ -50,8 +50,9 @@ pub fn read_key(path: &Path) -> Result<Key, KeyFault> {
 /// Whether the file can be read and has the header of a policy key.
 #[must_use]
 pub fn is_policy_key(path: &Path) -> bool {
-    read_if_regular_file(path)
-        .is_some_and(|content| lines(&content).next().is_some_and(|line| line.starts_with(HEADER)))
+    read_if_regular_file(path).is_some_and(|content| {
+        non_comment_lines(&content).next().is_some_and(|line| line.starts_with(POLICY_KEY_HEADER))
+    })
 }
 
 /// Atomically creates a file with mode 0600. A crash leaves either the complete file or no file, so an interrupted key
@@ -66,12 +67,12 @@ pub(super) fn create_private_file(path: &Path, content: &[u8]) -> io::Result<()>
     let partial = path.with_extension(format!("{}.partial", hex::encode(unique)));
     // Publish the file with a hard link, which, unlike a rename, never replaces an existing file. Fall back to a direct
     // write, because FAT and some network file systems have no hard links.
-    let created = write(&partial).and_then(|()| fs::hard_link(&partial, path).or_else(|_| write(path)));
-    created.and(fs::remove_file(&partial))?;
+    let create_result = write(&partial).and_then(|()| fs::hard_link(&partial, path).or_else(|_| write(path)));
+    create_result.and(fs::remove_file(&partial))?;
     seams::files::sync_directory_of(path)
 }
 
-fn lines(content: &str) -> impl Iterator<Item = &str> {
+fn non_comment_lines(content: &str) -> impl Iterator<Item = &str> {
     content.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -96,7 +97,7 @@ impl Key {
 fn explain_load_error(path: &Path, fault: KeyFault) -> KeyFault {
     if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
         // Report only the URI's scheme, because the rest of the URI may contain a PIN.
-        invalid_key_file(Path::new("pkcs11:…"), URI_ADVICE)
+        invalid_key_file(Path::new("pkcs11:…"), PKCS11_URI_HINT)
     } else if is_policy_key(path) {
         invalid_key_file(
             path,

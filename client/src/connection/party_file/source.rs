@@ -48,10 +48,15 @@ impl KeySource {
             Self::File(path) => Ok(Arc::new(read_key(path)?)),
             Self::Pkcs11(text) => {
                 let uri = text.parse::<Uri>().map_err(|fault| PartyFileFault::Source(fault.to_string()))?;
-                let name =
-                    HsmName { key: text.split('?').next().unwrap_or_default().to_owned(), token: uri.token_name() };
+                let name = HsmKeyName {
+                    key_uri: text.split('?').next().unwrap_or_default().to_owned(),
+                    token_name: uri.token_name(),
+                };
                 let key = public.map_or_else(|| TokenKey::find(&uri), |public| Ok(TokenKey::new(&uri, public)));
-                Ok(Arc::new(HsmKey { key: key.map_err(|fault| PartyFileFault::Hsm(name.problem(&fault)))?, name }))
+                Ok(Arc::new(HsmKey {
+                    key: key.map_err(|fault| PartyFileFault::Hsm(name.fault_to_problem(&fault)))?,
+                    name,
+                }))
             }
         }
     }
@@ -67,7 +72,7 @@ impl KeySource {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::File(left), Self::File(right)) => absolute(left) == absolute(right),
+            (Self::File(left), Self::File(right)) => absolute_path(left) == absolute_path(right),
             _ => self == other,
         }
     }
@@ -105,14 +110,14 @@ impl fmt::Debug for KeySource {
 
 #[derive(Debug)]
 struct HsmKey {
-    name: HsmName,
+    name: HsmKeyName,
     key: TokenKey,
 }
 
 #[derive(Debug)]
-struct HsmName {
-    key: String,
-    token: String,
+struct HsmKeyName {
+    key_uri: String,
+    token_name: String,
 }
 
 impl KeySigner for HsmKey {
@@ -121,35 +126,35 @@ impl KeySigner for HsmKey {
     }
 
     fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
-        self.key.sign(message).map_err(|fault| self.name.problem(&fault)).boxed()
+        self.key.sign(message).map_err(|fault| self.name.fault_to_problem(&fault)).boxed()
     }
 
     fn known_fault(&self) -> Option<String> {
-        self.key.fault().map(|fault| format!("{}: {fault}", self.name.token))
+        self.key.poll_fault().map(|fault| format!("{}: {fault}", self.name.token_name))
     }
 }
 
-impl HsmName {
+impl HsmKeyName {
     /// Converts an HSM error to a `Problem`. Also logs a rejected PIN, which would go unnoticed if other keys complete
     /// the quorum.
-    fn problem(&self, fault: &pkcs11::Fault) -> Problem {
+    fn fault_to_problem(&self, fault: &pkcs11::Fault) -> Problem {
         static REPORTED_TOKENS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-        let is_first = || REPORTED_TOKENS.lock().insert(self.token.clone());
+        let is_first = || REPORTED_TOKENS.lock().insert(self.token_name.clone());
         if fault.is_rejected_pin() && (is_first() || *fault == pkcs11::Fault::WrongPin) {
             match tracing::enabled!(tracing::Level::WARN) {
-                true => tracing::warn!("{}: {fault}", self.token),
-                false => drop(writeln!(io::stderr(), "warning: {}: {fault}", self.token)),
+                true => tracing::warn!("{}: {fault}", self.token_name),
+                false => drop(writeln!(io::stderr(), "warning: {}: {fault}", self.token_name)),
             }
         }
         let kind = if fault.is_transient() { ProblemKind::Unreachable } else { ProblemKind::Forbidden };
-        Problem::new(kind, format!("{}: {fault}", self.key))
+        Problem::new(kind, format!("{}: {fault}", self.key_uri))
     }
 }
 
 /// Returns a file's absolute path, with its directory canonicalised. The file name is not resolved, because the file
 /// may be missing or a symbolic link.
-pub(super) fn absolute(file: &Path) -> PathBuf {
+pub(super) fn absolute_path(file: &Path) -> PathBuf {
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-    let resolved = file.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(file.file_name()?)));
-    resolved.unwrap_or(file)
+    let resolved_path = file.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(file.file_name()?)));
+    resolved_path.unwrap_or(file)
 }

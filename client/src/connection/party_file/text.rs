@@ -6,15 +6,15 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::{PublicKey, SignedPolicyChange};
 use toml_edit::{Array, DocumentMut, Item, TomlError, Value};
 
-use super::source::absolute;
+use super::source::absolute_path;
 use super::{KeySource, PartyFile, read_if_regular_file};
 
-/// The base format version. A file uses format 2 only while it has one of [`NEWER_FIELDS`], so that release 0.4.0 can
-/// read most files.
-const FORMAT: i64 = 1;
-const NEWER_FORMAT: i64 = 2;
-const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];
-const NEWER_FIELDS: [&str; 4] = ["public_keys", "discarded", "unfinished", "approved_version"];
+/// The base format version. A file uses format 2 only while it has one of [`EXTENDED_FORMAT_FIELDS`], so that release
+/// 0.4.0 can read most files.
+const BASE_FORMAT_VERSION: i64 = 1;
+const EXTENDED_FORMAT_VERSION: i64 = 2;
+const BASE_FORMAT_FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];
+const EXTENDED_FORMAT_FIELDS: [&str; 4] = ["public_keys", "discarded", "unfinished", "approved_version"];
 const HEADER_COMMENT: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
 
 /// Recognises a party file by its content, even if it has errors.
@@ -27,12 +27,14 @@ pub fn is_party_file(path: &Path) -> bool {
 pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
     let file = parse_document(text)?;
     match file.get("format").and_then(Item::as_integer) {
-        Some(FORMAT | NEWER_FORMAT) => {}
+        Some(BASE_FORMAT_VERSION | EXTENDED_FORMAT_VERSION) => {}
         Some(other) => return Err(format!("format {other} is unknown to this release: upgrade Seriatim")),
-        None => return Err(format!("the format version is missing: add the line `format = {FORMAT}`")),
+        None => return Err(format!("the format version is missing: add the line `format = {BASE_FORMAT_VERSION}`")),
     }
-    if let Some((name, _)) = file.iter().find(|(name, _)| !FIELDS.contains(name) && !NEWER_FIELDS.contains(name)) {
-        return Err(format!("the field {name:?} is unknown: use {}", FIELDS.join(", ")));
+    if let Some((name, _)) =
+        file.iter().find(|(name, _)| !BASE_FORMAT_FIELDS.contains(name) && !EXTENDED_FORMAT_FIELDS.contains(name))
+    {
+        return Err(format!("the field {name:?} is unknown: use {}", BASE_FORMAT_FIELDS.join(", ")));
     }
     let party = parse_field(&file, "party", "the party's address", |text| text.parse().ok())?;
     let party = party.ok_or("the party is missing: add the line `party = \"party1…\"`")?;
@@ -67,7 +69,7 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
 /// Renders a party file as TOML by editing its existing `text`, which is empty for a new file. Preserves the formatting
 /// and comments of unchanged fields.
 pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<String, String> {
-    let blank = format!("{HEADER_COMMENT}\nformat = {FORMAT}\nparty = \"{}\"\n", new.party.address());
+    let blank = format!("{HEADER_COMMENT}\nformat = {BASE_FORMAT_VERSION}\nparty = \"{}\"\n", new.party.address());
     let text = if text.trim().is_empty() { blank.as_str() } else { text };
     let old =
         parse(text, directory).map_err(|reason| format!("move the existing file away, or correct it: {reason}"))?;
@@ -79,7 +81,7 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
         set_field(&mut file, "ledger", new.ledger.map(|ledger| ledger.to_string().into()));
     }
     if new.keys != old.keys {
-        let keys = new.keys.iter().map(|key| key_text(key, directory)).collect::<Result<_, _>>()?;
+        let keys = new.keys.iter().map(|key| format_key_source(key, directory)).collect::<Result<_, _>>()?;
         set_list(&mut file, "keys", keys);
     }
     if new.marker_secret != old.marker_secret {
@@ -92,10 +94,13 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
             new.changes.iter().map(|change| hex::encode(canonical_bytes(change))).collect(),
         );
     }
-    let described = new.keys.iter().filter_map(|key| Some((key, new.public_key_of(key)?)));
-    let described = described.map(|(key, public)| key_text(key, directory).map(|key| format!("{public} {key}")));
-    let discarded: Vec<_> = new.discarded_keys.iter().map(ToString::to_string).collect();
-    for (name, entries) in [("public_keys", described.collect::<Result<_, _>>()?), ("discarded", discarded)] {
+    let public_key_entries = new.keys.iter().filter_map(|key| Some((key, new.public_key_of(key)?)));
+    let public_key_entries =
+        public_key_entries.map(|(key, public)| format_key_source(key, directory).map(|key| format!("{public} {key}")));
+    let discarded_entries: Vec<_> = new.discarded_keys.iter().map(ToString::to_string).collect();
+    for (name, entries) in
+        [("public_keys", public_key_entries.collect::<Result<_, _>>()?), ("discarded", discarded_entries)]
+    {
         if entries.is_empty() { set_field(&mut file, name, None) } else { set_list(&mut file, name, entries) }
     }
     set_field(
@@ -104,11 +109,15 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
         new.unfinished_change.as_ref().map(|unfinished| hex::encode(canonical_bytes(unfinished)).into()),
     );
     set_field(&mut file, "approved_version", new.approved_version.map(|version| version.to_string().into()));
-    let format = if NEWER_FIELDS.iter().any(|name| file.contains_key(name)) { NEWER_FORMAT } else { FORMAT };
+    let format = if EXTENDED_FORMAT_FIELDS.iter().any(|name| file.contains_key(name)) {
+        EXTENDED_FORMAT_VERSION
+    } else {
+        BASE_FORMAT_VERSION
+    };
     set_field(&mut file, "format", Some(format.into()));
-    let rendered = file.to_string();
-    parse(&rendered, directory)?;
-    Ok(if text.contains("\r\n") { rendered.replace('\n', "\r\n") } else { rendered })
+    let rendered_text = file.to_string();
+    parse(&rendered_text, directory)?;
+    Ok(if text.contains("\r\n") { rendered_text.replace('\n', "\r\n") } else { rendered_text })
 }
 
 fn parse_document(text: &str) -> Result<DocumentMut, String> {
@@ -149,10 +158,10 @@ fn parse_key_source(text: &str, directory: &Path) -> Result<KeySource, String> {
 
 /// Formats a key's location for the party file. A key in or below the party file's directory gets a relative path, so
 /// that the directory can be moved.
-fn key_text(key: &KeySource, directory: &Path) -> Result<String, String> {
+fn format_key_source(key: &KeySource, directory: &Path) -> Result<String, String> {
     let path = match key {
         KeySource::Pkcs11(uri) => return Ok(uri.clone()),
-        KeySource::File(path) => absolute(path),
+        KeySource::File(path) => absolute_path(path),
     };
     let directory = Path::new(".").join(directory).canonicalize().map_err(|error| error.to_string())?;
     let text = path.strip_prefix(directory).unwrap_or(&path).to_str();

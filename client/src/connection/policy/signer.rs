@@ -28,10 +28,10 @@ use crate::transaction::prepared::Prepared;
 
 /// How long to wait for a key's signature before also asking another key of the policy. An HSM normally signs within
 /// milliseconds.
-const SPARE_KEY_DELAY: Duration = Duration::from_secs(1);
+const FALLBACK_KEY_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for rereading the policy before a read credential is signed. After a timeout, the cached policy is used,
 /// so that local reads work without a leader.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+const POLICY_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One private key: in memory, in an HSM or in a key service. Unlike a [`Signer`], it is not tied to a party.
 pub trait KeySigner: Send + Sync + Debug + 'static {
@@ -96,12 +96,12 @@ impl KeySigner for P256Key {
 /// # Errors
 /// If the key fails, or returns an invalid signature.
 pub async fn sign_policy_change(signed: &mut SignedPolicyChange, key: &dyn KeySigner) -> Result<(), Problem> {
-    let signature = sign_checked(key, SigningContent::PolicyChange(&signed.change), signed.change.message()).await?;
+    let signature = sign_and_verify(key, SigningContent::PolicyChange(&signed.change), signed.change.message()).await?;
     signed.signatures.insert(key.public_key(), signature);
     Ok(())
 }
 
-pub(crate) async fn sign_checked(
+pub(crate) async fn sign_and_verify(
     key: &dyn KeySigner,
     content: SigningContent<'_>,
     message: [u8; 48],
@@ -126,7 +126,7 @@ pub struct PolicySigner {
     party: Party,
     /// The signer's keys, ordered so that the most recently used keys come first.
     keys: Arc<Mutex<Vec<Arc<dyn KeySigner>>>>,
-    has_read_policy: Arc<AtomicBool>,
+    has_fetched_policy: Arc<AtomicBool>,
 }
 
 impl PolicySigner {
@@ -134,24 +134,24 @@ impl PolicySigner {
     /// use.
     #[must_use]
     pub fn new(client: &Client, party: Party, mut keys: Vec<Arc<dyn KeySigner>>) -> Self {
-        let mut seen = BTreeSet::new();
-        keys.retain(|key| seen.insert(key.public_key()));
-        client.follow_policy(party);
+        let mut seen_keys = BTreeSet::new();
+        keys.retain(|key| seen_keys.insert(key.public_key()));
+        client.register_policy_signer(party);
         Self {
             client: client.without_signers(),
             party,
             keys: Arc::new(Mutex::new(keys)),
-            has_read_policy: Arc::default(),
+            has_fetched_policy: Arc::default(),
         }
     }
 
     fn knows_policy(&self) -> bool {
-        self.has_read_policy.load(Ordering::Relaxed) || self.client.known_policy(&self.party).is_some()
+        self.has_fetched_policy.load(Ordering::Relaxed) || self.client.known_policy(&self.party).is_some()
     }
 
-    async fn refresh(&self) -> Result<(), Problem> {
+    async fn refresh_policy(&self) -> Result<(), Problem> {
         self.client.policy(&self.party, Consistency::Linearizable).await?;
-        self.has_read_policy.store(true, Ordering::Relaxed);
+        self.has_fetched_policy.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -188,7 +188,7 @@ impl PolicySigner {
         let is_repeat = prepared.authorization_of(&self.party).is_some();
         let has_too_few_keys = self.spend_keys(self.client.known_policy(&self.party).as_deref()).is_err();
         if is_repeat || has_too_few_keys || !self.knows_policy() {
-            self.refresh().await?;
+            self.refresh_policy().await?;
         }
         let state = self.client.known_policy(&self.party);
         let (keys, needed) = self.spend_keys(state.as_deref())?;
@@ -200,23 +200,25 @@ impl PolicySigner {
                     .await?;
                 Authorization::Policy { id: state.id, signatures }
             }
-            None => Authorization::FoundingKey(sign_checked(&*keys[0], content, prepared.signing_message()).await?),
+            None => Authorization::FoundingKey(sign_and_verify(&*keys[0], content, prepared.signing_message()).await?),
         };
-        Ok(prepared.with_verified(self.party, authorization))
+        Ok(prepared.with_verified_authorization(self.party, authorization))
     }
 
-    async fn credential(&self, content: UnsignedPass) -> Result<ReadCredential, Problem> {
+    async fn sign_credential(&self, content: UnsignedPass) -> Result<ReadCredential, Problem> {
         if self.knows_policy() {
             // Ignore a failed refresh. If the cached policy is outdated, the node refuses the credential, and the
             // client requests a new credential.
-            let _refreshed = timeout(REFRESH_TIMEOUT, self.refresh()).await;
+            let _refreshed = timeout(POLICY_REFRESH_TIMEOUT, self.refresh_policy()).await;
         } else {
-            self.refresh().await?;
+            self.refresh_policy().await?;
         }
         let state = self.client.known_policy(&self.party);
         let mut keys = self.keys_with_role(state.as_deref(), |state, key| state.policy.may_read(key));
         // Try admin keys last, because their HSM tokens may need a login that nothing else requires.
-        keys.sort_by_key(|key| state.as_ref().is_some_and(|state| !is_operating_key(&state.policy, &key.public_key())));
+        keys.sort_by_key(|key| {
+            state.as_ref().is_some_and(|state| !is_spend_or_read_key(&state.policy, &key.public_key()))
+        });
         if keys.is_empty() {
             return Err(retired_keys_error(
                 ProblemKind::Unauthenticated,
@@ -227,7 +229,7 @@ impl PolicySigner {
         let signing_content = SigningContent::ReadCredential(state.as_ref().map(|state| state.id), &content);
         let Some(state) = state else {
             return Ok(content
-                .with_signature(sign_checked(&*keys[0], signing_content, content.message()).await?)
+                .with_signature(sign_and_verify(&*keys[0], signing_content, content.message()).await?)
                 .into());
         };
         let mut signatures =
@@ -248,13 +250,14 @@ impl PolicySigner {
         let (mut spare, mut running, mut signatures) = (keys.iter(), FuturesUnordered::new(), KeySignatures::new());
         while signatures.len() < needed {
             let is_short = signatures.len() + running.len() < needed;
-            let finished = if is_short { None } else { timeout(SPARE_KEY_DELAY, running.next()).await.ok().flatten() };
-            match finished {
+            let next_result =
+                if is_short { None } else { timeout(FALLBACK_KEY_DELAY, running.next()).await.ok().flatten() };
+            match next_result {
                 Some((key, Ok(signature))) => _ = signatures.insert(key, signature),
                 Some((_, Err(problem))) if signatures.len() + running.len() + spare.len() < needed => {
                     return Err(problem);
                 }
-                Some((key, Err(problem))) => warn_about_key(&key, &problem),
+                Some((key, Err(problem))) => log_signing_failure(&key, &problem),
                 None => running.extend(spare.next().map(|key| request_signature(&**key, content, message))),
             }
         }
@@ -266,7 +269,7 @@ impl PolicySigner {
 }
 
 /// Returns whether the policy lists the key for spending or reading, rather than only for administration or recovery.
-pub(crate) fn is_operating_key(policy: &ledger::policy::Policy, key: &PublicKey) -> bool {
+pub(crate) fn is_spend_or_read_key(policy: &ledger::policy::Policy, key: &PublicKey) -> bool {
     policy.spend.keys.contains(key) || policy.readers.contains(key)
 }
 
@@ -275,10 +278,10 @@ async fn request_signature(
     content: SigningContent<'_>,
     message: [u8; 48],
 ) -> (PublicKey, Result<Signature, Problem>) {
-    (key.public_key(), sign_checked(key, content, message).await)
+    (key.public_key(), sign_and_verify(key, content, message).await)
 }
 
-fn warn_about_key(key: &PublicKey, problem: &Problem) {
+fn log_signing_failure(key: &PublicKey, problem: &Problem) {
     tracing::warn!(%key, %problem, "a key failed to sign, so another key of the policy is used");
 }
 
@@ -293,7 +296,7 @@ impl Signer for PolicySigner {
 
     fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         Box::pin(async move {
-            let credential = self.credential(pass).await?;
+            let credential = self.sign_credential(pass).await?;
             if credential.policy_key.is_some() {
                 let message = "the party has a signing policy: call `sign_read_credential` instead of `sign_pass`";
                 return Err(Problem::new(ProblemKind::Forbidden, message));
@@ -303,7 +306,7 @@ impl Signer for PolicySigner {
     }
 
     fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
-        self.credential(content).boxed()
+        self.sign_credential(content).boxed()
     }
 
     fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {

@@ -15,7 +15,7 @@ pub(super) struct InFlightSubmission {
     deadline: Instant,
     reply: oneshot::Sender<Vec<Outcome>>,
     /// The number of times that the submission has been sent.
-    pub(super) attempts: u32,
+    pub(super) attempt_count: u32,
     /// Whether the submission was sent on the current stream and is awaiting a response.
     is_sent: bool,
     may_have_executed: bool,
@@ -35,7 +35,7 @@ impl InFlightSubmission {
             submission,
             deadline,
             reply,
-            attempts: 0,
+            attempt_count: 0,
             is_sent: false,
             may_have_executed: false,
             last_problem: None,
@@ -49,26 +49,26 @@ impl InFlightSubmission {
 #[derive(Debug, Default)]
 pub(super) struct InFlightSubmissions {
     next_tag: u64,
-    by_tag: BTreeMap<u64, InFlightSubmission>,
+    submissions_by_tag: BTreeMap<u64, InFlightSubmission>,
     /// The tags of the submissions that are ready to send, in order.
-    waiting: VecDeque<u64>,
+    send_queue: VecDeque<u64>,
     /// The tags of the submissions to retry later, ordered by retry time.
-    deferred: BTreeSet<(Instant, u64)>,
+    scheduled_retries: BTreeSet<(Instant, u64)>,
     deadlines: BTreeSet<(Instant, u64)>,
     sent_count: usize,
 }
 
 impl InFlightSubmissions {
     pub(super) fn is_empty(&self) -> bool {
-        self.by_tag.is_empty()
+        self.submissions_by_tag.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_tag.len()
+        self.submissions_by_tag.len()
     }
 
-    pub(super) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(super) fn has_submissions_to_send(&self) -> bool {
+        !self.send_queue.is_empty()
     }
 
     /// Returns the number of submissions that were sent on the current stream and are awaiting a response.
@@ -77,21 +77,21 @@ impl InFlightSubmissions {
     }
 
     pub(super) fn get(&self, tag: u64) -> Option<&InFlightSubmission> {
-        self.by_tag.get(&tag)
+        self.submissions_by_tag.get(&tag)
     }
 
     /// Returns the earliest deadline or retry time of any submission.
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        let first = |times: &BTreeSet<(Instant, u64)>| times.first().map(|(time, _)| *time);
-        [first(&self.deferred), first(&self.deadlines)].into_iter().flatten().min()
+    pub(super) fn next_timer_at(&self) -> Option<Instant> {
+        let earliest_time = |times: &BTreeSet<(Instant, u64)>| times.first().map(|(time, _)| *time);
+        [earliest_time(&self.scheduled_retries), earliest_time(&self.deadlines)].into_iter().flatten().min()
     }
 
-    pub(super) fn admit(&mut self, in_flight: InFlightSubmission) {
+    pub(super) fn enqueue(&mut self, in_flight: InFlightSubmission) {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.deadlines.insert((in_flight.deadline, tag));
-        self.by_tag.insert(tag, in_flight);
-        self.waiting.push_back(tag);
+        self.submissions_by_tag.insert(tag, in_flight);
+        self.send_queue.push_back(tag);
     }
 
     /// Takes the submissions for the next message, and marks them as sent.
@@ -99,13 +99,13 @@ impl InFlightSubmissions {
         let mut message = Vec::new();
         let mut bytes = 0;
         while message.len() < submissions_max && bytes < bytes_max {
-            let Some(tag) = self.waiting.pop_front() else { break };
-            let Some(in_flight) = self.by_tag.get_mut(&tag) else { continue };
+            let Some(tag) = self.send_queue.pop_front() else { break };
+            let Some(in_flight) = self.submissions_by_tag.get_mut(&tag) else { continue };
             in_flight.is_sent = true;
-            in_flight.attempts = in_flight.attempts.saturating_add(1);
+            in_flight.attempt_count = in_flight.attempt_count.saturating_add(1);
             self.sent_count += 1;
-            bytes += in_flight.submission.bytes_len();
-            message.push(wire::Submission { tag, transactions: in_flight.submission.members.clone() });
+            bytes += in_flight.submission.size_bytes();
+            message.push(wire::Submission { tag, transactions: in_flight.submission.transactions.clone() });
         }
         message
     }
@@ -120,7 +120,7 @@ impl InFlightSubmissions {
     }
 
     /// Fails a submission that received no definite response.
-    pub(super) fn give_up(&mut self, tag: u64, problem: &Problem, may_have_executed: bool) {
+    pub(super) fn fail_submission(&mut self, tag: u64, problem: &Problem, may_have_executed: bool) {
         if let Some(in_flight) = self.remove(tag) {
             let outcomes =
                 in_flight.submission.outcomes_after_failure(problem, may_have_executed || in_flight.may_have_executed);
@@ -129,33 +129,33 @@ impl InFlightSubmissions {
     }
 
     /// Schedules a submission to be resent at the given time.
-    pub(super) fn defer(&mut self, tag: u64, due: Instant, problem: Problem, may_have_executed: bool) {
-        if let Some(in_flight) = self.by_tag.get_mut(&tag).filter(|in_flight| in_flight.is_sent) {
+    pub(super) fn schedule_retry(&mut self, tag: u64, retry_at: Instant, problem: Problem, may_have_executed: bool) {
+        if let Some(in_flight) = self.submissions_by_tag.get_mut(&tag).filter(|in_flight| in_flight.is_sent) {
             in_flight.is_sent = false;
             self.sent_count -= 1;
             in_flight.may_have_executed |= may_have_executed;
             in_flight.last_problem = Some(problem);
-            self.deferred.insert((due, tag));
+            self.scheduled_retries.insert((retry_at, tag));
         }
     }
 
     /// Requeues the submissions sent on a lost stream, in their original order, and marks them as possibly executed.
     pub(super) fn requeue_sent(&mut self, problem: &Problem) {
-        let mut waiting: BTreeSet<u64> = self.waiting.drain(..).collect();
-        for (tag, in_flight) in self.by_tag.iter_mut().filter(|(_, in_flight)| in_flight.is_sent) {
+        let mut tags_to_send: BTreeSet<u64> = self.send_queue.drain(..).collect();
+        for (tag, in_flight) in self.submissions_by_tag.iter_mut().filter(|(_, in_flight)| in_flight.is_sent) {
             in_flight.is_sent = false;
             in_flight.may_have_executed = true;
             in_flight.last_problem = Some(problem.clone());
-            waiting.insert(*tag);
+            tags_to_send.insert(*tag);
         }
         self.sent_count = 0;
-        self.waiting = waiting.into_iter().collect();
+        self.send_queue = tags_to_send.into_iter().collect();
     }
 
     /// Records a connection error on every in-flight submission. A submission that reaches its deadline fails with its
     /// last recorded error.
     pub(super) fn set_last_problem(&mut self, problem: &Problem) {
-        for in_flight in self.by_tag.values_mut() {
+        for in_flight in self.submissions_by_tag.values_mut() {
             in_flight.last_problem = Some(problem.clone());
         }
     }
@@ -163,22 +163,23 @@ impl InFlightSubmissions {
     /// Fails the submissions whose deadline has passed, and queues the retries that are due.
     pub(super) fn process_timers(&mut self, now: Instant) {
         while let Some((_, tag)) = self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now) {
-            let in_flight = self.by_tag.get(&tag);
+            let in_flight = self.submissions_by_tag.get(&tag);
             let is_sent = in_flight.is_some_and(|in_flight| in_flight.is_sent);
-            let last = in_flight.and_then(|in_flight| in_flight.last_problem.clone());
-            let problem = last.unwrap_or_else(|| Problem::new(ProblemKind::Timeout, "no outcome before the deadline"));
-            self.give_up(tag, &problem, is_sent);
+            let last_problem = in_flight.and_then(|in_flight| in_flight.last_problem.clone());
+            let problem =
+                last_problem.unwrap_or_else(|| Problem::new(ProblemKind::Timeout, "no outcome before the deadline"));
+            self.fail_submission(tag, &problem, is_sent);
         }
-        while let Some((due, tag)) = self.deferred.first().copied().filter(|(due, _)| *due <= now) {
-            self.deferred.remove(&(due, tag));
-            if self.by_tag.contains_key(&tag) {
-                self.waiting.push_back(tag);
+        while let Some((due, tag)) = self.scheduled_retries.first().copied().filter(|(due, _)| *due <= now) {
+            self.scheduled_retries.remove(&(due, tag));
+            if self.submissions_by_tag.contains_key(&tag) {
+                self.send_queue.push_back(tag);
             }
         }
     }
 
     fn remove(&mut self, tag: u64) -> Option<InFlightSubmission> {
-        let in_flight = self.by_tag.remove(&tag)?;
+        let in_flight = self.submissions_by_tag.remove(&tag)?;
         self.deadlines.remove(&(in_flight.deadline, tag));
         self.sent_count -= usize::from(in_flight.is_sent);
         Some(in_flight)

@@ -20,7 +20,7 @@ use crate::connection::client::{
 };
 
 /// The maximum number of submissions taken from the queue at once.
-const DEQUEUE_MAX: usize = 1_024;
+const DEQUEUE_BATCH_SIZE_MAX: usize = 1_024;
 /// The number of attempts after which a submission with an unknown outcome makes the pipeline fail over to another
 /// node.
 const ATTEMPTS_PER_NODE: u32 = 3;
@@ -32,7 +32,7 @@ const IN_FLIGHT_MIN: usize = 64;
 const LIGHT_LOAD_SUBMISSIONS_MAX: usize = 64;
 /// How long a pipeline that has switched to the leader waits for a response before failing over. The timeout is shorter
 /// than an election, so the pipeline is already connected to a follower when the next leader is elected.
-const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
+const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs the pipeline until the queue is closed and every submission has an outcome.
 pub(super) async fn run(
@@ -44,52 +44,52 @@ pub(super) async fn run(
         client,
         options,
         in_flight: InFlightSubmissions::default(),
-        link: Link::Idle,
+        connection: ConnectionState::Idle,
         endpoint: 0,
-        failures: 0,
+        failure_count: 0,
         paused_until: Instant::now(),
         silent_since: Instant::now(),
         in_flight_max: options.open_max,
-        search: None,
-        search_due: Instant::now(),
-        next_link: None,
-        is_on_leader: false,
+        endpoint_search: None,
+        next_search_at: Instant::now(),
+        next_connection: None,
+        is_connected_to_leader: false,
     };
     let mut arrivals = Vec::new();
-    let mut accepting = true;
-    while accepting || !pipeline.in_flight.is_empty() {
+    let mut is_queue_open = true;
+    while is_queue_open || !pipeline.in_flight.is_empty() {
         pipeline.in_flight.process_timers(Instant::now());
-        pipeline.switch_link_if_drained();
+        pipeline.switch_connection_if_drained();
         pipeline.connect_if_needed();
-        let due = pipeline.next_due();
-        let wants_to_send = pipeline.wants_to_send();
+        let next_timer_at = pipeline.next_timer_at();
+        let wants_to_send = pipeline.is_ready_to_send();
         tokio::select! {
             // This branch is cancel safe, because `recv_many` removes submissions from the queue only when it returns.
-            count = queue.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
-                accepting = count > 0;
-                arrivals.drain(..).for_each(|entry| pipeline.in_flight.admit(entry));
+            count = queue.recv_many(&mut arrivals, DEQUEUE_BATCH_SIZE_MAX), if is_queue_open => {
+                is_queue_open = count > 0;
+                arrivals.drain(..).for_each(|entry| pipeline.in_flight.enqueue(entry));
             }
             // This branch is cancel safe, because a pending connection attempt is stored in the pipeline.
-            event = pipeline.link.next_event(wants_to_send) => {
-                if matches!(event, LinkEvent::Writable) {
-                    collect_arrivals(&mut queue, &mut pipeline.in_flight).await;
+            event = pipeline.connection.next_event(wants_to_send) => {
+                if matches!(event, ConnectionEvent::Writable) {
+                    collect_new_submissions(&mut queue, &mut pipeline.in_flight).await;
                 }
                 pipeline.handle_event(event);
             }
             // This branch is cancel safe, because the future that searches for a faster endpoint is stored in the
             // pipeline.
-            Some(found) = OptionFuture::from(pipeline.search.as_mut()) => {
-                (pipeline.search, pipeline.next_link) = (None, found);
+            Some(found) = OptionFuture::from(pipeline.endpoint_search.as_mut()) => {
+                (pipeline.endpoint_search, pipeline.next_connection) = (None, found);
             }
             // This branch is cancel safe, because the next loop iteration handles all expired timers.
-            () = sleep_until_due(due) => {}
+            () = sleep_until_due(next_timer_at) => {}
         }
     }
 }
 
 /// Yields to the runtime and then drains the queue, so that concurrent callers' submissions share the next message. A
 /// message with many submissions costs little more than a message with a single submission.
-async fn collect_arrivals(
+async fn collect_new_submissions(
     queue: &mut mpsc::UnboundedReceiver<InFlightSubmission>,
     in_flight: &mut InFlightSubmissions,
 ) {
@@ -101,7 +101,7 @@ async fn collect_arrivals(
             return;
         }
         while let Ok(entry) = queue.try_recv() {
-            in_flight.admit(entry);
+            in_flight.enqueue(entry);
         }
     }
 }
@@ -114,7 +114,7 @@ async fn sleep_until_due(due: Option<Instant>) {
 }
 
 /// The state of the pipeline's connection to a node.
-enum Link {
+enum ConnectionState {
     /// No connection is needed.
     Idle,
     /// A connection attempt is in progress, possibly still in its backoff delay.
@@ -123,7 +123,7 @@ enum Link {
 }
 
 /// An event on the pipeline's connection to a node.
-enum LinkEvent {
+enum ConnectionEvent {
     Connected(Result<BatchStream, Problem>),
     /// The outgoing channel has room for a message.
     Writable,
@@ -131,22 +131,22 @@ enum LinkEvent {
     Lost(Problem),
 }
 
-impl Link {
+impl ConnectionState {
     /// Waits for the next event. Cancel safe, because unread messages stay in their streams and channels.
-    async fn next_event(&mut self, has_waiting: bool) -> LinkEvent {
+    async fn next_event(&mut self, wants_to_send: bool) -> ConnectionEvent {
         match self {
             Self::Idle => pending().await,
-            Self::Connecting(attempt) => LinkEvent::Connected(attempt.await),
+            Self::Connecting(attempt) => ConnectionEvent::Connected(attempt.await),
             Self::Open(stream) => {
                 tokio::select! {
                     received = stream.incoming.next() => match received {
-                        Some(Ok(response)) => LinkEvent::Received(response),
-                        Some(Err(problem)) => LinkEvent::Lost(problem),
-                        None => LinkEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream")),
+                        Some(Ok(response)) => ConnectionEvent::Received(response),
+                        Some(Err(problem)) => ConnectionEvent::Lost(problem),
+                        None => ConnectionEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream")),
                     },
-                    permit = stream.outgoing.reserve(), if has_waiting => match permit {
-                        Ok(_) => LinkEvent::Writable,
-                        Err(closed) => LinkEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, closed.to_string())),
+                    permit = stream.outgoing.reserve(), if wants_to_send => match permit {
+                        Ok(_) => ConnectionEvent::Writable,
+                        Err(closed) => ConnectionEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, closed.to_string())),
                     },
                 }
             }
@@ -158,12 +158,12 @@ struct Pipeline {
     client: Client,
     options: SubmitterOptions,
     in_flight: InFlightSubmissions,
-    link: Link,
+    connection: ConnectionState,
     /// The position, in the client's endpoint rotation, of the endpoint that the pipeline is connected to.
     endpoint: usize,
     /// The number of connection failures since the pipeline last received a definite outcome. It determines the
     /// reconnection backoff.
-    failures: u32,
+    failure_count: u32,
     /// The time until which sending is paused because the node is overloaded.
     paused_until: Instant,
     /// The current limit on in-flight submissions. It is halved when the node is overloaded, and grows by one with each
@@ -172,92 +172,94 @@ struct Pipeline {
     /// When the node last responded, or when the pipeline started waiting for a response.
     silent_since: Instant,
     /// The running search for a faster endpoint.
-    search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
-    search_due: Instant,
+    endpoint_search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
+    next_search_at: Instant,
     /// A faster endpoint and an open stream to it. The pipeline switches to this stream once the current connection has
     /// no outstanding responses.
-    next_link: Option<(FasterEndpoint, BatchStream)>,
+    next_connection: Option<(FasterEndpoint, BatchStream)>,
     /// Whether the pipeline switched to its current node because that node was the leader.
-    is_on_leader: bool,
+    is_connected_to_leader: bool,
 }
 
 impl Pipeline {
-    fn wants_to_send(&self) -> bool {
-        let paused = self.paused_until > Instant::now() || self.next_link.is_some();
-        self.in_flight.has_waiting() && !paused && self.in_flight.sent_count() < self.in_flight_max
+    fn is_ready_to_send(&self) -> bool {
+        let is_paused = self.paused_until > Instant::now() || self.next_connection.is_some();
+        self.in_flight.has_submissions_to_send() && !is_paused && self.in_flight.sent_count() < self.in_flight_max
     }
 
-    fn next_due(&self) -> Option<Instant> {
-        let resume = self.in_flight.has_waiting().then_some(self.paused_until).filter(|time| *time > Instant::now());
-        let silence = (self.in_flight.sent_count() > 0).then(|| self.silent_since + self.silence_max());
-        [self.in_flight.next_due(), resume, silence].into_iter().flatten().min()
+    fn next_timer_at(&self) -> Option<Instant> {
+        let resume =
+            self.in_flight.has_submissions_to_send().then_some(self.paused_until).filter(|time| *time > Instant::now());
+        let silence = (self.in_flight.sent_count() > 0).then(|| self.silent_since + self.response_timeout());
+        [self.in_flight.next_timer_at(), resume, silence].into_iter().flatten().min()
     }
 
-    fn silence_max(&self) -> Duration {
-        let longest = self.client.silence_max();
-        if self.is_on_leader { longest.min(LEADER_SILENCE_MAX) } else { longest }
+    fn response_timeout(&self) -> Duration {
+        let longest = self.client.response_wait_max();
+        if self.is_connected_to_leader { longest.min(LEADER_RESPONSE_TIMEOUT) } else { longest }
     }
 
     /// Starts a search for a faster endpoint if the search interval has elapsed. Called when a response arrives. While
     /// responses are slow, the pipeline does not switch to a leader in the same region, because that leader would be
     /// equally slow and trigger a failover.
-    fn search_if_due(&mut self) {
-        let is_light_load =
-            self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX && self.silent_since.elapsed() < LEADER_SILENCE_MAX / 4;
-        if self.search.is_none()
-            && self.search_due <= Instant::now()
-            && self.client.may_find_faster(self.endpoint, is_light_load)
+    fn start_endpoint_search_if_due(&mut self) {
+        let is_light_load = self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX
+            && self.silent_since.elapsed() < LEADER_RESPONSE_TIMEOUT / 4;
+        if self.endpoint_search.is_none()
+            && self.next_search_at <= Instant::now()
+            && self.client.should_seek_faster_endpoint(self.endpoint, is_light_load)
         {
-            self.search_due = Instant::now() + SEARCH_INTERVAL;
+            self.next_search_at = Instant::now() + SEARCH_INTERVAL;
             let (client, from) = (self.client.clone(), self.endpoint);
-            self.search = Some(Box::pin(async move {
+            self.endpoint_search = Some(Box::pin(async move {
                 let faster = client.find_faster_endpoint(from, is_light_load).await?;
-                Some((faster, client.open_pipeline(faster.position).await.ok()?))
+                Some((faster, client.open_submission_stream(faster.position).await.ok()?))
             }));
         }
     }
 
-    fn switch_link_if_drained(&mut self) {
+    fn switch_connection_if_drained(&mut self) {
         // Delay a switch to a possible follower until there is another submission to send. The client's local reads
         // also move to the new node, which may not have applied the previous submission yet.
         let in_flight = &self.in_flight;
-        let next = self
-            .next_link
-            .take_if(|(to, _)| in_flight.sent_count() == 0 && (to.is_local_hop || in_flight.has_waiting()));
-        if let Some((FasterEndpoint { position, is_local_hop }, stream)) = next {
+        let next = self.next_connection.take_if(|(to, _)| {
+            in_flight.sent_count() == 0 && (to.is_switch_to_nearby_leader || in_flight.has_submissions_to_send())
+        });
+        if let Some((FasterEndpoint { position, is_switch_to_nearby_leader: is_local_hop }, stream)) = next {
             self.client.use_endpoint(position);
-            (self.endpoint, self.link, self.is_on_leader) = (position, Link::Open(stream), is_local_hop);
+            (self.endpoint, self.connection, self.is_connected_to_leader) =
+                (position, ConnectionState::Open(stream), is_local_hop);
         }
     }
 
     fn connect_if_needed(&mut self) {
-        if self.in_flight.sent_count() > 0 && self.silent_since + self.silence_max() <= Instant::now() {
+        if self.in_flight.sent_count() > 0 && self.silent_since + self.response_timeout() <= Instant::now() {
             self.reconnect(Problem::new(ProblemKind::Timeout, "the node stopped responding"));
         }
-        if matches!(self.link, Link::Idle) && self.in_flight.has_waiting() {
+        if matches!(self.connection, ConnectionState::Idle) && self.in_flight.has_submissions_to_send() {
             self.connect(Duration::ZERO);
         }
     }
 
     fn connect(&mut self, pause: Duration) {
-        let (client, endpoint) = (self.client.clone(), self.client.endpoint());
+        let (client, endpoint) = (self.client.clone(), self.client.current_endpoint_position());
         self.endpoint = endpoint;
-        self.link = Link::Connecting(Box::pin(async move {
+        self.connection = ConnectionState::Connecting(Box::pin(async move {
             sleep(pause).await;
-            client.open_pipeline(endpoint).await
+            client.open_submission_stream(endpoint).await
         }));
     }
 
-    fn handle_event(&mut self, event: LinkEvent) {
+    fn handle_event(&mut self, event: ConnectionEvent) {
         match event {
-            LinkEvent::Connected(Ok(stream)) => {
-                self.link = Link::Open(stream);
+            ConnectionEvent::Connected(Ok(stream)) => {
+                self.connection = ConnectionState::Open(stream);
                 self.silent_since = Instant::now();
             }
-            LinkEvent::Connected(Err(problem)) | LinkEvent::Lost(problem) => self.reconnect(problem),
-            LinkEvent::Writable => self.send(),
-            LinkEvent::Received(response) => {
-                self.search_if_due();
+            ConnectionEvent::Connected(Err(problem)) | ConnectionEvent::Lost(problem) => self.reconnect(problem),
+            ConnectionEvent::Writable => self.send(),
+            ConnectionEvent::Received(response) => {
+                self.start_endpoint_search_if_due();
                 self.silent_since = Instant::now();
                 self.client.observe_response_head(self.endpoint, &response.seen_head);
                 response.results.iter().for_each(|result| self.handle_result(result));
@@ -266,7 +268,7 @@ impl Pipeline {
     }
 
     fn send(&mut self) {
-        let Link::Open(stream) = &self.link else { return };
+        let ConnectionState::Open(stream) = &self.connection else { return };
         // Reserve a slot in the outgoing channel. The channel still has capacity, because only this task sends on it.
         let Ok(permit) = stream.outgoing.try_reserve() else { return };
         if self.in_flight.sent_count() == 0 {
@@ -277,7 +279,8 @@ impl Pipeline {
             message_submissions_max.min(self.in_flight_max.saturating_sub(self.in_flight.sent_count()));
         let submissions = self.in_flight.take_message(submissions_max, message_bytes_max);
         if !submissions.is_empty() {
-            permit.send(wire::SubmitRequest { submissions, timeout_ms: timeout_millis(self.client.silence_max()) });
+            permit
+                .send(wire::SubmitRequest { submissions, timeout_ms: timeout_millis(self.client.response_wait_max()) });
         }
     }
 
@@ -285,17 +288,17 @@ impl Pipeline {
         let tag = result.tag;
         let result = SubmissionResult::try_from(result).map_err(|fault| invalid_response(&fault));
         let Some(entry) = self.in_flight.get(tag) else { return };
-        let decided = result.and_then(|result| result.answers).and_then(|results| {
+        let decision_result = result.and_then(|result| result.answers).and_then(|results| {
             definite_decisions(results, &entry.submission.ids).inspect_err(|_| self.client.invalidate_cluster_cache())
         });
-        match decided {
+        match decision_result {
             Ok(decisions) => {
-                self.failures = 0;
+                self.failure_count = 0;
                 self.in_flight_max = self.in_flight_max.saturating_add(1).min(self.options.open_max);
                 self.in_flight.complete(tag, |submission| self.client.record_outcomes(submission, decisions));
             }
             Err(problem) => {
-                let attempts = entry.attempts;
+                let attempts = entry.attempt_count;
                 self.handle_problem(tag, attempts, problem);
             }
         }
@@ -304,19 +307,19 @@ impl Pipeline {
     fn handle_problem(&mut self, tag: u64, attempts: u32, problem: Problem) {
         let may_have_executed = problem.effect() == Effect::Unknown;
         if problem.retry() == Retry::Never {
-            self.in_flight.give_up(tag, &problem, may_have_executed);
+            self.in_flight.fail_submission(tag, &problem, may_have_executed);
             return;
         }
-        let due = Instant::now() + self.client.backoff(attempts, &problem);
+        let retry_at = Instant::now() + self.client.backoff(attempts, &problem);
         if problem.retry() == Retry::Later {
-            self.slow_down(due);
+            self.slow_down(retry_at);
         }
         // Fail over after an unknown outcome only if it happens repeatedly, because a single unknown outcome does not
         // show that the node is faulty.
         let should_fail_over =
             problem.retry() == Retry::Elsewhere && (!may_have_executed || attempts >= ATTEMPTS_PER_NODE);
-        self.in_flight.defer(tag, due, problem.clone(), may_have_executed);
-        if should_fail_over && matches!(self.link, Link::Open(_)) {
+        self.in_flight.schedule_retry(tag, retry_at, problem.clone(), may_have_executed);
+        if should_fail_over && matches!(self.connection, ConnectionState::Open(_)) {
             self.reconnect(problem);
         }
     }
@@ -333,15 +336,15 @@ impl Pipeline {
     /// the client to retry later.
     fn reconnect(&mut self, problem: Problem) {
         tracing::debug!(%problem, open = self.in_flight.sent_count(), "the pipeline switches to another node");
-        (self.search, self.next_link, self.is_on_leader) = (None, None, false);
-        self.search_due = Instant::now() + SEARCH_INTERVAL;
+        (self.endpoint_search, self.next_connection, self.is_connected_to_leader) = (None, None, false);
+        self.next_search_at = Instant::now() + SEARCH_INTERVAL;
         self.in_flight.requeue_sent(&problem);
         self.in_flight.set_last_problem(&problem);
-        self.failures = self.failures.saturating_add(1);
+        self.failure_count = self.failure_count.saturating_add(1);
         if problem.retry() != Retry::Later {
             self.client.fail_over_from(self.endpoint);
         }
-        let pause = self.client.budgeted_backoff(self.failures, &problem);
+        let pause = self.client.budgeted_backoff(self.failure_count, &problem);
         self.connect(pause);
     }
 }

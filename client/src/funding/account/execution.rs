@@ -9,9 +9,9 @@ use proto::{Problem, ProblemKind};
 use seams::traces::Parent;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Account, AccountFault, SubmitObserver, outputs_of};
-use crate::connection::client::OperationKeys;
-use crate::connection::rebuild::Rebuilds;
+use super::{Account, AccountFault, SubmitObserver, claimed_outputs};
+use crate::connection::client::IdempotencyKeys;
+use crate::connection::rebuild::RebuildCounter;
 use crate::funding::wallet::Claim;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::builder::TransactionBuilder;
@@ -32,7 +32,7 @@ pub(super) enum RequiredInputs<'a> {
 }
 
 impl RequiredInputs<'_> {
-    pub(super) const NOTHING: Self = Self::Outputs(&[]);
+    pub(super) const NONE: Self = Self::Outputs(&[]);
 }
 
 /// A callback that builds a transaction or an atomic group from an empty transaction builder and the reserved inputs.
@@ -46,26 +46,28 @@ impl Account {
         terms: Option<&Terms>,
         build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
-        self.check_for_repeat(self.run(needs, build).await, terms).await
+        self.check_for_duplicate(self.run(needs, build).await, terms).await
     }
 
     /// Checks whether a failed operation had already been executed. If so, replaces the failure with the rejection
     /// `NoteRepeated` (214) or `TermsSettled` (213).
-    pub(super) async fn check_for_repeat(
+    pub(super) async fn check_for_duplicate(
         &self,
         result: Result<Outcome, AccountFault>,
         terms: Option<&Terms>,
     ) -> Result<Outcome, AccountFault> {
         let keys = match &result {
-            Ok(Outcome::Rejected { rejection, .. }) => OperationKeys::after_rejection(rejection, self.own_reference()),
+            Ok(Outcome::Rejected { rejection, .. }) => {
+                IdempotencyKeys::after_rejection(rejection, self.party_and_reference())
+            }
             Err(
                 AccountFault::Shortage(_)
                 | AccountFault::Unfunded { .. }
                 | AccountFault::Problem(Problem { kind: ProblemKind::StaleRead, .. }),
-            ) => OperationKeys::new(self.own_reference(), terms),
+            ) => IdempotencyKeys::new(self.party_and_reference(), terms),
             Ok(_) | Err(_) => return result,
         };
-        let repeat = self.client.find_repeat(&keys).await?;
+        let repeat = self.client.find_duplicate_rejection(&keys).await?;
         repeat.map_or(result, |rejection| Ok(Outcome::Rejected { rejection, record: None }))
     }
 
@@ -78,23 +80,23 @@ impl Account {
         build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
         let mut deadline = self.client.deadline();
-        let (mut rounds, mut rebuilds) = (0_u32, Rebuilds::default());
+        let (mut rounds, mut rebuilds) = (0_u32, RebuildCounter::default());
         loop {
-            let claims = self.claim(needs, &mut deadline).await?;
-            let inputs = outputs_of(&claims);
+            let claims = self.claim_inputs(needs, &mut deadline).await?;
+            let inputs = claimed_outputs(&claims);
             let members = build(&mut self.client.begin().await?, &inputs)?;
             let submission = self.sign(members).await?;
-            if let Some(SubmitObserver(observe)) = &self.observer {
-                observe(&submission.last_member_token());
+            if let Some(SubmitObserver(observe)) = &self.submit_observer {
+                observe(&submission.last_transaction_token());
             }
             let outcome = self.submit(submission, claims).await;
-            let lost = outcome.rejection().and_then(spent_input);
-            let lost_race =
-                matches!(needs, RequiredInputs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
+            let spent_input_id = outcome.rejection().and_then(spent_input);
+            let lost_race = matches!(needs, RequiredInputs::Funds(..))
+                && inputs.iter().any(|input| Some(input.id) == spent_input_id);
             let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
             // Pause with jitter if another transaction spent an input first, so that competing accounts do not all
             // retry at the same time.
-            let pause = if lost_race { self.client.jittered_pause(rounds) } else { Duration::ZERO };
+            let pause = if lost_race { self.client.jittered_backoff(rounds) } else { Duration::ZERO };
             if !(lost_race || was_outdated) || Instant::now() + pause >= deadline {
                 return Ok(outcome);
             }
@@ -103,7 +105,11 @@ impl Account {
         }
     }
 
-    async fn claim(&self, needs: RequiredInputs<'_>, deadline: &mut Instant) -> Result<Vec<Claim>, AccountFault> {
+    async fn claim_inputs(
+        &self,
+        needs: RequiredInputs<'_>,
+        deadline: &mut Instant,
+    ) -> Result<Vec<Claim>, AccountFault> {
         match needs {
             RequiredInputs::Funds(funds, other_inputs) => {
                 let inputs_max = self.client.cluster().await?.limits.inputs_max.saturating_sub(other_inputs);
@@ -134,23 +140,26 @@ impl Account {
     /// Submits in a separate task, so that the inputs stay reserved until the outcome is known, even if the caller
     /// stops waiting.
     pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
-        let (Self { client, wallet, signer, queues, .. }, sent) = (self.clone(), submission.clone());
+        let (Self { client, wallet, signer, funds_queues: queues, .. }, sent) = (self.clone(), submission.clone());
         let task = seams::tasks::spawn(Parent::current().carry(async move {
             let outcome = Outcome::from_group(client.submit_until(&sent, client.deadline()).await);
             let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
-            client.learn_time(&outcome);
+            client.observe_log_time(&outcome);
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
                 // Wait for the wallet to reflect the transaction, but only briefly, because the outcome is already
                 // final.
-                let synced = wallet.wait_until_size(&client, record.sequence.plus(1));
-                let _synced = timeout(WALLET_SYNC_TIMEOUT, synced).await;
+                let wallet_sync = wallet.wait_until_size(&client, record.sequence.plus(1));
+                let _synced = timeout(WALLET_SYNC_TIMEOUT, wallet_sync).await;
             }
             claims.into_iter().for_each(|claim| claim.conclude(&outcome));
             queues.claims_released.notify_waiters();
             outcome
         }));
         task.await.unwrap_or_else(|stopped| {
-            Outcome::unknown(submission.last_member_token(), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
+            Outcome::unknown(
+                submission.last_transaction_token(),
+                Problem::new(ProblemKind::Cancelled, stopped.to_string()),
+            )
         })
     }
 }

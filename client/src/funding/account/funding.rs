@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Account, AccountFault};
-use crate::connection::holdings::{Merge, quantity_of, skip_overflowing};
-use crate::connection::rebuild::Rebuilds;
+use crate::connection::holdings::{MergePlan, quantity_of, skip_overflowing};
+use crate::connection::rebuild::RebuildCounter;
 use crate::funding::wallet::Claim;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Shortage;
@@ -31,13 +31,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct FundsQueues {
     /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
     /// operation does not time out merely because others were ahead of it.
-    by_asset: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
+    locks_by_asset: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
     pub(super) claims_released: Notify,
 }
 
 impl FundsQueues {
-    fn for_asset(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
-        let mut by_asset = self.by_asset.lock();
+    fn lock_for_asset(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
+        let mut by_asset = self.locks_by_asset.lock();
         Arc::clone(by_asset.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
     }
 }
@@ -64,8 +64,8 @@ impl Account {
         }
         let (mut queue_guard, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
         loop {
-            let claims_released = self.queues.claims_released.notified();
-            let FundingShortfall { asset, required, shortage } = match self.select(funds, inputs_max) {
+            let claims_released = self.funds_queues.claims_released.notified();
+            let FundingShortfall { asset, required, shortage } = match self.try_claim_funds(funds, inputs_max) {
                 Ok(claims) => {
                     queue_guard.iter_mut().for_each(|queue_guard| **queue_guard = self.client.deadline());
                     return Ok(claims);
@@ -82,23 +82,27 @@ impl Account {
                 self.wallet.wait_until_size(&self.client, head.size).await?;
                 is_current = true;
             } else if queue_guard.is_none() {
-                let queue_deadline = **queue_guard.insert(self.queues.for_asset(asset).lock_owned().await);
+                let queue_deadline = **queue_guard.insert(self.funds_queues.lock_for_asset(asset).lock_owned().await);
                 *deadline = queue_deadline.max(*deadline);
             } else if Instant::now() >= *deadline {
                 return Err(shortage.into());
             } else if !is_fragmented {
                 let _woken = timeout(POLL_INTERVAL, claims_released).await;
-            } else if self.consolidate(asset, required).await? {
+            } else if self.merge_positions(asset, required).await? {
                 *deadline = self.client.deadline();
             } else {
-                sleep(self.client.jittered_pause(1)).await;
+                sleep(self.client.jittered_backoff(1)).await;
             }
         }
     }
 
     /// Reserves positions for every asset in `funds`, without waiting. Reserves nothing if any asset cannot be covered.
-    fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, FundingShortfall> {
-        let fragmented = |(asset, required)| FundingShortfall {
+    fn try_claim_funds(
+        &self,
+        funds: &[(AssetType, Quantity)],
+        inputs_max: usize,
+    ) -> Result<Vec<Claim>, FundingShortfall> {
+        let fragmentation_error = |(asset, required)| FundingShortfall {
             asset,
             required,
             shortage: Shortage::Fragmented { wanted: required, inputs_max },
@@ -111,7 +115,9 @@ impl Account {
         }
         let counts = claims.iter().map(|claim| claim.outputs().len());
         match counts.clone().zip(funds).max() {
-            Some((2.., most_fragmented)) if counts.sum::<usize>() > inputs_max => Err(fragmented(*most_fragmented)),
+            Some((2.., most_fragmented)) if counts.sum::<usize>() > inputs_max => {
+                Err(fragmentation_error(*most_fragmented))
+            }
             Some(_) | None => Ok(claims),
         }
     }
@@ -119,16 +125,16 @@ impl Account {
     /// Whether the party's positions cover a quantity, including the positions that are in use.
     fn owns_at_least(&self, asset: &AssetType, required: Quantity) -> bool {
         let positions = self.wallet.positions(&self.party(), asset);
-        positions.iter().map(units).fold(0, i128::saturating_add) >= required.minor_units()
+        positions.iter().map(minor_units_of).fold(0, i128::saturating_add) >= required.minor_units()
     }
 
     /// Submits one transaction that merges the largest free positions, so that `required` can be paid with fewer
     /// inputs. Returns whether the merge committed.
-    async fn consolidate(&self, asset: AssetType, required: Quantity) -> Result<bool, AccountFault> {
+    async fn merge_positions(&self, asset: AssetType, required: Quantity) -> Result<bool, AccountFault> {
         let mut transaction = self.client.begin().await?;
         let positions = self.wallet.positions(&self.party(), &asset).into_iter().rev();
         let free = positions.filter(|position| self.wallet.claim(&[position.id]).is_some());
-        let merge = Merge::plan(free, required, transaction.context().limits.inputs_max);
+        let merge = MergePlan::plan(free, required, transaction.context().limits.inputs_max);
         let ids: Vec<_> = merge.inputs.iter().map(|input| input.id).collect();
         let Some(claim) = self.wallet.claim(&ids).filter(|_| ids.len() > 1 || merge.split_amount.is_some()) else {
             return Ok(false);
@@ -138,7 +144,7 @@ impl Account {
             Outcome::Committed { .. } => Ok(true),
             // Let the caller retry a merge whose expiry or head was outdated. The caller's deadline limits the number
             // of attempts.
-            outcome if Rebuilds::default().should_rebuild(&self.client, &outcome) => Ok(false),
+            outcome if RebuildCounter::default().should_rebuild(&self.client, &outcome) => Ok(false),
             Outcome::Refused { problem } => Err(problem.into()),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => Ok(false),
         }
@@ -149,7 +155,7 @@ impl Account {
         let mut free = self.wallet.positions(&self.party(), asset);
         free.retain(|position| self.wallet.claim(&[position.id]).is_some());
         while let [smallest, .., largest] = free.as_slice()
-            && units(smallest).checked_add(units(largest)).is_none()
+            && minor_units_of(smallest).checked_add(minor_units_of(largest)).is_none()
         {
             free.pop();
         }
@@ -157,6 +163,6 @@ impl Account {
     }
 }
 
-fn units(position: &LiveOutput) -> i128 {
+fn minor_units_of(position: &LiveOutput) -> i128 {
     quantity_of(position).minor_units()
 }

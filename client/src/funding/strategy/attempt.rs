@@ -14,7 +14,7 @@ use super::outbox::{Outbox, OutboxFault, PendingDelivery};
 use super::request::{PendingRequest, Unsettled};
 use super::scope::StrategyOwner;
 use crate::connection::client::Client;
-use crate::connection::rebuild::Rebuilds;
+use crate::connection::rebuild::RebuildCounter;
 use crate::connection::signer::Signer;
 use crate::connection::submitter::Submitter;
 use crate::funding::legs::refundable_prefix;
@@ -44,25 +44,25 @@ pub(super) struct TransactionSender {
 #[derive(Debug, Default)]
 pub(super) struct TransactionDraft {
     /// The positions to consume, which are already reserved for this transaction.
-    pub(super) claim: Vec<LiveOutput>,
+    pub(super) claimed_positions: Vec<LiveOutput>,
     /// The grants that allow the transaction to create negative positions.
     pub(super) grants: Vec<LiveOutput>,
     /// The requests that the transaction executes.
-    pub(super) items: Vec<PendingRequest>,
+    pub(super) requests: Vec<PendingRequest>,
     /// Positions to create for the party itself, in addition to its change.
     pub(super) split_outputs: Vec<(AssetType, Quantity)>,
     /// The party's expired allocations to refund.
-    pub(super) expired: Vec<LiveOutput>,
+    pub(super) expired_allocations: Vec<LiveOutput>,
     /// A guard that holds the committed transaction in the outbox until every request has received its result.
-    pub(super) delivery: Option<PendingDelivery>,
+    pub(super) pending_delivery: Option<PendingDelivery>,
     /// The log time at which the transaction committed, or `None` until then.
-    pub(super) log_time: Option<LogTime>,
+    pub(super) committed_at: Option<LogTime>,
     /// Whether the positions are reserved for a swap offer. Requests that need these positions are set aside until the
     /// offer closes, so that other requests can proceed.
-    pub(super) is_offer: bool,
+    pub(super) is_swap_offer: bool,
     /// A channel that closes when this draft is dropped, to tell the task that reserved the funds that the strategy has
     /// applied the transaction's result. `None` unless the funds are reserved for another task's transaction.
-    pub(super) applied_signal: Option<oneshot::Sender<()>>,
+    pub(super) result_applied_signal: Option<oneshot::Sender<()>>,
 }
 
 /// The result of one transaction, classified by how its strategy must react.
@@ -73,14 +73,14 @@ pub(super) enum AttemptResult {
         transaction: TransactionId,
         batch: u64,
         /// The allocations that the transaction's proposals created, in the order of the requests and their legs.
-        locked: Vec<LiveOutput>,
+        allocations: Vec<LiveOutput>,
         own_positions: Vec<LiveOutput>,
     },
     /// Another transaction spent one of this transaction's input positions first.
-    LostRace(OutputId, Rejection),
+    InputAlreadySpent(OutputId, Rejection),
     /// The request at this index caused the rejection: its terms have already settled, its reference is already used,
     /// or one of its allocations is spent, unknown or expired.
-    ItemFailed(usize, Rejection),
+    RequestFailed(usize, Rejection),
     /// The transaction failed for a reason that cannot be attributed to a single request.
     Failed(Unsettled),
     /// The outcome is unknown.
@@ -111,21 +111,23 @@ impl TransactionSender {
     }
 
     /// Fails the request if one of its allocations has expired. Otherwise, returns the request unchanged.
-    pub(super) fn fail_if_expired(&self, item: PendingRequest) -> Option<PendingRequest> {
-        let Some(rejection) = item.request.expiry_rejection(self.client.time_lower_bound()) else { return Some(item) };
+    pub(super) fn fail_if_expired(&self, pending_request: PendingRequest) -> Option<PendingRequest> {
+        let Some(rejection) = pending_request.request.expiry_rejection(self.client.time_lower_bound()) else {
+            return Some(pending_request);
+        };
         self.metrics.lock().failed += 1;
-        item.respond_failed(Unsettled::Rejected(rejection));
+        pending_request.respond_with_failure(Unsettled::Rejected(rejection));
         None
     }
 
     /// Returns the expired allocations among these outputs that are refundable to this party.
     pub(super) fn expired_allocations(&self, unspent: &[LiveOutput]) -> Vec<LiveOutput> {
         let (now, party) = (self.client.now(), self.party());
-        let expired = |output: &&LiveOutput| match &output.contract {
+        let is_refundable = |output: &&LiveOutput| match &output.contract {
             Contract::Allocation(locked) => locked.return_to == party && locked.expires_at <= now,
             Contract::Position(_) | Contract::Grant(_) => false,
         };
-        unspent.iter().filter(expired).copied().collect()
+        unspent.iter().filter(is_refundable).copied().collect()
     }
 
     /// Divides expired allocations among refund transactions. If counterparties must not share a transaction, the
@@ -157,15 +159,16 @@ impl TransactionSender {
     ) {
         for mut expired in self.group_refunds(self.expired_allocations(unspent)) {
             while !expired.is_empty() {
-                let (draft, result) =
-                    Arc::clone(self).execute(TransactionDraft { expired, ..TransactionDraft::default() }).await;
+                let (draft, result) = Arc::clone(self)
+                    .execute(TransactionDraft { expired_allocations: expired, ..TransactionDraft::default() })
+                    .await;
                 expired = match &result {
                     AttemptResult::Failed(Unsettled::Rejected(rejection)) => {
-                        still_refundable(&draft.expired, rejection)
+                        refundable_after_rejection(&draft.expired_allocations, rejection)
                     }
                     AttemptResult::Committed { .. }
-                    | AttemptResult::LostRace(..)
-                    | AttemptResult::ItemFailed(..)
+                    | AttemptResult::InputAlreadySpent(..)
+                    | AttemptResult::RequestFailed(..)
                     | AttemptResult::Failed(_)
                     | AttemptResult::Unknown(..) => Vec::new(),
                 };
@@ -177,23 +180,23 @@ impl TransactionSender {
     /// Builds and submits the transaction, and waits for its outcome. Rebuilds the transaction if its expiry time, or
     /// the ledger head that it includes, is outdated.
     pub(super) async fn execute(self: Arc<Self>, mut draft: TransactionDraft) -> (TransactionDraft, AttemptResult) {
-        let mut rebuilds = Rebuilds::default();
+        let mut rebuilds = RebuildCounter::default();
         loop {
             let (signed, body) = match self.build_and_sign(&draft).await {
                 Ok(built) => built,
                 Err(fault) => return (draft, AttemptResult::Failed(fault)),
             };
-            let (outcome, delivery) = self.send(signed, draft.items.len()).await;
+            let (outcome, delivery) = self.send(signed, draft.requests.len()).await;
             if rebuilds.should_rebuild(&self.client, &outcome) {
                 continue;
             }
-            draft.delivery = delivery;
+            draft.pending_delivery = delivery;
             if let Outcome::Committed { record, .. } = &outcome {
-                draft.log_time = Some(record.log_time);
+                draft.committed_at = Some(record.log_time);
             }
             let result = self.interpret_outcome(&draft, &body, outcome);
-            if let AttemptResult::ItemFailed(position, rejection) = &result
-                && let Some(item) = draft.items.get_mut(*position)
+            if let AttemptResult::RequestFailed(position, rejection) = &result
+                && let Some(item) = draft.requests.get_mut(*position)
                 && item.use_spare_allocations(&self.client, rejection).await
             {
                 continue;
@@ -205,14 +208,14 @@ impl TransactionSender {
     async fn build_and_sign(&self, draft: &TransactionDraft) -> Result<(SignedTransaction, Body), Unsettled> {
         let party = self.party();
         let mut transaction = self.client.begin().await.map_err(Unsettled::Refused)?;
-        let not_after = draft.items.iter().filter_map(|item| item.not_after).min();
-        transaction.renew(transaction.context().not_after(not_after));
-        transaction.spend_all(&draft.claim);
+        let not_after = draft.requests.iter().filter_map(|item| item.not_after).min();
+        transaction.renew(transaction.context().with_expiry_limit(not_after));
+        transaction.spend_all(&draft.claimed_positions);
         for grant in &draft.grants {
             transaction.under_grant(grant);
         }
-        for item in &draft.items {
-            item.request.add_to(&item.legs, &mut transaction);
+        for item in &draft.requests {
+            item.request.add_to(&item.legs_to_fund, &mut transaction);
             for reference in item.references() {
                 transaction.reference(party, reference.clone());
             }
@@ -220,7 +223,7 @@ impl TransactionSender {
         for (asset, quantity) in &draft.split_outputs {
             transaction.transfer(party, party, *asset, *quantity);
         }
-        for allocation in &draft.expired {
+        for allocation in &draft.expired_allocations {
             transaction.expire(allocation);
         }
         Ok(self.sign(transaction.into_prepared()?).await?.into_signed()?)
@@ -254,7 +257,7 @@ impl TransactionSender {
         if let Some((outbox, stored)) = &stored
             && let Err(fault) = outbox.keep(stored).await
         {
-            return (outbox_failure(stored, &fault), None);
+            return (outcome_after_outbox_failure(stored, &fault), None);
         }
         {
             let mut metrics = self.metrics.lock();
@@ -278,13 +281,13 @@ impl TransactionSender {
                 // that was reported as failed.
                 Outcome::Rejected { .. } | Outcome::Refused { .. } => {
                     if let Err(fault) = outbox.withdraw(&stored.id()).await {
-                        outcome = outbox_failure(&stored, &fault);
+                        outcome = outcome_after_outbox_failure(&stored, &fault);
                     }
                 }
                 Outcome::Unknown { .. } => {}
             }
         }
-        self.client.learn_time(&outcome);
+        self.client.observe_log_time(&outcome);
         self.metrics.lock().in_flight -= 1;
         if let Outcome::Rejected { rejection, record } = &outcome {
             self.metrics.count_rejection(rejection, record.is_some());
@@ -306,7 +309,7 @@ impl TransactionSender {
             sleep(RESOLVE_PAUSE).await;
             outcome = self.client.resolve(token).await;
         }
-        self.client.learn_time(&outcome);
+        self.client.observe_log_time(&outcome);
         let delivery = self.outbox.as_ref().and_then(|outbox| {
             if outcome.rejection().is_some() {
                 outbox.drop_known(&token.transaction());
@@ -320,15 +323,15 @@ impl TransactionSender {
         match outcome {
             Outcome::Committed { record, batch } => {
                 // Select the outputs that the strategy tracks: its party's positions and the new allocations.
-                let is_own = |created: &Contract| match created {
+                let is_tracked = |created: &Contract| match created {
                     Contract::Position(held) => held.owner == self.party() && self.owner.assets.contains(&held.asset),
                     Contract::Allocation(_) => true,
                     Contract::Grant(_) => false,
                 };
-                let created = filtered_outputs_of(&record, body, is_own);
+                let created = filtered_outputs_of(&record, body, is_tracked);
                 let (locked, own_positions) =
                     created.into_iter().partition(|output| matches!(output.contract, Contract::Allocation(_)));
-                AttemptResult::Committed { transaction: record.transaction, batch, locked, own_positions }
+                AttemptResult::Committed { transaction: record.transaction, batch, allocations: locked, own_positions }
             }
             Outcome::Rejected { rejection, .. } => draft.attribute_rejection(rejection),
             Outcome::Refused { problem } => AttemptResult::Failed(Unsettled::Refused(problem)),
@@ -338,7 +341,7 @@ impl TransactionSender {
 }
 
 /// Returns the outcome of a transaction that no node accepted and that the outbox failed to store or remove.
-fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
+fn outcome_after_outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
     let problem = Problem::new(ProblemKind::Cancelled, fault.to_string());
     if fault.may_be_found {
         Outcome::unknown(Unresolved::from_transaction(transaction), problem)
@@ -352,60 +355,67 @@ impl TransactionDraft {
     /// the order in which `build_and_sign` adds the inputs.
     fn attribute_rejection(&self, rejection: Rejection) -> AttemptResult {
         if let Rejection::TermsSettled { terms, .. } = &rejection
-            && let Some(item) = self.items.iter().position(|item| item.request.terms().id() == *terms)
+            && let Some(item) = self.requests.iter().position(|item| item.request.terms().id() == *terms)
         {
-            return AttemptResult::ItemFailed(item, rejection);
+            return AttemptResult::RequestFailed(item, rejection);
         }
-        let mut with_note = self.items.iter().enumerate().flat_map(|(at, item)| item.references().map(move |_| at));
+        let mut with_note = self.requests.iter().enumerate().flat_map(|(at, item)| item.references().map(move |_| at));
         if let Rejection::NoteRepeated { note, .. } = &rejection
             && let Some(item) = with_note.nth(usize::from(*note))
         {
-            return AttemptResult::ItemFailed(item, rejection);
+            return AttemptResult::RequestFailed(item, rejection);
         }
         let by_output = |id: &OutputId| {
-            if self.claim.iter().any(|output| output.id == *id) {
-                return Some(RejectionCause::Claim);
+            if self.claimed_positions.iter().any(|output| output.id == *id) {
+                return Some(RejectionCause::ClaimedPosition);
             }
-            self.items
+            self.requests
                 .iter()
-                .position(|item| item.request.allocations().any(|used| used == *id))
-                .map(RejectionCause::Item)
+                .position(|item| item.request.allocations().any(|allocation_ids| allocation_ids == *id))
+                .map(RejectionCause::Request)
         };
         let mut output = spent_input(&rejection);
         if let Rejection::AllocationExpired { input, .. } = &rejection {
-            let position = usize::from(*input).checked_sub(self.claim.len());
-            let mut used = self.items.iter().flat_map(|item| item.request.allocations());
-            output = position.and_then(|position| used.nth(position));
+            let position = usize::from(*input).checked_sub(self.claimed_positions.len());
+            let mut allocation_ids = self.requests.iter().flat_map(|item| item.request.allocations());
+            output = position.and_then(|position| allocation_ids.nth(position));
         }
-        let blamed = output.as_ref().and_then(by_output);
-        match (blamed, output) {
-            (Some(RejectionCause::Claim), Some(output)) => AttemptResult::LostRace(output, rejection),
-            (Some(RejectionCause::Item(item)), _) => AttemptResult::ItemFailed(item, rejection),
-            (Some(RejectionCause::Claim) | None, _) => AttemptResult::Failed(Unsettled::Rejected(rejection)),
+        let rejection_cause = output.as_ref().and_then(by_output);
+        match (rejection_cause, output) {
+            (Some(RejectionCause::ClaimedPosition), Some(output)) => {
+                AttemptResult::InputAlreadySpent(output, rejection)
+            }
+            (Some(RejectionCause::Request(item)), _) => AttemptResult::RequestFailed(item, rejection),
+            (Some(RejectionCause::ClaimedPosition) | None, _) => AttemptResult::Failed(Unsettled::Rejected(rejection)),
         }
     }
 
     /// Completes every request as settled, passing it the allocations that it created. Returns the number of requests.
-    pub(super) fn settle(self, transaction: TransactionId, batch: u64, locked: Vec<LiveOutput>) -> u64 {
-        let mut settled = 0;
-        let delivery = self.delivery.map(Arc::new);
-        let mut locked = locked.into_iter();
-        for item in self.items {
-            item.respond_settled(transaction, batch, self.log_time, &mut locked, delivery.clone());
-            settled += 1;
+    pub(super) fn complete_requests(
+        self,
+        transaction: TransactionId,
+        batch: u64,
+        new_allocations: Vec<LiveOutput>,
+    ) -> u64 {
+        let mut settled_count = 0;
+        let delivery = self.pending_delivery.map(Arc::new);
+        let mut new_allocations = new_allocations.into_iter();
+        for item in self.requests {
+            item.respond_settled(transaction, batch, self.committed_at, &mut new_allocations, delivery.clone());
+            settled_count += 1;
         }
-        settled
+        settled_count
     }
 }
 
 enum RejectionCause {
-    Claim,
-    Item(usize),
+    ClaimedPosition,
+    Request(usize),
 }
 
 /// Returns the allocations that can still be refunded after a refund was rejected. The local clock may be ahead of the
 /// ledger's, or another party may already have refunded an allocation.
-pub(super) fn still_refundable(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
+pub(super) fn refundable_after_rejection(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
     let is_refundable = |output: &&LiveOutput| match (rejection, spent_input(rejection)) {
         (Rejection::NotYetExpired { expires_at: too_late, .. }, _) => {
             matches!(&output.contract, Contract::Allocation(locked) if locked.expires_at < *too_late)

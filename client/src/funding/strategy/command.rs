@@ -14,13 +14,13 @@ use proto::convert::Proposal;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
-use super::funds::{Funds, Stock, sum};
+use super::funds::{Funds, Stock, saturating_sum};
 use super::metrics::Metrics;
 use super::outbox::PendingDelivery;
 use super::request::{Kept, Request, Settled, Settlement, Unsettled};
 use super::{Strategy, StrategyOptions, Swapper};
 use crate::connection::holdings::{quantity_of, skip_overflowing};
-use crate::connection::rebuild::Rebuilds;
+use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Shortage;
 use crate::transaction::key::Key;
@@ -73,11 +73,11 @@ impl CommandStrategy {
         sender.refund_expired(&unspent, |_, _| ()).await;
         let worker =
             CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merge_lock: Mutex::default() };
-        Ok(Self { worker: Arc::new(worker), permits: options.permits() })
+        Ok(Self { worker: Arc::new(worker), permits: options.new_request_semaphore() })
     }
 
     fn start_request(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
-        let (reply, settlement) = Settlement::pending();
+        let (reply, settlement) = Settlement::channel();
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         self.worker.sender.metrics.count_request(permit.is_ok());
         let Ok(permit) = permit else {
@@ -90,8 +90,8 @@ impl CommandStrategy {
                 Ok((settled, delivery)) => (Ok(settled), delivery),
                 Err(fault) => {
                     let reference = reference.map(|reference| (worker.sender.party(), reference));
-                    let keys = fault.keys_to_check(reference, [request.terms()]);
-                    (Err(fault.check_for_repeat(&worker.sender.client, keys).await), None)
+                    let keys = fault.idempotency_keys_to_check(reference, [request.terms()]);
+                    (Err(fault.check_for_duplicate(&worker.sender.client, keys).await), None)
                 }
             };
             {
@@ -149,7 +149,7 @@ impl CommandWorker {
         if !allocations.is_empty() {
             return Err(Unsettled::Unsupported("settle with allocations: commands draw on positions"));
         }
-        let (mut retries, mut rebuilds) = (0, Rebuilds::default());
+        let (mut retries, mut rebuilds) = (0, RebuildCounter::default());
         loop {
             let command = match payment {
                 Some(Leg { payer, receiver, asset, quantity }) => {
@@ -173,7 +173,7 @@ impl CommandWorker {
                     return Err(Unsettled::Unknown { token: Box::new(token), problem });
                 }
             };
-            if retries >= self.retries_max || !self.make_payable(terms, &rejection).await? {
+            if retries >= self.retries_max || !self.prepare_funds_for_retry(terms, &rejection).await? {
                 return Err(Unsettled::Rejected(rejection));
             }
             retries += 1;
@@ -201,7 +201,7 @@ impl CommandWorker {
 
     /// Tries to fix a rejection for fragmented or insufficient funds, by refunding the party's expired proposals and
     /// merging its positions. Returns whether to retry, or the shortage if the funds are still insufficient.
-    async fn make_payable(&self, terms: &Terms, rejection: &Rejection) -> Result<bool, Shortage> {
+    async fn prepare_funds_for_retry(&self, terms: &Terms, rejection: &Rejection) -> Result<bool, Shortage> {
         let (Rejection::TooFragmented { party, asset } | Rejection::InsufficientFunds { party, asset, .. }) = rejection
         else {
             return Ok(false);
@@ -219,22 +219,23 @@ impl CommandWorker {
         let mut funds = Funds::default();
         unspent.iter().for_each(|output| funds.insert(output));
         let own_legs = terms.legs.iter().filter(|leg| leg.payer == *party && leg.asset == *asset);
-        let required = own_legs.map(|leg| leg.quantity).fold(Quantity::ZERO, sum);
-        if funds.stock(asset).free < required {
-            return Err(funds.shortage(asset, required, self.limits.inputs_max));
+        let required_quantity = own_legs.map(|leg| leg.quantity).fold(Quantity::ZERO, saturating_sum);
+        if funds.asset_totals(asset).free < required_quantity {
+            return Err(funds.classify_shortage(asset, required_quantity, self.limits.inputs_max));
         }
         let claim: Vec<LiveOutput> =
-            skip_overflowing(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
+            skip_overflowing(funds.free_positions(asset).filter(|it| quantity_of(it).is_positive()).copied())
                 .take(self.limits.inputs_max)
                 .collect();
         // Merge only if there are still too many positions for one command. Otherwise, they have been merged or spent
         // since the rejection, and a retry is enough.
         if claim.len() > 1
-            && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
+            && funds.asset_totals(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
         {
-            let merged =
-                Arc::clone(&self.sender).execute(TransactionDraft { claim, ..TransactionDraft::default() }).await;
-            if let (_, AttemptResult::Committed { .. }) = merged {
+            let merge_result = Arc::clone(&self.sender)
+                .execute(TransactionDraft { claimed_positions: claim, ..TransactionDraft::default() })
+                .await;
+            if let (_, AttemptResult::Committed { .. }) = merge_result {
                 let mut metrics = self.sender.metrics.lock();
                 metrics.committed += 1;
                 metrics.upkeep += 1;

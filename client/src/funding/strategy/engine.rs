@@ -39,15 +39,15 @@ use tokio::time::{Instant, sleep_until};
 use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock};
 use super::request::{PendingRequest, QueueKind, Unsettled};
-use super::selection::{Selection, Selector, SizedPool};
-use super::swapper::Pacing;
+use super::selection::{InputSelector, Selection, SizedPool};
+use super::swapper::StrategyLimits;
 use super::window::CongestionWindow;
-use maintenance::refresh_result;
-use offers::OfferedFunds;
-use sharing::AssetUse;
+use maintenance::wait_for_refresh;
+use offers::SwapOfferFunds;
+use sharing::AssetActivity;
 
 /// The maximum number of requests taken from the channel at once.
-const DEQUEUE_MAX: usize = 1_024;
+const DEQUEUE_BATCH_SIZE_MAX: usize = 1_024;
 /// The lower bound on the batch size limit for requests that the `p99` strategy pays from its remainder position (the
 /// one large position outside its pool). Transactions that spend this position cannot run concurrently, so they rely on
 /// batching.
@@ -60,30 +60,30 @@ pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
     pub(super) threshold: usize,
     /// The number of largest positions that are left unmerged.
-    pub(super) retain_largest: usize,
+    pub(super) unmerged_count: usize,
 }
 
 /// The batching, concurrency, retry and refresh settings of a strategy's background task.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineOptions {
     /// The maximum number of requests in one transaction.
-    pub(super) batch_max: usize,
+    pub(super) batch_size_max: usize,
     /// The maximum time that a transaction's first request waits for more requests. Capped at half the recent
     /// transaction latency, because on a fast ledger waiting costs more than batching saves.
     pub(super) linger: Duration,
     /// The maximum number of in-flight transactions per queue; 1 sends them serially.
-    pub(super) open_max: usize,
+    pub(super) in_flight_max: usize,
     /// Whether each asset has a queue of its own.
-    pub(super) queue_per_asset: bool,
+    pub(super) has_queue_per_asset: bool,
     /// The rule for when to merge free positions, or `None` to disable merging.
-    pub(super) merging: Option<MergePolicy>,
+    pub(super) merge_policy: Option<MergePolicy>,
     /// How many times a request is retried before it fails.
     pub(super) retries_max: u32,
     /// How long a request waits for other transactions to release positions, before it fails.
     pub(super) funds_timeout: Duration,
     /// How often the party's outputs are reread to pick up external changes.
-    pub(super) refresh_every: Duration,
-    pub(super) refresh: RefreshMode,
+    pub(super) refresh_interval: Duration,
+    pub(super) refresh_mode: RefreshMode,
 }
 
 /// Controls whether a strategy periodically rereads the party's outputs from the ledger even while it is idle.
@@ -102,8 +102,8 @@ type QueueId = (Option<AssetType>, QueueKind);
 /// A FIFO queue of requests that are waiting to be put into transactions.
 #[derive(Debug, Default)]
 struct RequestQueue {
-    waiting: VecDeque<PendingRequest>,
-    open_transactions: usize,
+    waiting_requests: VecDeque<PendingRequest>,
+    in_flight_count: usize,
     /// Whether the queue's first request is waiting for funds or for a transaction to finish. While it waits, new
     /// requests do not trigger a dispatch of the queue.
     is_blocked: bool,
@@ -111,7 +111,7 @@ struct RequestQueue {
     /// starts here, so that time spent behind earlier requests does not count.
     last_progress_at: Option<Instant>,
     /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's `timers`.
-    due: Option<Instant>,
+    next_dispatch_at: Option<Instant>,
 }
 
 /// The reason why a strategy sends a transaction or reserves positions.
@@ -141,15 +141,15 @@ impl SharedFunds {
     }
 
     /// Returns the totals of the party's positions for each asset.
-    pub(super) fn stocks(&self) -> BTreeMap<AssetType, Stock> {
-        self.lock().stocks()
+    pub(super) fn totals_by_asset(&self) -> BTreeMap<AssetType, Stock> {
+        self.lock().totals_by_asset()
     }
 }
 
 pub(super) struct Engine {
     sender: Arc<TransactionSender>,
     options: EngineOptions,
-    selector: Selector,
+    selector: InputSelector,
     limits: Limits,
     funds: SharedFunds,
     queues: BTreeMap<QueueId, RequestQueue>,
@@ -159,26 +159,26 @@ pub(super) struct Engine {
     timers: BTreeSet<(Instant, QueueId)>,
     /// The blocked queues whose first request needs several assets. Each queue is dispatched again when any of those
     /// assets changes.
-    blocked_multi_asset: BTreeSet<QueueId>,
-    in_flight: FuturesUnordered<BoxFuture<'static, FinishedAttempt>>,
+    blocked_multi_asset_queues: BTreeSet<QueueId>,
+    in_flight_attempts: FuturesUnordered<BoxFuture<'static, FinishedAttempt>>,
     /// Tracks the latency of recent transactions, and limits how many may be in flight.
-    window: CongestionWindow,
+    congestion_window: CongestionWindow,
     /// Futures that yield requests to retry, after a backoff delay or a check for duplicate references.
-    backing_off: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
+    pending_retries: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
     /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
     /// the party other assets.
-    used_assets: BTreeMap<AssetType, AssetUse>,
+    used_assets: BTreeMap<AssetType, AssetActivity>,
     /// The assets that have a merge or split transaction in flight, each with the request queue that is waiting for
     /// that transaction, if any.
-    maintenance: BTreeMap<AssetType, Option<QueueId>>,
+    maintenance_in_flight: BTreeMap<AssetType, Option<QueueId>>,
     /// The assets whose last merge or split failed. They are not merged or split again until the holdings are next read
     /// from the ledger.
-    maintenance_suspended: BTreeSet<AssetType>,
+    maintenance_suspended_assets: BTreeSet<AssetType>,
     /// For each asset, the request queue that has priority for its free positions. Newer requests in other queues wait,
     /// so that large or multi-asset requests do not starve.
-    asset_priority: BTreeMap<AssetType, QueueId>,
+    priority_queue_id_by_asset: BTreeMap<AssetType, QueueId>,
     refunds_in_flight: BTreeMap<OutputId, AssetType>,
-    refresh: Option<HoldingsTask>,
+    refresh_task: Option<HoldingsTask>,
     refresh_started_at: Instant,
     /// The start time of the last successful read of the party's holdings from the ledger.
     holdings_as_of: Instant,
@@ -193,8 +193,8 @@ pub(super) struct Engine {
     next_refresh_at: Instant,
     has_skipped_refresh: bool,
     /// The earliest expiry time among the party's known allocations.
-    next_expiry: Option<LogTime>,
-    offered_funds: BTreeMap<AssetType, OfferedFunds>,
+    next_allocation_expiry: Option<LogTime>,
+    swap_offer_funds_by_asset: BTreeMap<AssetType, SwapOfferFunds>,
 }
 
 impl Engine {
@@ -202,12 +202,12 @@ impl Engine {
     #[compiled_once]
     pub(super) async fn open(
         sender: Arc<TransactionSender>,
-        selector: Selector,
+        selector: InputSelector,
         options: EngineOptions,
         funds: SharedFunds,
     ) -> Result<Self, Problem> {
         let limits = sender.client.cluster().await?.limits;
-        let options = EngineOptions { batch_max: options.batch_max.min(limits.terms_max), ..options };
+        let options = EngineOptions { batch_size_max: options.batch_size_max.min(limits.terms_max), ..options };
         let now = Instant::now();
         let unspent = sender.read_unspent_outputs().await?;
         let mut engine = Self {
@@ -219,25 +219,25 @@ impl Engine {
             queues: BTreeMap::new(),
             dirty_queues: BTreeSet::new(),
             timers: BTreeSet::new(),
-            blocked_multi_asset: BTreeSet::new(),
-            in_flight: FuturesUnordered::new(),
-            window: CongestionWindow::new(options.batch_max, options.open_max),
-            backing_off: FuturesUnordered::new(),
+            blocked_multi_asset_queues: BTreeSet::new(),
+            in_flight_attempts: FuturesUnordered::new(),
+            congestion_window: CongestionWindow::new(options.batch_size_max, options.in_flight_max),
+            pending_retries: FuturesUnordered::new(),
             used_assets: BTreeMap::new(),
-            maintenance: BTreeMap::new(),
-            maintenance_suspended: BTreeSet::new(),
-            asset_priority: BTreeMap::new(),
+            maintenance_in_flight: BTreeMap::new(),
+            maintenance_suspended_assets: BTreeSet::new(),
+            priority_queue_id_by_asset: BTreeMap::new(),
             refunds_in_flight: BTreeMap::new(),
-            refresh: None,
+            refresh_task: None,
             refresh_started_at: now,
             holdings_as_of: now,
             refresh_count: 0,
             stale_assets: BTreeMap::new(),
             refresh_error: None,
-            next_refresh_at: now + options.refresh_every,
+            next_refresh_at: now + options.refresh_interval,
             has_skipped_refresh: false,
-            next_expiry: None,
-            offered_funds: BTreeMap::new(),
+            next_allocation_expiry: None,
+            swap_offer_funds_by_asset: BTreeMap::new(),
         };
         engine.funds.lock().begin_refresh();
         engine.apply_holdings(&unspent);
@@ -248,67 +248,75 @@ impl Engine {
     #[compiled_once]
     pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<PendingRequest>) {
         let mut arrivals = Vec::new();
-        let mut accepting = true;
-        while accepting || self.has_work() {
-            let due = self.dispatch(accepting);
+        let mut is_channel_open = true;
+        while is_channel_open || self.has_work() {
+            let next_timer_at = self.dispatch(is_channel_open);
             tokio::select! {
                 // This branch is cancel safe, because `recv_many` removes requests from the channel only when it
                 // returns.
-                count = requests.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
-                    accepting = count > 0;
-                    if !accepting {
+                count = requests.recv_many(&mut arrivals, DEQUEUE_BATCH_SIZE_MAX), if is_channel_open => {
+                    is_channel_open = count > 0;
+                    if !is_channel_open {
                         // The channel is closed, so dispatch partial batches now instead of waiting for more requests.
-                        self.mark_all_dirty();
+                        self.mark_all_queues_dirty();
                     }
                     for item in arrivals.drain(..) {
                         self.enqueue(item);
                     }
                 }
                 // This branch is cancel safe, because unfinished transactions stay in `in_flight_attempts`.
-                Some((purpose, draft, result, latency)) = self.in_flight.next() => {
+                Some((purpose, draft, result, latency)) = self.in_flight_attempts.next() => {
                     if let TransactionPurpose::Requests(id) = purpose {
-                        let open = self.queues.get(&id).map_or(1, |queue| queue.open_transactions);
-                        self.window.record_completion(draft.items.len(), open, latency, Instant::now());
+                        let open = self.queues.get(&id).map_or(1, |queue| queue.in_flight_count);
+                        self.congestion_window.record_completion(draft.requests.len(), open, latency, Instant::now());
                     }
-                    self.finish(purpose, draft, result, latency);
+                    self.handle_attempt_result(purpose, draft, result, latency);
                 }
-                Some(items) = self.backing_off.next() => {
+                Some(items) = self.pending_retries.next() => {
                     // Mark the requests' assets as stale, because another process has probably spent the cached
                     // positions during the backoff.
                     items.iter().for_each(|item| self.mark_needed_assets_stale(item));
                     self.requeue(items);
                 }
-                unspent = refresh_result(&mut self.refresh) => self.finish_refresh(unspent),
+                unspent = wait_for_refresh(&mut self.refresh_task) => self.finish_refresh(unspent),
                 // This branch is cancel safe, because the next call to `dispatch` handles all expired timers.
-                () = sleep_until(due) => {}
+                () = sleep_until(next_timer_at) => {}
             }
         }
     }
 
     /// Returns the engine's batching and concurrency limits for use by swaps, or `None` for the `naive` strategy, which
     /// cannot reserve funds.
-    pub(super) fn pacing(&self) -> Option<Pacing> {
-        let EngineOptions { batch_max, linger, open_max, retries_max, .. } = self.options;
+    pub(super) fn swap_limits(&self) -> Option<StrategyLimits> {
+        let EngineOptions { batch_size_max: batch_max, linger, in_flight_max: open_max, retries_max, .. } =
+            self.options;
         let open_max = match &self.selector {
-            Selector::IgnoreClaims => return None,
-            Selector::AllPositions => 1,
-            Selector::Shards { target } | Selector::Sized(SizedPool { target, .. }) => open_max.min(*target).max(1),
-            Selector::Bookkeeping => open_max,
+            InputSelector::IgnoreClaims => return None,
+            InputSelector::AllPositions => 1,
+            InputSelector::Shards { target_count: target }
+            | InputSelector::Sized(SizedPool { target_count: target, .. }) => open_max.min(*target).max(1),
+            InputSelector::Bookkeeping => open_max,
         };
-        Some(Pacing { limits: self.limits, batch_max, linger, open_max, retries_max })
+        Some(StrategyLimits {
+            ledger_limits: self.limits,
+            batch_size_max: batch_max,
+            linger,
+            in_flight_max: open_max,
+            retries_max,
+        })
     }
 
     fn has_work(&self) -> bool {
-        let waiting = self.queues.values().any(|queue| !queue.waiting.is_empty());
-        waiting || !self.in_flight.is_empty() || !self.backing_off.is_empty()
+        let has_waiting_requests = self.queues.values().any(|queue| !queue.waiting_requests.is_empty());
+        has_waiting_requests || !self.in_flight_attempts.is_empty() || !self.pending_retries.is_empty()
     }
 
     fn enqueue(&mut self, mut item: PendingRequest) {
         // Count one input for the party's own position. The `bookkeeping` strategy needs none, because it pays by
         // creating a negative position.
-        let own_inputs = usize::from(!matches!(self.selector, Selector::Bookkeeping));
+        let own_inputs = usize::from(!matches!(self.selector, InputSelector::Bookkeeping));
         if item.request.allocations().count() + own_inputs > self.limits.inputs_max {
-            return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
+            return self.fail_request(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
         }
         for (asset, _) in &item.required_funds {
             self.used_assets.entry(*asset).or_default();
@@ -321,19 +329,19 @@ impl Engine {
             // before the request arrived even though the timestamps are equal.
             self.mark_needed_assets_stale(&item);
         }
-        let kind = self.selector.queue_for(&item);
-        item.queue = kind;
+        let kind = self.selector.choose_queue(&item);
+        item.queue_kind = kind;
         let id = self.queue_id(&item);
         let queue = self.queues.entry(id).or_default();
-        if kind == QueueKind::Reservations && queue.waiting.is_empty() {
+        if kind == QueueKind::Reservations && queue.waiting_requests.is_empty() {
             // Start the swap's funds timeout now. The swap may have arrived earlier, but has not yet waited for this
             // party's funds.
             queue.last_progress_at = Some(Instant::now());
         }
-        queue.waiting.push_back(item);
+        queue.waiting_requests.push_back(item);
         // Do not dispatch a blocked queue, because the new request cannot overtake the first. The `p99` strategy is an
         // exception, because each request changes its estimate of request sizes.
-        if !queue.is_blocked || matches!(self.selector, Selector::Sized(_)) {
+        if !queue.is_blocked || matches!(self.selector, InputSelector::Sized(_)) {
             self.dirty_queues.insert(id);
         }
     }
@@ -344,18 +352,24 @@ impl Engine {
             // Release the queue's priority access to assets, because it belonged to the request that was previously
             // first in the queue.
             self.release_asset_priority(self.queue_id(&item));
-            self.dirty_queue(&item).waiting.push_front(item);
+            self.mark_queue_dirty(&item).waiting_requests.push_front(item);
         }
     }
 
-    fn launch(&mut self, purpose: TransactionPurpose, items: Vec<PendingRequest>, selection: Selection) {
-        let Selection { claim, grants, split_outputs, .. } = selection;
-        if self.uses_claims() {
+    fn launch_transaction(&mut self, purpose: TransactionPurpose, items: Vec<PendingRequest>, selection: Selection) {
+        let Selection { inputs: claim, grants, split_outputs, .. } = selection;
+        if self.claims_positions() {
             self.funds.lock().claim(&claim);
         }
         self.spawn_attempt(
             purpose,
-            TransactionDraft { claim, grants, items, split_outputs, ..TransactionDraft::default() },
+            TransactionDraft {
+                claimed_positions: claim,
+                grants,
+                requests: items,
+                split_outputs,
+                ..TransactionDraft::default()
+            },
         );
     }
 
@@ -371,11 +385,11 @@ impl Engine {
             };
             (purpose, draft, result, started.elapsed())
         };
-        self.in_flight.push(attempt.boxed());
+        self.in_flight_attempts.push(attempt.boxed());
     }
 
-    const fn uses_claims(&self) -> bool {
-        !matches!(self.selector, Selector::IgnoreClaims)
+    const fn claims_positions(&self) -> bool {
+        !matches!(self.selector, InputSelector::IgnoreClaims)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::transaction::total::Total;
 
 /// An input is picked at random from at most this number of an asset's largest free positions. The number is high
 /// enough that processes sharing a key rarely pick the same position.
-const CANDIDATES_MAX: usize = 8;
+const RANDOM_CANDIDATES_MAX: usize = 8;
 
 /// The totals of a party's positions in one asset. A sum beyond the range of [`Quantity`] is capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -47,22 +47,22 @@ impl Stock {
     /// Returns the sum of all positions, including positions reserved for in-flight transactions.
     #[must_use]
     pub fn total(&self) -> Quantity {
-        sum(self.free, self.claimed)
+        saturating_sum(self.free, self.claimed)
     }
 }
 
 #[derive(Debug, Default)]
 struct AssetFunds {
-    free: BTreeMap<PositionKey, LiveOutput>,
-    parked: BTreeMap<PositionKey, LiveOutput>,
-    claimed: BTreeMap<OutputId, LiveOutput>,
+    free_positions: BTreeMap<PositionKey, LiveOutput>,
+    parked_positions: BTreeMap<PositionKey, LiveOutput>,
+    claimed_positions: BTreeMap<OutputId, LiveOutput>,
     free_sum: Total,
     claimed_sum: Total,
     /// Whether another process with the same key is spending this asset. If so, newly discovered positions are left for
     /// that process.
-    is_shared: bool,
+    is_used_by_other_process: bool,
     /// The position most recently set aside as a spare for other processes with the same key.
-    spare: Option<PositionKey>,
+    spare_position: Option<PositionKey>,
     /// Whether to create an extra position to replace the spare position that was left for other processes. Set once a
     /// request has had to wait for funds.
     should_replace_spare: bool,
@@ -71,21 +71,21 @@ struct AssetFunds {
 /// A sort key that orders positions by ascending quantity.
 type PositionKey = (Quantity, OutputId);
 
-fn key_of(position: &LiveOutput) -> PositionKey {
+fn position_key(position: &LiveOutput) -> PositionKey {
     (quantity_of(position), position.id)
 }
 
 /// One party's positions by asset, and its grants.
 #[derive(Debug, Default)]
 pub(super) struct Funds {
-    assets: BTreeMap<AssetType, AssetFunds>,
+    funds_by_asset: BTreeMap<AssetType, AssetFunds>,
     /// The asset and quantity of each free position, used to find the position by its id.
-    free: HashMap<OutputId, (AssetType, Quantity)>,
+    free_positions_by_id: HashMap<OutputId, (AssetType, Quantity)>,
     /// The asset of each position that is reserved for an in-flight transaction.
-    claimed: HashMap<OutputId, AssetType>,
-    allocated: AllocatedFunds,
+    claimed_positions_by_id: HashMap<OutputId, AssetType>,
+    allocations: AllocatedFunds,
     grants: BTreeMap<AssetType, LiveOutput>,
-    refresh: Option<PendingRefresh>,
+    pending_refresh: Option<PendingRefresh>,
 }
 
 /// The funds locked in the party's open proposals.
@@ -96,24 +96,24 @@ pub(super) struct Funds {
 #[derive(Debug, Default)]
 struct AllocatedFunds {
     outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
-    sums: BTreeMap<AssetType, Total>,
+    totals_by_asset: BTreeMap<AssetType, Total>,
 }
 
 impl AllocatedFunds {
     fn insert(&mut self, id: OutputId, asset: AssetType, quantity: Quantity) {
         if self.outputs.insert(id, (asset, quantity)).is_none() {
-            self.sums.entry(asset).or_default().add(quantity);
+            self.totals_by_asset.entry(asset).or_default().add(quantity);
         }
     }
 
     fn remove(&mut self, id: &OutputId) {
         if let Some((asset, quantity)) = self.outputs.remove(id) {
-            self.sums.entry(asset).or_default().subtract(quantity);
+            self.totals_by_asset.entry(asset).or_default().subtract(quantity);
         }
     }
 
     fn sum_of(&self, asset: &AssetType) -> Quantity {
-        self.sums.get(asset).copied().unwrap_or_default().saturated()
+        self.totals_by_asset.get(asset).copied().unwrap_or_default().to_quantity_saturating()
     }
 }
 
@@ -122,12 +122,12 @@ impl AllocatedFunds {
 #[derive(Debug)]
 struct PendingRefresh {
     /// The ids of the positions that were not reserved for any transaction when the read of the holdings started.
-    free: BTreeSet<OutputId>,
+    unclaimed_ids: BTreeSet<OutputId>,
     /// The allocations that existed when the read of the party's holdings started, and have not been consumed since.
-    allocated: AllocatedFunds,
+    allocations: AllocatedFunds,
     /// The ids of the outputs consumed since the read of the party's holdings started. The read may still report them
     /// as unspent.
-    consumed: BTreeSet<OutputId>,
+    consumed_ids: BTreeSet<OutputId>,
 }
 
 impl Funds {
@@ -136,12 +136,12 @@ impl Funds {
     pub(super) fn insert(&mut self, output: &LiveOutput) {
         match &output.contract {
             Contract::Position(held) => {
-                if !self.claimed.contains_key(&output.id)
-                    && self.free.insert(output.id, (held.asset, held.quantity)).is_none()
+                if !self.claimed_positions_by_id.contains_key(&output.id)
+                    && self.free_positions_by_id.insert(output.id, (held.asset, held.quantity)).is_none()
                 {
-                    let asset_funds = self.assets.entry(held.asset).or_default();
-                    asset_funds.free.insert((held.quantity, output.id), *output);
-                    asset_funds.parked.remove(&key_of(output));
+                    let asset_funds = self.funds_by_asset.entry(held.asset).or_default();
+                    asset_funds.free_positions.insert((held.quantity, output.id), *output);
+                    asset_funds.parked_positions.remove(&position_key(output));
                     asset_funds.free_sum.add(held.quantity);
                 }
             }
@@ -149,10 +149,12 @@ impl Funds {
                 self.grants.insert(grant.asset, *output);
             }
             Contract::Allocation(locked) => {
-                let before =
-                    self.refresh.as_ref().is_some_and(|refresh| refresh.allocated.outputs.contains_key(&output.id));
+                let before = self
+                    .pending_refresh
+                    .as_ref()
+                    .is_some_and(|refresh| refresh.allocations.outputs.contains_key(&output.id));
                 if !before {
-                    self.allocated.insert(output.id, locked.asset, locked.quantity);
+                    self.allocations.insert(output.id, locked.asset, locked.quantity);
                 }
             }
         }
@@ -162,20 +164,21 @@ impl Funds {
     /// changes.
     pub(super) fn begin_refresh(&mut self) {
         self.abandon_refresh();
-        let parked = self.assets.values().flat_map(|asset_funds| asset_funds.parked.keys().map(|(_, id)| id));
-        self.refresh = Some(PendingRefresh {
-            free: self.free.keys().chain(parked).copied().collect(),
-            allocated: std::mem::take(&mut self.allocated),
-            consumed: BTreeSet::new(),
+        let parked_ids =
+            self.funds_by_asset.values().flat_map(|asset_funds| asset_funds.parked_positions.keys().map(|(_, id)| id));
+        self.pending_refresh = Some(PendingRefresh {
+            unclaimed_ids: self.free_positions_by_id.keys().chain(parked_ids).copied().collect(),
+            allocations: std::mem::take(&mut self.allocations),
+            consumed_ids: BTreeSet::new(),
         });
     }
 
     /// Discards the state of a failed read of the holdings, if there is one, without changing the funds.
     pub(super) fn abandon_refresh(&mut self) {
-        if let Some(refresh) = self.refresh.take() {
-            let since = std::mem::replace(&mut self.allocated, refresh.allocated);
-            for (id, (asset, quantity)) in since.outputs {
-                self.allocated.insert(id, asset, quantity);
+        if let Some(refresh) = self.pending_refresh.take() {
+            let new_allocations = std::mem::replace(&mut self.allocations, refresh.allocations);
+            for (id, (asset, quantity)) in new_allocations.outputs {
+                self.allocations.insert(id, asset, quantity);
             }
         }
     }
@@ -183,13 +186,16 @@ impl Funds {
     /// Applies the holdings that were reread from the ledger. Free positions that are missing from the result are
     /// removed, and unknown positions are added, because another process has spent or created them.
     pub(super) fn end_refresh(&mut self, unspent: &[LiveOutput]) {
-        let Some(PendingRefresh { free, consumed, .. }) = self.refresh.take() else { return };
+        let Some(PendingRefresh { unclaimed_ids: free, consumed_ids: consumed, .. }) = self.pending_refresh.take()
+        else {
+            return;
+        };
         let unspent_ids: BTreeSet<OutputId> = unspent.iter().map(|output| output.id).collect();
         for spent in free.difference(&unspent_ids) {
-            self.remove_free(spent);
+            self.remove_free_position(spent);
         }
-        for asset_funds in self.assets.values_mut() {
-            asset_funds.parked.retain(|(_, id), _| unspent_ids.contains(id) || !free.contains(id));
+        for asset_funds in self.funds_by_asset.values_mut() {
+            asset_funds.parked_positions.retain(|(_, id), _| unspent_ids.contains(id) || !free.contains(id));
         }
         self.grants.retain(|_, grant| unspent_ids.contains(&grant.id));
         for output in unspent.iter().filter(|output| !consumed.contains(&output.id)) {
@@ -197,186 +203,201 @@ impl Funds {
                 self.insert(output);
                 continue;
             };
-            if self.free.contains_key(&output.id) || self.claimed.contains_key(&output.id) {
+            if self.free_positions_by_id.contains_key(&output.id)
+                || self.claimed_positions_by_id.contains_key(&output.id)
+            {
                 continue;
             }
-            let asset_funds = self.assets.entry(held.asset).or_default();
-            if (asset_funds.is_shared && held.quantity.is_positive())
-                || asset_funds.parked.contains_key(&key_of(output))
+            let asset_funds = self.funds_by_asset.entry(held.asset).or_default();
+            if (asset_funds.is_used_by_other_process && held.quantity.is_positive())
+                || asset_funds.parked_positions.contains_key(&position_key(output))
             {
-                asset_funds.parked.insert(key_of(output), *output);
+                asset_funds.parked_positions.insert(position_key(output), *output);
             } else {
                 self.insert(output);
             }
         }
     }
 
-    fn park(&mut self, position: &LiveOutput) {
-        if self.free.contains_key(&position.id) && quantity_of(position).is_positive() {
-            self.remove_free(&position.id);
-            self.assets.entry(position.contract.asset()).or_default().parked.insert(key_of(position), *position);
+    fn park_position(&mut self, position: &LiveOutput) {
+        if self.free_positions_by_id.contains_key(&position.id) && quantity_of(position).is_positive() {
+            self.remove_free_position(&position.id);
+            self.funds_by_asset
+                .entry(position.contract.asset())
+                .or_default()
+                .parked_positions
+                .insert(position_key(position), *position);
         }
     }
 
     /// Records that another process is spending this asset, and stops using the positions that it may spend: all free
     /// positions on the first call, and only the given positions on later calls.
-    pub(super) fn mark_shared(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
-        let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
-        let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
+    pub(super) fn mark_shared(&mut self, asset: &AssetType, contended_positions: &[LiveOutput]) {
+        let was_shared =
+            std::mem::replace(&mut self.funds_by_asset.entry(*asset).or_default().is_used_by_other_process, true);
+        let positions =
+            if was_shared { contended_positions.to_vec() } else { self.free_positions(asset).copied().collect() };
         positions
             .iter()
             .filter(|position| position.contract.asset() == *asset)
-            .for_each(|position| self.park(position));
+            .for_each(|position| self.park_position(position));
     }
 
     pub(super) fn mark_unshared(&mut self, asset: &AssetType) {
-        self.assets.entry(*asset).and_modify(|asset_funds| asset_funds.is_shared = false);
-        self.unpark_smallest(asset, usize::MAX);
+        self.funds_by_asset.entry(*asset).and_modify(|asset_funds| asset_funds.is_used_by_other_process = false);
+        self.unpark_smallest_positions(asset, usize::MAX);
     }
 
     /// Frees and returns up to `count` of the smallest positions that were left for other processes with the same key.
-    pub(super) fn unpark_smallest(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
-        let positions: Vec<LiveOutput> = self.parked(asset).take(count).copied().collect();
+    pub(super) fn unpark_smallest_positions(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
+        let positions: Vec<LiveOutput> = self.parked_positions(asset).take(count).copied().collect();
         positions.iter().for_each(|position| self.insert(position));
         positions
     }
 
     /// Returns the asset's positions that are left for other processes with the same key, in ascending order of
     /// quantity.
-    pub(super) fn parked(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
-        self.assets.get(asset).map(|asset_funds| asset_funds.parked.values()).unwrap_or_default()
+    pub(super) fn parked_positions(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
+        self.funds_by_asset.get(asset).map(|asset_funds| asset_funds.parked_positions.values()).unwrap_or_default()
     }
 
     /// Leaves one free position for other processes with the same key. The position must hold at most half of the
     /// asset's funds, and at least a quarter of the average position's quantity.
-    pub(super) fn park_spare(&mut self, asset: &AssetType) {
-        let stock = self.stock(asset);
+    pub(super) fn set_aside_spare_position(&mut self, asset: &AssetType) {
+        let stock = self.asset_totals(asset);
         let total = stock.total().minor_units();
         let average = total / i128::try_from(stock.positions().max(1)).unwrap_or(i128::MAX);
-        let largest = self.free(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
+        let largest =
+            self.free_positions(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
         if let Some(spare) = largest.filter(|position| quantity_of(position).minor_units() >= average / 4).copied() {
-            self.park(&spare);
-            let asset_funds = self.assets.entry(*asset).or_default();
-            (asset_funds.spare, asset_funds.should_replace_spare) = (Some(key_of(&spare)), false);
+            self.park_position(&spare);
+            let asset_funds = self.funds_by_asset.entry(*asset).or_default();
+            (asset_funds.spare_position, asset_funds.should_replace_spare) = (Some(position_key(&spare)), false);
         }
     }
 
-    pub(super) fn has_spare(&self, asset: &AssetType) -> bool {
-        self.assets.get(asset).is_some_and(|funds| funds.spare.is_some_and(|spare| funds.parked.contains_key(&spare)))
+    pub(super) fn has_spare_position(&self, asset: &AssetType) -> bool {
+        self.funds_by_asset
+            .get(asset)
+            .is_some_and(|funds| funds.spare_position.is_some_and(|spare| funds.parked_positions.contains_key(&spare)))
     }
 
     /// Requests an extra position of this asset to replace the spare position that was left for other processes. Called
     /// when a request has to wait for funds.
     pub(super) fn request_spare_replacement(&mut self, asset: &AssetType) {
-        self.assets.entry(*asset).and_modify(|asset_funds| asset_funds.should_replace_spare = true);
+        self.funds_by_asset.entry(*asset).and_modify(|asset_funds| asset_funds.should_replace_spare = true);
     }
 
     /// Returns the number of the asset's positions, for comparison with the strategy's target. Includes the spare
     /// position left for other processes, unless it is due to be replaced.
     pub(super) fn pool_size(&self, asset: &AssetType) -> usize {
-        let Some(funds) = self.assets.get(asset) else { return 0 };
-        funds.free.len() + funds.claimed.len() + usize::from(!funds.should_replace_spare && self.has_spare(asset))
+        let Some(funds) = self.funds_by_asset.get(asset) else { return 0 };
+        funds.free_positions.len()
+            + funds.claimed_positions.len()
+            + usize::from(!funds.should_replace_spare && self.has_spare_position(asset))
     }
 
-    fn remove_free(&mut self, id: &OutputId) {
-        let Some((asset, quantity)) = self.free.remove(id) else { return };
-        if let Some(asset_funds) = self.assets.get_mut(&asset) {
-            asset_funds.free.remove(&(quantity, *id));
+    fn remove_free_position(&mut self, id: &OutputId) {
+        let Some((asset, quantity)) = self.free_positions_by_id.remove(id) else { return };
+        if let Some(asset_funds) = self.funds_by_asset.get_mut(&asset) {
+            asset_funds.free_positions.remove(&(quantity, *id));
             asset_funds.free_sum.subtract(quantity);
         }
     }
 
-    fn remove_allocated(&mut self, id: &OutputId) {
-        self.allocated.remove(id);
-        if let Some(refresh) = &mut self.refresh {
-            refresh.allocated.remove(id);
+    fn remove_allocation(&mut self, id: &OutputId) {
+        self.allocations.remove(id);
+        if let Some(refresh) = &mut self.pending_refresh {
+            refresh.allocations.remove(id);
         }
     }
 
-    pub(super) fn grant(&self, asset: &AssetType) -> Option<LiveOutput> {
+    pub(super) fn grant_for(&self, asset: &AssetType) -> Option<LiveOutput> {
         self.grants.get(asset).copied()
     }
 
-    pub(super) fn stock(&self, asset: &AssetType) -> Stock {
-        let before = self.refresh.as_ref().map(|refresh| refresh.allocated.sum_of(asset)).unwrap_or_default();
-        let allocated = sum(self.allocated.sum_of(asset), before);
-        let Some(asset_funds) = self.assets.get(asset) else { return Stock { allocated, ..Stock::default() } };
+    pub(super) fn asset_totals(&self, asset: &AssetType) -> Stock {
+        let before = self.pending_refresh.as_ref().map(|refresh| refresh.allocations.sum_of(asset)).unwrap_or_default();
+        let allocated = saturating_sum(self.allocations.sum_of(asset), before);
+        let Some(asset_funds) = self.funds_by_asset.get(asset) else { return Stock { allocated, ..Stock::default() } };
         Stock {
-            free: asset_funds.free_sum.saturated(),
-            claimed: asset_funds.claimed_sum.saturated(),
-            free_positions: asset_funds.free.len(),
-            claimed_positions: asset_funds.claimed.len(),
+            free: asset_funds.free_sum.to_quantity_saturating(),
+            claimed: asset_funds.claimed_sum.to_quantity_saturating(),
+            free_positions: asset_funds.free_positions.len(),
+            claimed_positions: asset_funds.claimed_positions.len(),
             allocated,
         }
     }
 
-    pub(super) fn stocks(&self) -> BTreeMap<AssetType, Stock> {
+    pub(super) fn totals_by_asset(&self) -> BTreeMap<AssetType, Stock> {
         let with_parked = |asset: &AssetType| {
-            let mut stock = self.stock(asset);
-            stock.free = self.parked(asset).map(quantity_of).fold(stock.free, sum);
-            stock.free_positions += self.parked(asset).len();
+            let mut stock = self.asset_totals(asset);
+            stock.free = self.parked_positions(asset).map(quantity_of).fold(stock.free, saturating_sum);
+            stock.free_positions += self.parked_positions(asset).len();
             (*asset, stock)
         };
-        self.assets.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
+        self.funds_by_asset.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
     }
 
     /// Returns the asset's free positions, in ascending order of quantity.
-    pub(super) fn free(&self, asset: &AssetType) -> impl DoubleEndedIterator<Item = &LiveOutput> {
-        self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.free.values())
+    pub(super) fn free_positions(&self, asset: &AssetType) -> impl DoubleEndedIterator<Item = &LiveOutput> {
+        self.funds_by_asset.get(asset).into_iter().flat_map(|asset_funds| asset_funds.free_positions.values())
     }
 
     /// Returns the asset's positions that are reserved for in-flight transactions.
-    pub(super) fn claimed(&self, asset: &AssetType) -> impl Iterator<Item = &LiveOutput> {
-        self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.claimed.values())
+    pub(super) fn claimed_positions(&self, asset: &AssetType) -> impl Iterator<Item = &LiveOutput> {
+        self.funds_by_asset.get(asset).into_iter().flat_map(|asset_funds| asset_funds.claimed_positions.values())
     }
 
     /// Reserves the given positions for a transaction. Panics if any of them is not free.
     pub(super) fn claim(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
-            assert!(self.free.remove(&output.id).is_some(), "only free positions can be claimed");
+            assert!(self.free_positions_by_id.remove(&output.id).is_some(), "only free positions can be claimed");
             let quantity = quantity_of(output);
-            if let Some(asset_funds) = self.assets.get_mut(&output.contract.asset()) {
-                asset_funds.free.remove(&(quantity, output.id));
+            if let Some(asset_funds) = self.funds_by_asset.get_mut(&output.contract.asset()) {
+                asset_funds.free_positions.remove(&(quantity, output.id));
                 asset_funds.free_sum.subtract(quantity);
                 asset_funds.claimed_sum.add(quantity);
-                asset_funds.claimed.insert(output.id, *output);
+                asset_funds.claimed_positions.insert(output.id, *output);
             }
-            self.claimed.insert(output.id, output.contract.asset());
+            self.claimed_positions_by_id.insert(output.id, output.contract.asset());
         }
     }
 
     /// Releases positions that were reserved for a transaction, making them free again.
     pub(super) fn release(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
-            if self.unclaim(&output.id) {
+            if self.remove_claim(&output.id) {
                 self.insert(output);
             }
         }
     }
 
     /// Removes outputs that have been spent, whether they were free or reserved for a transaction.
-    pub(super) fn spend(&mut self, outputs: &[LiveOutput]) {
+    pub(super) fn remove_spent(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             match &output.contract {
                 Contract::Position(held) => {
-                    if !self.unclaim(&output.id) {
-                        self.assets.entry(held.asset).and_modify(|funds| _ = funds.parked.remove(&key_of(output)));
-                        self.remove_free(&output.id);
+                    if !self.remove_claim(&output.id) {
+                        self.funds_by_asset
+                            .entry(held.asset)
+                            .and_modify(|funds| _ = funds.parked_positions.remove(&position_key(output)));
+                        self.remove_free_position(&output.id);
                     }
                 }
-                Contract::Allocation(_) => self.remove_allocated(&output.id),
+                Contract::Allocation(_) => self.remove_allocation(&output.id),
                 Contract::Grant(_) => {}
             }
-            if let Some(refresh) = &mut self.refresh {
-                refresh.consumed.insert(output.id);
+            if let Some(refresh) = &mut self.pending_refresh {
+                refresh.consumed_ids.insert(output.id);
             }
         }
     }
 
-    fn unclaim(&mut self, id: &OutputId) -> bool {
-        let Some(asset) = self.claimed.remove(id) else { return false };
-        if let Some(asset_funds) = self.assets.get_mut(&asset)
-            && let Some(output) = asset_funds.claimed.remove(id)
+    fn remove_claim(&mut self, id: &OutputId) -> bool {
+        let Some(asset) = self.claimed_positions_by_id.remove(id) else { return false };
+        if let Some(asset_funds) = self.funds_by_asset.get_mut(&asset)
+            && let Some(output) = asset_funds.claimed_positions.remove(id)
         {
             asset_funds.claimed_sum.subtract(quantity_of(&output));
         }
@@ -390,37 +411,38 @@ impl Funds {
         required: Quantity,
         inputs_max: usize,
     ) -> Result<Vec<LiveOutput>, Shortage> {
-        holdings::select_inputs(self.free(asset).rev().copied(), required, inputs_max)
-            .ok_or_else(|| self.shortage(asset, required, inputs_max))
+        holdings::select_inputs(self.free_positions(asset).rev().copied(), required, inputs_max)
+            .ok_or_else(|| self.classify_shortage(asset, required, inputs_max))
     }
 
     /// The largest free positions that one transaction can spend together.
-    pub(super) fn largest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
-        holdings::skip_overflowing(self.free(asset).rev().copied()).take(inputs_max).collect()
+    pub(super) fn largest_free_positions(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::skip_overflowing(self.free_positions(asset).rev().copied()).take(inputs_max).collect()
     }
 
     /// The smallest free positions that one transaction can spend together.
-    pub(super) fn smallest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
-        holdings::skip_overflowing(self.free(asset).take(inputs_max).copied()).collect()
+    pub(super) fn smallest_free_positions(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::skip_overflowing(self.free_positions(asset).take(inputs_max).copied()).collect()
     }
 
     /// Picks a random free position among those that are more than half the size of the largest.
-    pub(super) fn random_largest(&self, asset: &AssetType, entropy: &dyn Entropy) -> Option<LiveOutput> {
-        let largest = quantity_of(self.free(asset).next_back()?).minor_units();
+    pub(super) fn random_large_position(&self, asset: &AssetType, entropy: &dyn Entropy) -> Option<LiveOutput> {
+        let largest = quantity_of(self.free_positions(asset).next_back()?).minor_units();
         let class = |output: &&LiveOutput| quantity_of(output).minor_units() > largest / 2;
-        let candidates: Vec<&LiveOutput> = self.free(asset).rev().take_while(class).take(CANDIDATES_MAX).collect();
+        let candidates: Vec<&LiveOutput> =
+            self.free_positions(asset).rev().take_while(class).take(RANDOM_CANDIDATES_MAX).collect();
         let index = next_u64(entropy) % u64::try_from(candidates.len().max(1)).unwrap_or(1);
         candidates.get(usize::try_from(index).unwrap_or_default()).copied().copied()
     }
 
     /// Returns the smallest free position that holds at least `required`.
-    pub(super) fn smallest_at_least(&self, asset: &AssetType, required: Quantity) -> Option<LiveOutput> {
+    pub(super) fn smallest_position_covering(&self, asset: &AssetType, required: Quantity) -> Option<LiveOutput> {
         let from = (required, OutputId::from_bytes([0; 32]));
-        self.assets.get(asset)?.free.range(from..).next().map(|(_, output)| *output)
+        self.funds_by_asset.get(asset)?.free_positions.range(from..).next().map(|(_, output)| *output)
     }
 
     /// Returns the most severe shortage among the required amounts, or `None` if one transaction can cover them all.
-    pub(super) fn shortage_of(&self, needs: &[(AssetType, Quantity)], inputs_max: usize) -> Option<Shortage> {
+    pub(super) fn worst_shortage(&self, needs: &[(AssetType, Quantity)], inputs_max: usize) -> Option<Shortage> {
         let severity = |shortage: &Shortage| match shortage {
             Shortage::Fragmented { .. } => 0,
             Shortage::Locked { .. } => 1,
@@ -438,11 +460,11 @@ impl Funds {
     }
 
     /// Classifies why the free positions cannot pay `required`: the funds are fragmented, locked or insufficient.
-    pub(super) fn shortage(&self, asset: &AssetType, required: Quantity, inputs_max: usize) -> Shortage {
-        let Stock { free, claimed, allocated, .. } = self.stock(asset);
+    pub(super) fn classify_shortage(&self, asset: &AssetType, required: Quantity, inputs_max: usize) -> Shortage {
+        let Stock { free, claimed, allocated, .. } = self.asset_totals(asset);
         if free >= required {
             Shortage::Fragmented { wanted: required, inputs_max }
-        } else if sum(sum(free, claimed), allocated) >= required {
+        } else if saturating_sum(saturating_sum(free, claimed), allocated) >= required {
             Shortage::Locked { wanted: required, free, claimed, allocated }
         } else {
             Shortage::Insufficient { wanted: required, free, claimed }
@@ -457,11 +479,11 @@ pub(super) fn is_paid_by(output: &LiveOutput, party: &Party) -> bool {
 }
 
 /// Adds two quantities, saturating on overflow. Position selection does not need exact sums beyond 128 bits.
-pub(super) fn sum(a: Quantity, b: Quantity) -> Quantity {
+pub(super) fn saturating_sum(a: Quantity, b: Quantity) -> Quantity {
     Quantity::new(a.minor_units().saturating_add(b.minor_units()))
 }
 
-pub(super) fn difference(a: Quantity, b: Quantity) -> Quantity {
+pub(super) fn saturating_difference(a: Quantity, b: Quantity) -> Quantity {
     Quantity::new(a.minor_units().saturating_sub(b.minor_units()))
 }
 
@@ -494,8 +516,8 @@ mod tests {
         AssetType { issuer: Key::from_seed([2; 32]).party(), symbol: "CASH".parse().expect("letters") }
     }
 
-    fn allocated(funds: &Funds) -> i128 {
-        funds.stock(&cash()).allocated.minor_units()
+    fn allocated_units(funds: &Funds) -> i128 {
+        funds.asset_totals(&cash()).allocated.minor_units()
     }
 
     /// Returns test funds whose holdings are being reread. Allocations 1 and 2 exist before the read starts. During the
@@ -504,9 +526,9 @@ mod tests {
         let mut funds = Funds::default();
         [1, 2].map(allocation).iter().for_each(|output| funds.insert(output));
         funds.begin_refresh();
-        funds.spend(&[allocation(1)]);
+        funds.remove_spent(&[allocation(1)]);
         [2, 4].map(allocation).iter().for_each(|output| funds.insert(output));
-        assert_eq!(allocated(&funds), 2 + 4);
+        assert_eq!(allocated_units(&funds), 2 + 4);
         funds
     }
 
@@ -514,9 +536,9 @@ mod tests {
     fn a_failed_refresh_keeps_all_allocations() {
         let mut funds = funds_during_refresh();
         funds.abandon_refresh();
-        assert_eq!(allocated(&funds), 2 + 4);
-        funds.spend(&[allocation(2), allocation(4)]);
-        assert_eq!(allocated(&funds), 0);
+        assert_eq!(allocated_units(&funds), 2 + 4);
+        funds.remove_spent(&[allocation(2), allocation(4)]);
+        assert_eq!(allocated_units(&funds), 0);
     }
 
     #[test]
@@ -525,6 +547,6 @@ mod tests {
         // Finish the refresh with allocation 1, which was read before it was consumed, and allocation 8, which another
         // process created. Allocation 2 is missing, because another party has settled it.
         funds.end_refresh(&[1, 8].map(allocation));
-        assert_eq!(allocated(&funds), 4 + 8);
+        assert_eq!(allocated_units(&funds), 4 + 8);
     }
 }

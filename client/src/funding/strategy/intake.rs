@@ -11,13 +11,13 @@ use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
 use super::request::{PendingRequest, ReferencePair, Request, RequestGuard, Settlement, Unsettled};
-use super::swapper::{Pacing, Swapper};
+use super::swapper::{StrategyLimits, Swapper};
 use super::{Strategy, StrategyOptions};
 
 /// The handle that implements `Strategy` by sending requests to the strategy's background task. It also exposes the
 /// task's balances and metrics.
 #[derive(Debug)]
-pub(super) struct RequestIntake {
+pub(super) struct StrategyHandle {
     sender: Arc<TransactionSender>,
     funds: SharedFunds,
     // The channel to the strategy's task. It is bounded in practice, because every request holds a semaphore permit
@@ -26,19 +26,22 @@ pub(super) struct RequestIntake {
     permits: Arc<Semaphore>,
     /// The strategy's batching and concurrency limits for swaps. If the strategy does not support swaps, contains the
     /// message for the `Unsupported` error.
-    pacing: Result<Pacing, &'static str>,
+    swap_limits: Result<StrategyLimits, &'static str>,
 }
 
-impl RequestIntake {
+impl StrategyHandle {
     /// Creates the handle, and the receiver from which the strategy's background task reads requests.
     pub(super) fn open(
         sender: Arc<TransactionSender>,
         funds: SharedFunds,
         options: &StrategyOptions,
-        pacing: Result<Pacing, &'static str>,
+        pacing: Result<StrategyLimits, &'static str>,
     ) -> (Self, mpsc::UnboundedReceiver<PendingRequest>) {
         let (requests, arrivals) = mpsc::unbounded_channel();
-        (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
+        (
+            Self { sender, funds, requests, permits: options.new_request_semaphore(), swap_limits: pacing },
+            arrivals,
+        )
     }
 
     fn start_request(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
@@ -54,7 +57,7 @@ impl RequestIntake {
     }
 }
 
-impl Strategy for RequestIntake {
+impl Strategy for StrategyHandle {
     fn settle(&self, request: Request) -> Settlement {
         self.start_request(request, [None, None])
     }
@@ -68,13 +71,19 @@ impl Strategy for RequestIntake {
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {
-        let pacing = self.pacing.map_err(Unsettled::Unsupported)?;
+        let swap_limits = self.swap_limits.map_err(Unsettled::Unsupported)?;
         let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.permits));
-        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing, limits_claims: false })
+        Ok(Swapper {
+            sender,
+            request_sender: self.requests.clone(),
+            request_permits: permits,
+            limits: swap_limits,
+            should_limit_reservations: false,
+        })
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {
-        self.funds.stocks()
+        self.funds.totals_by_asset()
     }
 
     fn metrics(&self) -> Metrics {
@@ -93,11 +102,11 @@ impl Swapper {
         not_after: Option<LogTime>,
         guard: Option<RequestGuard>,
     ) -> Settlement {
-        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.permits);
+        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.request_permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
-            (item.not_after, item.guard, item.caller_finds_repeats) = (not_after, guard, true);
-            let _sent = self.requests.send(item);
+            (item.not_after, item.guard, item.caller_checks_duplicates) = (not_after, guard, true);
+            let _sent = self.request_sender.send(item);
         }
         settlement
     }

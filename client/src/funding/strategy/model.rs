@@ -15,7 +15,7 @@ use seams::saturating;
 /// The maximum number of CPUs in a cost model.
 const CPUS_MAX: usize = 1_024;
 /// The largest factor by which a cost model's times can be multiplied.
-const SLOWDOWN_MAX: u32 = 1_000;
+const SLOWDOWN_FACTOR_MAX: u32 = 1_000;
 
 /// A model of the latency and CPU time of transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl FromStr for CostModel {
             return Err(fault());
         }
         let mut model = Self::SLOW_LEDGER;
-        let mut slowdown = 1;
+        let mut slowdown_factor = 1;
         for part in parts {
             let (name, value) = part.split_once('=').ok_or_else(fault)?;
             let value: u32 = value.parse().map_err(|_digits| fault())?;
@@ -117,14 +117,14 @@ impl FromStr for CostModel {
                 "processors" if value > 0 => {
                     model.processors = saturating::to_usize(value);
                 }
-                "slowdown" if (1..=SLOWDOWN_MAX).contains(&value) => slowdown = value,
+                "slowdown" if (1..=SLOWDOWN_FACTOR_MAX).contains(&value) => slowdown_factor = value,
                 _ => return Err(fault()),
             }
         }
         if model.processors > CPUS_MAX {
             return Err(fault());
         }
-        Ok(model.slowed_down(slowdown))
+        Ok(model.slowed_down(slowdown_factor))
     }
 }
 
@@ -159,8 +159,8 @@ impl Cost {
 pub struct WorkClock {
     model: CostModel,
     /// When each CPU next becomes idle, measured from the start of the clock.
-    free_at: Vec<Duration>,
-    commands_free_at: Duration,
+    cpu_idle_at: Vec<Duration>,
+    command_thread_idle_at: Duration,
 }
 
 impl fmt::Debug for WorkClock {
@@ -173,7 +173,11 @@ impl WorkClock {
     /// Creates a clock with all CPUs idle.
     #[must_use]
     pub fn new(model: CostModel) -> Self {
-        Self { model, free_at: vec![Duration::ZERO; model.processors.max(1)], commands_free_at: Duration::ZERO }
+        Self {
+            model,
+            cpu_idle_at: vec![Duration::ZERO; model.processors.max(1)],
+            command_thread_idle_at: Duration::ZERO,
+        }
     }
 
     /// Accepts a transaction at `now`, and returns when its outcome is due. Both are times since the clock started, and `now`
@@ -185,7 +189,7 @@ impl WorkClock {
         match cost {
             Cost::Movements(settlements) => {
                 let work = self.model.work(settlements);
-                let first_free = self.free_at.iter_mut().min();
+                let first_free = self.cpu_idle_at.iter_mut().min();
                 let free_at = first_free.expect("the constructor makes at least one processor");
                 *free_at = (*free_at).max(now).saturating_add(work);
                 (*free_at).max(now.saturating_add(self.model.latency(settlements)))
@@ -193,9 +197,9 @@ impl WorkClock {
             Cost::Command => {
                 // Start the command when the previous command finishes, because a single thread applies all commands
                 // regardless of the number of CPUs.
-                let begin = self.commands_free_at.max(now);
-                self.commands_free_at = begin.saturating_add(self.model.command);
-                self.commands_free_at.max(now.saturating_add(self.model.latency(1)))
+                let starts_at = self.command_thread_idle_at.max(now);
+                self.command_thread_idle_at = starts_at.saturating_add(self.model.command);
+                self.command_thread_idle_at.max(now.saturating_add(self.model.latency(1)))
             }
         }
     }

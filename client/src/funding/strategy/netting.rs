@@ -21,16 +21,16 @@ use super::outbox::PendingDelivery;
 use super::request::{Settled, Settlement, Unsettled};
 use super::reservation::{FundsReservation, RequiredFunds};
 use super::swapper::{Swapper, outcome_to_result};
-use crate::connection::rebuild::Rebuilds;
+use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::netted::{NettedTrade, check_netting, netting_marker};
+use crate::transaction::netted::{NettedTrade, check_netting, netting_placeholder_grant};
 use crate::transaction::outcome::spent_input;
 use crate::transaction::prepared::SignedTransaction;
 use crate::transaction::swap::check_terms;
 
 /// The factor by which the input limit is reduced for a netting transaction, to leave room for its trades within the
 /// transaction size limit.
-const INPUTS_DIVISOR: usize = 2;
+const INPUT_LIMIT_DIVISOR: usize = 2;
 
 /// The reason why a netted settlement failed. No trade has settled, except possibly after [`Unsettled::Unknown`] or
 /// [`Unsettled::Stopped`].
@@ -59,16 +59,17 @@ pub struct NettingFault {
 #[compiled_once]
 pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>) -> Result<Settled, NettingFault> {
     swappers.sort_by_key(Swapper::party);
-    let netting = Arc::new(Netting::admit(swappers, trades)?);
-    let ((reply, mut settlement), running) = (Settlement::pending(), Arc::clone(&netting));
+    let netting = Arc::new(NettedSettlement::try_new(swappers, trades)?);
+    let ((reply, mut settlement), running) = (Settlement::channel(), Arc::clone(&netting));
     drop(seams::tasks::spawn(async move {
         match running.settle().await {
             Ok((settled, delivery)) => reply.respond(Ok(settled), delivery.map(Arc::new)),
             Err(JointFault { party, reason }) => {
                 let references = running.trades.iter().flat_map(|trade| trade.references.clone());
-                let keys = reason.keys_to_check(references, running.trades.iter().map(|trade| &trade.terms));
+                let keys =
+                    reason.idempotency_keys_to_check(references, running.trades.iter().map(|trade| &trade.terms));
                 let (code, reason) =
-                    (reason.code(), reason.check_for_repeat(&running.submitting_swapper.sender.client, keys).await);
+                    (reason.code(), reason.check_for_duplicate(&running.submitting_swapper.sender.client, keys).await);
                 reply.fail_with_cause(party.filter(|_| reason.code() == code), reason);
             }
         }
@@ -77,7 +78,7 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
     result.map_err(|reason| NettingFault { trade: netting.trade_at_fault(&reason), party, reason })
 }
 
-struct Netting {
+struct NettedSettlement {
     /// Each strategy's [`Swapper`] handle and the net funds that it must reserve, sorted by party id.
     participants: Vec<(Swapper, RequiredFunds)>,
     /// The handle of the strategy that stores the transaction in its outbox and submits it.
@@ -87,22 +88,22 @@ struct Netting {
     nets_to_zero: bool,
 }
 
-impl Netting {
-    fn admit(swappers: Vec<Swapper>, trades: Vec<NettedTrade>) -> Result<Self, NettingFault> {
-        let unattributed = |reason| NettingFault { trade: None, party: None, reason };
+impl NettedSettlement {
+    fn try_new(swappers: Vec<Swapper>, trades: Vec<NettedTrade>) -> Result<Self, NettingFault> {
+        let unattributed_fault = |reason| NettingFault { trade: None, party: None, reason };
         let submitting_swapper = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).or(swappers.first());
         let submitting_swapper = submitting_swapper.filter(|_| !trades.is_empty()).cloned();
-        let submitting_swapper =
-            submitting_swapper.ok_or_else(|| unattributed(Unsettled::Unsupported("net without trades or parties")))?;
+        let submitting_swapper = submitting_swapper
+            .ok_or_else(|| unattributed_fault(Unsettled::Unsupported("net without trades or parties")))?;
         let (local_parties, mut seen) = (swappers.iter().map(Swapper::party).collect::<BTreeSet<_>>(), BTreeSet::new());
         let mut debts = BTreeMap::<(Party, AssetType), Quantity>::new();
         for (index, NettedTrade { terms, .. }) in trades.iter().enumerate() {
             let trade_fault = |reason: Unsettled| NettingFault { trade: Some(index), party: None, reason };
-            let rejected = |rejection| trade_fault(BuildFault::from(rejection).into());
-            check_terms(terms, &submitting_swapper.pacing.limits).map_err(rejected)?;
+            let rejection_fault = |rejection| trade_fault(BuildFault::from(rejection).into());
+            check_terms(terms, &submitting_swapper.limits.ledger_limits).map_err(rejection_fault)?;
             if !seen.insert(terms.id()) {
                 // Reject duplicate terms, because they would be paid twice but settle only once.
-                return Err(rejected(Rejection::DuplicateTerms { terms: terms.id() }));
+                return Err(rejection_fault(Rejection::DuplicateTerms { terms: terms.id() }));
             }
             for (number, leg) in (0..).zip(&terms.legs) {
                 if !local_parties.contains(&leg.payer) {
@@ -111,15 +112,15 @@ impl Netting {
                 let overflow = || trade_fault(BuildFault::Overflow(leg.asset).into());
                 let paid = debts.entry((leg.payer, leg.asset)).or_default();
                 *paid = paid.checked_add(leg.quantity).ok_or_else(overflow)?;
-                let received = debts.entry((leg.receiver, leg.asset)).or_default();
-                *received = received.checked_sub(leg.quantity).ok_or_else(overflow)?;
+                let receiver_debt = debts.entry((leg.receiver, leg.asset)).or_default();
+                *receiver_debt = receiver_debt.checked_sub(leg.quantity).ok_or_else(overflow)?;
             }
         }
         debts.retain(|_, debt| debt.is_positive());
         let nets_to_zero = debts.is_empty();
         // Assign each net debt to the debtor's strategy for that asset. If the debtor has no strategy for the asset,
         // the debt stays unfunded, and building the transaction fails.
-        let with_needs = |swapper: Swapper| {
+        let with_required_funds = |swapper: Swapper| {
             let pays = |(party, asset): &(Party, AssetType)| {
                 *party == swapper.party() && swapper.sender.owner.assets.contains(asset)
             };
@@ -128,7 +129,7 @@ impl Netting {
             (swapper, needs)
         };
         Ok(Self {
-            participants: swappers.into_iter().map(with_needs).collect(),
+            participants: swappers.into_iter().map(with_required_funds).collect(),
             submitting_swapper,
             trades,
             nets_to_zero,
@@ -138,9 +139,9 @@ impl Netting {
     /// Settles the netted trades. Retries if another transaction spent an input first, if the transaction expired, or
     /// if its expiry time or observed head was outdated.
     async fn settle(&self) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
-        let (mut retries, mut rebuilds) = (0, Rebuilds::default());
+        let (mut retries, mut rebuilds) = (0, RebuildCounter::default());
         loop {
-            let fault = match self.attempt(&mut rebuilds).await {
+            let fault = match self.try_settle(&mut rebuilds).await {
                 Ok(None) => continue,
                 Ok(Some((settled, delivery))) => {
                     self.submitting_swapper.sender.metrics.lock().committed += 1;
@@ -150,17 +151,20 @@ impl Netting {
             };
             let is_transient = may_succeed_later(&fault.reason)
                 || matches!(&fault.reason, Unsettled::Rejected(rejection) if spent_input(rejection).is_some());
-            if !is_transient || retries >= self.submitting_swapper.pacing.retries_max {
+            if !is_transient || retries >= self.submitting_swapper.limits.retries_max {
                 return Err(fault);
             }
             retries += 1;
-            sleep(self.submitting_swapper.sender.client.jittered_pause(retries)).await;
+            sleep(self.submitting_swapper.sender.client.jittered_backoff(retries)).await;
         }
     }
 
     /// Makes one attempt to settle the trades, and waits until every party's funds reservation has been closed. Returns
     /// `None` if the transaction must be rebuilt.
-    async fn attempt(&self, rebuilds: &mut Rebuilds) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
+    async fn try_settle(
+        &self,
+        rebuilds: &mut RebuildCounter,
+    ) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
         let mut reservations = Vec::with_capacity(self.participants.len());
         let built = match self.reserve_funds(&mut reservations).await {
             Ok(()) => self.build_and_sign(&reservations).await,
@@ -199,11 +203,11 @@ impl Netting {
     /// Reserves funds from every strategy. A strategy that pays nothing gets an empty reservation, through which it
     /// learns of the positions that its party receives.
     async fn reserve_funds(&self, reservations: &mut Vec<FundsReservation>) -> Result<(), JointFault> {
-        let paying = self.participants.iter().filter(|(_, needs)| !needs.is_empty()).count();
+        let payer_count = self.participants.iter().filter(|(_, needs)| !needs.is_empty()).count();
         let (first, arrived_at) = (&self.trades[0].terms, Instant::now());
         for (swapper, needs) in &self.participants {
             let reservation =
-                swapper.reserve_funds(first, vec![needs.clone()], paying * INPUTS_DIVISOR, arrived_at).await;
+                swapper.reserve_funds(first, vec![needs.clone()], payer_count * INPUT_LIMIT_DIVISOR, arrived_at).await;
             reservations.push(reservation.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?);
         }
         Ok(())
@@ -222,15 +226,16 @@ impl Netting {
             }
         }
         for FundsReservation { funds, .. } in reservations {
-            transaction.spend_all(&funds.claim);
+            transaction.spend_all(&funds.claimed_positions);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
             }
         }
         if self.nets_to_zero {
-            let marker = netting_marker(self.trades[0].terms.legs[0].payer);
-            let held = client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(unattributed)?;
-            match held.iter().find(|output| output.contract == Contract::Grant(marker)) {
+            let marker = netting_placeholder_grant(self.trades[0].terms.legs[0].payer);
+            let holdings =
+                client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(unattributed)?;
+            match holdings.iter().find(|output| output.contract == Contract::Grant(marker)) {
                 Some(earlier) => transaction.revoke(earlier),
                 None => transaction.grant(marker.asset, marker.owner),
             };

@@ -38,7 +38,7 @@ use disk::LockedDirectory;
 pub use disk::OutboxDisk;
 
 /// The extension of outbox files. Each file holds the transactions that were written together.
-const EXTENSION: &str = "transactions";
+const OUTBOX_FILE_EXTENSION: &str = "transactions";
 /// The number of outcomes that recovery resolves concurrently. This is a light load for a node, and much faster than
 /// resolving them serially.
 const RECOVERY_CONCURRENCY: usize = 64;
@@ -47,7 +47,7 @@ const RECOVERY_CONCURRENCY: usize = 64;
 /// share the same outbox.
 #[derive(Debug, Clone)]
 pub struct Outbox {
-    shared: Arc<OutboxInner>,
+    inner: Arc<OutboxInner>,
 }
 
 /// Why a transaction could not be stored, found or removed.
@@ -74,16 +74,16 @@ struct OutboxInner {
     /// process.
     inherited_transactions: OnceCell<BTreeSet<TransactionId>>,
     /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
-    reported: Mutex<Option<BTreeSet<TransactionId>>>,
+    reported_transactions: Mutex<Option<BTreeSet<TransactionId>>>,
 }
 
 /// The changes waiting for the writer thread. The queue is bounded, because each in-flight transaction has at most one
 /// change.
 #[derive(Debug, Default)]
 struct OutboxQueue {
-    waiting: Vec<OutboxChange>,
+    pending_changes: Vec<OutboxChange>,
     /// Whether a writer thread is applying the queued changes to disk.
-    writer_running: bool,
+    is_writer_running: bool,
 }
 
 /// A guard that retains a committed transaction in the outbox until every waiter has received and dropped its result.
@@ -96,22 +96,22 @@ pub(super) struct PendingDelivery {
     outbox: Weak<OutboxInner>,
     transaction: TransactionId,
     runtime: Handle,
-    waiters: AtomicUsize,
+    waiter_count: AtomicUsize,
 }
 
 impl PendingDelivery {
     /// Records that one waiter has dropped the result or does not need it.
     pub(super) fn release_waiter(&self) {
-        self.waiters.fetch_sub(1, Ordering::Relaxed);
+        self.waiter_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for PendingDelivery {
     fn drop(&mut self) {
-        if *self.waiters.get_mut() == 0
+        if *self.waiter_count.get_mut() == 0
             && let Some(shared) = self.outbox.upgrade()
         {
-            Outbox { shared }.enqueue(&self.runtime, OutboxChange::RemoveResolved(self.transaction));
+            Outbox { inner: shared }.enqueue(&self.runtime, OutboxChange::RemoveResolved(self.transaction));
         }
     }
 }
@@ -123,14 +123,14 @@ enum OutboxChange {
     Store(TransactionId, Bytes, OutboxReply),
     /// Removes a resolved transaction without syncing. If it reappears after a crash, it is resolved again.
     RemoveResolved(TransactionId),
-    Withdraw(TransactionId, OutboxReply),
+    RemoveDurably(TransactionId, OutboxReply),
 }
 
 #[derive(Debug, Default)]
 struct OutboxFiles {
     /// For each file, the transactions in it that are still needed.
-    contents: BTreeMap<PathBuf, BTreeMap<TransactionId, Bytes>>,
-    file_of: BTreeMap<TransactionId, PathBuf>,
+    transactions_by_file: BTreeMap<PathBuf, BTreeMap<TransactionId, Bytes>>,
+    file_by_transaction: BTreeMap<TransactionId, PathBuf>,
 }
 
 impl Outbox {
@@ -141,7 +141,7 @@ impl Outbox {
     /// transactions.
     pub fn open(directory: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
         let directory = directory.into();
-        let disk = LockedDirectory::open(&directory).map_err(|source| fault(&directory, source, false))?;
+        let disk = LockedDirectory::open(&directory).map_err(|source| outbox_fault(&directory, source, false))?;
         Ok(Self::on_disk(directory, disk))
     }
 
@@ -153,9 +153,9 @@ impl Outbox {
             queue: Mutex::default(),
             files: Mutex::default(),
             inherited_transactions: OnceCell::new(),
-            reported: Mutex::default(),
+            reported_transactions: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { inner: Arc::new(shared) }
     }
 
     /// Stores a transaction, and returns once it is synced to disk. Must be called on a runtime.
@@ -177,8 +177,8 @@ impl Outbox {
     /// Removes a committed transaction once `waiters` callers have received and dropped its result. Must be called on a
     /// tokio runtime.
     pub(super) fn remove_after_delivery(&self, transaction: &TransactionId, waiters: usize) -> PendingDelivery {
-        let (outbox, waiters) = (Arc::downgrade(&self.shared), AtomicUsize::new(waiters));
-        PendingDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiters }
+        let (outbox, waiters) = (Arc::downgrade(&self.inner), AtomicUsize::new(waiters));
+        PendingDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiter_count: waiters }
     }
 
     /// Durably removes a transaction, so that no later process can find and send it. Must be called on a tokio runtime.
@@ -187,7 +187,7 @@ impl Outbox {
     /// If the transaction's file cannot be rewritten or removed.
     #[compiled_once]
     pub async fn withdraw(&self, transaction: &TransactionId) -> Result<(), OutboxFault> {
-        self.enqueue_and_wait(|reply| OutboxChange::Withdraw(*transaction, reply)).await
+        self.enqueue_and_wait(|reply| OutboxChange::RemoveDurably(*transaction, reply)).await
     }
 
     /// Returns the stored transactions, in ascending order of id. Performs blocking disk I/O.
@@ -195,7 +195,7 @@ impl Outbox {
     /// # Errors
     /// If a file cannot be read or decoded.
     pub fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
-        self.shared.stored_transactions()
+        self.inner.stored_transactions()
     }
 
     /// Resolves all stored transactions, resubmitting any that have not been sequenced. They remain stored until a
@@ -212,15 +212,15 @@ impl Outbox {
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         // Record first that recovery was requested. Even if this call is cancelled, opening a strategy then removes
         // only the transactions whose outcomes the application has received.
-        self.shared.mark_reported([]);
+        self.inner.mark_reported([]);
         let found = self.resolve_stored(client).await?;
-        self.shared.mark_reported(resolved_ids(&found));
+        self.inner.mark_reported(resolved_ids(&found));
         Ok(found)
     }
 
     #[compiled_once]
     async fn resolve_stored(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
-        let shared = Arc::clone(&self.shared);
+        let shared = Arc::clone(&self.inner);
         let (reply, stored) = oneshot::channel();
         let read = move || {
             let stored = shared.stored_transactions();
@@ -229,17 +229,18 @@ impl Outbox {
             drop(shared);
             drop(reply.send(stored));
         };
-        self.shared.disk.execute(&Handle::current(), Box::new(read));
+        self.inner.disk.execute(&Handle::current(), Box::new(read));
         let stored = stored.await;
-        let mut stored = stored.map_err(|stopped| fault(&self.shared.directory, io::Error::other(stopped), true))??;
-        if let Some(earlier) = self.shared.inherited_transactions.get() {
+        let mut stored =
+            stored.map_err(|stopped| outbox_fault(&self.inner.directory, io::Error::other(stopped), true))??;
+        if let Some(earlier) = self.inner.inherited_transactions.get() {
             stored.retain(|transaction| earlier.contains(&transaction.id()));
         }
-        let resolving = stream::iter(stored).map(|transaction| async move {
+        let resolutions = stream::iter(stored).map(|transaction| async move {
             let outcome = client.resolve_recovered(&Unresolved::from_transaction(&transaction)).await;
             (transaction, outcome)
         });
-        Ok(resolving.buffered(RECOVERY_CONCURRENCY).collect().await)
+        Ok(resolutions.buffered(RECOVERY_CONCURRENCY).collect().await)
     }
 
     /// Resolves the transactions left by an earlier process, and removes those with a definite outcome. If the
@@ -247,37 +248,39 @@ impl Outbox {
     /// clones, because transactions stored later are in flight in this process.
     pub(super) async fn recover_once(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         let mut found = Vec::new();
-        let recovering = async {
+        let recovery = async {
             found = self.resolve_stored(client).await?;
-            let reported = self.shared.reported.lock().clone();
-            let is_done = |id: &TransactionId| reported.as_ref().is_none_or(|reported| reported.contains(id));
+            let reported_ids = self.inner.reported_transactions.lock().clone();
+            let is_done =
+                |id: &TransactionId| reported_ids.as_ref().is_none_or(|reported_ids| reported_ids.contains(id));
             let done: BTreeSet<TransactionId> = resolved_ids(&found).filter(is_done).collect();
-            let withdrawn = join_all(done.iter().map(|id| self.withdraw(id))).await;
-            withdrawn.into_iter().collect::<Result<(), OutboxFault>>()?;
+            let removal_results = join_all(done.iter().map(|id| self.withdraw(id))).await;
+            removal_results.into_iter().collect::<Result<(), OutboxFault>>()?;
             Ok::<_, OutboxFault>(
                 found.iter().map(|(transaction, _)| transaction.id()).filter(|id| !done.contains(id)).collect(),
             )
         };
-        self.shared.inherited_transactions.get_or_try_init(|| recovering).await?;
+        self.inner.inherited_transactions.get_or_try_init(|| recovery).await?;
         Ok(found)
     }
 
     async fn enqueue_and_wait(&self, change: impl FnOnce(OutboxReply) -> OutboxChange) -> Result<(), OutboxFault> {
         let (reply, response) = oneshot::channel();
         self.enqueue(&Handle::current(), change(reply));
-        let stopped = |_dropped| Err(fault(&self.shared.directory, io::ErrorKind::Interrupted.into(), true));
-        response.await.unwrap_or_else(stopped)
+        let stopped_error =
+            |_dropped| Err(outbox_fault(&self.inner.directory, io::ErrorKind::Interrupted.into(), true));
+        response.await.unwrap_or_else(stopped_error)
     }
 
     fn enqueue(&self, runtime: &Handle, change: OutboxChange) {
         let was_running = {
-            let mut queue = self.shared.queue();
-            queue.waiting.push(change);
-            std::mem::replace(&mut queue.writer_running, true)
+            let mut queue = self.inner.lock_queue();
+            queue.pending_changes.push(change);
+            std::mem::replace(&mut queue.is_writer_running, true)
         };
         if !was_running {
-            let writer = WriterGuard { shared: Arc::clone(&self.shared), finished: false };
-            self.shared.disk.execute(runtime, Box::new(move || writer.run()));
+            let writer = WriterGuard { outbox: Arc::clone(&self.inner), is_finished: false };
+            self.inner.disk.execute(runtime, Box::new(move || writer.run()));
         }
     }
 }
@@ -286,11 +289,11 @@ fn resolved_ids(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = 
     found.iter().filter(|(_, outcome)| outcome.is_definite()).map(|(transaction, _)| transaction.id())
 }
 
-/// A guard held by the outbox's writer thread. Dropping it clears `writer_running`, even if the runtime shuts down
+/// A guard held by the outbox's writer thread. Dropping it clears `is_writer_running`, even if the runtime shuts down
 /// before the thread has started.
 struct WriterGuard {
-    shared: Arc<OutboxInner>,
-    finished: bool,
+    outbox: Arc<OutboxInner>,
+    is_finished: bool,
 }
 
 impl WriterGuard {
@@ -298,37 +301,37 @@ impl WriterGuard {
     fn run(mut self) {
         loop {
             let changes = {
-                let mut queue = self.shared.queue();
-                if queue.waiting.is_empty() {
-                    queue.writer_running = false;
-                    self.finished = true;
+                let mut queue = self.outbox.lock_queue();
+                if queue.pending_changes.is_empty() {
+                    queue.is_writer_running = false;
+                    self.is_finished = true;
                     break;
                 }
-                std::mem::take(&mut queue.waiting)
+                std::mem::take(&mut queue.pending_changes)
             };
-            self.shared.apply(changes);
+            self.outbox.apply(changes);
         }
     }
 }
 
 impl Drop for WriterGuard {
     fn drop(&mut self) {
-        if !self.finished {
-            let mut queue = self.shared.queue();
-            queue.writer_running = false;
+        if !self.is_finished {
+            let mut queue = self.outbox.lock_queue();
+            queue.is_writer_running = false;
             // Drop the queued changes that have a reply channel, so that their callers get an error now instead of
             // waiting until another change restarts the writer.
-            queue.waiting.retain(|change| matches!(change, OutboxChange::RemoveResolved(_)));
+            queue.pending_changes.retain(|change| matches!(change, OutboxChange::RemoveResolved(_)));
         }
     }
 }
 
 impl OutboxInner {
     fn mark_reported(&self, received: impl IntoIterator<Item = TransactionId>) {
-        self.reported.lock().get_or_insert_default().extend(received);
+        self.reported_transactions.lock().get_or_insert_default().extend(received);
     }
 
-    fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
+    fn lock_queue(&self) -> MutexGuard<'_, OutboxQueue> {
         self.queue.lock()
     }
 
@@ -352,7 +355,7 @@ impl OutboxInner {
                         tracing::warn!(path = %path.display(), %source, "known outcomes could not be deleted from the outbox");
                     }
                 }
-                OutboxChange::Withdraw(transaction, reply) => {
+                OutboxChange::RemoveDurably(transaction, reply) => {
                     let path = files.remove(&transaction);
                     rewritten.extend(path.clone());
                     withdraw_replies.push((path, reply));
@@ -363,7 +366,7 @@ impl OutboxInner {
             .into_iter()
             .filter_map(|path| {
                 let source = self.rewrite(&mut files, &path).err()?;
-                let fault = fault(&path, source, true);
+                let fault = outbox_fault(&path, source, true);
                 Some((path, fault))
             })
             .collect();
@@ -373,25 +376,26 @@ impl OutboxInner {
             let _sent = reply.send(fault.map_or(Ok(()), Err));
         }
         if let Some(first) = to_store.keys().next() {
-            let unused = |path: &PathBuf| !files.contents.contains_key(path) && !self.disk.exists(path);
-            let mut names = (0_u64..).map(|number| self.directory.join(format!("{first}-{number}.{EXTENSION}")));
-            let path = names.find(unused).expect("some file number is unused");
-            let written = self.disk.replace(&path, &encode(&to_store)).map_err(|source| {
+            let is_unused = |path: &PathBuf| !files.transactions_by_file.contains_key(path) && !self.disk.exists(path);
+            let mut names =
+                (0_u64..).map(|number| self.directory.join(format!("{first}-{number}.{OUTBOX_FILE_EXTENSION}")));
+            let path = names.find(is_unused).expect("some file number is unused");
+            let write_result = self.disk.replace(&path, &encode(&to_store)).map_err(|source| {
                 let is_removed = self.remove_and_sync(&path).is_ok();
-                fault(&path, source, !is_removed)
+                outbox_fault(&path, source, !is_removed)
             });
-            if written.is_ok() {
+            if write_result.is_ok() {
                 files.insert(path, to_store);
             }
             for reply in store_replies {
-                let _sent = reply.send(written.clone());
+                let _sent = reply.send(write_result.clone());
             }
         }
     }
 
     /// Rewrites an outbox file so that it contains only the transactions that are still needed, and syncs the file.
     fn rewrite(&self, files: &mut OutboxFiles, path: &Path) -> io::Result<()> {
-        match files.contents.get(path) {
+        match files.transactions_by_file.get(path) {
             Some(left) if !left.is_empty() => self.disk.replace(path, &encode(left)),
             Some(_) | None => {
                 files.remove_if_empty(path);
@@ -408,17 +412,20 @@ impl OutboxInner {
 
     fn stored_transactions(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
         let mut files = self.files.lock();
-        for path in self.disk.list(&self.directory).map_err(|source| fault(&self.directory, source, true))? {
-            if path.extension().is_some_and(|extension| extension == EXTENSION) && !files.contents.contains_key(&path) {
+        for path in self.disk.list(&self.directory).map_err(|source| outbox_fault(&self.directory, source, true))? {
+            if path.extension().is_some_and(|extension| extension == OUTBOX_FILE_EXTENSION)
+                && !files.transactions_by_file.contains_key(&path)
+            {
                 let contents = self.disk.read(&path).and_then(|bytes| decode(&bytes));
-                let contents = contents.map_err(|source| fault(&path, source, true))?;
+                let contents = contents.map_err(|source| outbox_fault(&path, source, true))?;
                 files.insert(path, contents);
             }
         }
         let mut stored_transactions = BTreeMap::new();
-        for (path, contents) in &files.contents {
+        for (path, contents) in &files.transactions_by_file {
             for (id, bytes) in contents {
-                let transaction = decode_transaction(bytes.clone()).map_err(|source| fault(path, source, true))?;
+                let transaction =
+                    decode_transaction(bytes.clone()).map_err(|source| outbox_fault(path, source, true))?;
                 stored_transactions.insert(*id, transaction);
             }
         }
@@ -428,14 +435,14 @@ impl OutboxInner {
 
 impl OutboxFiles {
     fn insert(&mut self, path: PathBuf, contents: BTreeMap<TransactionId, Bytes>) {
-        self.file_of.extend(contents.keys().map(|id| (*id, path.clone())));
-        self.contents.insert(path, contents);
+        self.file_by_transaction.extend(contents.keys().map(|id| (*id, path.clone())));
+        self.transactions_by_file.insert(path, contents);
     }
 
     /// Removes a transaction from the index, and returns the file that held it.
     fn remove(&mut self, transaction: &TransactionId) -> Option<PathBuf> {
-        let path = self.file_of.remove(transaction)?;
-        if let Some(contents) = self.contents.get_mut(&path) {
+        let path = self.file_by_transaction.remove(transaction)?;
+        if let Some(contents) = self.transactions_by_file.get_mut(&path) {
             contents.remove(transaction);
         }
         Some(path)
@@ -443,9 +450,9 @@ impl OutboxFiles {
 
     /// Removes a file from the index if none of its transactions is still needed. Returns whether the file was removed.
     fn remove_if_empty(&mut self, path: &Path) -> bool {
-        let empty = self.contents.get(path).is_some_and(BTreeMap::is_empty);
+        let empty = self.transactions_by_file.get(path).is_some_and(BTreeMap::is_empty);
         if empty {
-            self.contents.remove(path);
+            self.transactions_by_file.remove(path);
         }
         empty
     }
@@ -465,7 +472,7 @@ fn decode_transaction(bytes: Bytes) -> io::Result<SignedTransaction> {
         .map_err(|rejection| io::Error::new(io::ErrorKind::InvalidData, rejection.to_string()))
 }
 
-fn fault(path: &Path, source: io::Error, may_be_found: bool) -> OutboxFault {
+fn outbox_fault(path: &Path, source: io::Error, may_be_found: bool) -> OutboxFault {
     OutboxFault { path: path.to_owned(), source: Arc::new(source), may_be_found }
 }
 
@@ -479,7 +486,7 @@ mod tests {
     use crate::Key;
     use crate::testkit::LocalLedger;
 
-    async fn transactions(count: usize) -> Vec<SignedTransaction> {
+    async fn signed_transactions(count: usize) -> Vec<SignedTransaction> {
         let client = LocalLedger::new("outbox").client();
         let key = Key::from_seed([1; 32]);
         let mut signed = Vec::new();
@@ -519,10 +526,10 @@ mod tests {
     async fn queued_transactions_share_a_file_that_is_deleted_with_the_last_one() {
         let directory = tempfile::tempdir().unwrap();
         let outbox = Outbox::open(directory.path()).unwrap();
-        let transactions = transactions(5).await;
+        let transactions = signed_transactions(5).await;
         // Pretend that the writer thread is busy, so that all five transactions are queued before any is written.
-        outbox.shared.queue().writer_running = true;
-        let writer = WriterGuard { shared: Arc::clone(&outbox.shared), finished: false };
+        outbox.inner.lock_queue().is_writer_running = true;
+        let writer = WriterGuard { outbox: Arc::clone(&outbox.inner), is_finished: false };
         let (stored, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
             tokio::task::spawn_blocking(move || writer.run()).await.unwrap();
         });
@@ -546,13 +553,13 @@ mod tests {
         let outbox = Outbox::open(directory.path()).unwrap();
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let first = runtime();
-        let transaction = first.block_on(transactions(1)).remove(0);
+        let transaction = first.block_on(signed_transactions(1)).remove(0);
         first.block_on(outbox.keep(&transaction)).unwrap();
         let [received, delivery] =
             first.block_on(async { [0, 1].map(|waiters| outbox.remove_after_delivery(&transaction.id(), waiters)) });
         drop(first);
         drop(delivery);
-        assert!(outbox.shared.queue().waiting.is_empty(), "an undelivered result stays in the outbox");
+        assert!(outbox.inner.lock_queue().pending_changes.is_empty(), "an undelivered result stays in the outbox");
         drop(received);
         assert_eq!(stored_ids(directory.path()).len(), 1);
         runtime().block_on(outbox.withdraw(&transaction.id())).unwrap();
@@ -560,10 +567,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_withdrawal_reports_that_the_transaction_may_be_found() {
+    async fn a_failed_removal_reports_that_the_transaction_may_still_be_on_disk() {
         let directory = tempfile::tempdir().unwrap();
         let outbox = Outbox::open(directory.path()).unwrap();
-        let one = transactions(1).await.remove(0);
+        let one = signed_transactions(1).await.remove(0);
         outbox.keep(&one).await.unwrap();
         let path = files_in(directory.path()).remove(0);
         fs::remove_file(&path).unwrap();

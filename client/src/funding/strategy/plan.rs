@@ -40,10 +40,11 @@ impl SplitPlan {
             for fan_outs in candidate_trees(leaves, bounds.fan_out_max.max(2)) {
                 let plan = Self { fan_outs, batch };
                 let transactions = plan.transactions(settlements);
-                let predicted = plan.predict(settlements, model);
-                let better = |(time, count, _): &(Duration, usize, Self)| (predicted, transactions) < (*time, *count);
+                let predicted_duration = plan.predict(settlements, model);
+                let better =
+                    |(time, count, _): &(Duration, usize, Self)| (predicted_duration, transactions) < (*time, *count);
                 if best.as_ref().is_none_or(better) {
-                    best = Some((predicted, transactions, plan));
+                    best = Some((predicted_duration, transactions, plan));
                 }
             }
         }
@@ -89,8 +90,8 @@ impl SplitPlan {
             // Split the positions in the order in which they become available.
             ready.sort_unstable();
             for (parent, time) in ready.iter().enumerate() {
-                let done = clock.take_in(*time, Cost::Movements(0));
-                children_ready.extend(std::iter::repeat_n(done, even_share(*below, parents, parent)));
+                let finishes_at = clock.take_in(*time, Cost::Movements(0));
+                children_ready.extend(std::iter::repeat_n(finishes_at, even_share(*below, parents, parent)));
             }
             ready = children_ready;
         }
@@ -99,14 +100,14 @@ impl SplitPlan {
         let settle = |(leaf, time): (usize, &Duration)| {
             let count = even_share(settlements, leaves, leaf);
             // Batches that pay from the same position run sequentially.
-            let mut done = *time;
+            let mut finishes_at = *time;
             let mut left = count;
             while left > 0 {
                 let batch = left.min(self.batch.max(1));
-                done = clock.take_in(done, Cost::Movements(batch));
+                finishes_at = clock.take_in(finishes_at, Cost::Movements(batch));
                 left -= batch;
             }
-            done
+            finishes_at
         };
         ready.iter().enumerate().map(settle).max().unwrap_or_default()
     }
@@ -129,8 +130,8 @@ fn candidate_trees(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
         return trees;
     }
     let side = |depth: u32| (2_usize..).find(|side| side.saturating_pow(depth) >= leaves).unwrap_or(leaves);
-    let fitting = (1..=usize::BITS).map(|depth| (depth, side(depth))).filter(|(_, side)| *side <= fan_out_max);
-    for (depth, side) in fitting.take(2) {
+    let allowed_trees = (1..=usize::BITS).map(|depth| (depth, side(depth))).filter(|(_, side)| *side <= fan_out_max);
+    for (depth, side) in allowed_trees.take(2) {
         trees.push(vec![side; usize::try_from(depth).unwrap_or(1)]);
     }
     trees
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_fan_out_takes_two_levels() {
+    fn a_small_fan_out_limit_requires_a_two_level_split_tree() {
         let bounds = PlanBounds { fan_out_max: 10, batch_max: 2 };
         let plan = SplitPlan::fastest(100, &SLOW_LEDGER, &bounds);
         assert_eq!(plan.fan_outs.len(), 2, "{plan:?}");

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::attempt::TransactionSender;
 use super::outbox::PendingDelivery;
 use super::reservation::{FundsReservation, ReservationRequest};
-use crate::connection::client::{Client, OperationKeys};
+use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::funding::legs::{allocations_to_settle, replace_allocations, required_funds, unfunded_legs};
 use crate::transaction::builder::TransactionBuilder;
@@ -80,7 +80,7 @@ pub struct Settled {
 /// the guard. Use [`std::mem::forget`] to leave the transaction for the next process.
 #[derive(Debug, Clone, Default)]
 pub struct Kept {
-    _hold: Option<Arc<OutboxHold>>,
+    _retention_guard: Option<Arc<OutboxRetentionGuard>>,
     /// The log time at which the transaction committed, which [`crate::settle`] reports. It is stored here because
     /// adding a field to [`Settled`] would break the public API.
     pub(crate) log_time: Option<LogTime>,
@@ -88,14 +88,14 @@ pub struct Kept {
 
 impl Kept {
     pub(super) const fn with_log_time(log_time: Option<LogTime>) -> Self {
-        Self { _hold: None, log_time }
+        Self { _retention_guard: None, log_time }
     }
 }
 
 #[derive(Debug)]
-struct OutboxHold(Arc<PendingDelivery>);
+struct OutboxRetentionGuard(Arc<PendingDelivery>);
 
-impl Drop for OutboxHold {
+impl Drop for OutboxRetentionGuard {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.0.release_waiter();
@@ -106,28 +106,31 @@ impl Drop for OutboxHold {
 impl Unsettled {
     /// Returns the idempotency keys to look up to determine whether an earlier execution of the same request caused
     /// this failure.
-    pub(super) fn keys_to_check<'a>(
+    pub(super) fn idempotency_keys_to_check<'a>(
         &self,
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
         terms: impl IntoIterator<Item = &'a Terms>,
-    ) -> OperationKeys {
+    ) -> IdempotencyKeys {
         if let Self::Rejected(rejection) = self {
-            OperationKeys::after_rejection(rejection, references)
+            IdempotencyKeys::after_rejection(rejection, references)
         } else if matches!(self, Self::Shortage(_)) {
-            OperationKeys::new(references, terms)
+            IdempotencyKeys::new(references, terms)
         } else {
-            OperationKeys::default()
+            IdempotencyKeys::default()
         }
     }
 
     /// Looks up the idempotency keys. If a key is already used, replaces this failure with the rejection `NoteRepeated`
     /// (214) or `TermsSettled` (213). If the lookup fails, returns the lookup's error.
-    pub(super) async fn check_for_repeat(self, client: &Client, keys: OperationKeys) -> Self {
-        client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
+    pub(super) async fn check_for_duplicate(self, client: &Client, keys: IdempotencyKeys) -> Self {
+        client
+            .find_duplicate_rejection(&keys)
+            .await
+            .map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
 
     /// Whether the failure was caused by the signer's retired keys rather than by a request in the transaction.
-    pub(crate) fn has_retired_keys(&self) -> bool {
+    pub(crate) fn is_caused_by_retired_keys(&self) -> bool {
         matches!(self, Self::Rejected(Rejection::SignatureInvalid { .. }))
             || matches!(self, Self::Refused(problem) if crate::connection::policy::is_retired_keys_error(problem))
     }
@@ -142,31 +145,31 @@ impl Unsettled {
 #[derive(Debug)]
 pub(super) struct RequestResult {
     outcome: Result<Settled, Unsettled>,
-    delivery: Option<Arc<PendingDelivery>>,
+    pending_delivery: Option<Arc<PendingDelivery>>,
     /// The party that caused a multi-party swap or netted settlement to fail, if a single party did.
-    cause: Option<Party>,
+    party_at_fault: Option<Party>,
 }
 
 impl RequestResult {
-    fn take(self) -> Result<Settled, Unsettled> {
-        let hold = self.delivery.map(|delivery| Arc::new(OutboxHold(delivery)));
-        self.outcome.map(|settled| Settled { kept: Kept { _hold: hold, ..settled.kept }, ..settled })
+    fn into_result(self) -> Result<Settled, Unsettled> {
+        let hold = self.pending_delivery.map(|delivery| Arc::new(OutboxRetentionGuard(delivery)));
+        self.outcome.map(|settled| Settled { kept: Kept { _retention_guard: hold, ..settled.kept }, ..settled })
     }
 }
 
 /// The sending half of the one-shot channel that delivers a request's result.
 #[derive(Debug)]
-pub(super) struct Reply(oneshot::Sender<RequestResult>);
+pub(super) struct ResultSender(oneshot::Sender<RequestResult>);
 
-impl Reply {
+impl ResultSender {
     /// Sends the result. If the receiver has been dropped, deliberately or by cancellation, a committed transaction
     /// stays in the outbox.
     pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingDelivery>>) {
-        drop(self.0.send(RequestResult { outcome, delivery, cause: None }));
+        drop(self.0.send(RequestResult { outcome, pending_delivery: delivery, party_at_fault: None }));
     }
 
     pub(super) fn fail_with_cause(self, cause: Option<Party>, fault: Unsettled) {
-        drop(self.0.send(RequestResult { outcome: Err(fault), delivery: None, cause }));
+        drop(self.0.send(RequestResult { outcome: Err(fault), pending_delivery: None, party_at_fault: cause }));
     }
 }
 
@@ -176,20 +179,20 @@ impl Reply {
 pub struct Settlement(oneshot::Receiver<RequestResult>);
 
 impl Settlement {
-    pub(super) fn pending() -> (Reply, Self) {
+    pub(super) fn channel() -> (ResultSender, Self) {
         let (reply, outcome) = oneshot::channel();
-        (Reply(reply), Self(outcome))
+        (ResultSender(reply), Self(outcome))
     }
 
-    /// Polls for the result and for the party that caused a failure, as given to [`Reply::fail_with_cause`].
+    /// Polls for the result and for the party that caused a failure, as given to [`ResultSender::fail_with_cause`].
     pub(super) fn poll_with_cause(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<(Result<Settled, Unsettled>, Option<Party>)> {
         Pin::new(&mut self.0).poll(context).map(|reported| match reported {
             Ok(reported) => {
-                let cause = reported.cause;
-                (reported.take(), cause)
+                let cause = reported.party_at_fault;
+                (reported.into_result(), cause)
             }
             Err(_dropped) => (Err(Unsettled::Stopped), None),
         })
@@ -318,7 +321,7 @@ pub(super) enum QueueKind {
 enum Requester {
     /// A request from the application. `permit` counts towards the limit on pending requests, and `client` is used to
     /// look up the party's references after a failure.
-    Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
+    Application { reply: ResultSender, permit: OwnedSemaphorePermit, client: Client, party: Party },
     /// A task that reserves funds for its own transaction, with the number of parties in that transaction.
     Reservation(ReservationRequest, usize),
 }
@@ -337,22 +340,22 @@ pub(super) struct PendingRequest {
     pub(super) guard: Option<RequestGuard>,
     /// Whether this request's references have been looked up on the ledger to check that it is not a duplicate. The
     /// lookup runs after another request turns out to be a duplicate.
-    pub(super) is_checked_for_repeat: bool,
+    pub(super) is_checked_for_duplicate: bool,
     /// Whether the caller checks for a duplicate request after a failure, so that the strategy need not look up the
     /// reference.
-    pub(super) caller_finds_repeats: bool,
-    pub(super) legs: Vec<u16>,
+    pub(super) caller_checks_duplicates: bool,
+    pub(super) legs_to_fund: Vec<u16>,
     pub(super) required_funds: Vec<(AssetType, Quantity)>,
     pub(super) arrived_at: tokio::time::Instant,
-    pub(super) retries: u32,
+    pub(super) retry_count: u32,
     /// The queue in which the request waits.
-    pub(super) queue: QueueKind,
+    pub(super) queue_kind: QueueKind,
     /// The maximum number of requests in this request's next transaction. Lowered when this request may have caused a
     /// transaction to fail.
-    pub(super) batch_max: usize,
+    pub(super) batch_size_max: usize,
     /// How many more times the request may replace a spent allocation with another allocation for the same leg. Zero
     /// unless the proposal had more allocations than the request uses.
-    replacements_left: u32,
+    allocation_replacements_left: u32,
     requester: Requester,
 }
 
@@ -361,7 +364,7 @@ impl Debug for PendingRequest {
         formatter
             .debug_struct("Item")
             .field("needs", &self.required_funds)
-            .field("retries", &self.retries)
+            .field("retries", &self.retry_count)
             .finish_non_exhaustive()
     }
 }
@@ -374,7 +377,7 @@ impl PendingRequest {
         sender: &TransactionSender,
         permits: &Arc<Semaphore>,
     ) -> (Option<Self>, Settlement) {
-        let (reply, settlement) = Settlement::pending();
+        let (reply, settlement) = Settlement::channel();
         let (client, party, offered) = (sender.client.clone(), sender.party(), request.allocations().count());
         if let (Request::Settle(proposal), 1..) = (&mut request, offered) {
             proposal.allocations = allocations_to_settle(&proposal.allocations, &party, client.now());
@@ -399,15 +402,15 @@ impl PendingRequest {
                         second_reference: None,
                         not_after: None,
                         guard: None,
-                        is_checked_for_repeat: false,
-                        caller_finds_repeats: false,
-                        legs,
+                        is_checked_for_duplicate: false,
+                        caller_checks_duplicates: false,
+                        legs_to_fund: legs,
                         required_funds: needs,
                         arrived_at,
-                        retries: 0,
-                        queue: QueueKind::Main,
-                        batch_max: usize::MAX,
-                        replacements_left,
+                        retry_count: 0,
+                        queue_kind: QueueKind::Main,
+                        batch_size_max: usize::MAX,
+                        allocation_replacements_left: replacements_left,
                         requester: Requester::Application { reply, permit, client, party },
                     }),
                     settlement,
@@ -434,15 +437,15 @@ impl PendingRequest {
             second_reference: None,
             not_after: None,
             guard: None,
-            is_checked_for_repeat: false,
-            caller_finds_repeats: false,
-            legs: Vec::new(),
-            required_funds: reservation.swaps.first().cloned().unwrap_or_default(),
+            is_checked_for_duplicate: false,
+            caller_checks_duplicates: false,
+            legs_to_fund: Vec::new(),
+            required_funds: reservation.funds_per_swap.first().cloned().unwrap_or_default(),
             arrived_at,
-            retries: 0,
-            queue: QueueKind::Reservations,
-            batch_max: 1,
-            replacements_left: 0,
+            retry_count: 0,
+            queue_kind: QueueKind::Reservations,
+            batch_size_max: 1,
+            allocation_replacements_left: 0,
             requester: Requester::Reservation(reservation, parties),
         }
     }
@@ -464,7 +467,7 @@ impl PendingRequest {
     }
 
     /// Returns whether the failure is an expiry rejection that occurred at or after the request's `not_after` deadline.
-    pub(super) fn is_overdue(&self, fault: &Unsettled) -> bool {
+    pub(super) fn is_past_deadline(&self, fault: &Unsettled) -> bool {
         let Unsettled::Rejected(Rejection::Expired { log_time }) = fault else { return false };
         self.not_after.is_some_and(|not_after| not_after <= *log_time)
     }
@@ -474,34 +477,36 @@ impl PendingRequest {
     }
 
     /// Returns the quantity that the request needs of its first asset, or zero if it needs no funds.
-    pub(super) fn size(&self) -> Quantity {
+    pub(super) fn first_required_quantity(&self) -> Quantity {
         self.required_funds.first().map(|(_, quantity)| *quantity).unwrap_or_default()
     }
 
-    pub(super) fn asset(&self) -> Option<AssetType> {
+    pub(super) fn first_required_asset(&self) -> Option<AssetType> {
         self.required_funds.first().map(|(asset, _)| *asset)
     }
 
     /// Switches to spare allocations if the rejection shows that a selected allocation is spent or unknown. Returns
     /// whether it switched.
     pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
-        let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements_left) else { return false };
-        self.replacements_left -= 1;
+        let (Request::Settle(proposal), 1..) = (&mut self.request, self.allocation_replacements_left) else {
+            return false;
+        };
+        self.allocation_replacements_left -= 1;
         replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
     }
 
     /// Completes the request with a failure or an unknown outcome. If an earlier execution of the same request caused
     /// the failure, reports the request as a duplicate instead.
-    pub(super) fn respond_failed(self, fault: Unsettled) {
+    pub(super) fn respond_with_failure(self, fault: Unsettled) {
         let (reply, permit, client, party) = match self.requester {
             Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
             Requester::Reservation(reservation, _) => return drop(reservation.reply.send(Err(fault))),
         };
         let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
-        let keys = if self.caller_finds_repeats {
-            OperationKeys::default()
+        let keys = if self.caller_checks_duplicates {
+            IdempotencyKeys::default()
         } else {
-            fault.keys_to_check(references, [self.request.terms()])
+            fault.idempotency_keys_to_check(references, [self.request.terms()])
         };
         report_failure(&client, fault, keys, move |fault| {
             // Release the semaphore permit before replying, because the application may send its next request as soon
@@ -523,29 +528,29 @@ impl PendingRequest {
     ) {
         let proposal = match self.request {
             Request::Propose { terms, .. } => {
-                Some(Proposal { terms, allocations: locked.take(self.legs.len()).collect() })
+                Some(Proposal { terms, allocations: locked.take(self.legs_to_fund.len()).collect() })
             }
             Request::Settle(_) => None,
         };
         let Requester::Application { reply, permit, .. } = self.requester else { return };
         drop(permit);
         let settled =
-            Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::with_log_time(log_time) };
+            Settled { transaction, batch, proposal, retries: self.retry_count, kept: Kept::with_log_time(log_time) };
         reply.respond(Ok(settled), delivery);
     }
 }
 
-/// Checks whether a failed request was a duplicate, using [`Unsettled::check_for_repeat`], and passes the resulting
+/// Checks whether a failed request was a duplicate, using [`Unsettled::check_for_duplicate`], and passes the resulting
 /// error to `report`. Any lookup runs in a separate task, so that other requests do not wait.
 pub(super) fn report_failure(
     client: &Client,
     fault: Unsettled,
-    keys: OperationKeys,
+    keys: IdempotencyKeys,
     report: impl FnOnce(Unsettled) + Send + 'static,
 ) {
     if keys.is_empty() {
         return report(fault);
     }
     let client = client.clone();
-    drop(seams::tasks::spawn(async move { report(fault.check_for_repeat(&client, keys).await) }));
+    drop(seams::tasks::spawn(async move { report(fault.check_for_duplicate(&client, keys).await) }));
 }

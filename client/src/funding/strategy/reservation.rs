@@ -17,8 +17,8 @@ pub(super) type RequiredFunds = Vec<(AssetType, Quantity)>;
 /// funded. The remaining swaps are included if their funds are free at that time.
 #[derive(Debug)]
 pub(super) struct ReservationRequest {
-    pub(super) swaps: Vec<RequiredFunds>,
-    pub(super) claim: ClaimMode,
+    pub(super) funds_per_swap: Vec<RequiredFunds>,
+    pub(super) claim_mode: ClaimMode,
     pub(super) reply: oneshot::Sender<Result<FundsReservation, Unsettled>>,
 }
 
@@ -26,17 +26,17 @@ pub(super) struct ReservationRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimMode {
     /// Reserves the same positions that the strategy would select for an ordinary payment, however large they are.
-    Any,
+    Unrestricted,
     /// Reserves one whole position if enough of the party's other funds remain available. Otherwise reserves only the
     /// exact amount to pay.
-    Shard,
+    WholePosition,
     /// Reserves only the exact amount, after splitting that amount into its own position.
-    Exact,
+    ExactAmount,
 }
 
 /// The message that ends a funds reservation: the transaction's result, and an acknowledgement channel that the
 /// strategy closes after applying the result.
-pub(super) type ReservationEnd = (AttemptResult, oneshot::Sender<()>);
+pub(super) type ReservationCompletion = (AttemptResult, oneshot::Sender<()>);
 
 /// Funds that are reserved for one transaction. Dropping the reservation releases the funds, so hold it for as long as
 /// a signed transaction can spend them. Only [`super::Swapper::abandon`] releases them earlier.
@@ -46,23 +46,23 @@ pub(crate) struct FundsReservation {
     /// split.
     pub(super) funds: TransactionDraft,
     /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
-    pub(super) covered_swaps: Vec<usize>,
-    pub(super) result_sender: oneshot::Sender<ReservationEnd>,
+    pub(super) funded_swap_indices: Vec<usize>,
+    pub(super) result_sender: oneshot::Sender<ReservationCompletion>,
 }
 
 impl FundsReservation {
     /// The result to report if the reservation's transaction was never sent.
-    pub(super) const UNUSED: AttemptResult = AttemptResult::Failed(Unsettled::Stopped);
+    pub(super) const UNSENT_RESULT: AttemptResult = AttemptResult::Failed(Unsettled::Stopped);
 
     /// Adds the reserved positions to `transaction` as inputs, and references the reserved grants.
     pub(crate) fn add_to(&self, transaction: &mut TransactionBuilder) {
-        transaction.spend_all(&self.funds.claim);
+        transaction.spend_all(&self.funds.claimed_positions);
         self.funds.grants.iter().for_each(|grant| _ = transaction.under_grant(grant));
     }
 
     /// Ends the reservation and applies the outcome of a two-transaction atomic group to the strategy's funds. In the
     /// group, `first` spends the reserved funds, and the second transaction spends output 0 of `first`.
-    pub(crate) async fn conclude_chain(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
+    pub(crate) async fn conclude_atomic_pair(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
         if let Outcome::Committed { record, .. } = &mut outcome {
             (record.transaction, record.sequence) =
                 (first.id(), Sequence::new(record.sequence.get().saturating_sub(1)));
@@ -71,21 +71,21 @@ impl FundsReservation {
         if let AttemptResult::Committed { own_positions, .. } = &mut result {
             own_positions.retain(|output| output.origin.index > 0);
         }
-        self.end_with(result).await;
+        self.report_result(result).await;
     }
 
     /// Cancels the reservation, and waits until its funds are free.
     pub(super) async fn release(self) {
-        self.end_with(Self::UNUSED).await;
+        self.report_result(Self::UNSENT_RESULT).await;
     }
 
     /// Ends the reservation with its transaction's outcome, and waits until the strategy's funds reflect that outcome.
     pub(super) async fn conclude(self, owner: &TransactionSender, body: &Body, outcome: Outcome) {
         let result = owner.interpret_outcome(&self.funds, body, outcome);
-        self.end_with(result).await;
+        self.report_result(result).await;
     }
 
-    async fn end_with(self, result: AttemptResult) {
+    async fn report_result(self, result: AttemptResult) {
         let (applied_signal, applied) = oneshot::channel();
         drop(self.result_sender.send((result, applied_signal)));
         let _dropped = applied.await;

@@ -11,10 +11,10 @@ use ledger::Quantity;
 use seams::saturating;
 
 /// The number of requests that each histogram in the sliding window records.
-const REQUESTS_PER_GENERATION: u64 = 256;
+const REQUESTS_PER_HISTOGRAM: u64 = 256;
 /// The number of histograms in the sliding window. Together they cover about 2,000 requests, of which 20 are above the
 /// 99th percentile.
-const GENERATIONS_MAX: usize = 8;
+const HISTOGRAMS_MAX: usize = 8;
 /// The number of requests between updates of the percentile estimate.
 const REQUESTS_PER_UPDATE: u64 = 32;
 /// The precision of the request size histograms, in significant digits.
@@ -23,47 +23,47 @@ const SIGNIFICANT_DIGITS: u8 = 2;
 /// The 99th percentile of the sizes of recent requests.
 #[derive(Debug)]
 pub(super) struct SizeEstimate {
-    generations: VecDeque<Histogram<u64>>,
-    observed: u64,
+    histograms: VecDeque<Histogram<u64>>,
+    sample_count: u64,
     p99: u64,
 }
 
 impl SizeEstimate {
     pub(super) fn new() -> Self {
-        Self { generations: VecDeque::from([new_histogram()]), observed: 0, p99: 0 }
+        Self { histograms: VecDeque::from([new_histogram()]), sample_count: 0, p99: 0 }
     }
 
     /// Records the size of a request, capped at `u64::MAX`.
     pub(super) fn observe(&mut self, size: Quantity) {
         let units = saturating::to_u64(size.minor_units().max(0));
-        if self.generations.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_GENERATION) {
-            self.generations.push_back(new_histogram());
-            if self.generations.len() > GENERATIONS_MAX {
-                self.generations.pop_front();
+        if self.histograms.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_HISTOGRAM) {
+            self.histograms.push_back(new_histogram());
+            if self.histograms.len() > HISTOGRAMS_MAX {
+                self.histograms.pop_front();
             }
         }
-        if let Some(newest) = self.generations.back_mut() {
+        if let Some(newest) = self.histograms.back_mut() {
             // the histogram grows as necessary, so this is not expected to fail
             if let Err(fault) = newest.record(units) {
                 tracing::warn!(?fault, units, "the size of a request could not be recorded");
             }
         }
-        self.observed += 1;
+        self.sample_count += 1;
         // while there are few samples, update the estimate after every request
-        if self.observed < 2 * REQUESTS_PER_UPDATE || self.observed.is_multiple_of(REQUESTS_PER_UPDATE) {
-            self.estimate();
+        if self.sample_count < 2 * REQUESTS_PER_UPDATE || self.sample_count.is_multiple_of(REQUESTS_PER_UPDATE) {
+            self.update_estimate();
         }
     }
 
-    fn estimate(&mut self) {
-        let mut all = new_histogram();
-        for generation in &self.generations {
+    fn update_estimate(&mut self) {
+        let mut merged_histogram = new_histogram();
+        for histogram in &self.histograms {
             // both histograms grow as necessary, so this is not expected to fail
-            if let Err(fault) = all.add(generation) {
+            if let Err(fault) = merged_histogram.add(histogram) {
                 tracing::warn!(?fault, "the recorded sizes of requests could not be merged");
             }
         }
-        self.p99 = all.value_at_quantile(0.99).max(1);
+        self.p99 = merged_histogram.value_at_quantile(0.99).max(1);
     }
 
     /// Returns the minimum size of a pooled position, which is the 99th percentile of request sizes.

@@ -22,41 +22,41 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::StrategyOptions;
 use super::attempt::{AttemptResult, TransactionDraft, TransactionSender, may_succeed_later};
 use super::engine::SharedFunds;
-use super::funds::{difference, is_paid_by, quantity_of, sum};
-use super::intake::RequestIntake;
+use super::funds::{is_paid_by, quantity_of, saturating_difference, saturating_sum};
+use super::intake::StrategyHandle;
 use super::model::CostModel;
 use super::plan::{PlanBounds, SplitPlan, even_share};
 use super::request::{PendingRequest, Unsettled};
-use super::selection::{Selection, plan_merge, total_of};
+use super::selection::{Selection, plan_merge, total_quantity};
 use crate::transaction::faults::Shortage;
 
 /// The maximum number of requests that are collected and settled together as one burst.
-const BURST_MAX: usize = 10_000;
+const BURST_REQUESTS_MAX: usize = 10_000;
 /// The maximum number of positions that one split creates. A transaction with that many outputs takes about 100 KiB.
 const FAN_OUT_MAX: usize = 1_000;
 /// The maximum number of requests in one transaction.
-const BATCH_MAX: usize = 200;
+const REQUESTS_PER_TRANSACTION_MAX: usize = 200;
 
 /// The settings for collecting a burst of requests and planning how to split the funds for it.
 #[derive(Debug, Clone)]
-pub(super) struct Planner {
+pub(super) struct BurstPlanner {
     /// A fixed split plan, or `None` to choose the fastest plan for each burst according to the cost model.
     pub(super) plan: Option<SplitPlan>,
-    pub(super) model: CostModel,
-    pub(super) gather_time: Duration,
+    pub(super) cost_model: CostModel,
+    pub(super) collection_window: Duration,
 }
 
 /// Starts the `split` strategy's worker task, and returns the handle that accepts requests.
 #[compiled_once]
 pub(super) async fn open(
     sender: Arc<TransactionSender>,
-    planner: Planner,
+    planner: BurstPlanner,
     options: &StrategyOptions,
-) -> Result<RequestIntake, Problem> {
+) -> Result<StrategyHandle, Problem> {
     let limits = sender.client.cluster().await?.limits;
     let funds = SharedFunds::default();
     let no_swaps = Err("swap in one transaction: `split` plans its positions for whole bursts");
-    let (intake, arrivals) = RequestIntake::open(Arc::clone(&sender), funds.clone(), options, no_swaps);
+    let (intake, arrivals) = StrategyHandle::open(Arc::clone(&sender), funds.clone(), options, no_swaps);
     let bursts = BurstWorker { sender, planner, limits, funds, retries_max: options.retries_max };
     drop(seams::tasks::spawn(bursts.run(arrivals)));
     Ok(intake)
@@ -64,7 +64,7 @@ pub(super) async fn open(
 
 struct BurstWorker {
     sender: Arc<TransactionSender>,
-    planner: Planner,
+    planner: BurstPlanner,
     limits: Limits,
     funds: SharedFunds,
     retries_max: u32,
@@ -73,16 +73,16 @@ struct BurstWorker {
 /// The unspent positions and unsettled requests that are left after one branch of a recursive split of funds has
 /// finished.
 #[derive(Default)]
-struct Leftover {
+struct SubtreeLeftovers {
     positions: Vec<LiveOutput>,
     /// The requests to retry together with the next group of incoming requests.
-    items: Vec<PendingRequest>,
+    requests_to_retry: Vec<PendingRequest>,
 }
 
-impl Leftover {
+impl SubtreeLeftovers {
     fn merge(mut self, other: Self) -> Self {
         self.positions.extend(other.positions);
-        self.items.extend(other.items);
+        self.requests_to_retry.extend(other.requests_to_retry);
         self
     }
 }
@@ -92,13 +92,13 @@ impl BurstWorker {
     async fn run(self, mut arrivals: mpsc::UnboundedReceiver<PendingRequest>) {
         let mut burst: Vec<PendingRequest> = Vec::new();
         loop {
-            if burst.is_empty() && arrivals.recv_many(&mut burst, BURST_MAX).await == 0 {
+            if burst.is_empty() && arrivals.recv_many(&mut burst, BURST_REQUESTS_MAX).await == 0 {
                 return;
             }
-            let until = Instant::now() + self.planner.gather_time;
-            while burst.len() < BURST_MAX {
+            let collection_deadline = Instant::now() + self.planner.collection_window;
+            while burst.len() < BURST_REQUESTS_MAX {
                 // The timeout loses no request, because `recv_many` appends directly to `burst`.
-                match timeout_at(until, arrivals.recv_many(&mut burst, BURST_MAX)).await {
+                match timeout_at(collection_deadline, arrivals.recv_many(&mut burst, BURST_REQUESTS_MAX)).await {
                     Ok(0) | Err(_) => break,
                     Ok(_) => {}
                 }
@@ -107,7 +107,7 @@ impl BurstWorker {
             for item in burst.drain(..) {
                 match item.required_funds.as_slice() {
                     [(asset, _)] => by_asset.entry(*asset).or_default().push(item),
-                    _ => self.fail(
+                    _ => self.fail_request(
                         item,
                         Unsettled::Unsupported("split positions for a request that needs several assets or none"),
                     ),
@@ -117,16 +117,16 @@ impl BurstWorker {
                 burst.extend(self.settle_burst(asset, items).await);
             }
             if let Some(highest_retry_count) =
-                burst.iter().map(|item| item.retries).max().filter(|highest_retry_count| *highest_retry_count > 0)
+                burst.iter().map(|item| item.retry_count).max().filter(|highest_retry_count| *highest_retry_count > 0)
             {
-                sleep(self.sender.client.jittered_pause(highest_retry_count)).await;
+                sleep(self.sender.client.jittered_backoff(highest_retry_count)).await;
             }
         }
     }
 
-    fn fail(&self, item: PendingRequest, fault: Unsettled) {
+    fn fail_request(&self, request: PendingRequest, fault: Unsettled) {
         self.sender.metrics.lock().failed += 1;
-        item.respond_failed(fault);
+        request.respond_with_failure(fault);
     }
 
     /// Settles a burst (requests that arrived close together) as far as the party's funds allow. Returns the requests
@@ -135,7 +135,7 @@ impl BurstWorker {
         let mut unspent = match self.sender.read_unspent_outputs().await {
             Ok(unspent) => unspent,
             Err(problem) => {
-                items.into_iter().for_each(|item| self.fail(item, Unsettled::Refused(problem.clone())));
+                items.into_iter().for_each(|item| self.fail_request(item, Unsettled::Refused(problem.clone())));
                 return Vec::new();
             }
         };
@@ -148,24 +148,25 @@ impl BurstWorker {
         self.sender.refund_expired(&unspent, |draft, result| drop(self.apply_result(draft, result))).await;
         let items: Vec<PendingRequest> =
             items.into_iter().filter_map(|item| self.sender.fail_if_expired(item)).collect();
-        let needed = items.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
-        let claim = match self.claim_funds(&asset, needed).await {
+        let total_required =
+            items.iter().map(PendingRequest::first_required_quantity).fold(Quantity::ZERO, saturating_sum);
+        let claim = match self.claim_funds(&asset, total_required).await {
             Ok(claim) => claim,
-            Err(fault) => return self.tree(Arc::default(), 1).retry_or_fail_unsent(items, fault),
+            Err(fault) => return self.new_split_tree(Arc::default(), 1).retry_or_fail_unsent(items, fault),
         };
-        let available = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
-        let mut left = available;
+        let available_amount = claim.iter().map(quantity_of).fold(Quantity::ZERO, saturating_sum);
+        let mut left = available_amount;
         let (mut paid, mut deferred) = (Vec::new(), Vec::new());
         for item in items {
-            let required = item.size();
-            if required <= left {
-                left = difference(left, required);
+            let required_amount = item.first_required_quantity();
+            if required_amount <= left {
+                left = saturating_difference(left, required_amount);
                 paid.push(item);
-            } else if required <= available {
+            } else if required_amount <= available_amount {
                 // defer this request, because earlier requests may fail and leave enough funds
                 deferred.push(item);
             } else {
-                self.fail(item, Unsettled::Shortage(self.shortage(&asset, required)));
+                self.fail_request(item, Unsettled::Shortage(self.classify_shortage(&asset, required_amount)));
             }
         }
         if paid.is_empty() {
@@ -173,32 +174,39 @@ impl BurstWorker {
             return Vec::new();
         }
         let count = paid.len();
-        let bounds =
-            PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: self.planner.model.settlements_max.min(BATCH_MAX) };
+        let bounds = PlanBounds {
+            fan_out_max: FAN_OUT_MAX,
+            batch_max: self.planner.cost_model.settlements_max.min(REQUESTS_PER_TRANSACTION_MAX),
+        };
         let plan = self.planner.plan.clone();
-        let plan = plan.unwrap_or_else(|| SplitPlan::fastest(count, &self.planner.model, &bounds));
+        let plan = plan.unwrap_or_else(|| SplitPlan::fastest(count, &self.planner.cost_model, &bounds));
         tracing::debug!(?plan, count, "a burst begins");
-        let tree = self.tree(plan.widths(count).into(), plan.batch.max(1));
+        let tree = self.new_split_tree(plan.widths(count).into(), plan.batch.max(1));
         let left = Arc::new(tree).settle_subtree(0, 0, claim.clone(), paid).await;
         let mut funds = self.funds.lock();
-        funds.spend(&claim);
+        funds.remove_spent(&claim);
         left.positions.iter().for_each(|position| funds.insert(position));
-        deferred.extend(left.items);
+        deferred.extend(left.requests_to_retry);
         deferred
     }
 
-    fn tree(&self, widths: Arc<[usize]>, batch: usize) -> SplitTree {
-        SplitTree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
+    fn new_split_tree(&self, widths: Arc<[usize]>, batch: usize) -> SplitTree {
+        SplitTree {
+            sender: Arc::clone(&self.sender),
+            level_widths: widths,
+            requests_per_transaction: batch,
+            retries_max: self.retries_max,
+        }
     }
 
     /// Returns the reason why the party cannot pay `required`. Reserved positions count as free, because only the
     /// current burst of requests uses them.
-    fn shortage(&self, asset: &AssetType, required: Quantity) -> Shortage {
-        let stock = self.funds.lock().stock(asset);
+    fn classify_shortage(&self, asset: &AssetType, required: Quantity) -> Shortage {
+        let stock = self.funds.lock().asset_totals(asset);
         let (free, claimed, allocated) = (stock.total(), Quantity::ZERO, stock.allocated);
         if free >= required {
             Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max }
-        } else if sum(free, allocated) >= required {
+        } else if saturating_sum(free, allocated) >= required {
             Shortage::Locked { wanted: required, free, claimed, allocated }
         } else {
             Shortage::Insufficient { wanted: required, free, claimed }
@@ -209,21 +217,23 @@ impl BurstWorker {
     /// a transaction's input limit is used, which leaves room for the requests' own inputs.
     async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
         loop {
-            let Selection { claim, split_outputs, .. } = {
+            let Selection { inputs: claim, split_outputs, .. } = {
                 let mut funds = self.funds.lock();
-                let (claim, payable) =
-                    (funds.largest(asset, self.limits.inputs_max / 2), needed.min(funds.stock(asset).free));
-                let merge =
-                    (total_of(&claim) < payable).then(|| plan_merge(&funds, asset, payable, self.limits.inputs_max));
-                let Some(merge) = merge.filter(|merge| merge.claim.len() + merge.split_outputs.len() > 1) else {
+                let (claim, payable) = (
+                    funds.largest_free_positions(asset, self.limits.inputs_max / 2),
+                    needed.min(funds.asset_totals(asset).free),
+                );
+                let merge = (total_quantity(&claim) < payable)
+                    .then(|| plan_merge(&funds, asset, payable, self.limits.inputs_max));
+                let Some(merge) = merge.filter(|merge| merge.inputs.len() + merge.split_outputs.len() > 1) else {
                     funds.claim(&claim);
                     return Ok(claim);
                 };
-                funds.claim(&merge.claim);
+                funds.claim(&merge.inputs);
                 merge
             };
             let (draft, result) = Arc::clone(&self.sender)
-                .execute(TransactionDraft { claim, split_outputs, ..TransactionDraft::default() })
+                .execute(TransactionDraft { claimed_positions: claim, split_outputs, ..TransactionDraft::default() })
                 .await;
             self.apply_result(draft, result)?;
         }
@@ -234,8 +244,8 @@ impl BurstWorker {
         let mut funds = self.funds.lock();
         match result {
             AttemptResult::Committed { own_positions, .. } => {
-                funds.spend(&draft.claim);
-                funds.spend(&draft.expired);
+                funds.remove_spent(&draft.claimed_positions);
+                funds.remove_spent(&draft.expired_allocations);
                 own_positions.iter().for_each(|output| funds.insert(output));
                 let mut metrics = self.sender.metrics.lock();
                 metrics.committed += 1;
@@ -243,13 +253,13 @@ impl BurstWorker {
                 Ok(())
             }
             // Treat all inputs as spent. The next refresh from the ledger restores any that are still unspent.
-            AttemptResult::LostRace(..) | AttemptResult::Unknown(..) => {
-                funds.spend(&draft.claim);
-                Err(fault_of(result))
+            AttemptResult::InputAlreadySpent(..) | AttemptResult::Unknown(..) => {
+                funds.remove_spent(&draft.claimed_positions);
+                Err(error_from_attempt(result))
             }
-            AttemptResult::ItemFailed(..) | AttemptResult::Failed(_) => {
-                funds.release(&draft.claim);
-                Err(fault_of(result))
+            AttemptResult::RequestFailed(..) | AttemptResult::Failed(_) => {
+                funds.release(&draft.claimed_positions);
+                Err(error_from_attempt(result))
             }
         }
     }
@@ -258,8 +268,8 @@ impl BurstWorker {
 struct SplitTree {
     sender: Arc<TransactionSender>,
     /// The number of positions on each level of the split tree.
-    widths: Arc<[usize]>,
-    batch: usize,
+    level_widths: Arc<[usize]>,
+    requests_per_transaction: usize,
     retries_max: u32,
 }
 
@@ -271,14 +281,14 @@ impl SplitTree {
         index: usize,
         claim: Vec<LiveOutput>,
         items: Vec<PendingRequest>,
-    ) -> BoxFuture<'static, Leftover> {
+    ) -> BoxFuture<'static, SubtreeLeftovers> {
         async move {
-            let parents = self.widths.get(level).copied().unwrap_or(1);
-            match self.widths.get(level + 1) {
+            let parents = self.level_widths.get(level).copied().unwrap_or(1);
+            match self.level_widths.get(level + 1) {
                 Some(below) => {
-                    let first: usize = (0..index).map(|before| even_share(*below, parents, before)).sum();
+                    let first_child: usize = (0..index).map(|before| even_share(*below, parents, before)).sum();
                     let children = even_share(*below, parents, index);
-                    self.split(level, first, children, claim, items).await
+                    self.split_and_settle(level, first_child, children, claim, items).await
                 }
                 None => self.settle_leaf(claim, items).await,
             }
@@ -286,25 +296,27 @@ impl SplitTree {
         .boxed()
     }
 
-    async fn split(
+    async fn split_and_settle(
         self: Arc<Self>,
         level: usize,
         first_child: usize,
         children: usize,
         claim: Vec<LiveOutput>,
         items: Vec<PendingRequest>,
-    ) -> Leftover {
+    ) -> SubtreeLeftovers {
         let count = items.len();
         let mut items = items.into_iter();
         let parts: Vec<Vec<PendingRequest>> =
             (0..children).map(|child| items.by_ref().take(even_share(count, children, child)).collect()).collect();
         let parts: Vec<Vec<PendingRequest>> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let asset = claim.first().map(|output| output.contract.asset());
-        let needs = |part: &Vec<PendingRequest>| part.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
+        let needs = |part: &Vec<PendingRequest>| {
+            part.iter().map(PendingRequest::first_required_quantity).fold(Quantity::ZERO, saturating_sum)
+        };
         let split_outputs: Vec<(AssetType, Quantity)> =
             asset.into_iter().flat_map(|asset| parts.iter().map(move |part| (asset, needs(part)))).collect();
         let output_count = split_outputs.len();
-        let draft = TransactionDraft { claim, split_outputs, ..TransactionDraft::default() };
+        let draft = TransactionDraft { claimed_positions: claim, split_outputs, ..TransactionDraft::default() };
         match Arc::clone(&self.sender).execute(draft).await {
             (_, AttemptResult::Committed { own_positions, .. }) => {
                 {
@@ -322,71 +334,74 @@ impl SplitTree {
                         seams::tasks::spawn(Arc::clone(&self).settle_subtree(level + 1, child, vec![position], part))
                     })
                     .collect();
-                let change = Leftover { positions: own_positions.collect(), items: Vec::new() };
-                join_all(below).await.into_iter().flatten().fold(change, Leftover::merge)
+                let change = SubtreeLeftovers { positions: own_positions.collect(), requests_to_retry: Vec::new() };
+                join_all(below).await.into_iter().flatten().fold(change, SubtreeLeftovers::merge)
             }
             // The split failed or has an unknown outcome, so no request was settled. The next burst rereads the
             // holdings from the ledger.
             (draft, result) => {
-                let fault = fault_of(result);
-                let positions = if is_claim_lost(&fault) { Vec::new() } else { draft.claim };
+                let fault = error_from_attempt(result);
+                let positions = if may_have_spent_inputs(&fault) { Vec::new() } else { draft.claimed_positions };
                 let items = self.retry_or_fail_unsent(parts.into_iter().flatten().collect(), fault);
-                Leftover { positions, items }
+                SubtreeLeftovers { positions, requests_to_retry: items }
             }
         }
     }
 
     /// Settles the requests of one leaf of the split tree in consecutive transactions, each of which spends the
     /// previous transaction's change.
-    async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> Leftover {
-        let mut left = Leftover::default();
-        let mut waiting: std::collections::VecDeque<PendingRequest> = items.into();
-        let mut batch_max = self.batch;
-        while !waiting.is_empty() {
+    async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> SubtreeLeftovers {
+        let mut left = SubtreeLeftovers::default();
+        let mut waiting_requests: std::collections::VecDeque<PendingRequest> = items.into();
+        let mut batch_max = self.requests_per_transaction;
+        while !waiting_requests.is_empty() {
             let has_other_parties =
-                |item: &PendingRequest| !item.request.terms().has_parties_of(waiting[0].request.terms());
-            let first_other = waiting.iter().take(batch_max).position(has_other_parties);
+                |item: &PendingRequest| !item.request.terms().has_parties_of(waiting_requests[0].request.terms());
+            let first_other = waiting_requests.iter().take(batch_max).position(has_other_parties);
             let first_other = first_other.filter(|_| self.sender.client.separates_counterparties());
-            let batch = waiting.drain(..first_other.unwrap_or(batch_max).min(waiting.len()));
+            let batch = waiting_requests.drain(..first_other.unwrap_or(batch_max).min(waiting_requests.len()));
             let batch: Vec<PendingRequest> = batch.filter_map(|item| self.sender.fail_if_expired(item)).collect();
             let size = batch.len();
             if size == 0 {
                 continue;
             }
-            let draft = TransactionDraft { claim: claim.clone(), items: batch, ..TransactionDraft::default() };
+            let draft =
+                TransactionDraft { claimed_positions: claim.clone(), requests: batch, ..TransactionDraft::default() };
             let (mut draft, result) = Arc::clone(&self.sender).execute(draft).await;
             match result {
-                AttemptResult::Committed { transaction, batch, locked, own_positions } => {
-                    let asset = draft.claim.first().map(|output| output.contract.asset());
+                AttemptResult::Committed { transaction, batch, allocations: locked, own_positions } => {
+                    let asset = draft.claimed_positions.first().map(|output| output.contract.asset());
                     let (paying, received): (Vec<LiveOutput>, Vec<LiveOutput>) =
                         own_positions.into_iter().partition(|output| Some(output.contract.asset()) == asset);
                     claim = paying;
                     left.positions.extend(received);
-                    let settled = draft.settle(transaction, batch, locked);
+                    let settled_count = draft.complete_requests(transaction, batch, locked);
                     let mut metrics = self.sender.metrics.lock();
                     metrics.committed += 1;
-                    metrics.settled += settled;
+                    metrics.settled += settled_count;
                 }
-                AttemptResult::ItemFailed(position, rejection) => {
-                    if position < draft.items.len() {
+                AttemptResult::RequestFailed(position, rejection) => {
+                    if position < draft.requests.len() {
                         self.sender.metrics.lock().failed += 1;
-                        draft.items.remove(position).respond_failed(Unsettled::Rejected(rejection));
+                        draft.requests.remove(position).respond_with_failure(Unsettled::Rejected(rejection));
                     }
-                    draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
+                    draft.requests.into_iter().rev().for_each(|item| waiting_requests.push_front(item));
                 }
                 // Halve the batch size and retry, to isolate the request that causes the failure.
                 AttemptResult::Failed(ref fault)
                     if size > 1 && !fault.is_node_failure() && !may_succeed_later(fault) =>
                 {
                     batch_max = size / 2;
-                    draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
+                    draft.requests.into_iter().rev().for_each(|item| waiting_requests.push_front(item));
                 }
-                result @ (AttemptResult::Failed(_) | AttemptResult::LostRace(..) | AttemptResult::Unknown(..)) => {
-                    let fault = fault_of(result);
-                    let lost = is_claim_lost(&fault);
-                    left.items.extend(self.retry_or_fail(draft.items, fault.clone()));
-                    if lost {
-                        left.items.extend(self.retry_or_fail_unsent(waiting.into(), fault));
+                result @ (AttemptResult::Failed(_)
+                | AttemptResult::InputAlreadySpent(..)
+                | AttemptResult::Unknown(..)) => {
+                    let fault = error_from_attempt(result);
+                    let may_be_spent = may_have_spent_inputs(&fault);
+                    left.requests_to_retry.extend(self.retry_or_fail(draft.requests, fault.clone()));
+                    if may_be_spent {
+                        left.requests_to_retry.extend(self.retry_or_fail_unsent(waiting_requests.into(), fault));
                         return left;
                     }
                 }
@@ -399,38 +414,38 @@ impl SplitTree {
     /// Handles the requests of a transaction that failed or has an unknown outcome. Returns the requests that may be
     /// retried, and fails the others.
     fn retry_or_fail(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
-        let unknown = matches!(fault, Unsettled::Unknown { .. });
-        let may_retry = !unknown && is_claim_lost(&fault) || may_succeed_later(&fault);
+        let is_outcome_unknown = matches!(fault, Unsettled::Unknown { .. });
+        let may_retry = !is_outcome_unknown && may_have_spent_inputs(&fault) || may_succeed_later(&fault);
         self.retry_if(may_retry, items, &fault)
     }
 
     /// Handles unsent requests that were queued behind a failed transaction. Returns the requests that may be retried,
     /// and fails the others.
     fn retry_or_fail_unsent(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
-        let may_retry = is_claim_lost(&fault) || may_succeed_later(&fault);
+        let may_retry = may_have_spent_inputs(&fault) || may_succeed_later(&fault);
         let fault = if let Unsettled::Unknown { problem, .. } = fault { Unsettled::Refused(problem) } else { fault };
         self.retry_if(may_retry, items, &fault)
     }
 
     fn retry_if(&self, may_retry: bool, items: Vec<PendingRequest>, fault: &Unsettled) -> Vec<PendingRequest> {
-        let mut retried = Vec::new();
+        let mut requests_to_retry = Vec::new();
         for mut item in items {
-            if may_retry && item.retries < self.retries_max {
-                item.retries += 1;
-                retried.push(item);
+            if may_retry && item.retry_count < self.retries_max {
+                item.retry_count += 1;
+                requests_to_retry.push(item);
             } else {
                 self.sender.metrics.lock().failed += 1;
-                item.respond_failed(fault.clone());
+                item.respond_with_failure(fault.clone());
             }
         }
-        self.sender.metrics.lock().retries += saturating::to_u64(retried.len());
-        retried
+        self.sender.metrics.lock().retries += saturating::to_u64(requests_to_retry.len());
+        requests_to_retry
     }
 }
 
-fn fault_of(result: AttemptResult) -> Unsettled {
+fn error_from_attempt(result: AttemptResult) -> Unsettled {
     match result {
-        AttemptResult::LostRace(_, rejection) | AttemptResult::ItemFailed(_, rejection) => {
+        AttemptResult::InputAlreadySpent(_, rejection) | AttemptResult::RequestFailed(_, rejection) => {
             Unsettled::Rejected(rejection)
         }
         AttemptResult::Failed(fault) => fault,
@@ -440,7 +455,7 @@ fn fault_of(result: AttemptResult) -> Unsettled {
 }
 
 /// Returns whether the failure means that the transaction's inputs are, or may be, spent.
-fn is_claim_lost(fault: &Unsettled) -> bool {
+fn may_have_spent_inputs(fault: &Unsettled) -> bool {
     matches!(
         fault,
         Unsettled::Rejected(ledger::Rejection::InputSpent { .. } | ledger::Rejection::InputUnknown { .. })

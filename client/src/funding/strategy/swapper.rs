@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::TransactionSender;
 use super::outbox::PendingDelivery;
-use super::request::{Kept, PendingRequest, Reply, Settled, Settlement, Unsettled};
+use super::request::{Kept, PendingRequest, ResultSender, Settled, Settlement, Unsettled};
 use super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
 use crate::funding::legs::required_funds;
 use crate::transaction::build_fault::BuildFault;
@@ -50,12 +50,17 @@ pub struct SwapOptions {
     /// Whether the caller that makes the offer handles key rotation by the counterparty. If true, the caller checks
     /// acceptances against the counterparty's signing policy, and is notified immediately if the ledger refuses the
     /// signatures.
-    pub(crate) handles_rotation: bool,
+    pub(crate) caller_handles_key_rotation: bool,
 }
 
 impl Default for SwapOptions {
     fn default() -> Self {
-        Self { references: Vec::new(), validity: DEFAULT_OFFER_VALIDITY, not_after: None, handles_rotation: false }
+        Self {
+            references: Vec::new(),
+            validity: DEFAULT_OFFER_VALIDITY,
+            not_after: None,
+            caller_handles_key_rotation: false,
+        }
     }
 }
 
@@ -82,12 +87,12 @@ impl SwapOptions {
 
 /// A strategy's limits on batching, concurrency and retries.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pacing {
-    pub(super) limits: Limits,
-    pub(super) batch_max: usize,
+pub(super) struct StrategyLimits {
+    pub(super) ledger_limits: Limits,
+    pub(super) batch_size_max: usize,
     pub(super) linger: Duration,
     /// The maximum number of concurrently funded transactions per asset.
-    pub(super) open_max: usize,
+    pub(super) in_flight_max: usize,
     pub(super) retries_max: u32,
 }
 
@@ -97,10 +102,10 @@ pub(super) struct Pacing {
 #[derive(Debug, Clone)]
 pub struct Swapper {
     pub(super) sender: Arc<TransactionSender>,
-    pub(super) requests: mpsc::UnboundedSender<PendingRequest>,
-    pub(super) permits: Arc<Semaphore>,
-    pub(super) pacing: Pacing,
-    pub(super) limits_claims: bool,
+    pub(super) request_sender: mpsc::UnboundedSender<PendingRequest>,
+    pub(super) request_permits: Arc<Semaphore>,
+    pub(super) limits: StrategyLimits,
+    pub(super) should_limit_reservations: bool,
 }
 
 /// A swap offer whose funds are reserved. The funds become free when the offer is released, is dropped or expires.
@@ -109,7 +114,7 @@ pub struct Swapper {
 pub struct OpenOffer {
     offer: SwapOffer,
     context: Context,
-    acceptance_sender: oneshot::Sender<(Prepared, Reply)>,
+    acceptance_sender: oneshot::Sender<(Prepared, ResultSender)>,
     /// A channel that closes when the offer's funds are no longer reserved.
     funds_released: oneshot::Receiver<()>,
 }
@@ -117,8 +122,8 @@ pub struct OpenOffer {
 impl Swapper {
     /// Limits the funds that each swap reserves, so that a slow counterparty cannot block the party's other requests.
     /// See [`ClaimMode`].
-    pub(crate) fn with_limited_claims(self) -> Self {
-        Self { limits_claims: true, ..self }
+    pub(crate) fn with_limited_reservations(self) -> Self {
+        Self { should_limit_reservations: true, ..self }
     }
 
     /// Returns the party whose funds this swapper spends.
@@ -132,20 +137,21 @@ impl Swapper {
     /// # Errors
     /// If the terms are not between this party and exactly one other, or this party cannot pay.
     pub async fn offer(&self, terms: Terms, options: &SwapOptions) -> Result<OpenOffer, SwapFault> {
-        let request = self.admit()?;
-        check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
+        let request = self.admit_swap()?;
+        check_terms(&terms, &self.limits.ledger_limits).map_err(BuildFault::from)?;
         other_party(&terms, &self.party())?;
         let reservation = self.reserve_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
         // Cap the validity period at half of the ledger's maximum, as for any other transaction.
         let validity = saturating::millis(options.validity).min(context.limits.validity_ms_max / 2);
         let now = self.sender.client.now();
-        let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
+        let context =
+            Context { valid_until: now.plus_millis(validity), ..context }.with_expiry_limit(options.not_after);
         let validity = context.valid_until.unix_millis().saturating_sub(now.unix_millis());
-        let offer = SwapOffer::new(&context, terms, self.swap_share(&reservation, options))?;
+        let offer = SwapOffer::new(&context, terms, self.build_swap_share(&reservation, options))?;
         let ((accepted, acceptance), (end, funds_released)) = (oneshot::channel(), oneshot::channel());
         let expires_at = Instant::now() + Duration::from_millis(validity);
-        let handles_rotation = options.handles_rotation;
+        let handles_rotation = options.caller_handles_key_rotation;
         drop(seams::tasks::spawn(async move {
             request.hold_offer(reservation, acceptance, expires_at, handles_rotation).await;
             drop(end);
@@ -166,7 +172,7 @@ impl Swapper {
         agreed: &Terms,
         options: &SwapOptions,
     ) -> Result<(SwapAcceptance, Settlement), SwapFault> {
-        let request = self.admit()?;
+        let request = self.admit_swap()?;
         let (client, party, valid_until) = (&self.sender.client, self.party(), offer.valid_until());
         let context = client.context().await?;
         offer.check_acceptable(&context, agreed, &party)?;
@@ -174,27 +180,27 @@ impl Swapper {
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }
-        let reserving = self.reserve_for_swap(agreed, options, self.time_until(valid_until)?);
-        let reservation = timeout(self.time_until(valid_until)?, reserving).await;
+        let reservation_future = self.reserve_for_swap(agreed, options, self.time_until(valid_until)?);
+        let reservation = timeout(self.time_until(valid_until)?, reservation_future).await;
         let reservation = reservation.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
         // Refresh the signing policy first. The accepting party does not submit the transaction, so it would not
         // otherwise learn that its keys are retired.
         client.refresh_policy(&party).await?;
         let signed =
-            self.sender.sign(offer.complete(&context, agreed, &self.swap_share(&reservation, options))?).await?;
+            self.sender.sign(offer.complete(&context, agreed, &self.build_swap_share(&reservation, options))?).await?;
         let acceptance = SwapAcceptance::new(&signed, &party)?;
         let (transaction, body) = signed.into_partly_signed();
         if let Some(outbox) = &self.sender.outbox {
             // Store the transaction in the outbox. If a failed write leaves a copy there, the copy is harmless, because
             // the signature has not been shared.
-            let stored = outbox.keep(&transaction).await;
-            stored.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
+            let store_result = outbox.keep(&transaction).await;
+            store_result.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
         }
-        let (reply, settlement) = Settlement::pending();
+        let (reply, settlement) = Settlement::channel();
         drop(seams::tasks::spawn(async move {
             let (outcome, delivery) = request.sender.await_other_signer(&transaction.unresolved(), 1).await;
             reservation.conclude(&request.sender, &body, outcome.clone()).await;
-            request.report(reply, &transaction, outcome, delivery).await;
+            request.report_outcome(reply, &transaction, outcome, delivery).await;
         }));
         Ok((acceptance, settlement))
     }
@@ -208,8 +214,8 @@ impl Swapper {
         let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
     }
 
-    fn admit(&self) -> Result<OpenSwap, Unsettled> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
+    fn admit_swap(&self) -> Result<OpenSwap, Unsettled> {
+        let permit = Arc::clone(&self.request_permits).try_acquire_owned();
         self.sender.metrics.count_request(permit.is_ok());
         let permit = permit.map_err(|_full| Unsettled::TooManyOpen)?;
         Ok(OpenSwap { sender: Arc::clone(&self.sender), is_settled: false, _permit: permit })
@@ -222,8 +228,8 @@ impl Swapper {
         }
     }
 
-    fn swap_share(&self, reservation: &FundsReservation, options: &SwapOptions) -> SwapShare {
-        let funds = reservation.funds.claim.iter().chain(&reservation.funds.grants);
+    fn build_swap_share(&self, reservation: &FundsReservation, options: &SwapOptions) -> SwapShare {
+        let funds = reservation.funds.claimed_positions.iter().chain(&reservation.funds.grants);
         SwapShare::new(self.party(), funds, options.references.clone())
             .with_change_positions(reservation.funds.split_outputs.clone())
     }
@@ -244,21 +250,24 @@ impl Swapper {
     ) -> Result<FundsReservation, Unsettled> {
         // Reserve a whole position only for a short-lived swap. Other payments may have to wait for that position, and
         // would time out behind a long-lived swap.
-        let claim = match (
-            self.limits_claims,
+        let claim_mode = match (
+            self.should_limit_reservations,
             saturating::millis(validity) <= saturating::millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX,
         ) {
-            (false, _) => ClaimMode::Any,
-            (true, true) => ClaimMode::Shard,
-            (true, false) => ClaimMode::Exact,
+            (false, _) => ClaimMode::Unrestricted,
+            (true, true) => ClaimMode::WholePosition,
+            (true, false) => ClaimMode::ExactAmount,
         };
-        let fault =
-            match self.request_reservation(terms, vec![self.required_funds(terms)?], 2, Instant::now(), claim).await {
-                Ok(reservation) => return Ok(reservation),
-                Err(fault) => fault,
-            };
-        let keys = fault.keys_to_check(options.references.iter().map(|it| (self.party(), it.clone())), [terms]);
-        Err(fault.check_for_repeat(&self.sender.client, keys).await)
+        let fault = match self
+            .request_reservation(terms, vec![self.required_funds(terms)?], 2, Instant::now(), claim_mode)
+            .await
+        {
+            Ok(reservation) => return Ok(reservation),
+            Err(fault) => fault,
+        };
+        let keys =
+            fault.idempotency_keys_to_check(options.references.iter().map(|it| (self.party(), it.clone())), [terms]);
+        Err(fault.check_for_duplicate(&self.sender.client, keys).await)
     }
 
     /// Reserves funds for swaps in a transaction that has `parties` parties. `first` and `arrived_at` are the terms and
@@ -270,7 +279,7 @@ impl Swapper {
         parties: usize,
         arrived_at: Instant,
     ) -> Result<FundsReservation, Unsettled> {
-        self.request_reservation(first, swaps, parties, arrived_at, ClaimMode::Any).await
+        self.request_reservation(first, swaps, parties, arrived_at, ClaimMode::Unrestricted).await
     }
 
     /// Reserves the funds for a payment that the caller submits itself.
@@ -290,9 +299,9 @@ impl Swapper {
         let (reply, reservation) = oneshot::channel();
         // Ignore a send error. If the strategy's task has exited, the reply channel closes and the call returns
         // `Stopped`.
-        let _sent = self.requests.send(PendingRequest::for_reservation(
+        let _sent = self.request_sender.send(PendingRequest::for_reservation(
             first.clone(),
-            ReservationRequest { swaps, claim, reply },
+            ReservationRequest { funds_per_swap: swaps, claim_mode: claim, reply },
             parties,
             arrived_at,
         ));
@@ -314,10 +323,10 @@ impl OpenOffer {
     /// # Errors
     /// If the acceptance does not match the offer or arrives too late. Nothing was signed, and the offer is released.
     pub fn settle(self, acceptance: &SwapAcceptance) -> Result<Settlement, SwapFault> {
-        let prepared = self.offer.verify(&self.context, acceptance)?;
-        let (reply, settlement) = Settlement::pending();
-        let expired = |_closed| SwapFault::Expired { valid_until: self.offer.valid_until() };
-        self.acceptance_sender.send((prepared, reply)).map_err(expired)?;
+        let prepared_transaction = self.offer.verify(&self.context, acceptance)?;
+        let (reply, settlement) = Settlement::channel();
+        let expired_error = |_closed| SwapFault::Expired { valid_until: self.offer.valid_until() };
+        self.acceptance_sender.send((prepared_transaction, reply)).map_err(expired_error)?;
         Ok(settlement)
     }
 
@@ -350,40 +359,40 @@ impl OpenSwap {
     async fn hold_offer(
         self,
         reservation: FundsReservation,
-        mut acceptance: oneshot::Receiver<(Prepared, Reply)>,
+        mut acceptance: oneshot::Receiver<(Prepared, ResultSender)>,
         expires_at: Instant,
         handles_rotation: bool,
     ) {
-        let accepted = match timeout_at(expires_at, &mut acceptance).await {
-            Ok(accepted) => accepted.ok(),
+        let received_acceptance = match timeout_at(expires_at, &mut acceptance).await {
+            Ok(received_acceptance) => received_acceptance.ok(),
             Err(_elapsed) => {
                 // still process an acceptance that arrived just as the offer expired
                 acceptance.close();
                 acceptance.try_recv().ok()
             }
         };
-        let Some((prepared, mut reply)) = accepted else { return reservation.release().await };
-        let signing = async {
+        let Some((prepared, mut reply)) = received_acceptance else { return reservation.release().await };
+        let signing_future = async {
             if !handles_rotation {
                 self.check_counterparty(&prepared).await?;
             }
             Ok::<_, Unsettled>(self.sender.sign(prepared).await?.into_signed()?)
         };
-        let signed = signing.await;
+        let signed = signing_future.await;
         match signed {
             Ok((transaction, body)) => {
                 let signers = std::slice::from_ref(&self.sender.owner.signer);
                 let (mut outcome, mut delivery) = self.sender.send_with_signers(signers, transaction.clone(), 1).await;
                 if let Some(token) = outcome.token_awaiting_signature().cloned() {
                     if handles_rotation {
-                        std::mem::replace(&mut reply, Settlement::pending().0)
+                        std::mem::replace(&mut reply, Settlement::channel().0)
                             .respond(outcome_to_result(outcome), None);
                     }
                     (outcome, delivery) = self.sender.await_other_signer(&token, 1).await;
                 }
                 self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
                 reservation.conclude(&self.sender, &body, outcome.clone()).await;
-                self.report(reply, &transaction, outcome, delivery).await;
+                self.report_outcome(reply, &transaction, outcome, delivery).await;
             }
             Err(fault) => {
                 reservation.release().await;
@@ -407,9 +416,9 @@ impl OpenSwap {
         Ok(())
     }
 
-    async fn report(
+    async fn report_outcome(
         self,
-        reply: Reply,
+        reply: ResultSender,
         transaction: &SignedTransaction,
         outcome: Outcome,
         delivery: Option<PendingDelivery>,
@@ -417,14 +426,14 @@ impl OpenSwap {
         let result = match outcome_to_result(outcome) {
             Ok(settled) => Ok(settled),
             Err(fault) => {
-                let keys = fault.keys_to_check(transaction.references(), []);
-                Err(fault.check_for_repeat(&self.sender.client, keys).await)
+                let keys = fault.idempotency_keys_to_check(transaction.references(), []);
+                Err(fault.check_for_duplicate(&self.sender.client, keys).await)
             }
         };
         self.respond(reply, result, delivery);
     }
 
-    fn respond(mut self, reply: Reply, result: Result<Settled, Unsettled>, delivery: Option<PendingDelivery>) {
+    fn respond(mut self, reply: ResultSender, result: Result<Settled, Unsettled>, delivery: Option<PendingDelivery>) {
         self.is_settled = result.is_ok();
         // free the permit first: the application may send its next request as soon as it has the result
         drop(self);

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 /// does not raise this ratio, because it also raises the minimum latency.
 const OVERLOAD_FACTOR: u32 = 10;
 /// The minimum size of the congestion window, in requests. It is enough to fill large bundles at several nodes.
-const REQUESTS_MIN: usize = 8_192;
+const WINDOW_REQUESTS_MIN: usize = 8_192;
 /// The smoothing factor of the latency average: each new sample has a weight of 1 divided by this value.
 const SMOOTHING_DIVISOR: u32 = 8;
 /// Controls how fast the recorded minimum latency drifts upwards: each window adjustment adds `minimum / divisor`. A
 /// stale minimum expires within about an hour, so the window adapts to a slower network route but still detects
 /// overload.
-const MIN_LATENCY_DECAY: u32 = 16_384;
+const MIN_LATENCY_GROWTH_DIVISOR: u32 = 16_384;
 
 /// The resolution of Tokio's timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
@@ -27,11 +27,11 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
     /// The maximum number of requests in one transaction.
-    batch: usize,
-    open_max: usize,
-    limit: usize,
+    batch_size: usize,
+    in_flight_max: usize,
+    in_flight_limit: usize,
     /// The moving average of transaction latency, or `None` until the first transaction finishes.
-    latency: Option<Duration>,
+    smoothed_latency: Option<Duration>,
     /// The lowest observed latency among transactions that carried at least half of the maximum number of requests.
     min_latency: Option<Duration>,
     /// The time at which the in-flight limit was last adjusted.
@@ -42,12 +42,12 @@ pub(super) struct CongestionWindow {
 
 impl CongestionWindow {
     /// Creates a window with the given limits on requests per transaction and on transactions in flight.
-    pub(super) const fn new(batch: usize, open_max: usize) -> Self {
+    pub(super) const fn new(batch_size: usize, in_flight_max: usize) -> Self {
         Self {
-            batch,
-            open_max,
-            limit: open_max,
-            latency: None,
+            batch_size,
+            in_flight_max,
+            in_flight_limit: in_flight_max,
+            smoothed_latency: None,
             min_latency: None,
             adjusted_at: None,
             last_batch_finished_at: None,
@@ -55,8 +55,8 @@ impl CongestionWindow {
     }
 
     /// Returns the current limit on transactions in flight.
-    pub(super) const fn limit(&self) -> usize {
-        self.limit
+    pub(super) const fn in_flight_limit(&self) -> usize {
+        self.in_flight_limit
     }
 
     /// Returns how long to wait for more requests before sending a transaction: at most `linger_max`, and at most half
@@ -65,12 +65,18 @@ impl CongestionWindow {
     /// A lone request waits only if more are likely to follow, because a transaction is in flight or a multi-request
     /// transaction has just finished. Timers fire late rather than early, so a wait shorter than the timer resolution
     /// is skipped if nothing is in flight.
-    pub(super) fn linger(&self, linger_max: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
-        let half = self.latency.map(|latency| latency / 2);
+    pub(super) fn linger_time(
+        &self,
+        linger_max: Duration,
+        in_flight_count: usize,
+        waiting_count: usize,
+        now: Instant,
+    ) -> Duration {
+        let half = self.smoothed_latency.map(|latency| latency / 2);
         let linger = half.map_or(linger_max, |half| linger_max.min(half));
-        let is_alone = waiting <= 1
+        let is_alone = waiting_count <= 1
             && self.last_batch_finished_at.is_none_or(|last_batch_finished_at| now >= last_batch_finished_at + linger);
-        if open == 0 && (is_alone || half.is_some_and(|half| half < TIMER_RESOLUTION)) {
+        if in_flight_count == 0 && (is_alone || half.is_some_and(|half| half < TIMER_RESOLUTION)) {
             Duration::ZERO
         } else {
             linger
@@ -79,32 +85,39 @@ impl CongestionWindow {
 
     /// Records the latency of a finished transaction, and adjusts the in-flight limit. `request_count` is the number of
     /// requests in that transaction, and `in_flight_count` is the number of transactions that were in flight.
-    pub(super) fn record_completion(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
+    pub(super) fn record_completion(
+        &mut self,
+        request_count: usize,
+        in_flight_count: usize,
+        latency: Duration,
+        now: Instant,
+    ) {
         // Update the moving average, giving the new sample a weight of one eighth as TCP does for round-trip times (RFC
         // 6298).
-        let smoothed =
-            self.latency.map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
-        self.latency = Some(smoothed);
-        if requests > 1 {
+        let smoothed_latency = self
+            .smoothed_latency
+            .map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
+        self.smoothed_latency = Some(smoothed_latency);
+        if request_count > 1 {
             self.last_batch_finished_at = Some(now);
         }
-        if 2 * requests < self.batch {
+        if 2 * request_count < self.batch_size {
             return;
         }
         let min_latency = self.min_latency.map_or(latency, |min_latency| latency.min(min_latency));
         self.min_latency = Some(min_latency);
         // Adjust the limit at most once per round trip, because an adjustment affects only transactions that are sent
         // after it.
-        if self.adjusted_at.is_some_and(|adjusted_at| now < adjusted_at + smoothed) {
+        if self.adjusted_at.is_some_and(|adjusted_at| now < adjusted_at + smoothed_latency) {
             return;
         }
         self.adjusted_at = Some(now);
-        self.min_latency = Some(min_latency + min_latency / MIN_LATENCY_DECAY);
-        self.limit = if smoothed > min_latency * OVERLOAD_FACTOR {
-            let min = REQUESTS_MIN.div_ceil(self.batch).min(self.open_max);
-            (self.limit.min(open) * 7 / 8).max(min)
+        self.min_latency = Some(min_latency + min_latency / MIN_LATENCY_GROWTH_DIVISOR);
+        self.in_flight_limit = if smoothed_latency > min_latency * OVERLOAD_FACTOR {
+            let min = WINDOW_REQUESTS_MIN.div_ceil(self.batch_size).min(self.in_flight_max);
+            (self.in_flight_limit.min(in_flight_count) * 7 / 8).max(min)
         } else {
-            (self.limit + self.limit / 8 + 1).min(self.open_max)
+            (self.in_flight_limit + self.in_flight_limit / 8 + 1).min(self.in_flight_max)
         };
     }
 }
@@ -116,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    const MILLI: Duration = Duration::from_millis(1);
+    const ONE_MILLISECOND: Duration = Duration::from_millis(1);
 
     /// Simulates a full window against a ledger with a base latency of `min_latency` and a throughput of `per_second`
     /// transactions. Returns the window's limit after each round trip.
@@ -125,37 +138,37 @@ mod tests {
         let mut now = Instant::now();
         window.record_completion(batch, 1, min_latency, now);
         let round = |_| {
-            let open = window.limit();
+            let open = window.in_flight_limit();
             let number = saturating::to_u32(open);
             let queueing_delay = Duration::from_secs(1) * number / per_second;
             for _ in 0..open {
                 now += queueing_delay.max(min_latency) / number;
                 window.record_completion(batch, open, queueing_delay.max(min_latency), now);
             }
-            window.limit()
+            window.in_flight_limit()
         };
         (0..100).map(round).collect()
     }
 
     #[test]
     fn the_limit_shrinks_to_what_an_overloaded_ledger_handles() {
-        let limits = limits_under_load(200, MILLI * 20, 250);
+        let limits = limits_under_load(200, ONE_MILLISECOND * 20, 250);
         // the limit settles near the number of transactions that the ledger handles in 200 ms
         assert!(limits.iter().skip(40).all(|limit| (30..=60).contains(limit)), "{limits:?}");
     }
 
     #[test]
     fn the_limit_never_falls_below_its_floor() {
-        let limits = limits_under_load(200, MILLI, 10);
-        let floor = REQUESTS_MIN.div_ceil(200);
+        let limits = limits_under_load(200, ONE_MILLISECOND, 10);
+        let floor = WINDOW_REQUESTS_MIN.div_ceil(200);
         assert!(limits.iter().all(|limit| *limit >= floor), "{limits:?}");
         assert!(limits.last().is_some_and(|limit| *limit <= floor + floor / 7), "{limits:?}");
-        assert!(limits_under_load(1, MILLI, 10).iter().all(|limit| *limit == 4_096));
+        assert!(limits_under_load(1, ONE_MILLISECOND, 10).iter().all(|limit| *limit == 4_096));
     }
 
     #[test]
     fn constant_high_latency_does_not_shrink_the_window() {
-        let limits = limits_under_load(50, MILLI * 750, 1_000_000);
+        let limits = limits_under_load(50, ONE_MILLISECOND * 750, 1_000_000);
         assert!(limits.iter().all(|limit| *limit == 4_096), "{limits:?}");
     }
 
@@ -163,11 +176,18 @@ mod tests {
     fn small_transactions_do_not_set_the_minimum_latency() {
         let mut window = CongestionWindow::new(100, 4_096);
         let mut now = Instant::now();
-        for (requests, latency) in [(1, MILLI), (100, MILLI * 50), (100, MILLI * 60), (100, MILLI * 70)] {
-            now += MILLI * 1_000;
+        for (requests, latency) in [
+            (1, ONE_MILLISECOND),
+            (100, ONE_MILLISECOND * 50),
+            (100, ONE_MILLISECOND * 60),
+            (100, ONE_MILLISECOND * 70),
+        ] {
+            now += ONE_MILLISECOND * 1_000;
             window.record_completion(requests, 1_000, latency, now);
         }
-        assert_eq!(window.limit(), 4_096);
-        assert!(window.latency.is_some_and(|latency| latency > MILLI && latency < MILLI * 30));
+        assert_eq!(window.in_flight_limit(), 4_096);
+        assert!(
+            window.smoothed_latency.is_some_and(|latency| latency > ONE_MILLISECOND && latency < ONE_MILLISECOND * 30)
+        );
     }
 }

@@ -12,7 +12,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use super::WalletInner;
-use super::index::Index;
+use super::index::WalletIndex;
 use crate::connection::client::{Client, Watch};
 use crate::connection::holdings::{catch_up, read_pages};
 
@@ -23,7 +23,7 @@ const IDLE_TIMEOUT_FACTOR: u32 = 6;
 
 /// The parties' holdings and proposals, read page by page.
 pub(super) struct WalletSnapshot {
-    pub(super) index: Index,
+    pub(super) index: WalletIndex,
     /// Whether the snapshot includes the open proposals. Nodes of older versions cannot list proposals.
     pub(super) has_proposals: bool,
     /// The ledger head at which the first page of holdings was read. All later updates must be applied to the snapshot.
@@ -35,7 +35,7 @@ pub(super) struct WalletSnapshot {
 
 pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<WalletSnapshot, Problem> {
     let limits = client.cluster().await?.limits;
-    let mut index = Index::new(parties, limits);
+    let mut index = WalletIndex::new(parties, limits);
     let mut heads: Option<(Head, Head)> = None;
     for party in parties {
         let consistency = heads.map_or(Consistency::Linearizable, |(_, last)| Consistency::AtLeast(last.size));
@@ -62,7 +62,7 @@ async fn read_proposals(
     client: &Client,
     party: &Party,
     first_head: Head,
-    index: &mut Index,
+    index: &mut WalletIndex,
 ) -> Result<Option<Head>, Problem> {
     let (mut newest, mut after) = (first_head, None);
     loop {
@@ -153,7 +153,7 @@ async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: P
     wallet.status.send_modify(|status| *status = Err(problem));
     wallet.index().clear();
     loop {
-        sleep(client.jittered_pause(u32::MAX)).await;
+        sleep(client.jittered_backoff(u32::MAX)).await;
         if let Ok(next_batch) = resync(client, wallet).await {
             wallet.status.send_modify(|status| *status = Ok(()));
             return next_batch;

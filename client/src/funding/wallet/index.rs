@@ -7,7 +7,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Contract, Limits, LogTime, OutputId, Party, Quantity, Terms, TermsId};
 use proto::convert::{Proposal, Update};
 
-use crate::connection::holdings::{Merge, select_inputs};
+use crate::connection::holdings::{MergePlan, select_inputs};
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
@@ -20,11 +20,11 @@ const OUTPUT_ID_MIN: OutputId = OutputId::from_bytes([0; 32]);
 
 /// The reason why an output cannot be selected as an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Hold {
+pub(super) enum OutputHold {
     /// The output is reserved for a transaction that is being built.
     Claimed,
     /// A transaction with an unknown outcome may still consume the output until this time.
-    Until(LogTime),
+    PendingUntil(LogTime),
     /// A transaction has consumed the output, but the ledger's update has not arrived yet.
     Spent,
 }
@@ -42,14 +42,14 @@ pub struct Balance {
 }
 
 #[derive(Debug)]
-pub(super) struct Index {
+pub(super) struct WalletIndex {
     parties: BTreeSet<Party>,
     limits: Limits,
     log_time: LogTime,
     outputs: BTreeMap<OutputId, LiveOutput>,
     /// Positions by owner and asset.
     positions: BTreeMap<(Party, AssetType), SortedPositions>,
-    holds: BTreeMap<OutputId, Hold>,
+    holds_by_output: BTreeMap<OutputId, OutputHold>,
     proposals: BTreeMap<TermsId, IndexedProposal>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Index {
 struct SortedPositions(BTreeSet<(Quantity, OutputId)>);
 
 impl SortedPositions {
-    fn all(&self) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
+    fn iter(&self) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
         self.range(..)
     }
 
@@ -88,7 +88,7 @@ struct IndexedProposal {
     allocations: BTreeMap<OutputId, LiveOutput>,
 }
 
-impl Index {
+impl WalletIndex {
     pub(super) fn new(parties: &[Party], limits: Limits) -> Self {
         Self {
             parties: parties.iter().copied().collect(),
@@ -96,7 +96,7 @@ impl Index {
             log_time: LogTime::ZERO,
             outputs: BTreeMap::new(),
             positions: BTreeMap::new(),
-            holds: BTreeMap::new(),
+            holds_by_output: BTreeMap::new(),
             proposals: BTreeMap::new(),
         }
     }
@@ -104,8 +104,8 @@ impl Index {
     /// Moves the output reservations from the `previous` index into this index. Also moves the proposals, unless the
     /// new snapshot lists proposals itself.
     pub(super) fn inherit_from(&mut self, previous: &mut Self, has_proposals: bool) {
-        self.holds = std::mem::take(&mut previous.holds);
-        self.holds.retain(|id, hold| *hold == Hold::Claimed || self.outputs.contains_key(id));
+        self.holds_by_output = std::mem::take(&mut previous.holds_by_output);
+        self.holds_by_output.retain(|id, hold| *hold == OutputHold::Claimed || self.outputs.contains_key(id));
         if !has_proposals {
             self.proposals = std::mem::take(&mut previous.proposals);
         }
@@ -141,7 +141,8 @@ impl Index {
     }
 
     fn release_holds_until(&mut self, time: LogTime) {
-        self.holds.retain(|_, hold| !matches!(hold, Hold::Until(valid_until) if *valid_until <= time));
+        self.holds_by_output
+            .retain(|_, hold| !matches!(hold, OutputHold::PendingUntil(valid_until) if *valid_until <= time));
     }
 
     pub(super) fn insert(&mut self, output: LiveOutput) {
@@ -160,9 +161,10 @@ impl Index {
 
     fn remove(&mut self, output: &LiveOutput) {
         self.outputs.remove(&output.id);
-        // retain `Hold::Claimed` until the claim ends: otherwise a replayed update could recreate the output as free
-        if self.holds.get(&output.id).is_some_and(|hold| *hold != Hold::Claimed) {
-            self.holds.remove(&output.id);
+        // retain `OutputHold::Claimed` until the claim ends: otherwise a replayed update could recreate the output as
+        // free
+        if self.holds_by_output.get(&output.id).is_some_and(|hold| *hold != OutputHold::Claimed) {
+            self.holds_by_output.remove(&output.id);
         }
         match &output.contract {
             Contract::Position(position) => {
@@ -180,10 +182,10 @@ impl Index {
     }
 
     pub(super) fn insert_proposal(&mut self, proposal: &Proposal) {
-        let indexed = self.proposals.entry(proposal.terms.id());
-        let indexed =
-            indexed.or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
-        indexed.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
+        let proposal_entry = self.proposals.entry(proposal.terms.id());
+        let proposal_entry = proposal_entry
+            .or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
+        proposal_entry.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
     }
 
     fn remove_allocation(&mut self, terms: &TermsId, allocation: &OutputId) {
@@ -207,29 +209,29 @@ impl Index {
         });
     }
 
-    pub(super) fn set_hold(&mut self, id: OutputId, hold: Hold) {
-        if hold == Hold::Spent {
+    pub(super) fn set_hold(&mut self, id: OutputId, hold: OutputHold) {
+        if hold == OutputHold::Spent {
             let locked_to = self.proposals.iter().find(|(_, indexed)| indexed.allocations.contains_key(&id));
             if let Some(terms) = locked_to.map(|(terms, _)| *terms) {
                 self.remove_allocation(&terms, &id);
             }
         }
-        if hold == Hold::Claimed || self.outputs.contains_key(&id) {
-            self.holds.insert(id, hold);
+        if hold == OutputHold::Claimed || self.outputs.contains_key(&id) {
+            self.holds_by_output.insert(id, hold);
         } else {
             // Drop the reservation, because a ledger update removed the output before the transaction's outcome
             // arrived.
-            self.holds.remove(&id);
+            self.holds_by_output.remove(&id);
         }
     }
 
     pub(super) fn release(&mut self, id: &OutputId) {
-        self.holds.remove(id);
+        self.holds_by_output.remove(id);
     }
 
     /// Returns the output with this id if it is unspent and not reserved.
     pub(super) fn free_output(&self, id: &OutputId) -> Option<LiveOutput> {
-        self.outputs.get(id).filter(|_| !self.holds.contains_key(id)).copied()
+        self.outputs.get(id).filter(|_| !self.holds_by_output.contains_key(id)).copied()
     }
 
     pub(super) fn output(&self, id: &OutputId) -> Option<LiveOutput> {
@@ -237,7 +239,7 @@ impl Index {
     }
 
     fn positions_of(&self, owner: &Party, asset: &AssetType) -> impl Iterator<Item = &(Quantity, OutputId)> {
-        self.positions.get(&(*owner, *asset)).into_iter().flat_map(SortedPositions::all)
+        self.positions.get(&(*owner, *asset)).into_iter().flat_map(SortedPositions::iter)
     }
 
     pub(super) fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
@@ -272,10 +274,10 @@ impl Index {
     pub(super) fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
         let [mut free, mut claimed, mut allocated] = [Total::default(); 3];
         for (quantity, id) in self.positions_of(owner, asset) {
-            match self.holds.get(id) {
+            match self.holds_by_output.get(id) {
                 None => free.add(*quantity),
-                Some(Hold::Claimed | Hold::Until(_)) => claimed.add(*quantity),
-                Some(Hold::Spent) => {}
+                Some(OutputHold::Claimed | OutputHold::PendingUntil(_)) => claimed.add(*quantity),
+                Some(OutputHold::Spent) => {}
             }
         }
         for output in self.outputs.values() {
@@ -286,7 +288,11 @@ impl Index {
                 allocated.add(allocation.quantity);
             }
         }
-        Balance { free: free.saturated(), claimed: claimed.saturated(), allocated: allocated.saturated() }
+        Balance {
+            free: free.to_quantity_saturating(),
+            claimed: claimed.to_quantity_saturating(),
+            allocated: allocated.to_quantity_saturating(),
+        }
     }
 
     pub(super) fn select_inputs(
@@ -299,12 +305,12 @@ impl Index {
         if let Some(single) = self.free_positions_at_least(owner, asset, quantity_min).next() {
             return Ok(vec![single]);
         }
-        let selected = select_inputs(
+        let selected_inputs = select_inputs(
             self.free_positions_at_least(owner, asset, Quantity::ZERO).rev(),
             quantity_min,
             self.limits.inputs_max,
         );
-        selected.ok_or_else(|| self.shortage(owner, asset, required))
+        selected_inputs.ok_or_else(|| self.classify_shortage(owner, asset, required))
     }
 
     /// Plans the next merge of small positions. Returns `None` unless the free positions cover `required` and paying it
@@ -315,11 +321,11 @@ impl Index {
         asset: &AssetType,
         required: Quantity,
         inputs_max: usize,
-    ) -> Option<Merge> {
-        let descending = || self.free_positions_at_least(owner, asset, Quantity::ZERO).rev();
-        let is_needed = select_inputs(descending(), required, inputs_max.max(1)).is_none()
+    ) -> Option<MergePlan> {
+        let positions_largest_first = || self.free_positions_at_least(owner, asset, Quantity::ZERO).rev();
+        let is_needed = select_inputs(positions_largest_first(), required, inputs_max.max(1)).is_none()
             && self.balance(owner, asset).free >= required;
-        is_needed.then(|| Merge::plan(descending(), required, self.limits.inputs_max))
+        is_needed.then(|| MergePlan::plan(positions_largest_first(), required, self.limits.inputs_max))
     }
 
     /// Returns the free positions that hold at least `quantity_min`, in ascending order.
@@ -333,13 +339,13 @@ impl Index {
         positions.flat_map(move |positions| positions.at_least(quantity_min)).filter_map(|(_, id)| self.free_output(id))
     }
 
-    fn shortage(&self, owner: &Party, asset: &AssetType, required: Quantity) -> Shortage {
+    fn classify_shortage(&self, owner: &Party, asset: &AssetType, required: Quantity) -> Shortage {
         let Balance { free, claimed, allocated } = self.balance(owner, asset);
         if free >= required {
             return Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max };
         }
         // Count recently spent positions as locked funds, because their change may arrive with a later update.
-        let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
+        let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds_by_output.get(id) == Some(&OutputHold::Spent);
         let recently_spent = self
             .positions_of(owner, asset)
             .filter(is_spent)
@@ -374,11 +380,11 @@ mod tests {
 
     thread_local! {
         /// The number of positions that this thread has read from the index.
-        static READ: Cell<usize> = const { Cell::new(0) };
+        static READ_COUNT: Cell<usize> = const { Cell::new(0) };
     }
 
     pub(super) fn count_read() {
-        READ.set(READ.get() + 1);
+        READ_COUNT.set(READ_COUNT.get() + 1);
     }
 
     fn position(asset: AssetType, index: u16, quantity: i128) -> LiveOutput {
@@ -392,24 +398,24 @@ mod tests {
     fn a_selection_reads_only_the_positions_that_it_uses() {
         let owner = Key::from_seed([1; 32]).party();
         let asset = AssetType { issuer: owner, symbol: "CASH".parse().expect("letters") };
-        let mut index = Index::new(&[owner], Limits::V1);
+        let mut index = WalletIndex::new(&[owner], Limits::V1);
         (0..20_000).for_each(|number| index.insert(position(asset, number, 5)));
         for (required, used) in [(3, 1), (5, 1), (6, 2), (500, 100), (5_000, 1_000)] {
-            READ.set(0);
+            READ_COUNT.set(0);
             let selected = index.select_inputs(&owner, &asset, Quantity::new(required)).expect("there is enough");
-            assert_eq!((selected.len(), READ.get()), (used, used), "{required}");
+            assert_eq!((selected.len(), READ_COUNT.get()), (used, used), "{required}");
         }
     }
 
     #[test]
-    fn a_shortage_shows_the_number_and_name_from_the_catalogue() {
+    fn a_shortage_displays_its_documented_error_code_and_name() {
         let (required, free, claimed, allocated) = Default::default();
         for shortage in [
             Shortage::Insufficient { wanted: required, free, claimed },
             Shortage::Locked { wanted: required, free, claimed, allocated },
             Shortage::Fragmented { wanted: required, inputs_max: 1 },
         ] {
-            let entry = proto::problem::explain(shortage.code()).expect("it is listed");
+            let entry = proto::problem::find_catalogue_entry(shortage.code()).expect("it is listed");
             assert!(shortage.to_string().starts_with(&format!("{} {}: ", entry.code, entry.name)), "{shortage}");
             assert_eq!(shortage.advice(), entry.advice);
         }

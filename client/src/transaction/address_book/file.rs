@@ -13,7 +13,7 @@ const SECTIONS: [&str; 2] = ["parties", "assets"];
 
 /// The file from which an address book was loaded, and the entries that the file contained at that time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct BookSource {
+pub(super) struct SourceFile {
     pub(super) path: PathBuf,
     /// The TOML section and normalised name of each entry that was loaded from the file.
     entries: BTreeSet<(&'static str, String)>,
@@ -22,20 +22,20 @@ pub(super) struct BookSource {
 impl AddressBook {
     pub(super) fn parse(mut self, text: &str) -> Result<Self, String> {
         let file = parse_document(text)?;
-        self.source = BookSource::default();
+        self.source = SourceFile::default();
         for section in SECTIONS {
             let Some(entries) = file.get(section) else { continue };
             for (name, value) in entries.as_table_like().ok_or_else(|| invalid_section_message(section))?.iter() {
-                let unquoted =
+                let unquoted_value_error =
                     || format!("{section}.{name}: put the value in quotes, and also the name if it contains a dot");
-                let added = self.add_entry(section, name, value.as_str().ok_or_else(unquoted)?);
-                added
+                let add_result = self.add_entry(section, name, value.as_str().ok_or_else(unquoted_value_error)?);
+                add_result
                     .map_err(|fault| format!("{section}.{}: {fault}", crate::transaction::text::visible_text(name)))?;
                 self.source.entries.insert((section, entry_key(section, name)));
             }
         }
-        let other = file.iter().map(|(key, _)| key).find(|key| !SECTIONS.contains(key));
-        other.map_or(Ok(self), |other| Err(format!("{other} is in neither [parties] nor [assets]")))
+        let unknown_key = file.iter().map(|(key, _)| key).find(|key| !SECTIONS.contains(key));
+        unknown_key.map_or(Ok(self), |unknown_key| Err(format!("{unknown_key} is in neither [parties] nor [assets]")))
     }
 
     fn add_entry(&mut self, section: &str, name: &str, text: &str) -> Result<(), NameFault> {
@@ -50,23 +50,23 @@ impl AddressBook {
     /// Returns the file content `text`, updated with this book's entries. If the book was loaded from that file
     /// (`is_source`), only the entries added since loading are written.
     pub(super) fn merge_into(&self, text: &str, is_source: bool) -> Result<String, String> {
-        let mut edited = text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n");
-        if !is_source && Self::default().parse(&edited).is_err() {
-            edited.clear();
+        let mut edited_text = text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n");
+        if !is_source && Self::default().parse(&edited_text).is_err() {
+            edited_text.clear();
         }
         for section in SECTIONS {
-            if !parse_document(&edited)?.contains_key(section) {
-                let gap = if edited.is_empty() {
+            if !parse_document(&edited_text)?.contains_key(section) {
+                let gap = if edited_text.is_empty() {
                     ""
-                } else if edited.ends_with('\n') {
+                } else if edited_text.ends_with('\n') {
                     "\n"
                 } else {
                     "\n\n"
                 };
-                edited = format!("{edited}{gap}[{section}]\n");
+                edited_text = format!("{edited_text}{gap}[{section}]\n");
             }
         }
-        let mut file = parse_document(&edited)?;
+        let mut file = parse_document(&edited_text)?;
         for section in SECTIONS {
             let table = file
                 .get_mut(section)
@@ -77,10 +77,13 @@ impl AddressBook {
             }
             self.add_missing_entries(section, table, is_source)?;
         }
-        let edited = file.to_string();
-        Self::default().parse(&edited).map_err(|fault| format!("the file was modified concurrently: {fault}"))?;
+        let edited_text = file.to_string();
+        Self::default().parse(&edited_text).map_err(|fault| format!("the file was modified concurrently: {fault}"))?;
         let mark = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK } else { "" };
-        Ok(format!("{mark}{}", if text.contains("\r\n") { edited.replace('\n', "\r\n") } else { edited }))
+        Ok(format!(
+            "{mark}{}",
+            if text.contains("\r\n") { edited_text.replace('\n', "\r\n") } else { edited_text }
+        ))
     }
 
     fn remove_stale_entries(&self, section: &str, table: &mut dyn TableLike) {

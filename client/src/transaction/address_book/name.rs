@@ -20,11 +20,11 @@ const ALLOWED_PUNCTUATION: &str = " &.,/'\"-_()+:!*#";
 /// identifiers are converted to lower case, and other names retain their case.
 pub(super) fn normalise(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| text.len() <= 4 * NAME_BYTES_MAX)?;
-    if is_simple(text) {
+    if is_simple_name(text) {
         return Some(text.to_ascii_lowercase()).filter(|name| !name.starts_with("party1"));
     }
     let name = normalise_typography(text);
-    if is_simple(&name) {
+    if is_simple_name(&name) {
         return normalise(&name).filter(|_| find_disallowed_character(text).is_none());
     }
     let key = comparison_key(&name);
@@ -38,7 +38,7 @@ pub(super) fn normalise(text: &str) -> Option<String> {
 
 /// Returns whether `text` is a simple name: a letter followed by ASCII letters, digits, `.`, `-` and `_`, within the
 /// length limit.
-fn is_simple(text: &str) -> bool {
+fn is_simple_name(text: &str) -> bool {
     text.len() <= SIMPLE_NAME_BYTES_MAX
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Body, Contract, Intent, Movements, Note, Party, ReferenceTarget, Terms, TermsAction, TermsEntry};
 
-use super::{NettedTrade, netting_marker};
+use super::{NettedTrade, netting_placeholder_grant};
 use crate::transaction::swap::{SwapFault, check_net_change, require};
 
 /// Checks that a netted transaction is safe for `party` to sign. The transaction must settle exactly those `trades`
@@ -28,16 +28,16 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
     require(terms.iter().all(|entry| entry.action == TermsAction::Settle), "the transaction proposes or rejects")?;
     let is_allowed = |contract: &Contract| match contract {
         Contract::Position(_) => true,
-        Contract::Grant(grant) => *grant == netting_marker(grant.owner),
+        Contract::Grant(grant) => *grant == netting_placeholder_grant(grant.owner),
         Contract::Allocation(_) => false,
     };
     require(inputs.iter().all(|input| is_allowed(&input.contract)), "an input is not a position")?;
     require(outputs.iter().all(is_allowed), "an output is not a position")?;
 
     let own_trades: Vec<&NettedTrade> = trades.iter().filter(|trade| trade.terms.names(party)).collect();
-    let settled = terms.iter().map(|entry| &entry.terms).filter(|terms| terms.names(party));
+    let settled_terms = terms.iter().map(|entry| &entry.terms).filter(|terms| terms.names(party));
     require(
-        settled.eq(own_trades.iter().map(|trade| &trade.terms)),
+        settled_terms.eq(own_trades.iter().map(|trade| &trade.terms)),
         "the transaction settles other trades of this party",
     )?;
     check_references(notes, terms, party, &own_trades)?;
@@ -49,8 +49,11 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
     // require one position per asset: otherwise the correct total could arrive as thousands of tiny positions, or as a
     // huge position and a debt
     let mut assets = BTreeSet::new();
-    let mut created = outputs.iter().filter(|output| output.holder() == *party).filter_map(Contract::value);
-    require(created.all(|(asset, _)| assets.insert(asset)), "this party receives an asset in several positions")
+    let mut created_positions = outputs.iter().filter(|output| output.holder() == *party).filter_map(Contract::value);
+    require(
+        created_positions.all(|(asset, _)| assets.insert(asset)),
+        "this party receives an asset in several positions",
+    )
 }
 
 fn check_references(

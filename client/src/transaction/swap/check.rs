@@ -31,11 +31,11 @@ pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejectio
 
 /// Checks that the transaction settles the offer's terms, uses exactly the funds that the signing party contributed in
 /// `own_share`, and does nothing else.
-pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapShare) -> Result<(), SwapFault> {
+pub(super) fn check_before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapShare) -> Result<(), SwapFault> {
     // Destructure without `..`, so that a new field must be considered here. `seen_head` needs no check, because a
     // wrong head only causes a rejection.
     let Body { cluster, group, valid_until, nonce: _, seen_head: _, signers, notes, intent, atomic } = body;
-    require((*cluster, *group) == (offer.cluster, offer.group), "the transaction is for another ledger")?;
+    require((*cluster, *group) == (offer.cluster, offer.raft_group), "the transaction is for another ledger")?;
     require(*valid_until == offer.valid_until, "the transaction's expiry differs from the offer's")?;
     require(atomic.is_none(), "the transaction belongs to an atomic group")?;
     require(signers.iter().eq(&offer.terms.parties()), "the signers are not the two parties")?;
@@ -48,28 +48,29 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapSha
     require(settles, "the transaction does not settle exactly the offer's terms")?;
     let is_held_by_signer = |contract: &Contract| signers.contains(&contract.holder());
     let is_position = |contract: &Contract| matches!(contract, Contract::Position(_)) && is_held_by_signer(contract);
-    let consumed = inputs.iter().map(|input| (input.origin, input.contract));
+    let spent_outputs = inputs.iter().map(|input| (input.origin, input.contract));
     require(
-        consumed.clone().all(|(_, contract)| is_position(&contract)),
+        spent_outputs.clone().all(|(_, contract)| is_position(&contract)),
         "an input is not a position of either party",
     )?;
     require(outputs.iter().all(is_position), "an output is not a position of either party")?;
-    let granted = references.iter().map(|grant| (grant.origin, grant.contract));
+    let referenced_grants = references.iter().map(|grant| (grant.origin, grant.contract));
     require(
-        granted.clone().all(|(_, contract)| is_held_by_signer(&contract)),
+        referenced_grants.clone().all(|(_, contract)| is_held_by_signer(&contract)),
         "a grant does not belong to either party",
     )?;
     check_notes(notes, own_share)?;
 
-    let used: Vec<_> = consumed.chain(granted).filter(|(_, contract)| contract.holder() == own_share.party).collect();
+    let own_funds_used: Vec<_> =
+        spent_outputs.chain(referenced_grants).filter(|(_, contract)| contract.holder() == own_share.party).collect();
     let as_set = |funds: &[(ledger::Origin, Contract)]| -> BTreeSet<_> {
         funds.iter().map(|(origin, contract)| origin.output_id(contract)).collect()
     };
     require(
-        as_set(&used) == as_set(&own_share.funds),
+        as_set(&own_funds_used) == as_set(&own_share.funds),
         "the transaction does not use exactly the funds that this party contributed",
     )?;
-    if is_injected(InjectedBug::SwapNetUnchecked) {
+    if is_injected(InjectedBug::SwapNetChangeUnchecked) {
         return Ok(());
     }
     check_net_change(movements, &offer.terms, &own_share.party)?;
@@ -129,10 +130,11 @@ fn net_changes(
 /// Checks that the party receives the change positions that it requested, and the remainder of each asset in one
 /// position. Otherwise the correct total could arrive as thousands of tiny positions, or as a huge position and a debt.
 fn check_positions(outputs: &[Contract], own_share: &SwapShare) -> Result<(), SwapFault> {
-    let mut pieces = own_share.pieces.iter().peekable();
+    let mut pieces = own_share.change_positions.iter().peekable();
     let mut remainder_assets = BTreeSet::new();
-    let mut created = outputs.iter().filter(|output| output.holder() == own_share.party).filter_map(Contract::value);
-    let are_expected = created
+    let mut created_positions =
+        outputs.iter().filter(|output| output.holder() == own_share.party).filter_map(Contract::value);
+    let are_expected = created_positions
         .all(|position| pieces.next_if(|piece| **piece == position).is_some() || remainder_assets.insert(position.0));
     require(
         are_expected && pieces.next().is_none(),

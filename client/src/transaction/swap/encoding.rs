@@ -9,12 +9,12 @@ use ledger::{Limits, Signature};
 
 use super::{SwapAcceptance, SwapFault, SwapOffer};
 
-const VERSION: u8 = 1;
+const BASE_FORMAT_VERSION: u8 = 1;
 /// The format version of an acceptance that is signed under a signing policy instead of with the founding key.
-const POLICY_VERSION: u8 = 2;
+const POLICY_FORMAT_VERSION: u8 = 2;
 /// An always invalid signature that marks a Borsh-encoded swap acceptance as containing an [`Authorization`]. The
 /// sentinel is needed because that encoding has no version field.
-const AUTHORIZATION_FOLLOWS: Signature = Signature::from_bytes([0xff; 64]);
+const AUTHORIZATION_SENTINEL: Signature = Signature::from_bytes([0xff; 64]);
 /// The maximum size of a swap message. A message is at most slightly larger than the resulting transaction.
 const MESSAGE_BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 
@@ -25,15 +25,15 @@ struct MessageKind {
     version_max: u8,
 }
 
-const OFFER: MessageKind = MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: VERSION };
+const OFFER: MessageKind = MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: BASE_FORMAT_VERSION };
 const ACCEPTANCE: MessageKind =
-    MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_VERSION };
+    MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_FORMAT_VERSION };
 
 impl SwapOffer {
     /// Encodes the offer for delivery to the counterparty.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        OFFER.encode(VERSION, self)
+        OFFER.encode(BASE_FORMAT_VERSION, self)
     }
 
     /// Decodes an offer that [`Self::encode`] produced.
@@ -50,9 +50,9 @@ impl SwapAcceptance {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match &self.authorization {
-            Authorization::FoundingKey(signature) => ACCEPTANCE.encode(VERSION, &(&self.body, signature)),
+            Authorization::FoundingKey(signature) => ACCEPTANCE.encode(BASE_FORMAT_VERSION, &(&self.body, signature)),
             Authorization::Policy { id, signatures } => {
-                ACCEPTANCE.encode(POLICY_VERSION, &(&self.body, id, signatures))
+                ACCEPTANCE.encode(POLICY_FORMAT_VERSION, &(&self.body, id, signatures))
             }
         }
     }
@@ -63,7 +63,7 @@ impl SwapAcceptance {
     /// If the bytes are not exactly one acceptance of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SwapFault> {
         ACCEPTANCE.decode(bytes, |version, content| {
-            if version == VERSION {
+            if version == BASE_FORMAT_VERSION {
                 let (body, signature) = borsh::from_slice(content)?;
                 return Ok(Self { body, authorization: Authorization::FoundingKey(signature) });
             }
@@ -76,18 +76,18 @@ impl SwapAcceptance {
 impl BorshSerialize for SwapAcceptance {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         if let Authorization::FoundingKey(signature) = &self.authorization
-            && *signature != AUTHORIZATION_FOLLOWS
+            && *signature != AUTHORIZATION_SENTINEL
         {
             return (&self.body, signature).serialize(writer);
         }
-        (&self.body, AUTHORIZATION_FOLLOWS, &self.authorization).serialize(writer)
+        (&self.body, AUTHORIZATION_SENTINEL, &self.authorization).serialize(writer)
     }
 }
 
 impl BorshDeserialize for SwapAcceptance {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let (body, signature): (_, Signature) = BorshDeserialize::deserialize_reader(reader)?;
-        if signature == AUTHORIZATION_FOLLOWS {
+        if signature == AUTHORIZATION_SENTINEL {
             return Ok(Self { body, authorization: Authorization::deserialize_reader(reader)? });
         }
         Ok(Self { body, authorization: Authorization::FoundingKey(signature) })
@@ -103,11 +103,12 @@ impl MessageKind {
         let Self { name, version_max, .. } = self;
         let reason = match bytes.strip_prefix(self.tag) {
             _ if bytes.len() > MESSAGE_BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
-            Some([version, content @ ..]) if (VERSION..=version_max).contains(version) => match read(*version, content)
-            {
-                Ok(message) => return Ok(message),
-                Err(fault) => format!("this is {name} that was truncated or modified: {fault}"),
-            },
+            Some([version, content @ ..]) if (BASE_FORMAT_VERSION..=version_max).contains(version) => {
+                match read(*version, content) {
+                    Ok(message) => return Ok(message),
+                    Err(fault) => format!("this is {name} that was truncated or modified: {fault}"),
+                }
+            }
             Some([version, ..]) => {
                 format!("this is {name} of version {version}, but this binary reads up to version {version_max}")
             }

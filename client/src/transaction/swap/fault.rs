@@ -56,12 +56,12 @@ pub enum SwapFault {
 impl SwapFault {
     pub(crate) const fn unauthorised(fault: &AuthorizationFault) -> Self {
         Self::NotAsAgreed(match fault {
-            AuthorizationFault::Retired => {
+            AuthorizationFault::RetiredKeys => {
                 "the counterparty has replaced the keys that signed the acceptance: ask it to accept again with its current keys"
             }
             AuthorizationFault::UnknownPolicy
-            | AuthorizationFault::ForeignKey(_)
-            | AuthorizationFault::ShortQuorum(_) => {
+            | AuthorizationFault::NotASpendKey(_)
+            | AuthorizationFault::TooFewSignatures(_) => {
                 "the acceptance is not signed by a quorum of the counterparty's spend keys: ask it to accept again"
             }
         })

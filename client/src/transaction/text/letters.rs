@@ -36,18 +36,21 @@ pub(super) fn unify_homoglyphs(text: &str) -> String {
         let has_all = |script: usize, fits: fn(char) -> bool| {
             word.iter().all(|letter| is_combining_mark(*letter) || homoglyph_in(script, *letter).is_some_and(fits))
         };
-        let common = preferred_script.filter(|script| has_all(*script, is_common_letter));
+        let common = preferred_script.filter(|script| has_all(*script, is_common_cyrillic_or_greek));
         let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
         // in a mixed-script word such as `ДоговорN5`, use the script of the most recent unambiguous letter
-        let mut current = word.iter().find_map(|letter| only_script(*letter));
+        let mut current_script = word.iter().find_map(|letter| only_script(*letter));
         for letter in word {
-            current = only_script(*letter).or(current);
-            let nearby = current
+            current_script = only_script(*letter).or(current_script);
+            let nearby = current_script
                 .and_then(|script| homoglyph_in(script, *letter))
-                .filter(|homoglyph| is_common_letter(*homoglyph));
-            let first = || (0..3).find_map(|script| homoglyph_in(script, *letter));
-            *letter =
-                common.and_then(|script| homoglyph_in(script, *letter)).or(nearby).or_else(first).unwrap_or(*letter);
+                .filter(|homoglyph| is_common_cyrillic_or_greek(*homoglyph));
+            let first_homoglyph = || (0..3).find_map(|script| homoglyph_in(script, *letter));
+            *letter = common
+                .and_then(|script| homoglyph_in(script, *letter))
+                .or(nearby)
+                .or_else(first_homoglyph)
+                .unwrap_or(*letter);
         }
     }
     letters.into_iter().nfc().collect()
@@ -55,7 +58,7 @@ pub(super) fn unify_homoglyphs(text: &str) -> String {
 
 /// Returns whether the letter is in the Russian or Greek alphabet, or is one of the Latin-looking letters that
 /// Ukrainian, Kazakh and Chechen add.
-const fn is_common_letter(letter: char) -> bool {
+const fn is_common_cyrillic_or_greek(letter: char) -> bool {
     matches!(letter, '\u{410}'..='\u{44f}' | '\u{456}' | '\u{4ae}' | '\u{4c0}' | '\u{391}'..='\u{3c9}')
 }
 

@@ -15,9 +15,9 @@ const INPUT_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
 /// [`Self::for_new`] returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReferenceForms {
-    plain: SettlementReference,
-    earlier: Vec<SettlementReference>,
-    refusal: Option<ReferenceFault>,
+    normalised_form: SettlementReference,
+    legacy_forms: Vec<SettlementReference>,
+    validation_error: Option<ReferenceFault>,
 }
 
 /// The reason why a string is not a valid reference, or cannot be used for a new settlement.
@@ -45,22 +45,29 @@ impl std::str::FromStr for ReferenceForms {
             Err(ShortTextSyntax::TooLong { bytes: ..=INPUT_BYTES_MAX, .. }) if !text.is_ascii() => None,
             original => Some(original?),
         };
-        let plain = match (plain_text(text), original.clone()) {
-            (plain, Some(original)) if text.is_ascii() && plain == text => return Ok(original.into()),
-            (plain, _) if plain.is_empty() => Err(ReferenceFault::Invisible),
-            (plain, _) => plain.parse::<SettlementReference>().map_err(ReferenceFault::from),
+        let normalised_reference = match (plain_text(text), original.clone()) {
+            (normalised_reference, Some(original)) if text.is_ascii() && normalised_reference == text => {
+                return Ok(original.into());
+            }
+            (normalised_reference, _) if normalised_reference.is_empty() => Err(ReferenceFault::Invisible),
+            (normalised_reference, _) => {
+                normalised_reference.parse::<SettlementReference>().map_err(ReferenceFault::from)
+            }
         };
-        let refusal = find_disallowed_character(text).map(ReferenceFault::Doubtful).or_else(|| plain.clone().err());
-        let plain = plain.or_else(|fault| original.clone().ok_or(fault))?;
-        let earlier = Vec::from_iter(original.filter(|original| *original != plain || refusal.is_some()));
-        Ok(Self { plain, earlier, refusal })
+        let refusal = find_disallowed_character(text)
+            .map(ReferenceFault::Doubtful)
+            .or_else(|| normalised_reference.clone().err());
+        let normalised_reference = normalised_reference.or_else(|fault| original.clone().ok_or(fault))?;
+        let legacy_references =
+            Vec::from_iter(original.filter(|original| *original != normalised_reference || refusal.is_some()));
+        Ok(Self { normalised_form: normalised_reference, legacy_forms: legacy_references, validation_error: refusal })
     }
 }
 
 impl From<SettlementReference> for ReferenceForms {
     /// Uses the reference exactly as given, without normalisation.
     fn from(plain: SettlementReference) -> Self {
-        Self { plain, earlier: Vec::new(), refusal: None }
+        Self { normalised_form: plain, legacy_forms: Vec::new(), validation_error: None }
     }
 }
 
@@ -71,8 +78,8 @@ impl ReferenceForms {
     pub fn with_earlier(mut self, texts: &[String]) -> Self {
         for forms in texts.iter().filter_map(|text| text.parse::<Self>().ok()) {
             for form in forms.all() {
-                if *form != self.plain && !self.earlier.contains(form) {
-                    self.earlier.push(form.clone());
+                if *form != self.normalised_form && !self.legacy_forms.contains(form) {
+                    self.legacy_forms.push(form.clone());
                 }
             }
         }
@@ -83,26 +90,29 @@ impl ReferenceForms {
     /// An ordinary reference has none.
     #[must_use]
     pub fn earlier(&self) -> &[SettlementReference] {
-        &self.earlier
+        &self.legacy_forms
     }
 
     /// The normalised form, which all look-alike references share. It is available even if the reference is refused for
     /// new settlements.
     #[must_use]
     pub const fn plain(&self) -> &SettlementReference {
-        &self.plain
+        &self.normalised_form
     }
 
     /// The reference as originally written if that is valid on the ledger, or else its normalised form. Look up this
     /// form first.
     #[must_use]
     pub fn as_written(&self) -> &SettlementReference {
-        self.earlier.first().filter(|first| look_alike(first.as_str(), self.plain.as_str())).unwrap_or(&self.plain)
+        self.legacy_forms
+            .first()
+            .filter(|first| look_alike(first.as_str(), self.normalised_form.as_str()))
+            .unwrap_or(&self.normalised_form)
     }
 
     /// Returns every spelling of the reference in lookup order: the legacy forms, then the normalised form.
     pub fn all(&self) -> impl Iterator<Item = &SettlementReference> {
-        self.earlier.iter().chain(Some(&self.plain).filter(|plain| !self.earlier.contains(plain)))
+        self.legacy_forms.iter().chain(Some(&self.normalised_form).filter(|plain| !self.legacy_forms.contains(plain)))
     }
 
     /// Returns the normalised reference to use for a new settlement.
@@ -110,6 +120,6 @@ impl ReferenceForms {
     /// # Errors
     /// If the reference could be mistaken for another, or its normalised form is empty or too long.
     pub fn for_new(&self) -> Result<&SettlementReference, ReferenceFault> {
-        self.refusal.clone().map_or(Ok(&self.plain), Err)
+        self.validation_error.clone().map_or(Ok(&self.normalised_form), Err)
     }
 }

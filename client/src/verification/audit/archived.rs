@@ -11,13 +11,13 @@ use checker::Replay;
 use checker::attestation::{BATCHES_MAX, ProofStatistics};
 use ledger::Party;
 use ledger::batch::BatchRecord;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use seams::saturating;
 
-use super::attestations::{AttestedRange, ReplayedHistory, check_attestations};
+use super::attestations::{AttestationResults, ReplayedHistory, check_attestations};
 use super::evidence::EvidenceReader;
 use super::{Audit, AuditFault, AuditOptions, AuditReport, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict};
 use crate::connection::archive::{ArchiveContents, ArchivedRestore, LogArchive};
@@ -26,7 +26,7 @@ use crate::verification::trust::Trust;
 
 /// The approximate number of batches that one step of the audit fetches from the nodes when the archive does not have
 /// them.
-const NODE_SEGMENT_BATCHES: u64 = 4_096;
+const NODE_SEGMENT_BATCH_COUNT: u64 = 4_096;
 /// The maximum number of problems that an audit reports. Further problems are dropped, because the audit has already
 /// failed.
 const PROBLEMS_MAX: usize = 100;
@@ -35,43 +35,49 @@ const PROBLEMS_MAX: usize = 100;
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub struct AuditProgress {
     /// The number of batches that came from the archive.
-    pub archived_batches: u64,
+    pub archived_batch_count: u64,
     /// The batches that changed the configuration.
-    pub changes: Vec<BatchRecord>,
+    pub configuration_changes: Vec<BatchRecord>,
     /// The batches that have not been proved by the required number of trusted provers.
-    pub unattested: BatchSet,
+    pub unattested_batches: BatchSet,
     /// A description of each problem found in the attestations.
     pub problems: Vec<String>,
-    batches: u64,
-    transactions: u64,
-    signatures: u64,
-    client_ordered_transactions: u64,
-    attestations: u64,
-    attested_batches: u64,
-    attested_transactions: u64,
-    attested_with_signatures: u64,
-    refuted: u64,
-    inconclusive: u64,
+    batch_count: u64,
+    transaction_count: u64,
+    signature_count: u64,
+    client_ordered_transaction_count: u64,
+    attestation_count: u64,
+    attested_batch_count: u64,
+    attested_transaction_count: u64,
+    signature_attested_batch_count: u64,
+    refuted_verdict_count: u64,
+    inconclusive_verdict_count: u64,
     statistics: ProofStatistics,
-    superseded: Vec<UnprovedVerdict>,
-    unresolved: Vec<UnprovedVerdict>,
+    superseded_verdicts: Vec<UnprovedVerdict>,
+    unresolved_verdicts: Vec<UnprovedVerdict>,
 }
 
 impl AuditProgress {
-    fn add(
+    fn add_attestation_results(
         &mut self,
-        AttestedRange { audit, batches_with_signatures: with_signatures, superseded, unresolved, unattested }: AttestedRange,
+        AttestationResults {
+            audit,
+            signature_attested_batch_count: with_signatures,
+            superseded_verdicts: superseded,
+            unresolved_verdicts: unresolved,
+            unattested_batches: unattested,
+        }: AttestationResults,
     ) {
-        self.attestations += audit.attestations;
-        self.attested_batches += audit.attested_batches;
-        self.attested_transactions += audit.attested_transactions;
-        self.attested_with_signatures += with_signatures;
-        self.refuted += audit.refuted;
-        self.inconclusive += audit.inconclusive;
+        self.attestation_count += audit.attestations;
+        self.attested_batch_count += audit.attested_batches;
+        self.attested_transaction_count += audit.attested_transactions;
+        self.signature_attested_batch_count += with_signatures;
+        self.refuted_verdict_count += audit.refuted;
+        self.inconclusive_verdict_count += audit.inconclusive;
         self.statistics.add(&audit.statistics);
-        self.unattested = self.unattested.union(&unattested);
-        self.superseded.extend(superseded);
-        self.unresolved.extend(unresolved);
+        self.unattested_batches = self.unattested_batches.union(&unattested);
+        self.superseded_verdicts.extend(superseded);
+        self.unresolved_verdicts.extend(unresolved);
         self.problems.extend(audit.problems);
         self.problems.dedup();
         self.problems.truncate(PROBLEMS_MAX);
@@ -91,8 +97,8 @@ pub struct ArchiveAudit<'a> {
     archive: &'a dyn LogArchive,
     trust: Option<&'a Trust>,
     options: &'a AuditOptions,
-    coverage: Coverage,
-    contents: ArchiveContents,
+    proof_coverage: ProofCoverage,
+    archive_contents: ArchiveContents,
     reader: EvidenceReader<'a>,
     /// The replay results of the most recently audited range of batches. Up to `BATCHES_MAX` earlier batches are
     /// included, because an attestation may start before that range.
@@ -115,19 +121,21 @@ impl<'a> ArchiveAudit<'a> {
         options: &'a AuditOptions,
         (replay, progress): (Replay, AuditProgress),
     ) -> Result<Self, Problem> {
-        let newest = client.audited_head(trust, options).await?.batch;
+        let newest = client.head_to_audit(trust, options).await?.batch;
         let (reached, last_batch) = (replay.frontier().batch, options.last_batch.unwrap_or(newest));
-        let first = (reached + 1).saturating_sub(progress.batches);
-        if !(reached..=newest).contains(&last_batch) || !(first..=last_batch + 1).contains(&options.first_batch) {
-            return Err(super::invalid_range(options.first_batch..=last_batch, reached + 1, newest));
+        let first_audited_batch = (reached + 1).saturating_sub(progress.batch_count);
+        if !(reached..=newest).contains(&last_batch)
+            || !(first_audited_batch..=last_batch + 1).contains(&options.first_batch)
+        {
+            return Err(super::invalid_range_error(options.first_batch..=last_batch, reached + 1, newest));
         }
         let coverage = client.coverage(Consistency::Linearizable).await?;
-        let contents = archive.contents().await?.in_history_of(&coverage);
+        let contents = archive.contents().await?.restrict_to_cluster_history(&coverage);
         let missing = BatchSet::from(reached + 1..=last_batch).difference(&contents.batches);
-        let unavailable = missing.difference(&(coverage.earliest_evidence_batch..=u64::MAX).into());
-        if !unavailable.is_empty() {
+        let unavailable_batches = missing.difference(&(coverage.earliest_evidence_batch..=u64::MAX).into());
+        if !unavailable_batches.is_empty() {
             let message = format!(
-                "the nodes have pruned {unavailable}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
+                "the nodes have pruned {unavailable_batches}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
                  snapshot has them. Otherwise, start from a checkpoint. See docs/runbooks/archive.md"
             );
             return Err(Problem::new(ProblemKind::PositionUnavailable, message));
@@ -138,7 +146,7 @@ impl<'a> ArchiveAudit<'a> {
         Ok(Self {
             // Read the archive's contents again, because attestations may have been archived and then pruned from the
             // nodes since the first read.
-            contents: archive.contents().await?.in_history_of(&coverage),
+            archive_contents: archive.contents().await?.restrict_to_cluster_history(&coverage),
             current_provers: client.current_provers(trust, options).await,
             reader: EvidenceReader::new(client, options.nodes.keys.len()),
             recent_batches: BTreeMap::new(),
@@ -149,7 +157,7 @@ impl<'a> ArchiveAudit<'a> {
             archive,
             trust,
             options,
-            coverage,
+            proof_coverage: coverage,
             unarchived_attestations,
         })
     }
@@ -157,7 +165,7 @@ impl<'a> ArchiveAudit<'a> {
     /// Returns the cluster restores that are recorded in the archive.
     #[must_use]
     pub fn restores(&self) -> &[ArchivedRestore] {
-        &self.contents.restores
+        &self.archive_contents.restores
     }
 
     /// Audits the next segment (a range of consecutive batches), and passes each batch to `on_batch`. Returns `false`
@@ -167,59 +175,66 @@ impl<'a> ArchiveAudit<'a> {
     /// If the archive or the nodes cannot be read, or a batch is refuted. After an error, do not continue or save the
     /// audit.
     #[compiled_once]
-    pub async fn advance(&mut self, on_batch: &mut (dyn FnMut(&BatchRecord) + Send)) -> Result<bool, AuditFault> {
-        let first = self.replay.frontier().batch + 1;
-        if first > self.last_batch {
+    pub async fn audit_next_segment(
+        &mut self,
+        on_batch: &mut (dyn FnMut(&BatchRecord) + Send),
+    ) -> Result<bool, AuditFault> {
+        let first_batch = self.replay.frontier().batch + 1;
+        if first_batch > self.last_batch {
             return Ok(false);
         }
-        if !self.contents.batches.contains(first) {
-            self.contents = self.archive.contents().await?.in_history_of(&self.coverage);
+        if !self.archive_contents.batches.contains(first_batch) {
+            self.archive_contents = self.archive.contents().await?.restrict_to_cluster_history(&self.proof_coverage);
         }
-        let end = self.contents.batches.first_missing(first).min(self.last_batch + 1);
-        let mut archived = if first < end { self.archive.batches(first).await? } else { Vec::new() };
-        archived.retain(|record| record.head.batch < end);
+        let end = self.archive_contents.batches.first_missing(first_batch).min(self.last_batch + 1);
+        let mut archived_records =
+            if first_batch < end { self.archive.batches(first_batch).await? } else { Vec::new() };
+        archived_records.retain(|record| record.head.batch < end);
 
         let Self { recent_batches, progress, reader, replay, .. } = self;
-        *recent_batches = recent_batches.split_off(&first.saturating_sub(saturating::to_u64(BATCHES_MAX)));
+        *recent_batches = recent_batches.split_off(&first_batch.saturating_sub(saturating::to_u64(BATCHES_MAX)));
         let mut on_accepted = |record: &BatchRecord, replayed: Replayed| {
             on_batch(record);
             recent_batches.insert(record.head.batch, replayed);
-            progress.batches += 1;
-            progress.archived_batches += u64::from(!archived.is_empty());
-            progress.transactions += replayed.transactions;
-            progress.changes.extend(record.change.is_some().then(|| record.clone()));
+            progress.batch_count += 1;
+            progress.archived_batch_count += u64::from(!archived_records.is_empty());
+            progress.transaction_count += replayed.transactions;
+            progress.configuration_changes.extend(record.change.is_some().then(|| record.clone()));
         };
-        if archived.is_empty() {
-            reader.replay_up_to(self.last_batch.min(first + NODE_SEGMENT_BATCHES), replay, &mut on_accepted).await?;
+        if archived_records.is_empty() {
+            reader
+                .replay_up_to(self.last_batch.min(first_batch + NODE_SEGMENT_BATCH_COUNT), replay, &mut on_accepted)
+                .await?;
         } else {
-            reader.replay_archived(&archived, replay, &mut on_accepted)?;
+            reader.replay_archived(&archived_records, replay, &mut on_accepted)?;
         }
-        progress.signatures += std::mem::take(&mut reader.verified_signatures);
-        progress.client_ordered_transactions += std::mem::take(&mut reader.client_ordered_transactions);
-        let found = self.check_segment(first).await?;
-        self.progress.add(found);
+        progress.signature_count += std::mem::take(&mut reader.verified_signature_count);
+        progress.client_ordered_transaction_count += std::mem::take(&mut reader.client_ordered_transaction_count);
+        let found = self.check_segment_attestations(first_batch).await?;
+        self.progress.add_attestation_results(found);
         Ok(true)
     }
 
-    async fn check_segment(&mut self, first: u64) -> Result<AttestedRange, Problem> {
-        let last = self.replay.frontier().batch;
-        let mut attestations = self.archive.attestations(first, last).await?;
+    async fn check_segment_attestations(&mut self, first: u64) -> Result<AttestationResults, Problem> {
+        let last_batch = self.replay.frontier().batch;
+        let mut attestations = self.archive.attestations(first, last_batch).await?;
         // Drop attestations that end after the last usable archived batch. An archive from before a restore also
         // contains attestations of batches that the restore discarded.
-        attestations.retain(|it| Some(it.attestation.findings.statement.last_batch) <= self.contents.batches.last());
+        attestations
+            .retain(|it| Some(it.attestation.findings.statement.last_batch) <= self.archive_contents.batches.last());
         self.unarchived_attestations.retain(|it| it.attestation.findings.statement.last_batch >= first);
         attestations.extend(
             self.unarchived_attestations
                 .iter()
-                .filter(|it| it.attestation.findings.statement.first_batch <= last)
+                .filter(|it| it.attestation.findings.statement.first_batch <= last_batch)
                 .cloned(),
         );
         let mut hashes = BTreeSet::new();
         attestations.retain(|it| hashes.insert(it.attestation.hash()));
 
         let mut removed_provers = DismissedProvers::default();
-        self.progress.changes.iter().for_each(|record| removed_provers.take(record));
-        if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last < self.last_batch) {
+        self.progress.configuration_changes.iter().for_each(|record| removed_provers.take(record));
+        if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last_batch < self.last_batch) {
             // Do not treat a currently configured prover as removed. If the audit has seen its removal, a later batch
             // must have added the prover again.
             removed_provers.0.retain(|key, _| !current.contains(key));
@@ -230,10 +245,10 @@ impl<'a> ArchiveAudit<'a> {
             trust: self.trust,
             has_later_batches: true,
             current_provers: self.current_provers.clone(),
-            segment_end: Some(if last < self.last_batch { last } else { u64::MAX }),
+            segment_end: Some(if last_batch < self.last_batch { last_batch } else { u64::MAX }),
         };
         let options = AuditOptions { first_batch: first.max(self.options.first_batch), ..self.options.clone() };
-        Ok(check_attestations(&options, last, &attestations, &history))
+        Ok(check_attestations(&options, last_batch, &attestations, &history))
     }
 
     /// Compares the end of the replay with a signed head, and returns the report. The report's `log_times` is empty.
@@ -244,33 +259,33 @@ impl<'a> ArchiveAudit<'a> {
         let Self { mut progress, replay, trust, .. } = self;
         let head = self
             .client
-            .covering_head(self.options, trust.map(Trust::newest), replay.frontier(), &mut progress.problems)
+            .find_covering_head(self.options, trust.map(Trust::newest), replay.frontier(), &mut progress.problems)
             .await?;
         let mut report = AuditReport {
             audit: Audit {
-                batches: progress.batches,
-                transactions: progress.transactions,
+                batches: progress.batch_count,
+                transactions: progress.transaction_count,
                 signed: head.is_some(),
-                attestations: progress.attestations,
-                attested_batches: progress.attested_batches,
-                attested_transactions: progress.attested_transactions,
-                missing_batches: progress.unattested.count(),
-                refuted: progress.refuted,
-                inconclusive: progress.inconclusive,
+                attestations: progress.attestation_count,
+                attested_batches: progress.attested_batch_count,
+                attested_transactions: progress.attested_transaction_count,
+                missing_batches: progress.unattested_batches.count(),
+                refuted: progress.refuted_verdict_count,
+                inconclusive: progress.inconclusive_verdict_count,
                 statistics: progress.statistics,
                 log_times: BTreeMap::new(),
                 problems: progress.problems,
             },
             replay,
             head,
-            signatures: progress.signatures,
-            batches_attested_with_signatures: progress.attested_with_signatures,
+            signatures: progress.signature_count,
+            batches_attested_with_signatures: progress.signature_attested_batch_count,
             lies: self.reader.false_responses,
-            superseded: progress.superseded,
-            unresolved: progress.unresolved,
-            client_ordered_transactions: progress.client_ordered_transactions,
-            unattested: progress.unattested,
-            changes: progress.changes,
+            superseded: progress.superseded_verdicts,
+            unresolved: progress.unresolved_verdicts,
+            client_ordered_transactions: progress.client_ordered_transaction_count,
+            unattested_batches: progress.unattested_batches,
+            configuration_changes: progress.configuration_changes,
         };
         if let Some(trust) = trust {
             trust.check_governance(&mut report);

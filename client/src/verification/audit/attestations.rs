@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use checker::attestation::{BATCHES_MAX, largest_agreement};
+use checker::attestation::{BATCHES_MAX, count_agreeing_provers};
 use checker::{Attestation, Verdict};
 use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
@@ -37,17 +37,17 @@ impl ReplayedHistory<'_> {
 }
 
 /// The result of checking the attestations that one node or archive provides for the audited batches.
-pub(super) struct AttestedRange {
+pub(super) struct AttestationResults {
     /// A partial audit summary, in which only the attestation fields are set.
     pub(super) audit: Audit,
     /// The number of attested batches whose attestations also cover signatures.
-    pub(super) batches_with_signatures: u64,
-    pub(super) superseded: Vec<UnprovedVerdict>,
-    pub(super) unresolved: Vec<UnprovedVerdict>,
-    pub(super) unattested: BatchSet,
+    pub(super) signature_attested_batch_count: u64,
+    pub(super) superseded_verdicts: Vec<UnprovedVerdict>,
+    pub(super) unresolved_verdicts: Vec<UnprovedVerdict>,
+    pub(super) unattested_batches: BatchSet,
 }
 
-impl AttestedRange {
+impl AttestationResults {
     fn is_complete(&self) -> bool {
         self.audit.problems.is_empty() && self.audit.missing_batches == 0
     }
@@ -65,39 +65,43 @@ impl Client {
         (from, last_batch): (u64, u64),
         mut history: ReplayedHistory<'_>,
         reader: &mut EvidenceReader<'_>,
-    ) -> Result<AttestedRange, Problem> {
-        let first = self.try_each_node(|| self.attestations(from), |_| true).await?;
+    ) -> Result<AttestationResults, Problem> {
+        let first_list = self.try_each_node(|| self.attestations(from), |_| true).await?;
         let source = self.endpoint_in_use();
         let needs_removal = |Numbered { attestation, .. }: &Numbered| {
             !attestation.findings.verdict.is_proved() && !history.removed_provers.0.contains_key(&attestation.prover)
         };
-        if history.has_later_batches && first.iter().any(needs_removal) {
+        if history.has_later_batches && first_list.iter().any(needs_removal) {
             history.current_provers = self.current_provers(history.trust, options).await;
         }
-        let found = check_attestations(options, last_batch, &first, &history);
+        let found = check_attestations(options, last_batch, &first_list, &history);
         if found.is_complete() || options.provers.is_empty() {
             return Ok(found);
         }
-        let genuine = |all: &[Numbered]| -> BTreeSet<Hash> {
-            let all = all.iter().map(|it| &it.attestation).filter(|it| it.findings.statement.first_batch <= last_batch);
-            all.filter(|it| it.verify_signature(&options.provers).is_ok()).map(Attestation::hash).collect()
+        let genuine = |candidates: &[Numbered]| -> BTreeSet<Hash> {
+            let candidates = candidates
+                .iter()
+                .map(|it| &it.attestation)
+                .filter(|it| it.findings.statement.first_batch <= last_batch);
+            candidates.filter(|it| it.verify_signature(&options.provers).is_ok()).map(Attestation::hash).collect()
         };
         for _ in 1..self.endpoint_count() {
-            self.fail_over_from(self.endpoint());
-            let Ok(other) = self.attestations(from).await else { continue };
-            let alternative = check_attestations(options, last_batch, &other, &history);
-            if !alternative.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
+            self.fail_over_from(self.current_endpoint_position());
+            let Ok(other_node) = self.attestations(from).await else { continue };
+            let alternative = check_attestations(options, last_batch, &other_node, &history);
+            if !alternative.is_complete() || !genuine(&first_list).is_subset(&genuine(&other_node)) {
                 continue;
             }
             // Compare only the attestation numbers that both lists cover, because an honest node may lag behind or may
             // have pruned fewer old attestations.
-            let overlap_start = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
-            let [suspect, correct] =
-                [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < overlap_start));
+            let overlap_start =
+                first_list.first().map_or(0, |it| it.number).max(other_node.first().map_or(0, |it| it.number));
+            let [suspect, correct] = [&first_list, &other_node]
+                .map(|candidates| candidates.iter().skip_while(move |it| it.number < overlap_start));
             if let Some((_, correct)) = suspect.zip(correct).find(|(suspect, correct)| suspect != correct) {
-                let other = self.endpoint_name();
+                let other_node = self.endpoint_name();
                 let description =
-                    format!("it withholds or corrupts attestation {}, which {other} serves", correct.number);
+                    format!("it withholds or corrupts attestation {}, which {other_node} serves", correct.number);
                 reader.record_false_response(source, correct.attestation.findings.statement.first_batch, description);
             }
             return Ok(alternative);
@@ -111,22 +115,23 @@ pub(super) fn check_attestations(
     last_batch: u64,
     attestations: &[Numbered],
     history: &ReplayedHistory<'_>,
-) -> AttestedRange {
+) -> AttestationResults {
     let mut audit = Audit::default();
     let mut by_end: BTreeMap<u64, Vec<&Attestation>> = BTreeMap::new();
-    for attestation in trusted_attestations(options, attestations, history, &mut audit) {
+    for attestation in collect_trusted_attestations(options, attestations, history, &mut audit) {
         by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
     }
     // An attestation covers at most `BATCHES_MAX` batches, which bounds the search for a batch's attestations.
     let span_max = saturating::to_u64(BATCHES_MAX);
-    let required = |replayed_batch: &Replayed| {
+    let required_prover_count = |replayed_batch: &Replayed| {
         options.required.max(history.trust.map_or(1, |trust| trust.provers_required(replayed_batch.after.epoch)))
     };
     let is_proved = |batch: u64, counts: fn(&Attestation) -> bool| {
-        let covering = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
-        let (provers, evidence) = largest_agreement(batch, covering.filter(|it| counts(it)));
+        let covering_attestations =
+            by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
+        let (provers, evidence) = count_agreeing_provers(batch, covering_attestations.filter(|it| counts(it)));
         history.batches.get(&batch).is_some_and(|replayed_batch| {
-            provers >= required(replayed_batch) && evidence == Some(replayed_batch.evidence)
+            provers >= required_prover_count(replayed_batch) && evidence == Some(replayed_batch.evidence)
         })
     };
     let (mut batches_with_signatures, mut unattested) = (0, BatchSet::default());
@@ -137,7 +142,7 @@ pub(super) fn check_attestations(
                 audit.attested_transactions += replayed_batch.transactions;
                 batches_with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
             }
-            Some(replayed_batch) if required(replayed_batch) == 0 => {}
+            Some(replayed_batch) if required_prover_count(replayed_batch) == 0 => {}
             Some(_) | None => unattested.insert(batch..=batch),
         }
     }
@@ -151,22 +156,31 @@ pub(super) fn check_attestations(
         {
             continue;
         }
-        let unproved = UnprovedVerdict::assess(found, history, |batch| is_proved(batch, |_| true));
-        if unproved.is_superseded() {
-            superseded.push(unproved);
-        } else if options.provers.contains(&unproved.prover) && history.batches.contains_key(&unproved.last_batch) {
-            let (verdict, remedy) = (visible_text(&unproved.verdict.to_string()).into_owned(), unproved.explanation());
+        let unproved_verdict = UnprovedVerdict::assess(found, history, |batch| is_proved(batch, |_| true));
+        if unproved_verdict.is_superseded() {
+            superseded.push(unproved_verdict);
+        } else if options.provers.contains(&unproved_verdict.prover)
+            && history.batches.contains_key(&unproved_verdict.last_batch)
+        {
+            let (verdict, remedy) =
+                (visible_text(&unproved_verdict.verdict.to_string()).into_owned(), unproved_verdict.explanation());
             audit.problems.push(format!("attestation {number} does not hold: its verdict is {verdict}. {remedy}"));
         } else {
-            unresolved.push(unproved);
+            unresolved.push(unproved_verdict);
         }
     }
-    AttestedRange { audit, batches_with_signatures, superseded, unresolved, unattested }
+    AttestationResults {
+        audit,
+        signature_attested_batch_count: batches_with_signatures,
+        superseded_verdicts: superseded,
+        unresolved_verdicts: unresolved,
+        unattested_batches: unattested,
+    }
 }
 
 /// Returns the attestations that are validly signed by trusted provers. Adds their counts to `audit`, and records a
 /// problem for each attestation that contradicts the replay and for each broken hash chain.
-fn trusted_attestations<'a>(
+fn collect_trusted_attestations<'a>(
     options: &AuditOptions,
     attestations: &'a [Numbered],
     history @ ReplayedHistory { batches: replayed, removed_provers, trust, .. }: &ReplayedHistory<'_>,
@@ -209,16 +223,16 @@ fn trusted_attestations<'a>(
     // Skip the hash chain check in an archive audit. A restore forks a prover's chain of attestations, and the archive
     // contains both branches.
     if history.segment_end.is_none() {
-        audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
+        audit.problems.extend(chains.iter().filter_map(|(prover, chain)| find_chain_defect(prover, chain)));
     }
     chains.into_values().flatten().collect()
 }
 
 /// Checks that a prover's attestations form a chain, regardless of their verdicts. Returns a description of the first
 /// defect, if any.
-fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String> {
-    let first = &attestations.first()?.findings;
-    if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
+fn find_chain_defect(prover: &Party, attestations: &[&Attestation]) -> Option<String> {
+    let first_findings = &attestations.first()?.findings;
+    if first_findings.statement.first_batch == 1 && first_findings.predecessor != Attestation::NONE {
         return Some(format!("the chain of prover {prover} begins with batch 1, but refers to a predecessor"));
     }
     let mut previous = *attestations.first()?;

@@ -5,7 +5,7 @@
 
 use checker::collect::TestimonyFault;
 use checker::frontier::Standing;
-use checker::signatures::{PrecheckedBatch, precheck};
+use checker::signatures::{PrecheckedBatch, precheck_batches};
 use checker::{Counterexample, Finding, Replay};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -17,24 +17,24 @@ use seams::compiled_once;
 use seams::saturating;
 use tokio::time::{sleep, timeout};
 
-use super::{AuditFault, NodeLie, Replayed, RollbackMode, replay_screened};
+use super::{AuditFault, NodeLie, Replayed, RollbackMode, replay_prechecked_batch};
 use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
 
 /// The size limit for a group of consecutive batches whose signatures are verified together.
-const GROUP_BYTES_MAX: usize = 1024 * 1024;
-const GROUP_BATCHES_MAX: usize = 512;
+const BATCH_GROUP_BYTES_MAX: usize = 1024 * 1024;
+const BATCHES_PER_GROUP_MAX: usize = 512;
 
 /// Fetches batch records for an audit, cross-checks them between nodes, and replays them.
 pub(super) struct EvidenceReader<'a> {
     client: &'a Client,
-    witnesses: Witnesses,
+    cross_check_nodes: Witnesses,
     /// The known number of nodes in the cluster.
     node_count: usize,
     /// The number of signatures verified so far.
-    pub(super) verified_signatures: u64,
+    pub(super) verified_signature_count: u64,
     /// The number of transactions whose signed `seen_head` field matches the replayed log, which proves that they were
     /// sequenced after that head.
-    pub(super) client_ordered_transactions: u64,
+    pub(super) client_ordered_transaction_count: u64,
     /// The first instance of false data from each faulty node.
     pub(super) false_responses: Vec<NodeLie>,
 }
@@ -63,7 +63,7 @@ impl Client {
     /// If no node provides the batch, or it has an invalid signature that a single faulty node may have introduced.
     #[compiled_once]
     pub async fn compared_batch(&self, batch: u64) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
-        self.compare_versions(batch, None).await
+        self.compare_batch_versions(batch, None).await
     }
 
     /// Fetches the replay's next batch from all nodes and returns the majority's version, like
@@ -74,11 +74,11 @@ impl Client {
     /// [`Self::compared_batch`].
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn compared_next_batch(&self, replay: &Replay) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
-        self.compare_versions(replay.frontier().batch + 1, Some(replay)).await
+    pub async fn cross_check_next_batch(&self, replay: &Replay) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        self.compare_batch_versions(replay.frontier().batch + 1, Some(replay)).await
     }
 
-    async fn compare_versions(
+    async fn compare_batch_versions(
         &self,
         batch: u64,
         replay: Option<&Replay>,
@@ -87,19 +87,20 @@ impl Client {
         let mut reader = EvidenceReader::new(self, 1);
         let record = reader.next_record(&mut evidence).await?;
         let versions = self.versions_of_batch(source, &record).await;
-        let unauthorized = |version: &ServedBatch| {
+        let find_policy_violation = |version: &ServedBatch| {
             let replay = replay?;
-            let finding = Box::new(precheck([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
+            let finding = Box::new(precheck_batches([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
             Some((version.record.clone(), AuditFault::Refuted { batch, finding }))
         };
-        let refuted: Vec<_> = versions.iter().filter_map(unauthorized).collect();
-        let chosen = most_served_versions(&versions).min_by_key(|version| known_fault(version, &refuted).is_some());
-        let Some(chosen) = chosen else { return Ok((record, Vec::new())) };
-        if let Some(explanation) = known_fault(chosen, &refuted) {
-            reader.require_second_node(chosen, &explanation).await?;
+        let refuted_versions: Vec<_> = versions.iter().filter_map(find_policy_violation).collect();
+        let majority_version = most_served_versions(&versions)
+            .min_by_key(|version| describe_batch_fault(version, &refuted_versions).is_some());
+        let Some(majority_version) = majority_version else { return Ok((record, Vec::new())) };
+        if let Some(explanation) = describe_batch_fault(majority_version, &refuted_versions) {
+            reader.require_second_node_confirmation(majority_version, &explanation).await?;
         }
-        reader.record_faulty_nodes(chosen, &versions, &refuted);
-        Ok((chosen.record.clone(), reader.false_responses))
+        reader.record_faulty_nodes(majority_version, &versions, &refuted_versions);
+        Ok((majority_version.record.clone(), reader.false_responses))
     }
 }
 
@@ -107,10 +108,10 @@ impl<'a> EvidenceReader<'a> {
     pub(super) fn new(client: &'a Client, node_count: usize) -> Self {
         Self {
             client,
-            witnesses: Witnesses::new(client),
+            cross_check_nodes: Witnesses::new(client),
             node_count,
-            verified_signatures: 0,
-            client_ordered_transactions: 0,
+            verified_signature_count: 0,
+            client_ordered_transaction_count: 0,
             false_responses: Vec::new(),
         }
     }
@@ -125,11 +126,11 @@ impl<'a> EvidenceReader<'a> {
         let (client, mut failures) = (self.client, 0_u32);
         while replay.frontier().batch < last_batch {
             let resumed_after = replay.frontier().batch;
-            let opened = client.try_each_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
-            let (source, mut evidence) = opened?;
+            let open_result = client.try_each_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
+            let (source, mut evidence) = open_result?;
             let problem = loop {
-                let (group, end) = self.next_group(&mut evidence, last_batch - replay.frontier().batch).await;
-                let source_is_correct = self.replay_group(source, &group, replay, on_accepted).await?;
+                let (group, end) = self.read_batch_group(&mut evidence, last_batch - replay.frontier().batch).await;
+                let source_is_correct = self.replay_batch_group(source, &group, replay, on_accepted).await?;
                 if replay.frontier().batch >= last_batch {
                     return Ok(());
                 }
@@ -145,7 +146,7 @@ impl<'a> EvidenceReader<'a> {
             if (problem.retry() == Retry::Never && client.endpoint_count() == 1) || failures > client.endpoint_count() {
                 return Err(problem.into());
             }
-            self.witnesses.pause(source);
+            self.cross_check_nodes.pause(source);
             client.fail_over_from(source);
             sleep(client.backoff(failures, &Problem { retry_after: None, ..problem })).await;
         }
@@ -161,12 +162,13 @@ impl<'a> EvidenceReader<'a> {
     ) -> Result<(), AuditFault> {
         let mut bytes = 0;
         let ends_group = |record: &BatchRecord| {
-            bytes = unpacked_bytes(&record.bundle).saturating_add(if bytes < GROUP_BYTES_MAX { bytes } else { 0 });
-            bytes >= GROUP_BYTES_MAX
+            bytes =
+                unpacked_bytes(&record.bundle).saturating_add(if bytes < BATCH_GROUP_BYTES_MAX { bytes } else { 0 });
+            bytes >= BATCH_GROUP_BYTES_MAX
         };
         for group in records.split_inclusive(ends_group) {
-            for (record, screened) in group.iter().zip(precheck(group)) {
-                on_accepted(record, self.replay(record, screened, replay, RollbackMode::Never)?);
+            for (record, screened) in group.iter().zip(precheck_batches(group)) {
+                on_accepted(record, self.replay_batch(record, screened, replay, RollbackMode::Never)?);
             }
         }
         Ok(())
@@ -176,7 +178,7 @@ impl<'a> EvidenceReader<'a> {
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
     ) -> Result<BatchRecord, Problem> {
-        match timeout(self.client.silence_max(), evidence.next()).await {
+        match timeout(self.client.response_wait_max(), evidence.next()).await {
             Ok(Some(record)) => record,
             Ok(None) => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the evidence stream")),
             Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, "the node stopped sending evidence")),
@@ -185,14 +187,14 @@ impl<'a> EvidenceReader<'a> {
 
     /// Reads up to `count` batches from the evidence stream. If the stream fails, returns the batches read so far
     /// together with the error.
-    async fn next_group(
+    async fn read_batch_group(
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
         count: u64,
     ) -> (Vec<BatchRecord>, Option<Problem>) {
-        let count = saturating::to_usize(count).min(GROUP_BATCHES_MAX);
+        let count = saturating::to_usize(count).min(BATCHES_PER_GROUP_MAX);
         let (mut group, mut bytes) = (Vec::new(), 0_usize);
-        while group.len() < count && bytes < GROUP_BYTES_MAX {
+        while group.len() < count && bytes < BATCH_GROUP_BYTES_MAX {
             match self.next_record(evidence).await {
                 Ok(record) => {
                     bytes = bytes
@@ -208,19 +210,19 @@ impl<'a> EvidenceReader<'a> {
 
     /// Cross-checks and replays a group of batches. Stops and returns false after the first batch that had to be taken
     /// from a node other than `source`.
-    async fn replay_group(
+    async fn replay_batch_group(
         &mut self,
         source: usize,
         group: &[BatchRecord],
         replay: &mut Replay,
         on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
     ) -> Result<bool, AuditFault> {
-        for (record, screened) in group.iter().zip(precheck(group)) {
-            let opinion = self.witnesses.compare(source, record).await;
-            let mut refuted = Vec::new();
+        for (record, screened) in group.iter().zip(precheck_batches(group)) {
+            let opinion = self.cross_check_nodes.compare(source, record).await;
+            let mut refuted_versions = Vec::new();
             if opinion != SecondOpinion::Differs {
                 let is_conclusive = opinion == SecondOpinion::Same || self.client.endpoint_count() == 1;
-                match self.replay(
+                match self.replay_batch(
                     record,
                     screened,
                     replay,
@@ -230,10 +232,10 @@ impl<'a> EvidenceReader<'a> {
                         on_accepted(record, replayed);
                         continue;
                     }
-                    Err(fault) => refuted.push((record.clone(), propagate_local_fault(fault)?)),
+                    Err(fault) => refuted_versions.push((record.clone(), propagate_local_fault(fault)?)),
                 }
             }
-            let (agreed, replayed) = self.resolve_disagreement(source, record, refuted, replay).await?;
+            let (agreed, replayed) = self.resolve_disagreement(source, record, refuted_versions, replay).await?;
             on_accepted(&agreed, replayed);
             if agreed != *record {
                 return Ok(false);
@@ -242,17 +244,18 @@ impl<'a> EvidenceReader<'a> {
         Ok(true)
     }
 
-    fn replay(
+    fn replay_batch(
         &mut self,
         record: &BatchRecord,
         screened: Result<PrecheckedBatch, TestimonyFault>,
         replay: &mut Replay,
         rollback: RollbackMode,
     ) -> Result<Replayed, AuditFault> {
-        let signatures = screened.as_ref().map_or(0, |screened| screened.verified_count().unwrap_or_default());
-        let (replayed, client_ordered) = replay_screened(record, screened, replay, rollback)?;
-        self.verified_signatures += signatures;
-        self.client_ordered_transactions += client_ordered;
+        let signatures =
+            screened.as_ref().map_or(0, |screened| screened.verified_signature_count().unwrap_or_default());
+        let (replayed, client_ordered) = replay_prechecked_batch(record, screened, replay, rollback)?;
+        self.verified_signature_count += signatures;
+        self.client_ordered_transaction_count += client_ordered;
         Ok(replayed)
     }
 
@@ -271,8 +274,8 @@ impl<'a> EvidenceReader<'a> {
             if is_tried || replay.frontier().standing == Standing::InsideBatch {
                 continue;
             }
-            for screened in precheck([&version.record]) {
-                match self.replay(&version.record, screened, replay, RollbackMode::OnFault) {
+            for screened in precheck_batches([&version.record]) {
+                match self.replay_batch(&version.record, screened, replay, RollbackMode::OnFault) {
                     Ok(replayed) => {
                         self.record_faulty_nodes(version, &versions, &refuted);
                         return Ok((version.record.clone(), replayed));
@@ -287,14 +290,16 @@ impl<'a> EvidenceReader<'a> {
                 // Require a second node to serve the same invalid batch before blaming the ledger. With only one
                 // endpoint, require this only for invalid signatures or keys. A node could forge those, because signed
                 // heads cover outcomes but not signatures.
-                if self.client.endpoint_count() > 1 || version.needs_second_node(counterexample(&fault)) {
-                    self.require_second_node(version, &describe_fault(&fault)).await?;
+                if self.client.endpoint_count() > 1 || version.needs_second_node(extract_counterexample(&fault)) {
+                    self.require_second_node_confirmation(version, &describe_fault(&fault)).await?;
                 }
                 return Err(fault);
             }
         }
-        let minority_nodes =
-            versions.iter().filter(|version| version.record == *record).map(|version| self.endpoint_names(version));
+        let minority_nodes = versions
+            .iter()
+            .filter(|version| version.record == *record)
+            .map(|version| self.format_endpoint_names(version));
         let message = format!(
             "batch {} cannot be checked: the version served by {} differs from that of the majority. Retry \
              without those nodes",
@@ -306,7 +311,11 @@ impl<'a> EvidenceReader<'a> {
 
     /// Fails unless an invalid batch can be attributed to the ledger rather than to one faulty node: either several
     /// nodes serve it, or the ledger has only one node.
-    async fn require_second_node(&mut self, version: &ServedBatch, explanation: &str) -> Result<(), Problem> {
+    async fn require_second_node_confirmation(
+        &mut self,
+        version: &ServedBatch,
+        explanation: &str,
+    ) -> Result<(), Problem> {
         if version.endpoints.len() > 1 || (self.node_count <= 1 && !self.client.has_several_voters().await) {
             return Ok(());
         }
@@ -315,7 +324,7 @@ impl<'a> EvidenceReader<'a> {
              it. Either that node is faulty or the ledger is incorrect. Retry with the endpoints of all nodes. \
              In that node's evidence: {explanation}",
             version.record.head.batch,
-            self.endpoint_names(version),
+            self.format_endpoint_names(version),
         );
         Err(Problem::new(ProblemKind::DoubtfulAnswer, message))
     }
@@ -329,14 +338,16 @@ impl<'a> EvidenceReader<'a> {
         refuted: &[(BatchRecord, AuditFault)],
     ) {
         for version in versions.iter().filter(|version| version.record != chosen.record) {
-            let explanation = known_fault(version, refuted);
+            let explanation = describe_batch_fault(version, refuted);
             if explanation.is_none() && version.endpoints.len() >= chosen.endpoints.len() {
                 continue;
             }
             let explanation =
                 explanation.map(|explanation| format!("; in its evidence: {explanation}")).unwrap_or_default();
-            let description =
-                format!("its version of the batch differs from that of {}{explanation}", self.endpoint_names(chosen));
+            let description = format!(
+                "its version of the batch differs from that of {}{explanation}",
+                self.format_endpoint_names(chosen)
+            );
             for endpoint in &version.endpoints {
                 self.record_false_response(*endpoint, chosen.record.head.batch, description.clone());
             }
@@ -344,21 +355,26 @@ impl<'a> EvidenceReader<'a> {
     }
 
     pub(super) fn record_false_response(&mut self, endpoint: usize, batch: u64, description: String) {
-        let endpoint = self.client.name_of(endpoint);
+        let endpoint = self.client.name_of_endpoint(endpoint);
         if self.false_responses.iter().all(|recorded| recorded.endpoint != endpoint) {
             tracing::warn!(endpoint, batch, what = description, "a node served false data during an audit");
             self.false_responses.push(NodeLie { endpoint, batch, what: description });
         }
     }
 
-    fn endpoint_names(&self, version: &ServedBatch) -> String {
-        version.endpoints.iter().map(|endpoint| self.client.name_of(*endpoint)).collect::<Vec<_>>().join(" and ")
+    fn format_endpoint_names(&self, version: &ServedBatch) -> String {
+        version
+            .endpoints
+            .iter()
+            .map(|endpoint| self.client.name_of_endpoint(*endpoint))
+            .collect::<Vec<_>>()
+            .join(" and ")
     }
 }
 
 fn most_served_versions(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
-    let most = versions.first().map_or(0, |version| version.endpoints.len());
-    versions.iter().take_while(move |version| version.endpoints.len() == most)
+    let highest_node_count = versions.first().map_or(0, |version| version.endpoints.len());
+    versions.iter().take_while(move |version| version.endpoints.len() == highest_node_count)
 }
 
 /// Returns `Err` for a local fault of the auditor, such as a failing disk, which must abort the audit. Returns `Ok` for
@@ -368,12 +384,12 @@ fn propagate_local_fault(fault: AuditFault) -> Result<AuditFault, AuditFault> {
 }
 
 /// Returns the reason why a version of a batch is invalid, if it is listed in `refuted` or fails stateless validation.
-fn known_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
-    let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
-    tried.map(|(_, fault)| describe_fault(fault)).or_else(|| version.fault())
+fn describe_batch_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
+    let refutation = refuted.iter().find(|(refutation, _)| *refutation == version.record);
+    refutation.map(|(_, fault)| describe_fault(fault)).or_else(|| version.fault())
 }
 
-fn counterexample(fault: &AuditFault) -> Option<&Counterexample> {
+fn extract_counterexample(fault: &AuditFault) -> Option<&Counterexample> {
     let AuditFault::Refuted { finding, .. } = fault else { return None };
     let Finding::Refuted(counterexample) = &**finding else { return None };
     Some(counterexample)

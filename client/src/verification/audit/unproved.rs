@@ -21,7 +21,7 @@ use crate::transaction::text::visible_text;
 use crate::verification::trust::Trust;
 
 /// The timeout for the status request that asks a node for its configured provers.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const PROOF_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An attestation with a REFUTED or INCONCLUSIVE verdict, together with the audit's own findings about its batches.
 #[derive(Debug, Clone, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
@@ -67,7 +67,7 @@ impl UnprovedVerdict {
         let (prover, findings) = (numbered.attestation.prover, &numbered.attestation.findings);
         let statement = &findings.statement;
         let batches = || statement.first_batch..=statement.last_batch;
-        let mut replayed = history.batches.range(batches());
+        let mut replayed_batches = history.batches.range(batches());
         let later_removal = history.current_provers.as_ref().filter(|(keys, _)| !keys.contains(&prover));
         let replayed_removal = history.removed_provers.0.get(&prover).map(|batch| ProverRemoval::Replayed(*batch));
         Self {
@@ -78,7 +78,7 @@ impl UnprovedVerdict {
             verdict: findings.verdict.clone(),
             is_replayed: batches().all(|batch| history.batches.contains_key(&batch)),
             is_proved_by_others: batches().all(is_proved),
-            has_different_evidence: replayed
+            has_different_evidence: replayed_batches
                 .any(|(batch, replayed_batch)| statement.evidence_of(*batch) != Some(replayed_batch.evidence)),
             removal: replayed_removal.or(later_removal.map(|(_, source)| *source)),
         }
@@ -139,14 +139,16 @@ impl Client {
     ) -> Option<(BTreeSet<Party>, ProverRemoval)> {
         match trust {
             Some(trust) => Some((trust.keys().provers.keys.clone(), ProverRemoval::TrustFile)),
-            None => self.configured_provers(options.nodes.required).await.zip(Some(ProverRemoval::ReportedByNodes)),
+            None => {
+                self.fetch_configured_provers(options.nodes.required).await.zip(Some(ProverRemoval::ReportedByNodes))
+            }
         }
     }
 
     /// Asks all nodes for their configured provers, and returns the union. Returns `None` if fewer than `quorum` nodes
     /// respond. `quorum` is capped at the client's number of endpoints.
-    async fn configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
-        let nodes = self.each(STATUS_TIMEOUT);
+    async fn fetch_configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
+        let nodes = self.each(PROOF_STATUS_TIMEOUT);
         let responses = join_all(nodes.iter().map(|node| node.proof_status(Consistency::Linearizable))).await;
         let statuses: Vec<_> = responses.into_iter().flatten().collect();
         let keys = statuses.iter().flat_map(|status| &status.provers).map(|prover| prover.key);

@@ -15,7 +15,7 @@ use crate::connection::client::Client;
 use crate::verification::heads::TrustedNodes;
 
 /// The maximum number of signing policy statements that are fetched concurrently.
-const FETCHES_MAX: usize = 8;
+const CONCURRENT_FETCHES_MAX: usize = 8;
 
 /// The records of parties' signing policies that enough trusted nodes have signed.
 pub(crate) struct TrustedPolicies<'a>(Vec<&'a SignedPolicyStatement>);
@@ -29,7 +29,7 @@ impl<'a> TrustedPolicies<'a> {
         nodes: &TrustedNodes,
         current_nodes: Option<&TrustedNodes>,
     ) -> Result<Self, InvalidProof> {
-        let mut trusted = Vec::new();
+        let mut trusted_statements = Vec::new();
         for signed in statements {
             if signed.signatures.is_empty() || !signed.signatures.iter().all(|it| signed.statement.is_signed(it)) {
                 return Err(InvalidProof::PolicyStatement(signed.statement.party));
@@ -39,21 +39,21 @@ impl<'a> TrustedPolicies<'a> {
                 signers.iter().filter(|node| nodes.keys.contains(node)).count() >= nodes.required.max(1)
             };
             if has_quorum(nodes) || current_nodes.is_some_and(has_quorum) {
-                trusted.push(signed);
+                trusted_statements.push(signed);
             }
         }
-        Ok(Self(trusted))
+        Ok(Self(trusted_statements))
     }
 
     /// Checks that each signer with a signing policy satisfied it at `log_position`. Without a log position, a policy
     /// from any time is accepted.
-    pub(super) fn check(
+    pub(super) fn check_signers(
         &self,
         received: &ReceivedTransaction,
         log_position: Option<Sequence>,
     ) -> Result<(), InvalidProof> {
         let body = &received.transaction().body;
-        for (party, authorization) in policy_signers(received) {
+        for (party, authorization) in signers_with_policy(received) {
             let is_authorized = self.0.iter().map(|signed| &signed.statement).any(|statement| {
                 (statement.cluster, statement.group, statement.party) == (body.cluster, body.group, party)
                     && log_position.is_none_or(|log_position| statement.covers(log_position))
@@ -67,7 +67,7 @@ impl<'a> TrustedPolicies<'a> {
     }
 }
 
-fn policy_signers(received: &ReceivedTransaction) -> impl Iterator<Item = (Party, Authorization)> {
+fn signers_with_policy(received: &ReceivedTransaction) -> impl Iterator<Item = (Party, Authorization)> {
     let signers = received.transaction().body.signers.iter().zip(received.authorizations());
     let with_policy = signers.filter(|(_, authorization)| matches!(**authorization, Authorization::Policy { .. }));
     with_policy.map(|(party, authorization)| (*party, authorization.into_owned()))
@@ -87,7 +87,7 @@ impl Client {
         for proof in proofs.iter().rev() {
             let Ok(received) = ReceivedTransaction::decode(&proof.transaction) else { continue };
             let log_position = proof.receipt.record.sequence;
-            let mut parties: Vec<Party> = policy_signers(&received).map(|(party, _)| party).collect();
+            let mut parties: Vec<Party> = signers_with_policy(&received).map(|(party, _)| party).collect();
             parties.retain(|party| {
                 !statements.iter().any(|it| it.statement.party == *party && it.statement.covers(log_position))
             });
@@ -100,7 +100,7 @@ impl Client {
                     Problem::new(ProblemKind::DoubtfulAnswer, message)
                 })
             });
-            statements.extend(fetches.buffered(FETCHES_MAX).try_collect::<Vec<_>>().await?);
+            statements.extend(fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect::<Vec<_>>().await?);
         }
         Ok(statements)
     }

@@ -21,13 +21,13 @@ impl Trust {
     /// # Errors
     /// If no node responds in time, or the newest head is untrusted because of an unresolved conflict.
     pub async fn audit_options(&self, client: &Client, first_batch: u64) -> Result<AuditOptions, Problem> {
-        let nodes = self.nodes_for(&self.newest).map_err(untrusted_response)?;
+        let nodes = self.nodes_for(&self.newest_head).map_err(untrusted_response_error)?;
         let provers = &self.keys.provers;
         let mut last_batch = None;
         if !provers.keys.is_empty() {
             let (status, keys) =
                 (client.proof_status(Consistency::Linearizable).await?, Vec::from_iter(provers.keys.clone()));
-            let last_checked_batch = status.spoken_of(&keys, provers.required.into()).min(self.newest.head.batch);
+            let last_checked_batch = status.spoken_of(&keys, provers.required.into()).min(self.newest_head.head.batch);
             last_batch = Some(last_checked_batch).filter(|batch| *batch >= first_batch);
         }
         Ok(AuditOptions { nodes, provers: self.all_provers(), required: 0, first_batch, last_batch })
@@ -53,24 +53,27 @@ impl Trust {
 
     /// Returns the newest head, or an error if a conflict between heads is unresolved.
     pub(crate) fn undisputed_head(&self) -> Result<Head, Problem> {
-        self.ensure_no_conflict().map(|()| self.newest.head).map_err(untrusted_response)
+        self.ensure_no_conflict().map(|()| self.newest_head.head).map_err(untrusted_response_error)
     }
 
     /// Compares the keys and governor-signed changes found by the replay with the trusted state, and adds a problem to
     /// the report for each difference.
     pub(crate) fn check_governance(&self, report: &mut AuditReport) {
-        let unknown = report.changes.iter().filter(|record| {
-            let signed =
-                record.change.as_ref().map(DecodedChange::decode_with_newest_protocol).and_then(DecodedChange::signed);
+        let unknown_changes = report.configuration_changes.iter().filter(|record| {
+            let signed = record
+                .change
+                .as_ref()
+                .map(DecodedChange::decode_with_newest_protocol)
+                .and_then(DecodedChange::into_signed_change);
             signed.is_some_and(|signed| !self.change_hashes().contains(&signed.change.hash()))
         });
         let problems = &mut report.audit.problems;
-        problems.extend(unknown.map(|record| {
+        problems.extend(unknown_changes.map(|record| {
             format!("batch {} contains a governor-signed change that is not in the trust file", record.head.batch)
         }));
-        let replayed = report.replay.governed_settings().map(LedgerKeys::of);
+        let replayed_keys = report.replay.governed_settings().map(LedgerKeys::of);
         if self.has_present_keys_in(report.replay.frontier().epoch) {
-            match (replayed, &self.applied_changes) {
+            match (replayed_keys, &self.applied_changes) {
                 (None, None) => {}
                 (Some(keys), _) if keys == self.keys => {}
                 (Some(keys), _) => {
@@ -94,6 +97,6 @@ impl Trust {
     }
 }
 
-fn untrusted_response(fault: impl ToString) -> Problem {
+fn untrusted_response_error(fault: impl ToString) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string())
 }

@@ -14,7 +14,7 @@ use super::{Acceptance, HeadComparison, Trust, TrustFault, TrustUpdate};
 use crate::connection::client::Client;
 
 /// The maximum number of update attempts. An attempt is repeated only if another process updated the file first.
-const ATTEMPTS_MAX: u32 = 20;
+const UPDATE_ATTEMPTS_MAX: u32 = 20;
 /// The permissions of a new trust file, before the umask. The file contains no secrets.
 const FILE_MODE: u32 = 0o666;
 
@@ -23,7 +23,7 @@ const FILE_MODE: u32 = 0o666;
 pub struct TrustFile {
     path: PathBuf,
     /// The file's content when it was last read or written.
-    stored: Trust,
+    saved_trust: Trust,
     trust: Trust,
 }
 
@@ -34,8 +34,8 @@ impl TrustFile {
     /// If the file is missing, cannot be read, or was edited by hand.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, TrustFault> {
         let path = path.into();
-        let stored = read_with_shared_lock(&path)?;
-        Ok(Self { path, trust: stored.clone(), stored })
+        let stored_trust = read_with_shared_lock(&path)?;
+        Ok(Self { path, trust: stored_trust.clone(), saved_trust: stored_trust })
     }
 
     /// Writes a new trust file.
@@ -51,7 +51,7 @@ impl TrustFile {
             _ => Err(io::Error::other("it already exists: run `seriatim trust update` to update it")),
         };
         seams::files::edit(&path, FILE_MODE, fill).map_err(|error| file_fault(&path, error))?;
-        Ok(Self { path, stored: trust.clone(), trust })
+        Ok(Self { path, saved_trust: trust.clone(), trust })
     }
 
     /// The path of the trust file.
@@ -69,7 +69,7 @@ impl TrustFile {
     /// Returns whether all updates have been written to the file. Updates remain unsaved only if the file is read-only.
     #[must_use]
     pub fn is_saved(&self) -> bool {
-        self.trust == self.stored
+        self.trust == self.saved_trust
     }
 
     /// Verifies a head and compares it with the previously seen heads, like [`Trust::observe`]. Then saves the head or
@@ -87,7 +87,7 @@ impl TrustFile {
     /// If the file cannot be read or written, or any error of [`Trust::update`].
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..UPDATE_ATTEMPTS_MAX {
             self.run_blocking(Self::reload).await?;
             let (before, mut after) = (self.trust.clone(), self.trust.clone());
             let outcome = after.update(client, acceptance).await;
@@ -119,11 +119,11 @@ impl TrustFile {
 
     /// Replaces the in-memory state with the file's content if another process has changed the file.
     fn adopt_file_content(&mut self, on_disk: Trust) -> Result<(), TrustFault> {
-        if on_disk.cluster() != self.stored.cluster() {
+        if on_disk.cluster() != self.saved_trust.cluster() {
             return Err(file_fault(&self.path, "it was replaced by the trust file of a different ledger"));
         }
-        if on_disk != self.stored {
-            (self.trust, self.stored) = (on_disk.clone(), on_disk);
+        if on_disk != self.saved_trust {
+            (self.trust, self.saved_trust) = (on_disk.clone(), on_disk);
         }
         Ok(())
     }
@@ -132,24 +132,24 @@ impl TrustFile {
     /// called twice.
     fn modify<T>(&mut self, change: impl Fn(&mut Trust) -> T) -> Result<T, TrustFault> {
         self.reload()?;
-        let mut changed = self.trust.clone();
-        let mut result = change(&mut changed);
+        let mut updated_trust = self.trust.clone();
+        let mut result = change(&mut updated_trust);
         let is_read_only = std::fs::metadata(&self.path).is_ok_and(|found| found.permissions().readonly());
-        if changed != self.stored && !is_read_only {
+        if updated_trust != self.saved_trust && !is_read_only {
             let path = self.path.clone();
-            let written = seams::files::edit(&path, FILE_MODE, |_bytes| {
-                read(&path).and_then(|found| self.adopt_file_content(found)).map_err(io::Error::other)?;
-                changed = self.trust.clone();
-                result = change(&mut changed);
-                changed.to_text().map(String::into_bytes).map_err(io::Error::other)
+            let write_result = seams::files::edit(&path, FILE_MODE, |_bytes| {
+                read_trust_file(&path).and_then(|found| self.adopt_file_content(found)).map_err(io::Error::other)?;
+                updated_trust = self.trust.clone();
+                result = change(&mut updated_trust);
+                updated_trust.to_text().map(String::into_bytes).map_err(io::Error::other)
             });
-            match written {
-                Ok(()) => self.stored = changed.clone(),
+            match write_result {
+                Ok(()) => self.saved_trust = updated_trust.clone(),
                 Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {}
                 Err(error) => return Err(error.downcast().unwrap_or_else(|error| file_fault(&path, error))),
             }
         }
-        self.trust = changed;
+        self.trust = updated_trust;
         Ok(result)
     }
 }
@@ -164,20 +164,20 @@ fn merge_update(current: &mut Trust, before: &Trust, after: &Trust) -> bool {
     observed_heads
         .into_iter()
         .filter(|head| !before.uncompared_heads.contains(head))
-        .for_each(|head| current.queue_uncompared(head));
+        .for_each(|head| current.queue_head_for_comparison(head));
     true
 }
 
 /// Reads the trust file under a shared lock. The lock prevents a partial read if the file is itself a mount point,
 /// because such a file is written in place rather than replaced atomically.
 fn read_with_shared_lock(path: &Path) -> Result<Trust, TrustFault> {
-    let locked = File::open(path).and_then(|file| file.lock_shared().map(|()| file));
-    let found = read(path);
-    drop(locked);
+    let locked_file = File::open(path).and_then(|file| file.lock_shared().map(|()| file));
+    let found = read_trust_file(path);
+    drop(locked_file);
     found
 }
 
-fn read(path: &Path) -> Result<Trust, TrustFault> {
+fn read_trust_file(path: &Path) -> Result<Trust, TrustFault> {
     let text = seams::files::read_text(path).map_err(|error| match error.kind() == ErrorKind::NotFound {
         true => file_fault(path, "it does not exist: create it with `seriatim trust init`"),
         false => file_fault(path, error),

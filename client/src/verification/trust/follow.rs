@@ -34,7 +34,7 @@ pub(super) struct ApprovedDiscontinuities {
     /// The earliest head to which the ledger was restored.
     pub(super) restored_head: Option<Head>,
     /// The shortest history retention period that was in force, in milliseconds.
-    pub(super) keep_history_ms: Option<u64>,
+    pub(super) history_retention_ms: Option<u64>,
 }
 
 impl ChangeChain {
@@ -65,14 +65,15 @@ impl ChangeChain {
             joining = remaining.saturating_add(count_admitted_nodes(change));
             previous = Some(change);
         }
-        let last = previous.ok_or_else(|| TrustFault::FalseAnswer("it withholds the governors' changes".to_owned()))?;
+        let last_change =
+            previous.ok_or_else(|| TrustFault::FalseAnswer("it withholds the governors' changes".to_owned()))?;
         let applied_changes = AppliedChanges {
             hashes: changes.iter().map(|signed| signed.change.hash()).collect(),
-            prepared_at: last.prepared_at,
-            epoch: last.epoch.saturating_add(1),
-            epoch_max: last.epoch.saturating_add(1).saturating_add(joining),
-            incarnation: last.after.incarnation,
-            keep_history_ms: last.after.keep_history_ms,
+            prepared_at: last_change.prepared_at,
+            epoch: last_change.epoch.saturating_add(1),
+            epoch_max: last_change.epoch.saturating_add(1).saturating_add(joining),
+            incarnation: last_change.after.incarnation,
+            history_retention_ms: last_change.after.keep_history_ms,
         };
         Ok(Self { changes, applied_changes })
     }
@@ -116,10 +117,11 @@ impl Trust {
         head: &Head,
         accepted: Option<Fingerprint>,
     ) -> Result<ApprovedDiscontinuities, TrustFault> {
-        let keep_history_ms = self.applied_changes.as_ref().and_then(|applied_changes| applied_changes.keep_history_ms);
-        let (keys, approved) = match (reported, &self.applied_changes) {
+        let keep_history_ms =
+            self.applied_changes.as_ref().and_then(|applied_changes| applied_changes.history_retention_ms);
+        let (keys, approved_changes) = match (reported, &self.applied_changes) {
             (ReportedKeys::Unchanged, _) => {
-                return Ok(ApprovedDiscontinuities { restored_head: None, keep_history_ms });
+                return Ok(ApprovedDiscontinuities { restored_head: None, history_retention_ms: keep_history_ms });
             }
             (ReportedKeys::Ungoverned(keys), None) if *keys == self.keys => {
                 return Ok(ApprovedDiscontinuities::default());
@@ -138,12 +140,12 @@ impl Trust {
                      same name. No key that you trust has signed this change"),
             ),
             (ReportedKeys::Changed(chain), Some(applied_changes)) => {
-                (chain.keys(), self.approved_suffix(applied_changes, chain))
+                (chain.keys(), self.approved_new_changes(applied_changes, chain))
             }
         };
         let fingerprint = keys.fingerprint(&self.cluster());
-        let approved = match approved {
-            Ok(approved) => approved,
+        let approved_changes = match approved_changes {
+            Ok(approved_changes) => approved_changes,
             Err(_) if accepted == Some(fingerprint) => &[],
             Err(cause) => {
                 return Err(TrustFault::Unapproved {
@@ -153,13 +155,16 @@ impl Trust {
                 });
             }
         };
-        let changes = approved.iter().map(|signed| &signed.change);
+        let changes = approved_changes.iter().map(|signed| &signed.change);
         // Ignore restores that were approved before the newest trusted head. Either such a restore never took place, or
         // the old cluster continued to run.
-        let restores = changes.clone().filter(|change| change.prepared_at >= self.newest.head.log_time);
+        let restores = changes.clone().filter(|change| change.prepared_at >= self.newest_head.head.log_time);
         let discontinuities = ApprovedDiscontinuities {
             restored_head: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
-            keep_history_ms: changes.filter_map(|change| change.after.keep_history_ms).chain(keep_history_ms).min(),
+            history_retention_ms: changes
+                .filter_map(|change| change.after.keep_history_ms)
+                .chain(keep_history_ms)
+                .min(),
         };
         self.apply_keys_unchecked(reported, head);
         Ok(discontinuities)
@@ -167,7 +172,7 @@ impl Trust {
 
     /// Returns the new changes in `chain`, starting with the first change that the currently trusted governors have
     /// signed. If there is no such change, the error explains why.
-    fn approved_suffix<'a>(
+    fn approved_new_changes<'a>(
         &self,
         applied_changes: &AppliedChanges,
         chain: &'a ChangeChain,
@@ -219,15 +224,16 @@ impl Trust {
         };
         let changes = chain.map_or(&[][..], |chain| &chain.changes);
         let old = std::mem::replace(&mut self.keys, keys);
-        let (mut retired, by_changes): (Vec<_>, Vec<_>) = self.retired.drain(..).partition(|it| it.change.is_none());
+        let (mut retired, by_changes): (Vec<_>, Vec<_>) =
+            self.retired_keys.drain(..).partition(|it| it.retiring_change_hash.is_none());
         let next = changes.first().map_or_else(|| self.keys.clone(), |first| LedgerKeys::of(&first.change.before));
         if self.applied_changes.is_none() && !old.nodes.keys.is_empty() && nodes_or_provers_differ(&old, &next) {
             // No signed change records when the old keys were replaced, so estimate their last trusted epoch from the
             // known heads and changes.
             let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
-            let last_epoch = replaced_by.saturating_sub(1).max(self.newest.head.epoch);
-            let last = Some(LedgerExtent::from_head(if head.batch < self.newest.head.batch {
-                &self.newest.head
+            let last_epoch = replaced_by.saturating_sub(1).max(self.newest_head.head.epoch);
+            let last_trusted_extent = Some(LedgerExtent::from_head(if head.batch < self.newest_head.head.batch {
+                &self.newest_head.head
             } else {
                 head
             }));
@@ -235,8 +241,8 @@ impl Trust {
                 nodes: old.nodes,
                 provers: old.provers,
                 last_epoch,
-                extent_max: last,
-                change: None,
+                extent_max: last_trusted_extent,
+                retiring_change_hash: None,
             });
         }
         self.restores.clear();
@@ -245,16 +251,20 @@ impl Trust {
             // allowed extra epochs for approved nodes to join.
             retired
                 .iter_mut()
-                .filter(|it| it.change.is_some())
+                .filter(|it| it.retiring_change_hash.is_some())
                 .for_each(|it| it.last_epoch = it.last_epoch.min(change.epoch));
             for mut keys in keys_retired_by(change) {
-                let known = by_changes.iter().find(|it| (it.change, &it.nodes) == (keys.change, &keys.nodes));
-                keys.extent_max = known.and_then(|known| known.extent_max);
+                let previous_entry = by_changes
+                    .iter()
+                    .find(|it| (it.retiring_change_hash, &it.nodes) == (keys.retiring_change_hash, &keys.nodes));
+                keys.extent_max = previous_entry.and_then(|previous_entry| previous_entry.extent_max);
                 retired.push(keys);
             }
             if let Some(restored_head) = change.restored.map(|point| point.head) {
-                let ended = retired.iter_mut().filter(|it| it.change.is_none() || it.last_epoch <= restored_head.epoch);
-                ended.for_each(|it| it.limit_to(LedgerExtent::from_head(&restored_head)));
+                let retired_before_restore = retired
+                    .iter_mut()
+                    .filter(|it| it.retiring_change_hash.is_none() || it.last_epoch <= restored_head.epoch);
+                retired_before_restore.for_each(|it| it.limit_trust_to(LedgerExtent::from_head(&restored_head)));
                 self.restores.push(ApprovedRestore {
                     batch: restored_head.batch,
                     epoch: restored_head.epoch,
@@ -262,16 +272,18 @@ impl Trust {
                 });
             }
         }
-        (self.retired, self.applied_changes) = (retired, chain.map(|chain| chain.applied_changes.clone()));
+        (self.retired_keys, self.applied_changes) = (retired, chain.map(|chain| chain.applied_changes.clone()));
     }
 
     /// Restricts retired keys to the batches before `head`, if they were retired in an earlier epoch than that of
     /// `head`. Keys that already have a batch limit are unchanged.
     pub(super) fn limit_retired_keys(&mut self, head: &Head) {
         let before = LedgerExtent { batch: head.batch.saturating_sub(1), ..LedgerExtent::from_head(head) };
-        let ended =
-            self.retired.iter_mut().filter(|retired| retired.extent_max.is_none() && retired.last_epoch < head.epoch);
-        ended.for_each(|retired| retired.limit_to(before));
+        let keys_to_limit = self
+            .retired_keys
+            .iter_mut()
+            .filter(|retired| retired.extent_max.is_none() && retired.last_epoch < head.epoch);
+        keys_to_limit.for_each(|retired| retired.limit_trust_to(before));
     }
 }
 
@@ -286,11 +298,25 @@ fn nodes_or_provers_differ(before: &LedgerKeys, after: &LedgerKeys) -> bool {
 fn keys_retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
     let (before, after) = (LedgerKeys::of(&change.before), LedgerKeys::of(&change.after));
     let hash: Option<Hash> = Some(change.hash());
-    let until = |nodes, provers, last_epoch| RetiredKeys { nodes, provers, last_epoch, extent_max: None, change: hash };
-    let staying = Quorum::new(before.nodes.required, before.nodes.keys.intersection(&after.nodes.keys).copied());
-    let sign_alone = after.nodes.required > staying.required && staying.keys.len() >= usize::from(staying.required);
-    let joining = sign_alone
-        .then(|| until(staying, after.provers.clone(), change.epoch.saturating_add(count_admitted_nodes(change))));
-    let replaced = nodes_or_provers_differ(&before, &after).then(|| until(before.nodes, before.provers, change.epoch));
-    replaced.into_iter().chain(joining).collect()
+    let keys_trusted_until = |nodes, provers, last_epoch| RetiredKeys {
+        nodes,
+        provers,
+        last_epoch,
+        extent_max: None,
+        retiring_change_hash: hash,
+    };
+    let continuing_nodes =
+        Quorum::new(before.nodes.required, before.nodes.keys.intersection(&after.nodes.keys).copied());
+    let sign_alone = after.nodes.required > continuing_nodes.required
+        && continuing_nodes.keys.len() >= usize::from(continuing_nodes.required);
+    let transitional_keys = sign_alone.then(|| {
+        keys_trusted_until(
+            continuing_nodes,
+            after.provers.clone(),
+            change.epoch.saturating_add(count_admitted_nodes(change)),
+        )
+    });
+    let replaced_keys = nodes_or_provers_differ(&before, &after)
+        .then(|| keys_trusted_until(before.nodes, before.provers, change.epoch));
+    replaced_keys.into_iter().chain(transitional_keys).collect()
 }

@@ -89,7 +89,7 @@ impl Trust {
     /// Returns the newest trusted head, against which other heads are compared.
     #[must_use]
     pub const fn newest(&self) -> &SignedHead {
-        &self.newest
+        &self.newest_head
     }
 
     /// Returns the heads that were observed offline and still await a consistency check by [`Self::update`].
@@ -123,22 +123,23 @@ impl Trust {
         let contradicts = |known: &&SignedHead| heads_contradict(&known.head, &found.head);
         // Look for a contradiction only among heads that the current nodes signed. A head signed by retired keys may be
         // forged, so it is not evidence of a fork.
-        let refuting = self.uncompared_heads.iter().filter(contradicts).find(|known| current_nodes.signed(known));
-        if let Some(known) = Some(&self.newest).filter(contradicts).or(refuting).cloned() {
+        let contradicting_head =
+            self.uncompared_heads.iter().filter(contradicts).find(|known| current_nodes.signed(known));
+        if let Some(known) = Some(&self.newest_head).filter(contradicts).or(contradicting_head).cloned() {
             let batch = found.head.batch;
             if self.may_be_lost(&found.head) {
                 return Err(TrustFault::Lost { batch });
             }
-            if !current_nodes.signed(&found) && found.head.epoch < self.newest.head.epoch {
+            if !current_nodes.signed(&found) && found.head.epoch < self.newest_head.head.epoch {
                 return Err(TrustFault::RetiredKeys { batch, last_epoch: found.head.epoch });
             }
             self.conflict = Some(HeadConflict { kind: HeadConflictKind::Fork, known, found });
             return self.ensure_no_conflict().map(|()| HeadComparison::Uncompared);
         }
-        if found.head.size == self.newest.head.size && found.head.batch <= self.newest.head.batch {
+        if found.head.size == self.newest_head.head.size && found.head.batch <= self.newest_head.head.batch {
             return Ok(HeadComparison::SameLog);
         }
-        self.queue_uncompared(found);
+        self.queue_head_for_comparison(found);
         Ok(HeadComparison::Uncompared)
     }
 
@@ -148,15 +149,15 @@ impl Trust {
     /// If the head belongs to another ledger or was lost in a restore, or a conflict is unresolved. Contradictory heads
     /// yield `Ok(None)` instead.
     pub fn compare_unsigned(&self, head: &Head) -> Result<Option<HeadComparison>, TrustFault> {
-        self.check_ledger(head)?;
+        self.check_same_ledger(head)?;
         self.ensure_no_conflict()?;
-        self.ensure_not_lost(head)?;
-        let is_same = head.size == self.newest.head.size;
+        self.ensure_head_not_discarded(head)?;
+        let is_same = head.size == self.newest_head.head.size;
         let comparison = if is_same { HeadComparison::SameLog } else { HeadComparison::Uncompared };
-        Ok((!heads_contradict(&self.newest.head, head)).then_some(comparison))
+        Ok((!heads_contradict(&self.newest_head.head, head)).then_some(comparison))
     }
 
-    pub(super) fn queue_uncompared(&mut self, signed: SignedHead) {
+    pub(super) fn queue_head_for_comparison(&mut self, signed: SignedHead) {
         if self.uncompared_heads.iter().all(|known| known.head != signed.head) {
             self.uncompared_heads.push(signed);
         }
@@ -167,13 +168,13 @@ impl Trust {
         self.conflict.clone().map_or(Ok(()), |conflict| Err(TrustFault::Conflict(Box::new(conflict))))
     }
 
-    pub(super) fn ensure_not_lost(&self, head: &Head) -> Result<(), TrustFault> {
-        let newest = &self.newest.head;
+    pub(super) fn ensure_head_not_discarded(&self, head: &Head) -> Result<(), TrustFault> {
+        let newest = &self.newest_head.head;
         let is_after = |restore: &ApprovedRestore| {
             // Cap the approval time at the newest head's log time, because the governor's clock may be ahead of the
             // ledger's clock.
-            let is_older = head.log_time < restore.approved_at.min(newest.log_time);
-            head.batch > restore.batch && (head.epoch <= restore.epoch || is_older)
+            let predates_approval = head.log_time < restore.approved_at.min(newest.log_time);
+            head.batch > restore.batch && (head.epoch <= restore.epoch || predates_approval)
         };
         let is_lost = self.restores.iter().any(is_after) || self.past_conflicts.iter().any(|it| it.known.head == *head);
         if is_lost && head != newest { Err(TrustFault::Lost { batch: head.batch }) } else { Ok(()) }

@@ -12,9 +12,9 @@ use seams::saturating;
 
 /// The number of five-digit groups in a fingerprint, which gives 132 bits. A second preimage is infeasible, and even an
 /// operator who chooses both sets of keys needs 2^66 attempts to find a collision.
-const FINGERPRINT_GROUPS: usize = 8;
-const GROUP_DIGITS: usize = 5;
-const GROUP_MODULUS: u32 = 100_000;
+const FINGERPRINT_GROUP_COUNT: usize = 8;
+const DIGITS_PER_GROUP: usize = 5;
+const DIGIT_GROUP_MODULUS: u32 = 100_000;
 
 /// A ledger's governor, node and prover keys, each with a signature threshold. The threshold of an empty set is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
@@ -46,9 +46,9 @@ impl LedgerKeys {
     #[must_use]
     pub fn fingerprint(&self, cluster: &ClusterId) -> Fingerprint {
         let hash = tagged_hash(b"seriatim trust 1", &[cluster.as_bytes(), &canonical_bytes(self)]);
-        let mut groups = [0; FINGERPRINT_GROUPS];
+        let mut groups = [0; FINGERPRINT_GROUP_COUNT];
         for (group, bytes) in groups.iter_mut().zip(hash.as_chunks().0) {
-            *group = u32::from_le_bytes(*bytes) % GROUP_MODULUS;
+            *group = u32::from_le_bytes(*bytes) % DIGIT_GROUP_MODULUS;
         }
         Fingerprint(groups)
     }
@@ -101,7 +101,7 @@ pub(super) struct RetiredKeys {
     pub(super) extent_max: Option<LedgerExtent>,
     /// The hash of the governor-signed change that retired the keys, or `None` if the user explicitly accepted new keys
     /// instead.
-    pub(super) change: Option<Hash>,
+    pub(super) retiring_change_hash: Option<Hash>,
 }
 
 impl RetiredKeys {
@@ -110,14 +110,17 @@ impl RetiredKeys {
     }
 
     pub(super) fn are_trusted_up_to(&self, end: &Frontier) -> bool {
-        self.are_trusted_within(end.epoch, LedgerExtent { batch: end.batch, size: end.next, log_time: end.log_time })
+        self.are_trusted_within(
+            end.epoch,
+            LedgerExtent { batch: end.batch, transaction_count: end.next, log_time: end.log_time },
+        )
     }
 
     fn are_trusted_within(&self, epoch: u64, extent: LedgerExtent) -> bool {
         epoch <= self.last_epoch && self.extent_max.is_none_or(|extent_max| extent.fieldwise_min(extent_max) == extent)
     }
 
-    pub(super) fn limit_to(&mut self, extent: LedgerExtent) {
+    pub(super) fn limit_trust_to(&mut self, extent: LedgerExtent) {
         self.extent_max = Some(self.extent_max.map_or(extent, |extent_max| extent_max.fieldwise_min(extent)));
     }
 }
@@ -126,19 +129,19 @@ impl RetiredKeys {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct LedgerExtent {
     pub(super) batch: u64,
-    pub(super) size: Sequence,
+    pub(super) transaction_count: Sequence,
     pub(super) log_time: LogTime,
 }
 
 impl LedgerExtent {
     pub(super) const fn from_head(head: &Head) -> Self {
-        Self { batch: head.batch, size: head.size, log_time: head.log_time }
+        Self { batch: head.batch, transaction_count: head.size, log_time: head.log_time }
     }
 
     fn fieldwise_min(self, other: Self) -> Self {
         Self {
             batch: self.batch.min(other.batch),
-            size: self.size.min(other.size),
+            transaction_count: self.transaction_count.min(other.transaction_count),
             log_time: self.log_time.min(other.log_time),
         }
     }
@@ -147,7 +150,7 @@ impl LedgerExtent {
 /// A 40-digit digest of a ledger's name and its current governors, nodes and provers. It does not depend on heads or
 /// history, so all up-to-date participants have the same fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fingerprint([u32; FINGERPRINT_GROUPS]);
+pub struct Fingerprint([u32; FINGERPRINT_GROUP_COUNT]);
 
 impl Fingerprint {
     /// The fingerprint of a ledger with these settings.
@@ -159,7 +162,7 @@ impl Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0.map(|group| format!("{group:0GROUP_DIGITS$}")).join("-"))
+        formatter.write_str(&self.0.map(|group| format!("{group:0DIGITS_PER_GROUP$}")).join("-"))
     }
 }
 
@@ -180,11 +183,11 @@ impl FromStr for Fingerprint {
         };
         let digits =
             text.chars().filter(|character| !is_separator(character)).map(digit).collect::<Result<Vec<_>, _>>()?;
-        if digits.len() != FINGERPRINT_GROUPS * GROUP_DIGITS {
+        if digits.len() != FINGERPRINT_GROUP_COUNT * DIGITS_PER_GROUP {
             return Err(FingerprintSyntax(digits.len().to_string()));
         }
-        let mut groups = [0; FINGERPRINT_GROUPS];
-        for (group, digits) in groups.iter_mut().zip(digits.chunks(GROUP_DIGITS)) {
+        let mut groups = [0; FINGERPRINT_GROUP_COUNT];
+        for (group, digits) in groups.iter_mut().zip(digits.chunks(DIGITS_PER_GROUP)) {
             *group = digits.iter().fold(0, |number, digit| 10 * number + digit);
         }
         Ok(Self(groups))

@@ -17,43 +17,43 @@ const EDITED_FILE_MESSAGE: &str = "it was edited or corrupted. Restore it from a
      --fingerprint FINGERPRINT`";
 
 #[derive(Deserialize)]
-struct FormatText {
+struct FormatVersionToml {
     format: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TrustText {
+struct TrustToml {
     format: u32,
     ledger: String,
     fingerprint: String,
     checksum: String,
-    governors: QuorumText,
-    nodes: QuorumText,
-    provers: QuorumText,
-    newest_head: HeadText,
-    conflict: Option<ConflictText>,
-    changes: Option<ChangesText>,
+    governors: QuorumToml,
+    nodes: QuorumToml,
+    provers: QuorumToml,
+    newest_head: HeadToml,
+    conflict: Option<HeadConflictToml>,
+    changes: Option<AppliedChangesToml>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    retired: Vec<RetiredText>,
+    retired: Vec<RetiredKeysToml>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    restores: Vec<RestoreText>,
+    restores: Vec<ApprovedRestoreToml>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    uncompared_heads: Vec<HeadText>,
+    uncompared_heads: Vec<HeadToml>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    past_conflicts: Vec<ConflictText>,
+    past_conflicts: Vec<HeadConflictToml>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct QuorumText {
+struct QuorumToml {
     required: u16,
     keys: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HeadText {
+struct HeadToml {
     batch: String,
     /// The canonical bytes of the signed head.
     canonical: String,
@@ -61,15 +61,15 @@ struct HeadText {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ConflictText {
+struct HeadConflictToml {
     is_fork: bool,
-    known: HeadText,
-    found: HeadText,
+    known: HeadToml,
+    found: HeadToml,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ChangesText {
+struct AppliedChangesToml {
     hashes: Vec<String>,
     prepared_at_ms: u64,
     epoch: u64,
@@ -80,17 +80,17 @@ struct ChangesText {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RetiredText {
+struct RetiredKeysToml {
     last_epoch: u64,
     change: Option<String>,
-    last: Option<ExtentText>,
-    nodes: QuorumText,
-    provers: QuorumText,
+    last: Option<LedgerExtentToml>,
+    nodes: QuorumToml,
+    provers: QuorumToml,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ExtentText {
+struct LedgerExtentToml {
     batch: u64,
     transactions: u64,
     log_time_ms: u64,
@@ -98,7 +98,7 @@ struct ExtentText {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RestoreText {
+struct ApprovedRestoreToml {
     batch: u64,
     epoch: u64,
     approved_at_ms: u64,
@@ -110,7 +110,7 @@ impl Trust {
     /// # Errors
     /// If a number is too large for TOML, which no honest ledger reaches.
     pub fn to_text(&self) -> Result<String, String> {
-        Ok(format!("{HEADER_COMMENT}{}", to_toml(&TrustText::from_trust(self))?))
+        Ok(format!("{HEADER_COMMENT}{}", to_toml(&TrustToml::from_trust(self))?))
     }
 
     /// Reads the text of a trust file.
@@ -119,7 +119,7 @@ impl Trust {
     /// If the text is not a trust file, or was edited by hand. The message includes a remedy.
     pub fn from_text(text: &str) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}');
-        let unreadable = |fault: toml::de::Error| {
+        let describe_parse_error = |fault: toml::de::Error| {
             let line =
                 fault.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
             format!(
@@ -128,7 +128,7 @@ impl Trust {
                 crate::transaction::text::visible_text(fault.message())
             )
         };
-        match toml::from_str::<FormatText>(text).map_err(unreadable)?.format {
+        match toml::from_str::<FormatVersionToml>(text).map_err(describe_parse_error)?.format {
             Some(FORMAT_VERSION) => {}
             Some(other) => {
                 return Err(format!(
@@ -137,15 +137,15 @@ impl Trust {
             }
             None => return Err("it is not a trust file: create one with `seriatim trust init`".to_owned()),
         }
-        let actual: TrustText = toml::from_str(text).map_err(unreadable)?;
+        let actual: TrustToml = toml::from_str(text).map_err(describe_parse_error)?;
         let trust = actual
             .to_trust()
             .map_err(|reason| format!("{}: {EDITED_FILE_MESSAGE}", crate::transaction::text::visible_text(&reason)))?;
-        if ClusterId::of_name(&trust.name) != trust.cluster() {
+        if ClusterId::of_name(&trust.ledger_name) != trust.cluster() {
             return Err(format!("its head belongs to a different ledger: {EDITED_FILE_MESSAGE}"));
         }
         // recompute the derived fields (fingerprint, checksum and head summaries) and compare them with the file
-        let (actual, expected) = (to_toml(&actual)?, to_toml(&TrustText::from_trust(&trust))?);
+        let (actual, expected) = (to_toml(&actual)?, to_toml(&TrustToml::from_trust(&trust))?);
         let difference =
             actual.lines().zip(expected.lines()).find(|(actual, expected)| !actual.eq_ignore_ascii_case(expected));
         match difference.map(|(actual, _)| actual.split(" = ").next().unwrap_or(actual).trim()) {
@@ -158,7 +158,7 @@ impl Trust {
     }
 }
 
-fn to_toml(text: &TrustText) -> Result<String, String> {
+fn to_toml(text: &TrustToml) -> Result<String, String> {
     toml::to_string_pretty(text).map_err(|fault| fault.to_string())
 }
 
@@ -166,56 +166,56 @@ fn parse_value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, Str
     text.parse().map_err(|fault: T::Err| fault.to_string())
 }
 
-impl TrustText {
+impl TrustToml {
     fn from_trust(trust: &Trust) -> Self {
-        let restore = |it: &ApprovedRestore| RestoreText {
+        let restore = |it: &ApprovedRestore| ApprovedRestoreToml {
             batch: it.batch,
             epoch: it.epoch,
             approved_at_ms: it.approved_at.unix_millis(),
         };
         Self {
             format: FORMAT_VERSION,
-            ledger: trust.name.clone(),
+            ledger: trust.ledger_name.clone(),
             fingerprint: trust.fingerprint().to_string(),
             checksum: Hash::from_bytes(tagged_hash(b"seriatim trust f", &[&canonical_bytes(trust)])).to_string(),
-            governors: QuorumText::from_quorum(&trust.keys.governors),
-            nodes: QuorumText::from_quorum(&trust.keys.nodes),
-            provers: QuorumText::from_quorum(&trust.keys.provers),
-            newest_head: HeadText::from_head(&trust.newest),
-            conflict: trust.conflict.as_ref().map(ConflictText::from_conflict),
-            changes: trust.applied_changes.as_ref().map(ChangesText::from_changes),
-            retired: trust.retired.iter().map(RetiredText::from_retired_keys).collect(),
+            governors: QuorumToml::from_quorum(&trust.keys.governors),
+            nodes: QuorumToml::from_quorum(&trust.keys.nodes),
+            provers: QuorumToml::from_quorum(&trust.keys.provers),
+            newest_head: HeadToml::from_head(&trust.newest_head),
+            conflict: trust.conflict.as_ref().map(HeadConflictToml::from_conflict),
+            changes: trust.applied_changes.as_ref().map(AppliedChangesToml::from_changes),
+            retired: trust.retired_keys.iter().map(RetiredKeysToml::from_retired_keys).collect(),
             restores: trust.restores.iter().map(restore).collect(),
-            uncompared_heads: trust.uncompared_heads.iter().map(HeadText::from_head).collect(),
-            past_conflicts: trust.past_conflicts.iter().map(ConflictText::from_conflict).collect(),
+            uncompared_heads: trust.uncompared_heads.iter().map(HeadToml::from_head).collect(),
+            past_conflicts: trust.past_conflicts.iter().map(HeadConflictToml::from_conflict).collect(),
         }
     }
 
     fn to_trust(&self) -> Result<Trust, String> {
-        let restore = |it: &RestoreText| ApprovedRestore {
+        let restore = |it: &ApprovedRestoreToml| ApprovedRestore {
             batch: it.batch,
             epoch: it.epoch,
             approved_at: LogTime::from_unix_millis(it.approved_at_ms),
         };
         Ok(Trust {
-            name: self.ledger.clone(),
+            ledger_name: self.ledger.clone(),
             keys: LedgerKeys {
                 governors: self.governors.decode()?,
                 nodes: self.nodes.decode()?,
                 provers: self.provers.decode()?,
             },
-            retired: self.retired.iter().map(RetiredText::decode).collect::<Result<_, _>>()?,
-            applied_changes: self.changes.as_ref().map(ChangesText::decode).transpose()?,
+            retired_keys: self.retired.iter().map(RetiredKeysToml::decode).collect::<Result<_, _>>()?,
+            applied_changes: self.changes.as_ref().map(AppliedChangesToml::decode).transpose()?,
             restores: self.restores.iter().map(restore).collect(),
-            newest: self.newest_head.decode()?,
-            uncompared_heads: self.uncompared_heads.iter().map(HeadText::decode).collect::<Result<_, _>>()?,
-            conflict: self.conflict.as_ref().map(ConflictText::decode).transpose()?,
-            past_conflicts: self.past_conflicts.iter().map(ConflictText::decode).collect::<Result<_, _>>()?,
+            newest_head: self.newest_head.decode()?,
+            uncompared_heads: self.uncompared_heads.iter().map(HeadToml::decode).collect::<Result<_, _>>()?,
+            conflict: self.conflict.as_ref().map(HeadConflictToml::decode).transpose()?,
+            past_conflicts: self.past_conflicts.iter().map(HeadConflictToml::decode).collect::<Result<_, _>>()?,
         })
     }
 }
 
-impl QuorumText {
+impl QuorumToml {
     fn from_quorum(quorum: &Quorum) -> Self {
         Self { required: quorum.required, keys: quorum.keys.iter().map(ToString::to_string).collect() }
     }
@@ -228,7 +228,7 @@ impl QuorumText {
     }
 }
 
-impl HeadText {
+impl HeadToml {
     fn from_head(signed: &SignedHead) -> Self {
         let head = &signed.head;
         let batch = format!("{}, in epoch {}, after {} transactions", head.batch, head.epoch, head.size);
@@ -241,12 +241,12 @@ impl HeadText {
     }
 }
 
-impl ConflictText {
+impl HeadConflictToml {
     fn from_conflict(HeadConflict { kind, known, found }: &HeadConflict) -> Self {
         Self {
             is_fork: *kind == HeadConflictKind::Fork,
-            known: HeadText::from_head(known),
-            found: HeadText::from_head(found),
+            known: HeadToml::from_head(known),
+            found: HeadToml::from_head(found),
         }
     }
 
@@ -256,7 +256,7 @@ impl ConflictText {
     }
 }
 
-impl ChangesText {
+impl AppliedChangesToml {
     fn from_changes(applied_changes: &AppliedChanges) -> Self {
         Self {
             hashes: applied_changes.hashes.iter().map(ToString::to_string).collect(),
@@ -264,7 +264,7 @@ impl ChangesText {
             epoch: applied_changes.epoch,
             epoch_max: applied_changes.epoch_max,
             incarnation: hex::encode(applied_changes.incarnation),
-            keep_history_ms: applied_changes.keep_history_ms,
+            keep_history_ms: applied_changes.history_retention_ms,
         }
     }
 
@@ -278,31 +278,31 @@ impl ChangesText {
             epoch: self.epoch,
             epoch_max: self.epoch_max,
             incarnation,
-            keep_history_ms: self.keep_history_ms,
+            history_retention_ms: self.keep_history_ms,
         })
     }
 }
 
-impl RetiredText {
+impl RetiredKeysToml {
     fn from_retired_keys(retired: &RetiredKeys) -> Self {
-        let extent = |it: LedgerExtent| ExtentText {
+        let extent = |it: LedgerExtent| LedgerExtentToml {
             batch: it.batch,
-            transactions: it.size.get(),
+            transactions: it.transaction_count.get(),
             log_time_ms: it.log_time.unix_millis(),
         };
         Self {
             last_epoch: retired.last_epoch,
-            change: retired.change.map(|hash| hash.to_string()),
+            change: retired.retiring_change_hash.map(|hash| hash.to_string()),
             last: retired.extent_max.map(extent),
-            nodes: QuorumText::from_quorum(&retired.nodes),
-            provers: QuorumText::from_quorum(&retired.provers),
+            nodes: QuorumToml::from_quorum(&retired.nodes),
+            provers: QuorumToml::from_quorum(&retired.provers),
         }
     }
 
     fn decode(&self) -> Result<RetiredKeys, String> {
-        let extent = |it: &ExtentText| LedgerExtent {
+        let extent = |it: &LedgerExtentToml| LedgerExtent {
             batch: it.batch,
-            size: Sequence::new(it.transactions),
+            transaction_count: Sequence::new(it.transactions),
             log_time: LogTime::from_unix_millis(it.log_time_ms),
         };
         Ok(RetiredKeys {
@@ -310,7 +310,7 @@ impl RetiredText {
             provers: self.provers.decode()?,
             last_epoch: self.last_epoch,
             extent_max: self.last.as_ref().map(extent),
-            change: self.change.as_deref().map(parse_value).transpose()?,
+            retiring_change_hash: self.change.as_deref().map(parse_value).transpose()?,
         })
     }
 }

@@ -120,12 +120,12 @@ impl Trust {
             ));
         }
         let mut trust = Self {
-            name: cluster.name,
+            ledger_name: cluster.name,
             keys: LedgerKeys::default(),
-            retired: Vec::new(),
+            retired_keys: Vec::new(),
             applied_changes: None,
             restores: Vec::new(),
-            newest: SignedHead { head, signatures: Vec::new() },
+            newest_head: SignedHead { head, signatures: Vec::new() },
             uncompared_heads: Vec::new(),
             conflict: None,
             past_conflicts: Vec::new(),
@@ -140,7 +140,7 @@ impl Trust {
         let newest = trust.poll_signed_head(&node, &head).await?;
         trust.applied_changes.as_ref().map_or(Ok(()), |applied_changes| applied_changes.check_epoch(&newest.head))?;
         trust.limit_retired_keys(&newest.head);
-        Ok((Self { newest, ..trust }, ()))
+        Ok((Self { newest_head: newest, ..trust }, ()))
     }
 
     /// Applies key changes, advances to the ledger's newest head, and checks that the ledger's history contains every
@@ -190,16 +190,16 @@ impl Trust {
             // wrongly reject the head as discarded, because a restore to an earlier point reuses batch numbers and
             // epochs.
             let current = if discontinuities.restored_head.is_some() { &next } else { self };
-            current.ensure_not_lost(&new_head.head)?;
+            current.ensure_head_not_discarded(&new_head.head)?;
         }
-        let continuity = next.advance(&node, &new_head, &discontinuities, acceptance).await?;
+        let continuity = next.advance_newest_head(&node, &new_head, &discontinuities, acceptance).await?;
         if let Some(applied_changes) = &next.applied_changes {
             applied_changes.check_epoch(&new_head.head)?;
         }
         next.limit_retired_keys(&new_head.head);
         let mut update = TrustUpdate {
             differences: self.keys.differences(&next.keys),
-            previous: self.newest.head,
+            previous: self.newest_head.head,
             continuity,
             compared: 0,
             lost: Vec::new(),
@@ -213,56 +213,59 @@ impl Trust {
     /// Polls `node` until it serves a head that enough trusted nodes have signed. The head must be at least as new as
     /// `claimed`, and in the same epoch.
     async fn poll_signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
-        let mut last =
+        let mut last_fault =
             TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
         for _ in 0..SIGNATURE_POLLS_MAX {
             let signed = node.head(Consistency::Local).await?;
-            self.check_ledger(&signed.head)?;
+            self.check_same_ledger(&signed.head)?;
             if signed.head.epoch > claimed.epoch {
                 return Err(Problem::new(ProblemKind::StaleRead, SETTINGS_CHANGING_MESSAGE).into());
             }
             if signed.head.batch >= claimed.batch {
                 match self.with_trusted_signatures(&signed) {
                     Ok(counted) => return Ok(counted),
-                    Err(fault) => last = fault,
+                    Err(fault) => last_fault = fault,
                 }
             }
             sleep(SIGNATURE_POLL_INTERVAL).await;
         }
-        Err(last)
+        Err(last_fault)
     }
 
     /// Makes `new_head` the newest trusted head. The new head must extend the previous head, unless the governors or
     /// the user have approved the discontinuity.
-    async fn advance(
+    async fn advance_newest_head(
         &mut self,
         node: &Client,
         new_head: &SignedHead,
         discontinuities: &ApprovedDiscontinuities,
         acceptance: Acceptance,
     ) -> Result<Continuity, TrustFault> {
-        let known = self.newest.clone();
-        let restored = discontinuities.restored_head.filter(|restored_head| restored_head.batch < known.head.batch);
-        let age_ms = new_head.head.log_time.unix_millis().saturating_sub(known.head.log_time.unix_millis());
-        let may_be_pruned = discontinuities.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
-        let conflict = |kind, known| HeadConflict { kind, known, found: new_head.clone() };
+        let previous_head = self.newest_head.clone();
+        let restore_point =
+            discontinuities.restored_head.filter(|restored_head| restored_head.batch < previous_head.head.batch);
+        let age_ms = new_head.head.log_time.unix_millis().saturating_sub(previous_head.head.log_time.unix_millis());
+        let may_be_pruned = discontinuities.history_retention_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
+        let conflict = |kind, previous_head| HeadConflict { kind, known: previous_head, found: new_head.clone() };
         let continuity = match (
-            check_head_consistency(node, restored.as_ref().unwrap_or(&known.head), &new_head.head).await?,
-            restored,
+            check_head_consistency(node, restore_point.as_ref().unwrap_or(&previous_head.head), &new_head.head).await?,
+            restore_point,
         ) {
             (HeadConsistency::Proved | HeadConsistency::Pruned, Some(restored_head)) => {
-                self.past_conflicts.push(conflict(HeadConflictKind::Rollback, known));
+                self.past_conflicts.push(conflict(HeadConflictKind::Rollback, previous_head));
                 Continuity::Restored(restored_head.batch)
             }
             (HeadConsistency::Proved, None) => Continuity::Proved,
             (HeadConsistency::Pruned, None) if may_be_pruned => Continuity::Pruned,
             (HeadConsistency::Pruned, None) if acceptance.history => Continuity::Accepted,
-            (HeadConsistency::Pruned, None) => return Err(TrustFault::Pruned { batch: known.head.batch }),
+            (HeadConsistency::Pruned, None) => return Err(TrustFault::Pruned { batch: previous_head.head.batch }),
             (HeadConsistency::Conflict(kind), _) if acceptance.history => {
-                self.past_conflicts.push(conflict(kind, known));
+                self.past_conflicts.push(conflict(kind, previous_head));
                 Continuity::Accepted
             }
-            (HeadConsistency::Conflict(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
+            (HeadConsistency::Conflict(kind), _) => {
+                return Err(TrustFault::Conflict(Box::new(conflict(kind, previous_head))));
+            }
         };
         // Clear a recorded fork only if a restore undid it or the user accepts the new history. A recorded rollback can
         // always be cleared, because every update would detect it again.
@@ -273,8 +276,8 @@ impl Trust {
             if !is_undone && !acceptance.history {
                 return Err(TrustFault::Conflict(Box::new(fork)));
             }
-            // Order the fork's two heads so that `known` is the head that the ledger discarded. Later checks treat that
-            // head as lost.
+            // Order the fork's two heads so that `previous_head` is the head that the ledger discarded. Later checks
+            // treat that head as lost.
             let is_in_history =
                 check_head_consistency(node, &fork.known.head, &new_head.head).await? == HeadConsistency::Proved;
             self.past_conflicts.push(if is_in_history {
@@ -283,7 +286,7 @@ impl Trust {
                 fork
             });
         }
-        self.newest = new_head.clone();
+        self.newest_head = new_head.clone();
         Ok(continuity)
     }
 
@@ -295,7 +298,7 @@ impl Trust {
         acceptance: Acceptance,
         update: &mut TrustUpdate,
     ) -> Result<(), TrustFault> {
-        let (waiting, newest) = (std::mem::take(&mut self.uncompared_heads), self.newest.clone());
+        let (waiting, newest) = (std::mem::take(&mut self.uncompared_heads), self.newest_head.clone());
         let pending: FuturesOrdered<_> =
             waiting.iter().map(|known| check_head_consistency(node, &known.head, &newest.head)).collect();
         let results: Vec<_> = pending.collect().await;
@@ -304,7 +307,7 @@ impl Trust {
                 HeadConsistency::Proved => update.compared += 1,
                 HeadConsistency::Pruned => update.pruned.push(known.head),
                 HeadConsistency::Conflict(kind) => {
-                    if self.ensure_not_lost(&known.head).is_ok() {
+                    if self.ensure_head_not_discarded(&known.head).is_ok() {
                         let conflict = HeadConflict { kind, known: known.clone(), found: newest.clone() };
                         if !acceptance.history && !self.may_be_lost(&known.head) {
                             return Err(TrustFault::Conflict(Box::new(conflict)));
@@ -325,33 +328,33 @@ impl Trust {
     /// If no node provides a valid consistency proof.
     #[compiled_once]
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
-        self.check_ledger(head)?;
-        let consistency = check_log_consistency(client, head, &self.newest.head).await?;
+        self.check_same_ledger(head)?;
+        let consistency = check_log_consistency(client, head, &self.newest_head.head).await?;
         Ok((consistency != HeadConsistency::Pruned).then_some(consistency == HeadConsistency::Proved))
     }
 }
 
 /// Fetches the keys that a node reports, and the head at which it reports them.
 async fn fetch_reported_keys(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
-    let known = trust.map_or(&[][..], Trust::change_hashes);
-    let first = saturating::to_u64(known.len());
-    let (mut status, mut changes) = match node.signed_changes(first, Consistency::Linearizable).await {
+    let known_hashes = trust.map_or(&[][..], Trust::change_hashes);
+    let known_change_count = saturating::to_u64(known_hashes.len());
+    let (mut status, mut changes) = match node.signed_changes(known_change_count, Consistency::Linearizable).await {
         Err(problem) if problem.kind == ProblemKind::Unsupported => return fetch_legacy_keys(node, trust).await,
         response => response?,
     };
-    trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
+    trust.map_or(Ok(()), |trust| trust.check_same_ledger(&status.head))?;
     if status.awaits_governors() {
         return Err(TrustFault::AwaitsGovernors);
     }
     if !status.settings.has_governors() {
         return Ok((ReportedKeys::Ungoverned(LedgerKeys::of(&status.settings)), status.head));
     }
-    if matches!(changes.as_slice(), [last] if known.last() == Some(&last.change.hash())) {
+    if matches!(changes.as_slice(), [last] if known_hashes.last() == Some(&last.change.hash())) {
         return Ok((ReportedKeys::Unchanged, status.head));
     }
-    if first > 1 {
+    if known_change_count > 1 {
         (status, changes) = node.signed_changes(1, Consistency::Linearizable).await?;
-        trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
+        trust.map_or(Ok(()), |trust| trust.check_same_ledger(&status.head))?;
     }
     Ok((ReportedKeys::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
 }
@@ -359,7 +362,7 @@ async fn fetch_reported_keys(node: &Client, trust: Option<&Trust>) -> Result<(Re
 /// Fetches the keys from a node whose binary predates protocol 8, and therefore does not support governors.
 async fn fetch_legacy_keys(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let head = node.head(Consistency::Linearizable).await?.head;
-    trust.map_or(Ok(()), |trust| trust.check_ledger(&head))?;
+    trust.map_or(Ok(()), |trust| trust.check_same_ledger(&head))?;
     let provers = match node.proof_status(Consistency::Local).await {
         Ok(status) => Quorum::new(status.required, status.provers.iter().map(|prover| prover.key)),
         Err(none) if none.kind == ProblemKind::Unsupported => Quorum::default(),
@@ -430,14 +433,14 @@ where
         }
     }
     faults.sort_by_key(|(_, fault)| severity(fault));
-    valid_results.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
+    valid_results.sort_by_key(|(_, trust, _)| (trust.newest_head.head.epoch, trust.newest_head.head.batch));
     let is_fork = faults.last().is_some_and(|(_, fault)| severity(fault) == FORK_SEVERITY);
     let Some((name, trust, value)) = valid_results.pop().filter(|_| !is_fork) else {
         let no_response = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
         return Err(faults.pop().map_or_else(no_response, |(_, fault)| fault));
     };
     for (other_name, other, _) in &valid_results {
-        let is_earlier = other.newest.head.epoch < trust.newest.head.epoch;
+        let is_earlier = other.newest_head.head.epoch < trust.newest_head.head.epoch;
         let agrees = match is_earlier {
             true => trust.change_hashes().starts_with(other.change_hashes()),
             false => trust.change_hashes() == other.change_hashes() && trust.keys == other.keys,
@@ -448,7 +451,8 @@ where
             return Err(TrustFault::FalseAnswer(description));
         }
     }
-    let trust = check_other_heads(client, trust, valid_results.into_iter().map(|(_, other, _)| other.newest)).await?;
+    let trust =
+        check_other_heads(client, trust, valid_results.into_iter().map(|(_, other, _)| other.newest_head)).await?;
     let warnings = faults
         .iter()
         .filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)))
@@ -469,14 +473,18 @@ async fn check_other_heads(
     mut trust: Trust,
     others: impl Iterator<Item = SignedHead>,
 ) -> Result<Trust, TrustFault> {
-    let others: Vec<_> = others.filter(|other| trust.ensure_not_lost(&other.head).is_ok()).collect();
+    let others: Vec<_> = others.filter(|other| trust.ensure_head_not_discarded(&other.head).is_ok()).collect();
     for other in others {
-        match check_head_consistency(client, &other.head, &trust.newest.head).await {
+        match check_head_consistency(client, &other.head, &trust.newest_head.head).await {
             Ok(HeadConsistency::Proved) => {}
             Ok(HeadConsistency::Conflict(kind)) => {
-                return Err(TrustFault::Conflict(Box::new(HeadConflict { kind, known: other, found: trust.newest })));
+                return Err(TrustFault::Conflict(Box::new(HeadConflict {
+                    kind,
+                    known: other,
+                    found: trust.newest_head,
+                })));
             }
-            Ok(HeadConsistency::Pruned) | Err(_) => trust.queue_uncompared(other),
+            Ok(HeadConsistency::Pruned) | Err(_) => trust.queue_head_for_comparison(other),
         }
     }
     Ok(trust)

@@ -20,12 +20,12 @@ impl AttestationFile {
     /// # Errors
     /// If the file contains no attestation, or a human-readable field is incorrect or unknown.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (attestation, mut fields) = content::read(content, "attestation")?;
+        let (attestation, mut fields) = content::decode_file(content, "attestation")?;
         let number = fields.get("number").and_then(serde_json::Value::as_u64);
         if number.is_some() {
             fields.remove("number");
         }
-        readable::compare("", &fields.into(), &readable::attestation_json(&attestation))?;
+        readable::check_json_matches("", &fields.into(), &readable::attestation_json(&attestation))?;
         Ok(Self { attestation, number })
     }
 }

@@ -15,7 +15,7 @@ use crate::connection::client::Client;
 use crate::verification::proof::TransactionProof;
 
 /// The maximum number of asset descriptions that are fetched concurrently.
-const FETCHES_MAX: usize = 8;
+const CONCURRENT_FETCHES_MAX: usize = 8;
 
 impl ProofFile {
     /// Builds the proof file for the transactions of one settlement. Attestations that do not match the receipts' log
@@ -52,12 +52,12 @@ impl Client {
             return Ok(None);
         };
         if let Some(terms) = event.terms {
-            return self.proof_of_terms(terms, Some(event.transaction)).await;
+            return self.collect_terms_proof(terms, Some(event.transaction)).await;
         }
         let subject = Hash::from_bytes(*NoteId::of_reference(party, reference).as_bytes());
         let proof = self.transaction_proof(&event.transaction).await?;
         let descriptions = self.signed_descriptions(event.legs.iter().map(|leg| leg.asset).collect()).await?;
-        self.add_policies(ProofFile::collected(subject, vec![proof], descriptions)).await.map(Some)
+        self.add_policy_statements(ProofFile::collected(subject, vec![proof], descriptions)).await.map(Some)
     }
 
     /// Fetches the proof of the current state of these terms. Returns `None` if the ledger has no record of them.
@@ -66,7 +66,7 @@ impl Client {
     /// Fails for the same reasons as [`Self::reference_proof`].
     #[compiled_once]
     pub async fn terms_proof(&self, terms: &TermsId) -> Result<Option<ProofFile>, Problem> {
-        self.proof_of_terms(*terms, None).await
+        self.collect_terms_proof(*terms, None).await
     }
 
     /// Fetches the node-signed description (name and decimal places) of each asset that has one. Returns an empty list
@@ -77,13 +77,13 @@ impl Client {
     #[compiled_once]
     pub async fn signed_descriptions(&self, assets: BTreeSet<AssetType>) -> Result<Vec<SignedDescription>, Problem> {
         let fetches = stream::iter(assets).map(|asset| async move { self.signed_description(&asset).await });
-        match fetches.buffered(FETCHES_MAX).try_collect::<Vec<_>>().await {
+        match fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect::<Vec<_>>().await {
             Err(problem) if problem.kind == ProblemKind::Unsupported => Ok(Vec::new()),
             found => Ok(found?.into_iter().flatten().collect()),
         }
     }
 
-    async fn proof_of_terms(
+    async fn collect_terms_proof(
         &self,
         terms: TermsId,
         known_transaction: Option<TransactionId>,
@@ -91,36 +91,39 @@ impl Client {
         // read the proposal before its status, so that a settlement or refund between the two reads is not missed
         let open = self.proposal(&terms, Consistency::Linearizable).await?;
         let ended_by = self.terms_status(&terms, Consistency::Linearizable).await?.parts().1;
-        let locked = open.map(|open| open.allocations).unwrap_or_default();
-        let newest = locked.iter().max_by_key(|output| output.place.sequence).map(|output| output.origin.transaction);
+        let open_allocations = open.map(|open| open.allocations).unwrap_or_default();
+        let newest =
+            open_allocations.iter().max_by_key(|output| output.place.sequence).map(|output| output.origin.transaction);
         let Some(last) = ended_by.or(newest).or(known_transaction) else { return Ok(None) };
         let mut proofs = vec![self.transaction_proof(&last).await?];
-        let mut earlier: BTreeSet<_> =
-            locked.iter().map(|output| output.origin.transaction).chain(known_transaction).collect();
-        earlier.extend(proofs.iter().flat_map(|proof| allocation_origins(proof, terms)));
-        earlier.remove(&last);
-        for transaction in earlier {
+        let mut earlier_transactions: BTreeSet<_> =
+            open_allocations.iter().map(|output| output.origin.transaction).chain(known_transaction).collect();
+        earlier_transactions.extend(proofs.iter().flat_map(|proof| allocation_origins(proof, terms)));
+        earlier_transactions.remove(&last);
+        for transaction in earlier_transactions {
             match self.transaction_proof(&transaction).await {
                 Err(problem) if matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound) => {}
                 proof => proofs.push(proof?),
             }
         }
         let events = proofs.iter().flat_map(|proof| {
-            let received = ReceivedTransaction::decode(&proof.transaction);
-            received.map(|received| proof.receipt.record.events(&received)).unwrap_or_default()
+            let decoded_transaction = ReceivedTransaction::decode(&proof.transaction);
+            decoded_transaction
+                .map(|decoded_transaction| proof.receipt.record.events(&decoded_transaction))
+                .unwrap_or_default()
         });
         let mut assets = BTreeSet::new();
         for event in events.filter(|event| event.terms == Some(terms)) {
             assets.extend(event.legs.iter().map(|leg| leg.asset));
-            assets.extend(event.allocations.iter().map(|(_, locked)| locked.asset));
+            assets.extend(event.allocations.iter().map(|(_, open_allocations)| open_allocations.asset));
         }
         let descriptions = self.signed_descriptions(assets).await?;
-        self.add_policies(ProofFile::collected(Hash::from_bytes(*terms.as_bytes()), proofs, descriptions))
+        self.add_policy_statements(ProofFile::collected(Hash::from_bytes(*terms.as_bytes()), proofs, descriptions))
             .await
             .map(Some)
     }
 
-    async fn add_policies(&self, file: ProofFile) -> Result<ProofFile, Problem> {
+    async fn add_policy_statements(&self, file: ProofFile) -> Result<ProofFile, Problem> {
         let policies = self.policy_statements(&file.transactions).await?;
         Ok(file.with_policies(policies))
     }

@@ -18,33 +18,38 @@ const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Decodes a value from a file in binary, hexadecimal or JSON format. For a JSON file, also returns the fields other
 /// than `canonical`.
-pub(super) fn read<T: BorshDeserialize>(content: &[u8], value_name: &str) -> Result<(T, JsonFields), InvalidFile> {
+pub(super) fn decode_file<T: BorshDeserialize>(
+    content: &[u8],
+    value_name: &str,
+) -> Result<(T, JsonFields), InvalidFile> {
     let binary_fault = match decode_exact(content, value_name) {
         Ok(value) => return Ok((value, JsonFields::new())),
         Err(fault) => fault,
     };
     let Some(text) = decode_text(content) else { return Err(binary_fault) };
-    let unreadable =
+    let unreadable_error =
         |reason: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {value_name}: {reason}"));
     if text.trim_start_matches(WHITESPACE).starts_with('{') {
-        let UniqueKeyJson(value) =
-            serde_json::from_str(&text).map_err(|fault| unreadable(&format!("its JSON is not valid: {fault}")))?;
+        let UniqueKeyJson(value) = serde_json::from_str(&text)
+            .map_err(|fault| unreadable_error(&format!("its JSON is not valid: {fault}")))?;
         let mut fields = if let Value::Object(fields) = value { fields } else { JsonFields::new() };
         let hint = match (fields.contains_key("attestations"), fields.contains_key("detail")) {
             (true, _) => "it is a list of attestations. Save one of them, as with `jq '.attestations[0]'`",
             (_, true) => "it is an error response from a server. Read the error, and download the file again",
             _ => "its JSON has no field \"canonical\"",
         };
-        let value = take_field(&mut fields, "canonical", value_name)?.ok_or_else(|| unreadable(&hint))?;
+        let value = take_field(&mut fields, "canonical", value_name)?.ok_or_else(|| unreadable_error(&hint))?;
         return Ok((value, fields));
     }
     match hex::decode(text.replace(WHITESPACE, "")) {
-        Ok(bytes) if bytes.is_empty() => Err(unreadable(&"it is empty")),
+        Ok(bytes) if bytes.is_empty() => Err(unreadable_error(&"it is empty")),
         Ok(bytes) => Ok((decode_exact(&bytes, value_name)?, JsonFields::new())),
         Err(_) if text.contains('\0') => {
-            Err(unreadable(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
+            Err(unreadable_error(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
         }
-        Err(_) => Err(unreadable(&"it is text, but neither a JSON object nor an even number of hexadecimal digits")),
+        Err(_) => {
+            Err(unreadable_error(&"it is text, but neither a JSON object nor an even number of hexadecimal digits"))
+        }
     }
 }
 

@@ -100,12 +100,12 @@ impl VerifiedFile {
     /// If no settlement matches the expected reference or legs, or the state differs. The first unmet condition is
     /// reported.
     pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let selected = self.filter_by_legs(self.filter_by_reference(expectation)?, expectation)?;
-        let found = self.verdict_on(&selected);
+        let matching_settlements = self.filter_by_legs(self.filter_by_reference(expectation)?, expectation)?;
+        let found = self.verdict_on(&matching_settlements);
         match expectation.state {
-            Some(ProofVerdict::Committed) if found != ProofVerdict::Failed => Ok(selected),
+            Some(ProofVerdict::Committed) if found != ProofVerdict::Failed => Ok(matching_settlements),
             Some(expected) if expected != found => Err(UnmetExpectation::State { found, expected }),
-            Some(_) | None => Ok(selected),
+            Some(_) | None => Ok(matching_settlements),
         }
     }
 
@@ -115,8 +115,8 @@ impl VerifiedFile {
     /// # Errors
     /// If no settlement has the expected reference.
     pub fn select(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let matching = self.filter_by_reference(expectation)?;
-        Ok(self.filter_by_legs(matching.clone(), expectation).unwrap_or(matching))
+        let matching_settlements = self.filter_by_reference(expectation)?;
+        Ok(self.filter_by_legs(matching_settlements.clone(), expectation).unwrap_or(matching_settlements))
     }
 
     fn filter_by_reference(
@@ -130,11 +130,11 @@ impl VerifiedFile {
                 owner.is_none_or(|owner| owner == *party) && look_alike(given.as_str(), expected_reference)
             })
         };
-        let matching: Vec<_> = self.settlements.iter().filter(has_reference).collect();
-        if matching.is_empty() {
+        let matching_settlements: Vec<_> = self.settlements.iter().filter(has_reference).collect();
+        if matching_settlements.is_empty() {
             Err(UnmetExpectation::Reference(expected_reference.clone(), owner.is_some()))
         } else {
-            Ok(matching)
+            Ok(matching_settlements)
         }
     }
 
@@ -168,18 +168,18 @@ impl VerifiedFile {
     }
 
     fn compare_legs(&self, settlement: &ProvedSettlement, expected: &[ExpectedLeg]) -> Result<(), UnmetExpectation> {
-        let mut unmatched = settlement.legs.clone();
+        let mut unmatched_legs = settlement.legs.clone();
         for (number, leg) in (1..).zip(expected) {
             let differs =
                 |reason: &str| UnmetExpectation::Legs(format!("expected leg {number} was not found: {reason}"));
-            let mut candidates: Vec<&Leg> = unmatched.iter().collect();
+            let mut candidates: Vec<&Leg> = unmatched_legs.iter().collect();
             let mut narrow = |fits: &dyn Fn(&Leg) -> bool, reason: &str| {
                 candidates.retain(|found| fits(found));
                 if candidates.is_empty() { Err(differs(reason)) } else { Ok(()) }
             };
             narrow(
                 &|it| (it.payer, it.receiver) == (leg.payer, leg.receiver),
-                if unmatched.len() < settlement.legs.len() {
+                if unmatched_legs.len() < settlement.legs.len() {
                     "no further leg is from this payer to this receiver"
                 } else {
                     "no leg is from this payer to this receiver"
@@ -189,13 +189,13 @@ impl VerifiedFile {
             narrow(&|it| it.asset == leg.asset, &format!("the {} has a different issuer", leg.asset.symbol))?;
             let quantity = self.expected_minor_units(settlement, leg)?;
             let expected_leg = Leg { payer: leg.payer, receiver: leg.receiver, asset: leg.asset, quantity };
-            let index = unmatched
+            let index = unmatched_legs
                 .iter()
                 .position(|found| *found == expected_leg)
                 .ok_or_else(|| differs("the amount differs"))?;
-            unmatched.swap_remove(index);
+            unmatched_legs.swap_remove(index);
         }
-        if unmatched.is_empty() {
+        if unmatched_legs.is_empty() {
             return Ok(());
         }
         let (found, expected) = (settlement.legs.len(), expected.len());

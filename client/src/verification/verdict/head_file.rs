@@ -11,8 +11,8 @@ use crate::verification::proof::verify_head_signers;
 /// # Errors
 /// If the file contains no signed head, a signature is invalid, or a human-readable field is incorrect or unknown.
 pub fn read_signed_head(content: &[u8]) -> Result<SignedHead, InvalidFile> {
-    let (signed, fields) = content::read(content, "signed head")?;
+    let (signed, fields) = content::decode_file(content, "signed head")?;
     verify_head_signers(&signed).map_err(|fault| InvalidFile::Inconsistent(fault.to_string()))?;
-    readable::compare("", &fields.into(), &readable::signed_head_json(&signed))?;
+    readable::check_json_matches("", &fields.into(), &readable::signed_head_json(&signed))?;
     Ok(signed)
 }

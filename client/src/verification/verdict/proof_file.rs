@@ -62,7 +62,7 @@ impl ProofFile {
     /// # Errors
     /// If the content is not a proof file, or has unexpected fields.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (SettlementProof::V1(transactions), mut fields) = content::read(content, "proof")?;
+        let (SettlementProof::V1(transactions), mut fields) = content::decode_file(content, "proof")?;
         let version = fields.remove("version");
         if let Some(version) = version.as_ref().filter(|version| **version != 2 && **version != 3) {
             let version = readable::truncate_for_display(&version.to_string());
@@ -76,7 +76,7 @@ impl ProofFile {
             return Err(InvalidFile::Unreadable(reason.to_owned()));
         }
         let policies = policies.unwrap_or_default();
-        readable::compare("", &fields.into(), &json!({ "check_with": VERIFY_COMMAND }))?;
+        readable::check_json_matches("", &fields.into(), &json!({ "check_with": VERIFY_COMMAND }))?;
         match (version, subject, descriptions) {
             (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new(), policies }),
             (Some(_), Some(_), Some(descriptions)) => Ok(Self { transactions, subject, descriptions, policies }),
@@ -118,9 +118,11 @@ impl ProofFile {
         if !records().all(|record| record.outcome.is_committed()) {
             return inconsistent("one of its transactions was rejected");
         }
-        let mut unchecked = Vec::new();
-        let transactions =
-            self.transactions.iter().map(|proof| verify_transaction(proof, &self.policies, keys, &mut unchecked));
+        let mut unchecked_claims = Vec::new();
+        let transactions = self
+            .transactions
+            .iter()
+            .map(|proof| verify_transaction(proof, &self.policies, keys, &mut unchecked_claims));
         let transactions = transactions.collect::<Result<_, _>>()?;
         let mut file =
             VerifiedFile::from_transactions(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
@@ -136,7 +138,7 @@ impl ProofFile {
             return inconsistent("one of its transactions does not belong to the stated settlement");
         }
         file.subject = self.subject;
-        file.unchecked.extend(unchecked);
+        file.unchecked.extend(unchecked_claims);
         Ok(file)
     }
 }
@@ -153,8 +155,8 @@ fn verify_transaction(
     let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
     let (provers, required) = keys.provers_for(&receipt.head.head, &attestations);
     let policies = TrustedPolicies::verify(policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
-    let proved = proof.verify_with_trusted_policies(&nodes, &provers, &policies).map_err(invalid)?;
-    if proved.transaction.policy_change().is_some() {
+    let proved_transaction = proof.verify_with_trusted_policies(&nodes, &provers, &policies).map_err(invalid)?;
+    if proved_transaction.transaction.policy_change().is_some() {
         return Err(InvalidFile::Inconsistent(
             "one of its transactions is a policy change, not a settlement".to_owned(),
         ));
@@ -170,19 +172,20 @@ fn verify_transaction(
             ));
         }
     }
-    if proved.provers.len() < required {
-        return Err(InvalidFile::TooFewProvers { transaction, found: proved.provers.len(), required });
+    if proved_transaction.provers.len() < required {
+        return Err(InvalidFile::TooFewProvers { transaction, found: proved_transaction.provers.len(), required });
     }
     keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
-    let covering = attestations.iter().filter(|it| it.covers_signatures() && proved.provers.contains(&it.prover));
+    let signature_attestations =
+        attestations.iter().filter(|it| it.covers_signatures() && proved_transaction.provers.contains(&it.prover));
     Ok(VerifiedTransaction {
         receipt: receipt.clone(),
-        events: receipt.record.events(&proved.transaction),
+        events: receipt.record.events(&proved_transaction.transaction),
         nodes,
-        signatures: proved.signatures,
+        signatures: proved_transaction.signatures,
         provers_trusted: provers.len(),
-        signature_provers: covering.map(|it| it.prover).collect(),
-        provers: proved.provers,
-        transaction: Some(proved.transaction),
+        signature_provers: signature_attestations.map(|it| it.prover).collect(),
+        provers: proved_transaction.provers,
+        transaction: Some(proved_transaction.transaction),
     })
 }

@@ -13,20 +13,22 @@ use crate::transaction::text::visible_text;
 
 /// The explanations and advice for rejection codes as earlier releases worded them, one code and text per line. Old
 /// receipts contain these wordings, and must remain valid.
-const EARLIER_WORDINGS: &str = include_str!("earlier_wordings.txt");
+const LEGACY_REJECTION_TEXTS: &str = include_str!("earlier_wordings.txt");
 /// The maximum number of characters of a value in an error message, which is enough for an asset with its issuer.
 const DISPLAYED_CHARS_MAX: usize = 150;
 
 /// Checks recursively that every field of `claimed` has the same value in `signed`.
-pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(), InvalidFile> {
+pub(super) fn check_json_matches(path: &str, claimed: &Value, signed: &Value) -> Result<(), InvalidFile> {
     match (claimed, signed) {
         (Value::Object(claimed), Value::Object(signed)) => claimed.iter().try_for_each(|(name, claimed)| {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            compare(&path, claimed, signed.get(name).ok_or_else(|| unknown_field(&path))?)
+            check_json_matches(&path, claimed, signed.get(name).ok_or_else(|| unknown_field_error(&path))?)
         }),
         (Value::Array(claimed), Value::Array(signed)) if claimed.len() == signed.len() => {
             let mut items = claimed.iter().zip(signed).enumerate();
-            items.try_for_each(|(index, (claimed, signed))| compare(&format!("{path}[{index}]"), claimed, signed))
+            items.try_for_each(|(index, (claimed, signed))| {
+                check_json_matches(&format!("{path}[{index}]"), claimed, signed)
+            })
         }
         (Value::Array(claimed), Value::Array(signed)) => Err(InvalidFile::Contradiction {
             member: truncate_for_display(path),
@@ -35,7 +37,7 @@ pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(),
         }),
         (Value::String(claimed), Value::String(signed)) if is_same_identifier(path, claimed, signed) => Ok(()),
         _ if claimed == signed => Ok(()),
-        _ => Err(contradiction(path, claimed, signed)),
+        _ => Err(contradiction_error(path, claimed, signed)),
     }
 }
 
@@ -46,7 +48,7 @@ fn is_same_identifier(path: &str, claimed: &str, signed: &str) -> bool {
     is_identifier && !path.ends_with("reference") && claimed.eq_ignore_ascii_case(signed)
 }
 
-pub(super) fn contradiction(path: &str, claimed: &Value, signed: &Value) -> InvalidFile {
+pub(super) fn contradiction_error(path: &str, claimed: &Value, signed: &Value) -> InvalidFile {
     InvalidFile::Contradiction {
         member: truncate_for_display(path),
         claimed: truncate_for_display(&claimed.to_string()),
@@ -54,7 +56,7 @@ pub(super) fn contradiction(path: &str, claimed: &Value, signed: &Value) -> Inva
     }
 }
 
-pub(super) fn unknown_field(path: &str) -> InvalidFile {
+pub(super) fn unknown_field_error(path: &str) -> InvalidFile {
     let reason =
         "the field is unknown in this kind of file. If a newer version wrote the file, verify it with that version"
             .to_owned();
@@ -62,8 +64,8 @@ pub(super) fn unknown_field(path: &str) -> InvalidFile {
 }
 
 pub(super) fn truncate_for_display(text: &str) -> String {
-    let truncated: String = text.chars().take(DISPLAYED_CHARS_MAX).collect();
-    format!("{}{}", visible_text(&truncated), if truncated.len() < text.len() { "…" } else { "" })
+    let truncated_text: String = text.chars().take(DISPLAYED_CHARS_MAX).collect();
+    format!("{}{}", visible_text(&truncated_text), if truncated_text.len() < text.len() { "…" } else { "" })
 }
 
 /// Renders a receipt as JSON. `claimed` is used only to choose between the current and earlier wordings of a rejection.
@@ -108,18 +110,19 @@ fn record_json(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
 }
 
 fn rejection_json(reason: &Rejection, claimed: &Value) -> Value {
-    let entry = proto::problem::explain(reason.code());
+    let entry = proto::problem::find_catalogue_entry(reason.code());
     let (meaning, advice) = entry.map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
-    let wording = |field: &str, current: &str| {
-        let is_earlier = |text: &&str| EARLIER_WORDINGS.lines().any(|line| line == format!("{} {text}", reason.code()));
+    let choose_wording = |field: &str, current: &str| {
+        let is_earlier =
+            |text: &&str| LEGACY_REJECTION_TEXTS.lines().any(|line| line == format!("{} {text}", reason.code()));
         claimed[field].as_str().filter(is_earlier).unwrap_or(current).to_owned()
     };
     json!({
         "code": reason.code(),
         "name": reason.name(),
         "evidence": reason.evidence().into_iter().collect::<Value>(),
-        "meaning": wording("meaning", meaning),
-        "advice": wording("advice", advice),
+        "meaning": choose_wording("meaning", meaning),
+        "advice": choose_wording("advice", advice),
     })
 }
 

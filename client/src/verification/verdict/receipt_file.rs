@@ -18,7 +18,7 @@ use crate::verification::proof::{TrustedPolicies, decode_and_verify_transaction,
 pub struct ReceiptFile {
     receipt: Receipt,
     transaction: Option<Vec<u8>>,
-    descriptions: Vec<SignedDescription>,
+    asset_descriptions: Vec<SignedDescription>,
     policies: Vec<SignedPolicyStatement>,
     readable_fields: JsonFields,
 }
@@ -29,7 +29,7 @@ impl ReceiptFile {
     /// # Errors
     /// If the content is not a receipt file.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (receipt, mut readable_fields) = content::read(content, "receipt")?;
+        let (receipt, mut readable_fields) = content::decode_file(content, "receipt")?;
         // Treat null fields as absent, because generated API clients write null for omitted fields.
         readable_fields.retain(|_, value| !value.is_null());
         let transaction = readable_fields.remove("transaction_canonical");
@@ -39,7 +39,7 @@ impl ReceiptFile {
             content::take_field(&mut readable_fields, "descriptions", "list of descriptions")?.unwrap_or_default();
         let policies =
             content::take_field(&mut readable_fields, "policies", "list of policy statements")?.unwrap_or_default();
-        Ok(Self { receipt, transaction, descriptions, policies, readable_fields })
+        Ok(Self { receipt, transaction, asset_descriptions: descriptions, policies, readable_fields })
     }
 
     /// Returns the file's receipt without verifying it.
@@ -68,18 +68,22 @@ impl ReceiptFile {
             });
         }
         let (verified, policies) = self.verify_transaction(keys)?;
-        let claimed = Value::from(readable_fields);
-        readable::compare("", &claimed, &readable::receipt_json(&self.receipt, &verified.events, &claimed))?;
+        let claimed_json = Value::from(readable_fields);
+        readable::check_json_matches(
+            "",
+            &claimed_json,
+            &readable::receipt_json(&self.receipt, &verified.events, &claimed_json),
+        )?;
 
         let unreferenced_payment = verified.unreferenced_payment();
         let mut file =
-            VerifiedFile::from_transactions(vec![verified], &self.descriptions, keys.present_nodes().as_ref())?;
+            VerifiedFile::from_transactions(vec![verified], &self.asset_descriptions, keys.present_nodes().as_ref())?;
         file.settlements.extend(unreferenced_payment);
         match (settlement, earlier) {
             (Some(settlement), earlier) => {
-                desk_receipt::check(&mut file, &settlement, earlier.as_ref(), &policies, book)?
+                desk_receipt::check_settlement_claims(&mut file, &settlement, earlier.as_ref(), &policies, book)?
             }
-            (None, Some(_)) => return Err(readable::unknown_field("earlier_transactions")),
+            (None, Some(_)) => return Err(readable::unknown_field_error("earlier_transactions")),
             (None, None) => {}
         }
         Ok(file)
@@ -99,7 +103,7 @@ impl ReceiptFile {
             self.transaction.as_ref().map(|bytes| decode_and_verify_transaction(bytes, receipt, &policies));
         let transaction = transaction.transpose().map_err(invalid)?;
         keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
-        let verified = VerifiedTransaction {
+        let verified_transaction = VerifiedTransaction {
             receipt: receipt.clone(),
             events: transaction.as_ref().map(|it| receipt.record.events(it)).unwrap_or_default(),
             transaction,
@@ -109,6 +113,6 @@ impl ReceiptFile {
             provers: BTreeSet::new(),
             signature_provers: BTreeSet::new(),
         };
-        Ok((verified, policies))
+        Ok((verified_transaction, policies))
     }
 }

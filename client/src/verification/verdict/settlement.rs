@@ -166,11 +166,11 @@ impl VerifiedTransaction {
     /// Returns the transaction as a settlement if it is a plain, committed payment without a reference. Returns `None`
     /// for any other transaction.
     pub(super) fn unreferenced_payment(&self) -> Option<ProvedSettlement> {
-        let received = self
+        let committed_transaction = self
             .transaction
             .as_ref()
             .filter(|_| self.events.is_empty() && self.receipt.record.outcome.is_committed())?;
-        ProvedSettlement::infer_payment(&self.receipt.record, &received.transaction().body)
+        ProvedSettlement::infer_payment(&self.receipt.record, &committed_transaction.transaction().body)
     }
 }
 
@@ -185,14 +185,14 @@ pub(super) fn settlement_id(event: &SettlementEvent) -> Hash {
 
 /// Groups the events of `transactions`, which must be in log order, into settlements sorted by id. Also returns a
 /// message for each payment that was omitted because its receiver gains less than the stated amount.
-pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
+pub(super) fn group_into_settlements(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
     let (mut settlements, mut omitted_payments) = (BTreeMap::new(), Vec::new());
     for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
         let underpaid =
             transaction.as_ref().map(|it| underpaid_signers(&it.transaction().body, events)).unwrap_or_default();
         for event in events {
-            let netted = as_netted_payment(event);
-            let event = netted.as_ref().unwrap_or(event);
+            let netted_payment = as_netted_payment(event);
+            let event = netted_payment.as_ref().unwrap_or(event);
             if let (EventKind::Paid | EventKind::Issued, [leg], [(_, reference), ..]) =
                 (event.kind, &event.legs[..], &event.references[..])
                 && underpaid.contains(&(leg.receiver, leg.asset))

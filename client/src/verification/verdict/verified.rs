@@ -7,7 +7,7 @@ use ledger::note::DECIMALS_MAX;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{AssetType, Hash, Party, Receipt, SettlementEvent};
 
-use super::settlement::settlements_of;
+use super::settlement::group_into_settlements;
 use super::{InvalidFile, ProofVerdict, ProvedSettlement};
 use crate::verification::heads::TrustedNodes;
 
@@ -76,8 +76,8 @@ pub struct VerifiedFile {
     pub unchecked: Vec<String>,
     /// The claims in `unchecked` that are consistent with the signed data but that no file could ever prove, such as
     /// that a proposal is still open.
-    pub(super) caveats: Vec<String>,
-    descriptions: BTreeMap<AssetType, Result<FirstDescription, MinorUnits>>,
+    pub(super) unprovable_claims: Vec<String>,
+    descriptions_by_asset: BTreeMap<AssetType, Result<FirstDescription, MinorUnits>>,
 }
 
 impl VerifiedFile {
@@ -89,8 +89,8 @@ impl VerifiedFile {
         current_nodes: Option<&TrustedNodes>,
     ) -> Result<Self, InvalidFile> {
         let inconsistent = InvalidFile::Inconsistent;
-        let last = transactions.last().ok_or_else(|| inconsistent("it has no transaction".to_owned()))?;
-        let (head, required) = (&last.receipt.head.head, last.nodes.required.max(1));
+        let last_transaction = transactions.last().ok_or_else(|| inconsistent("it has no transaction".to_owned()))?;
+        let (head, required) = (&last_transaction.receipt.head.head, last_transaction.nodes.required.max(1));
         let mut descriptions = BTreeMap::new();
         for signed in signed {
             let (first, asset) = (&signed.first, signed.first.description.asset);
@@ -103,15 +103,26 @@ impl VerifiedFile {
             if first.description.decimals > DECIMALS_MAX {
                 return Err(inconsistent(format!("the description of {asset} has more than {DECIMALS_MAX} decimals")));
             }
-            let found = signed.signers_among(&last.nodes.keys);
+            let found = signed.signers_among(&last_transaction.nodes.keys);
             let has_quorum = |nodes: &TrustedNodes| signed.signers_among(&nodes.keys) >= nodes.required.max(1);
-            let trusted = (found >= required || current_nodes.is_some_and(has_quorum)).then(|| first.clone());
-            if descriptions.insert(asset, trusted.ok_or(MinorUnits::TooFewSignatures { found, required })).is_some() {
+            let trusted_description =
+                (found >= required || current_nodes.is_some_and(has_quorum)).then(|| first.clone());
+            if descriptions
+                .insert(asset, trusted_description.ok_or(MinorUnits::TooFewSignatures { found, required }))
+                .is_some()
+            {
                 return Err(inconsistent(format!("it has two descriptions of {asset}")));
             }
         }
-        let (settlements, unchecked) = settlements_of(&transactions);
-        Ok(Self { transactions, settlements, subject: None, unchecked, caveats: Vec::new(), descriptions })
+        let (settlements, unchecked) = group_into_settlements(&transactions);
+        Ok(Self {
+            transactions,
+            settlements,
+            subject: None,
+            unchecked,
+            unprovable_claims: Vec::new(),
+            descriptions_by_asset: descriptions,
+        })
     }
 
     /// Returns the claims that the file makes without evidence. `seriatim verify --strict` requires this list to be
@@ -122,7 +133,7 @@ impl VerifiedFile {
     #[must_use]
     pub fn unproved_claims(&self) -> Vec<&str> {
         let is_missing_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
-        let claims = self.unchecked.iter().filter(|it| !self.caveats.contains(it)).map(String::as_str);
+        let claims = self.unchecked.iter().filter(|it| !self.unprovable_claims.contains(it)).map(String::as_str);
         claims
             .chain(
                 is_missing_transaction
@@ -163,7 +174,7 @@ impl VerifiedFile {
     /// # Errors
     /// If the file has no description of the asset that enough trusted nodes signed.
     pub fn description(&self, asset: &AssetType) -> Result<&FirstDescription, MinorUnits> {
-        self.descriptions.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|reason| *reason)
+        self.descriptions_by_asset.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|reason| *reason)
     }
 
     /// Returns the number of decimal places that apply to amounts of `asset` in `settlement`.
@@ -171,9 +182,9 @@ impl VerifiedFile {
     /// # Errors
     /// If the file does not prove that the asset was described before the settlement began.
     pub fn decimals(&self, settlement: &ProvedSettlement, asset: &AssetType) -> Result<u8, MinorUnits> {
-        let first = self.description(asset)?;
-        let decimals = first.description.decimals;
-        if first.sequence < settlement.first_sequence {
+        let first_description = self.description(asset)?;
+        let decimals = first_description.description.decimals;
+        if first_description.sequence < settlement.first_sequence {
             Ok(decimals)
         } else {
             Err(MinorUnits::DescribedLater { decimals })

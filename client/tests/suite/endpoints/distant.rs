@@ -6,7 +6,7 @@ use client::testkit::LocalLedger;
 use client::{Submitter, SubmitterOptions};
 use tokio::time::sleep;
 
-use super::host::{FreezableNode, builder, signed_issue};
+use super::host::{FreezableNode, client_builder, signed_issue};
 
 /// Submits several transactions, starting at node 1, and returns the id of the node that the client uses afterwards.
 async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) -> usize {
@@ -14,10 +14,10 @@ async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) 
     let hosts = round_trips_ms.map(|_| FreezableNode::new(&ledger, Some(1)));
     for ((node, host), rtt) in (1..).zip(&hosts).zip(round_trips_ms.map(Duration::from_millis)) {
         host.configure(|it| {
-            (it.probe_latency, it.response_latency, it.node_and_leader) = (rtt, rtt * 3, Some((node, leader)))
+            (it.probe_latency, it.response_latency, it.node_and_leader_ids) = (rtt, rtt * 3, Some((node, leader)))
         });
     }
-    let client = builder(&ledger, &hosts).connect().unwrap();
+    let client = client_builder(&ledger, &hosts).connect().unwrap();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     for _ in 0..8 {
         let transaction = signed_issue(&client).await;
@@ -30,7 +30,7 @@ async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_leaves_a_distant_follower() {
+async fn a_client_switches_away_from_a_high_latency_follower() {
     let cases = [
         ("the leader is near", [70, 70, 1], 3, 3),
         ("a follower is near", [70, 1, 70], 3, 2),

@@ -8,14 +8,14 @@ use futures::StreamExt;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::host::{FreezableNode, bank_key, builder, signed_issue};
+use super::host::{FreezableNode, bank_key, client_builder, signed_issue};
 
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_600);
 
-fn cluster(nodes: usize) -> (LocalLedger, Vec<FreezableNode>, Client) {
+fn mock_cluster(nodes: usize) -> (LocalLedger, Vec<FreezableNode>, Client) {
     let ledger = LocalLedger::new("frozen");
     let hosts: Vec<_> = (0..nodes).map(|_| FreezableNode::new(&ledger, Some(1))).collect();
-    let client = builder(&ledger, &hosts).connect().unwrap();
+    let client = client_builder(&ledger, &hosts).connect().unwrap();
     (ledger, hosts, client)
 }
 
@@ -29,7 +29,7 @@ fn call_counts(hosts: &[FreezableNode]) -> Vec<usize> {
 
 #[tokio::test(start_paused = true)]
 async fn submissions_and_reads_fail_over_from_a_frozen_node() {
-    let (ledger, hosts, client) = cluster(2);
+    let (ledger, hosts, client) = mock_cluster(2);
     let transaction = signed_issue(&client).await;
     hosts[0].set_frozen(true);
     assert!(within_failover_timeout(client.submit(&transaction)).await.is_committed());
@@ -41,7 +41,7 @@ async fn submissions_and_reads_fail_over_from_a_frozen_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_fails_over_directly_to_a_responsive_node() {
-    let (_, hosts, client) = cluster(5);
+    let (_, hosts, client) = mock_cluster(5);
     let transaction = signed_issue(&client).await;
     hosts[..3].iter().for_each(|host| host.set_frozen(true));
     assert!(within_failover_timeout(client.submit(&transaction)).await.is_committed());
@@ -51,7 +51,7 @@ async fn a_client_fails_over_directly_to_a_responsive_node() {
 #[tokio::test(start_paused = true)]
 async fn a_client_starts_while_one_of_its_nodes_is_frozen() {
     for frozen in 0..3 {
-        let (_, hosts, client) = cluster(3);
+        let (_, hosts, client) = mock_cluster(3);
         hosts[frozen].set_frozen(true);
         assert!(
             within_failover_timeout(async { client.submit(&signed_issue(&client).await).await }).await.is_committed()
@@ -61,9 +61,9 @@ async fn a_client_starts_while_one_of_its_nodes_is_frozen() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pipeline_leaves_a_node_that_freezes_before_or_after_it_connects() {
+async fn a_pipeline_fails_over_from_a_node_that_freezes_before_or_after_connecting() {
     for is_connected in [false, true] {
-        let (ledger, hosts, client) = cluster(3);
+        let (ledger, hosts, client) = mock_cluster(3);
         let (submitter, transaction) =
             (Submitter::start(&client, SubmitterOptions::default()), signed_issue(&client).await);
         if is_connected {
@@ -77,7 +77,7 @@ async fn a_pipeline_leaves_a_node_that_freezes_before_or_after_it_connects() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_wallet_and_a_stream_notice_a_frozen_node() {
-    let (ledger, hosts, client) = cluster(3);
+    let (ledger, hosts, client) = mock_cluster(3);
     let wallet = Wallet::open(&client, &[bank_key().party()], WalletOptions::default()).await.unwrap();
     let mut events = client.events(0, &[]).await.unwrap();
     sleep(Duration::from_millis(3_010)).await;
@@ -91,8 +91,8 @@ async fn an_idle_wallet_and_a_stream_notice_a_frozen_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_client_of_a_single_node_reports_that_it_is_frozen() {
-    let (_, hosts, client) = cluster(3);
+async fn a_single_node_client_times_out_if_its_node_is_frozen() {
+    let (_, hosts, client) = mock_cluster(3);
     let node_clients = client.each(Duration::from_secs(30));
     node_clients[1].head(Consistency::Local).await.unwrap();
     hosts[1].set_frozen(true);
@@ -105,7 +105,7 @@ async fn the_client_of_a_single_node_reports_that_it_is_frozen() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_node_receives_no_duplicate_submissions_and_few_probes() {
-    let (_, hosts, client) = cluster(3);
+    let (_, hosts, client) = mock_cluster(3);
     let transactions = join_all((0..200).map(|_| signed_issue(&client))).await;
     let slow = (Duration::from_millis(100), Duration::from_secs(6));
     hosts
@@ -124,7 +124,7 @@ async fn a_slow_node_receives_no_duplicate_submissions_and_few_probes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_keeps_its_node_if_all_are_equally_slow() {
-    let (_, hosts, client) = cluster(3);
+    let (_, hosts, client) = mock_cluster(3);
     let transaction = signed_issue(&client).await;
     let slow = (Duration::from_secs(2), Duration::from_secs(8));
     hosts
@@ -136,7 +136,7 @@ async fn a_client_keeps_its_node_if_all_are_equally_slow() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_response_from_the_previous_node_is_used_after_failover() {
-    let (_, hosts, client) = cluster(2);
+    let (_, hosts, client) = mock_cluster(2);
     let transaction = signed_issue(&client).await;
     hosts[0].set_frozen(true);
     hosts[1].configure(|behaviour| behaviour.response_latency = Duration::from_secs(9));
@@ -151,7 +151,7 @@ async fn a_late_response_from_the_previous_node_is_used_after_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_streams_share_one_probe_per_second() {
-    let (_, hosts, client) = cluster(3);
+    let (_, hosts, client) = mock_cluster(3);
     let parties = [bank_key().party()];
     let _wallets = join_all((0..20).map(|_| Wallet::open(&client, &parties, WalletOptions::default()))).await;
     let before: Vec<_> = hosts.iter().map(FreezableNode::probe_count).collect();
@@ -161,8 +161,8 @@ async fn idle_streams_share_one_probe_per_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_on_a_congested_line_stops_switching_nodes() {
-    let (_, hosts, client) = cluster(2);
+async fn a_client_on_a_congested_network_stops_switching_nodes() {
+    let (_, hosts, client) = mock_cluster(2);
     let transaction = signed_issue(&client).await;
     hosts.iter().for_each(|host| host.configure(|behaviour| behaviour.response_latency = Duration::from_secs(8)));
     // Simulate congestion: whichever node most recently received the transaction responds slowly to probes.

@@ -20,24 +20,24 @@ use tokio::time::sleep;
 /// A mock endpoint that can be frozen. Like a node of an older version, it responds regardless of which ledger a call
 /// is addressed to.
 #[derive(Debug, Clone)]
-pub(crate) struct FreezableNode(Arc<HostState>);
+pub(crate) struct FreezableNode(Arc<FreezableNodeState>);
 
 #[derive(Debug)]
-struct HostState {
-    behaviour: Mutex<Behaviour>,
+struct FreezableNodeState {
+    behaviour: Mutex<NodeBehaviour>,
     frozen: watch::Sender<bool>,
     probe_count: AtomicUsize,
     call_count: AtomicUsize,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Behaviour {
+pub(crate) struct NodeBehaviour {
     pub(crate) node: Arc<LocalNode>,
     pub(crate) incarnation: Option<u8>,
     /// If set, `get_cluster` responses report the key with this seed as the key of the ledger's only member.
-    pub(crate) member_key: Option<u8>,
+    pub(crate) member_key_seed: Option<u8>,
     /// If set, overrides the node id and the leader id in `get_cluster` responses.
-    pub(crate) node_and_leader: Option<(u64, u64)>,
+    pub(crate) node_and_leader_ids: Option<(u64, u64)>,
     pub(crate) probe_latency: Duration,
     /// The latency of all responses other than `get_cluster` probes.
     pub(crate) response_latency: Duration,
@@ -47,17 +47,17 @@ pub(crate) struct Behaviour {
 
 impl FreezableNode {
     pub(crate) fn new(ledger: &LocalLedger, incarnation: Option<u8>) -> Self {
-        let behaviour = Behaviour {
+        let behaviour = NodeBehaviour {
             node: ledger.node(),
             incarnation,
-            member_key: None,
-            node_and_leader: None,
+            member_key_seed: None,
+            node_and_leader_ids: None,
             probe_latency: Duration::ZERO,
             response_latency: Duration::ZERO,
             addressee: None,
         };
         let (probe_count, call_count) = Default::default();
-        Self(Arc::new(HostState {
+        Self(Arc::new(FreezableNodeState {
             behaviour: Mutex::new(behaviour),
             frozen: watch::Sender::new(false),
             probe_count,
@@ -65,11 +65,11 @@ impl FreezableNode {
         }))
     }
 
-    pub(crate) fn behaviour(&self) -> Behaviour {
+    pub(crate) fn behaviour(&self) -> NodeBehaviour {
         self.0.behaviour.lock().clone()
     }
 
-    pub(crate) fn configure(&self, change: impl FnOnce(&mut Behaviour)) {
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut NodeBehaviour)) {
         change(&mut self.0.behaviour.lock());
     }
 
@@ -106,7 +106,7 @@ impl FreezableNode {
         handler: impl FnOnce(&LocalNode) -> ResponseFuture<T> + Send + 'static,
     ) -> ResponseFuture<T> {
         self.0.call_count.fetch_add(1, Ordering::SeqCst);
-        let Behaviour { node, response_latency, .. } = self.behaviour();
+        let NodeBehaviour { node, response_latency, .. } = self.behaviour();
         self.clone().delay(response_latency).then(move |()| handler(&node)).boxed()
     }
 
@@ -152,10 +152,10 @@ impl Interceptor for FreezableNode {
             host.delay(behaviour.probe_latency).await;
             let mut info = behaviour.node.get_cluster(request).await?;
             info.incarnation = behaviour.incarnation.map(|byte| vec![byte; 16].into()).unwrap_or_default();
-            if let Some(seed) = behaviour.member_key {
+            if let Some(seed) = behaviour.member_key_seed {
                 info.members[0].key = Key::from_seed([seed; 32]).party().as_bytes().to_vec().into();
             }
-            (info.node, info.leader) = behaviour.node_and_leader.unwrap_or((info.node, info.leader));
+            (info.node, info.leader) = behaviour.node_and_leader_ids.unwrap_or((info.node, info.leader));
             Ok(info)
         }
         .boxed()
@@ -174,7 +174,7 @@ impl Entropy for CountingEntropy {
 }
 
 /// Returns a builder for a client that uses `hosts` as its endpoints, starting with the first.
-pub(crate) fn builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBuilder {
+pub(crate) fn client_builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBuilder {
     let builder = ledger.client_builder().entropy(Arc::<CountingEntropy>::default());
     hosts.iter().fold(builder, |builder, host| builder.node(host.clone().into_node()))
 }

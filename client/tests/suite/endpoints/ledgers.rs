@@ -10,7 +10,7 @@ use client::{
 use ledger::ClusterId;
 use tokio::time::{Instant, sleep};
 
-use super::host::{FreezableNode, bank_key, builder, signed_issue};
+use super::host::{FreezableNode, bank_key, client_builder, signed_issue};
 
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -23,7 +23,7 @@ async fn expect_refusal(client: &Client) -> Problem {
 async fn a_client_refuses_endpoints_that_lead_to_two_ledgers() {
     let (venue, other, same_name) = (LocalLedger::new("venue"), LocalLedger::new("other"), LocalLedger::new("venue"));
     let different_members = FreezableNode::new(&same_name, None);
-    different_members.configure(|behaviour| behaviour.member_key = Some(9));
+    different_members.configure(|behaviour| behaviour.member_key_seed = Some(9));
     let rows = [
         ([FreezableNode::new(&venue, None), FreezableNode::new(&other, None)], ["\"venue\"", "\"other\""]),
         (
@@ -34,7 +34,7 @@ async fn a_client_refuses_endpoints_that_lead_to_two_ledgers() {
     ];
     for (hosts, named) in rows {
         hosts[1].configure(|behaviour| behaviour.probe_latency = Duration::from_millis(700));
-        let problem = expect_refusal(&builder(&venue, &hosts).connect().unwrap()).await;
+        let problem = expect_refusal(&client_builder(&venue, &hosts).connect().unwrap()).await;
         assert_eq!(LedgerMismatch::of(&problem), Some(LedgerMismatch::SeveralLedgers));
         assert!(named.iter().all(|name| problem.message.contains(name)), "{problem}");
         assert_eq!(hosts.map(|host| (host.probe_count(), host.call_count())), [(1, 0); 2]);
@@ -46,7 +46,7 @@ async fn a_client_configured_for_one_ledger_sends_nothing_to_another() {
     let (venue, other) = (LocalLedger::new("venue"), LocalLedger::new("other"));
     let hosts = [FreezableNode::new(&other, None), FreezableNode::new(&venue, None)];
     hosts[1].configure(|behaviour| behaviour.probe_latency = Duration::from_secs(3));
-    let client = builder(&venue, &hosts).ledger(ClusterId::of_name("venue")).connect().unwrap();
+    let client = client_builder(&venue, &hosts).ledger(ClusterId::of_name("venue")).connect().unwrap();
     let transaction = signed_issue(&client).await;
     assert!(client.submit(&transaction).await.is_committed());
     hosts[1].configure(|behaviour| behaviour.probe_latency = Duration::ZERO);
@@ -64,7 +64,7 @@ async fn another_ledger_that_appears_later_is_skipped() {
     for (name, incarnation) in [("other", Some(1)), ("venue", Some(2)), ("venue", None)] {
         let (venue, other) = (LocalLedger::new("venue"), LocalLedger::new(name));
         let hosts = [FreezableNode::new(&venue, Some(1)), FreezableNode::new(&venue, Some(1))];
-        let client = builder(&venue, &hosts).connect().unwrap();
+        let client = client_builder(&venue, &hosts).connect().unwrap();
         let transaction = signed_issue(&client).await;
         hosts[0].replace_node(&other, incarnation);
         sleep(IDLE_PERIOD).await;
@@ -77,7 +77,7 @@ async fn another_ledger_that_appears_later_is_skipped() {
 async fn a_client_adopts_its_ledgers_first_incarnation_and_refuses_later_ones() {
     let venue = LocalLedger::new("venue");
     let hosts = [FreezableNode::new(&venue, None)];
-    let client = builder(&venue, &hosts).connect().unwrap();
+    let client = client_builder(&venue, &hosts).connect().unwrap();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     assert!(submitter.submit(signed_issue(&client).await).await.is_committed());
     hosts[0].configure(|behaviour| behaviour.incarnation = Some(1));
@@ -96,7 +96,7 @@ async fn a_client_adopts_its_ledgers_first_incarnation_and_refuses_later_ones() 
 async fn a_lagging_node_without_an_incarnation_is_not_mistaken_for_another_ledger() {
     let venue = LocalLedger::new("venue");
     let hosts = [FreezableNode::new(&venue, None), FreezableNode::new(&venue, Some(1))];
-    builder(&venue, &hosts).connect().unwrap().head(Consistency::Local).await.unwrap();
+    client_builder(&venue, &hosts).connect().unwrap().head(Consistency::Local).await.unwrap();
     assert_eq!(hosts.map(|host| host.call_count()), [0, 1]);
 }
 
@@ -104,7 +104,7 @@ async fn a_lagging_node_without_an_incarnation_is_not_mistaken_for_another_ledge
 async fn a_client_reports_a_restore_and_stops_using_the_ledger() {
     let (venue, restored) = (LocalLedger::new("venue"), LocalLedger::new("venue"));
     let hosts = [FreezableNode::new(&venue, Some(1)), FreezableNode::new(&venue, Some(1))];
-    let client = builder(&venue, &hosts).connect().unwrap();
+    let client = client_builder(&venue, &hosts).connect().unwrap();
     let wallet = Wallet::open(&client, &[bank_key().party()], WalletOptions::default()).await.unwrap();
     let transaction = signed_issue(&client).await;
     sleep(IDLE_PERIOD).await;

@@ -8,13 +8,13 @@ use client::testkit::{LocalLedger, Mishap};
 use client::{Problem, ProblemKind};
 use futures::future::{join_all, try_join_all};
 
-use super::{HOUR, key_signers, public_key, rotate};
+use super::{HOUR, key_signers, public_key, rotate_key};
 use crate::support::key;
 
 /// A fixture with two funded accounts: Alice (key seed 1) has 1,000 USD, and Bob (key seed 2) has 50 BOND. Bob's
 /// account can also sign with key seeds 12 and 13, so that tests can rotate his key.
 struct RotationFixture {
-    local: LocalLedger,
+    local_ledger: LocalLedger,
     alice: Account,
     bob: Account,
     usd: Asset,
@@ -36,7 +36,7 @@ async fn rotation_fixture() -> Result<RotationFixture, Error> {
     bob.issue("opening", bob.party(), bond.amount("50")?).await?;
     let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?);
     let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?);
-    Ok(RotationFixture { local, alice, bob, usd, bond, purchase, sale })
+    Ok(RotationFixture { local_ledger: local, alice, bob, usd, bond, purchase, sale })
 }
 
 fn expect_message(step: SwapStep) -> Vec<u8> {
@@ -45,16 +45,16 @@ fn expect_message(step: SwapStep) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, usd, bond, .. } = rotation_fixture().await?;
+async fn an_account_works_after_key_rotations_while_it_has_the_current_key() -> Result<(), Error> {
+    let RotationFixture { local_ledger: local, alice, bob, usd, bond, .. } = rotation_fixture().await?;
     let pay = async |number: u32| bob.pay(&number.to_string(), alice.party(), bond.amount("1")?).await;
-    rotate(&local.client(), 2, 2, 12).await;
+    rotate_key(&local.client(), 2, 2, 12).await;
     try_join_all((0..20).map(&pay)).await?;
-    rotate(&local.client(), 2, 12, 13).await;
+    rotate_key(&local.client(), 2, 12, 13).await;
     bob.issue("more", alice.party(), bond.amount("1")?).await?;
 
-    rotate(&local.client(), 2, 13, 14).await;
-    rotate(&local.client(), 1, 1, 11).await;
+    rotate_key(&local.client(), 2, 13, 14).await;
+    rotate_key(&local.client(), 1, 1, 11).await;
     let mut results = join_all((20..24).map(&pay)).await;
     results.push(alice.pay("P-1", bob.party(), usd.amount("1")?).await);
     for error in results.into_iter().map(Result::unwrap_err) {
@@ -69,14 +69,14 @@ async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Err
 #[tokio::test(start_paused = true)]
 async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), Error> {
     for (has_policy, signs_again) in [(false, false), (false, true), (true, false), (true, true)] {
-        let RotationFixture { local, alice, bob, bond, purchase, sale, .. } = rotation_fixture().await?;
+        let RotationFixture { local_ledger: local, alice, bob, bond, purchase, sale, .. } = rotation_fixture().await?;
         if has_policy {
-            rotate(&local.client(), 2, 2, 12).await;
+            rotate_key(&local.client(), 2, 2, 12).await;
         }
         let offer = expect_message(alice.offer("S-1", &purchase).await?);
         let retired = expect_message(bob.countersign("S-1", &sale, &offer).await?);
         assert_eq!(retired[16], if has_policy { 2 } else { 1 }, "the version");
-        rotate(&local.client(), 2, if has_policy { 12 } else { 2 }, 13).await;
+        rotate_key(&local.client(), 2, if has_policy { 12 } else { 2 }, 13).await;
         for _ in 0..2 {
             let error = alice.complete("S-1", &purchase, &retired).await.unwrap_err();
             assert!(error.is_outcome_unknown() && error.to_string().contains("current keys"), "{error}");
@@ -96,8 +96,8 @@ async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), E
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, purchase, sale, .. } = rotation_fixture().await?;
+async fn a_key_rotation_preserves_an_accounts_secret_offers_and_proposals() -> Result<(), Error> {
+    let RotationFixture { local_ledger: local, alice, bob, purchase, sale, .. } = rotation_fixture().await?;
     alice.propose("T-1", &purchase).await?;
     alice.propose("T-2", &purchase).await?;
     let offer = expect_message(alice.offer("S-1", &purchase).await?);
@@ -120,7 +120,7 @@ async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> R
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<(), Error> {
     for has_committed in [false, true] {
-        let (RotationFixture { local, bob, usd, .. }, directory) =
+        let (RotationFixture { local_ledger: local, bob, usd, .. }, directory) =
             (rotation_fixture().await?, tempfile::tempdir().unwrap());
         let [path, new] = ["alice.key", "new.key"].map(|name| directory.path().join(name));
         key(1).save(&path)?;
@@ -152,7 +152,7 @@ async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<
 
 #[tokio::test(start_paused = true)]
 async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, .. } = rotation_fixture().await?;
+    let RotationFixture { local_ledger: local, alice, bob, .. } = rotation_fixture().await?;
     let ledger = connect(&local).await?;
     let (noticed, ()) = tokio::try_join!(bob.wait_for_recovery(), client::example::start_recovery(&ledger, &bob))?;
     assert_eq!(noticed.attempt, 1);
@@ -169,7 +169,7 @@ async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Er
 
 #[tokio::test(start_paused = true)]
 async fn a_key_file_works_while_the_policy_keeps_the_founding_key() -> Result<(), Error> {
-    let (RotationFixture { local, alice, bob, usd, .. }, directory) =
+    let (RotationFixture { local_ledger: local, alice, bob, usd, .. }, directory) =
         (rotation_fixture().await?, tempfile::tempdir().unwrap());
     let (ledger, path) = (connect(&local).await?, directory.path().join("alice.key"));
     key(1).save(&path)?;

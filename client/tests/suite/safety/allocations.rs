@@ -13,7 +13,7 @@ async fn propose(account: &Account, terms: &Terms, seconds: u64) -> Proposal {
     account.propose(terms, account.client().now().plus_millis(seconds * 1_000)).await.unwrap().1.unwrap()
 }
 
-async fn open_proposal(fixture: &ClientFixture, terms: &Terms) -> Proposal {
+async fn fetch_open_proposal(fixture: &ClientFixture, terms: &Terms) -> Proposal {
     fixture.client.proposal(&terms.id(), Consistency::Linearizable).await.unwrap().unwrap()
 }
 
@@ -27,12 +27,12 @@ async fn terms_settle_despite_duplicate_expired_and_withdrawn_allocations() {
         }
         let longest = propose(&fixture.alice, &terms, 600).await;
         fixture.ledger.clock().advance(Duration::from_secs(2));
-        let proposal = open_proposal(&fixture, &terms).await;
+        let proposal = fetch_open_proposal(&fixture, &terms).await;
         expect_committed(fixture.alice.withdraw(&longest.allocations).await.unwrap());
         if config == "account" {
             expect_committed(fixture.bob.settle(&proposal).await.unwrap());
         } else {
-            fixture.strategy_of(3, config).await.settle(Request::Settle(proposal)).await.expect(config);
+            fixture.open_strategy_for(3, config).await.settle(Request::Settle(proposal)).await.expect(config);
         }
         assert_eq!(fixture.ledger_balance(&fixture.bob, "USD").await, 100, "{config}");
         assert_eq!(fixture.ledger_balance(&fixture.alice, "EUR").await, 5, "{config}");
@@ -40,7 +40,7 @@ async fn terms_settle_despite_duplicate_expired_and_withdrawn_allocations() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewed_terms_are_open() {
+async fn expired_terms_reopen_when_they_are_proposed_again() {
     let fixture = ClientFixture::funded().await;
     let terms = fixture.swap_terms(100, 5);
     let status = async || fixture.client.terms_status(&terms.id(), Consistency::Linearizable).await.unwrap();
@@ -62,11 +62,11 @@ async fn allocations_of_any_count_and_total_can_be_refunded() {
                 let positions = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"));
                 let locking = fixture.commit_as(2, |transaction| {
                     transaction.spend_all(&positions);
-                    (0..count).for_each(|_| _ = transaction.propose(&terms, 0, fixture.in_a_minute()));
+                    (0..count).for_each(|_| _ = transaction.propose(&terms, 0, fixture.one_minute_from_now()));
                 });
                 locking.await;
             }
-            let proposal = open_proposal(&fixture, &terms).await;
+            let proposal = fetch_open_proposal(&fixture, &terms).await;
             fixture.ledger.clock().advance(Duration::from_secs(60));
             let outcome = match action {
                 "reject" => fixture.bob.reject(&proposal).await,

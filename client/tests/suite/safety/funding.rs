@@ -41,7 +41,9 @@ async fn funds_that_stay_claimed_or_allocated_are_reported_as_locked() {
     let claim = fixture.alice.wallet().select(&fixture.alice.party(), &fixture.asset("USD"), quantity(1)).unwrap();
     assert_eq!(pay().await.unwrap_err().code(), 401);
     drop(claim);
-    expect_committed(fixture.alice.propose(&fixture.swap_terms(600, 1), fixture.in_a_minute()).await.unwrap().0);
+    expect_committed(
+        fixture.alice.propose(&fixture.swap_terms(600, 1), fixture.one_minute_from_now()).await.unwrap().0,
+    );
     assert_eq!(pay().await.unwrap_err().code(), 401);
 }
 
@@ -56,13 +58,13 @@ async fn the_inputs_of_all_assets_and_allocations_fit_one_transaction() {
         fixture.fund(&fixture.bob, "EUR", 1).await;
         let mut terms = fixture.swap_terms(usd, 1);
         terms.legs.push(Leg { asset: fixture.asset("CHF"), quantity: quantity(chf), ..terms.legs[0] });
-        let proposal = fixture.bob.propose(&terms, fixture.in_a_minute()).await.unwrap().1.unwrap();
+        let proposal = fixture.bob.propose(&terms, fixture.one_minute_from_now()).await.unwrap().1.unwrap();
         expect_committed(fixture.alice.settle(&proposal).await.unwrap());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn positions_whose_total_exceeds_a_quantity_can_be_merged_and_spent() {
+async fn positions_whose_total_exceeds_the_maximum_quantity_can_be_merged_and_spent() {
     const MAX: i128 = i128::MAX;
     let fixture = ClientFixture::new().await;
     let (alice, usd) = (&fixture.alice, fixture.asset("USD"));

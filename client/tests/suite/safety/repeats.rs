@@ -13,8 +13,11 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
     let fixture = ClientFixture::funded().await;
     let [alice, bob] = [&fixture.alice, &fixture.bob].map(|account| account.with_reference(reference("T")));
     let terms = fixture.swap_terms(600, 300);
-    let proposal = alice.propose(&terms, fixture.in_a_minute()).await.unwrap().1.unwrap();
-    assert_eq!(describe_outcome(&alice.propose(&terms, fixture.in_a_minute()).await.unwrap().0), "NoteRepeated");
+    let proposal = alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap().1.unwrap();
+    assert_eq!(
+        describe_outcome(&alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap().0),
+        "NoteRepeated"
+    );
     let winner = expect_committed(bob.settle(&proposal).await.unwrap());
     assert_eq!(describe_outcome(&fixture.bob.settle(&proposal).await.unwrap()), "TermsSettled");
     // Repeat the settlement twice: first while Bob has insufficient funds, and then after he has been funded again.
@@ -29,7 +32,7 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
 async fn every_strategy_reports_a_repeated_payment() {
     for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
         let (fixture, _) = ClientFixture::with_slow_ledger().await;
-        let strategy = fixture.strategy_of(2, config).await;
+        let strategy = fixture.open_strategy_for(2, config).await;
         let pay = |text| strategy.settle_as(fixture.payment_to_bob(600), reference(text));
         let (first, concurrent) = tokio::join!(pay("P"), pay("P"));
         let (first, concurrent) = if first.is_ok() { (first, concurrent) } else { (concurrent, first) };
@@ -45,8 +48,9 @@ async fn every_strategy_reports_a_repeated_payment() {
 async fn every_strategy_reports_a_repeated_proposal_or_acceptance() {
     for (config, eur) in INPUT_SELECTING_STRATEGIES.into_iter().flat_map(|config| [(config, 1), (config, 300)]) {
         let (fixture, _) = ClientFixture::with_slow_ledger().await;
-        let (alice, bob) = (fixture.strategy_of(2, config).await, fixture.strategy_of(3, config).await);
-        let propose = Request::Propose { terms: fixture.swap_terms(600, eur), expires_at: fixture.in_a_minute() };
+        let (alice, bob) = (fixture.open_strategy_for(2, config).await, fixture.open_strategy_for(3, config).await);
+        let propose =
+            Request::Propose { terms: fixture.swap_terms(600, eur), expires_at: fixture.one_minute_from_now() };
         let accept = Request::Settle(alice.settle_as(propose.clone(), reference("T")).await.unwrap().proposal.unwrap());
         assert_eq!(alice.settle_as(propose, reference("T")).await.unwrap_err().code(), 214, "{config}");
         bob.settle_as(accept.clone(), reference("T")).await.unwrap();
@@ -57,8 +61,8 @@ async fn every_strategy_reports_a_repeated_proposal_or_acceptance() {
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_swap_reports_a_repeat() {
     let (fixture, _) = ClientFixture::with_slow_ledger().await;
-    let alice = fixture.strategy_of(2, "serial").await.swapper().unwrap();
-    let bob = fixture.strategy_of(3, "serial").await.swapper().unwrap();
+    let alice = fixture.open_strategy_for(2, "serial").await.swapper().unwrap();
+    let bob = fixture.open_strategy_for(3, "serial").await.swapper().unwrap();
     let (terms, options) = (fixture.swap_terms(600, 300), SwapOptions::default().with_reference(reference("S")));
     let open = alice.offer(terms.clone(), &options).await.unwrap();
     let offer = open.offer().clone();

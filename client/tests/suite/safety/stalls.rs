@@ -8,7 +8,7 @@ use client::{Key, SwapAcceptance};
 use seams::Clock;
 
 #[tokio::test(start_paused = true)]
-async fn the_time_advances_only_if_two_nodes_report_it() -> Result<(), Error> {
+async fn the_client_adopts_a_later_time_only_if_two_nodes_report_it() -> Result<(), Error> {
     for (ahead, expected_ms) in [(1, 0), (2, 600_000)] {
         let nodes = [(); 3].map(|()| LocalLedger::new("venue"));
         nodes[..ahead].iter().for_each(|node| node.clock().advance(Duration::from_secs(600)));

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{INPUT_SELECTING_STRATEGIES, reference};
 use crate::support::{ClientFixture, describe_outcome, key, quantity};
 
-fn lost_then_refused(first: Mishap) -> impl Iterator<Item = Mishap> {
+fn fault_followed_by_refusals(first: Mishap) -> impl Iterator<Item = Mishap> {
     let refusal = Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "the certificate was revoked"));
     std::iter::once(first).chain(std::iter::repeat_n(refusal, 100))
 }
@@ -27,10 +27,10 @@ async fn submitting_and_resolving_report_an_unknown_effect() {
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.asset("USD"), fixture.bob.party(), quantity(1));
     let signed = issue.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
-    node.plan(lost_then_refused(Mishap::LoseAnswer));
+    node.plan(fault_followed_by_refusals(Mishap::LoseAnswer));
     assert_eq!(code_and_effect(&fixture.client.submit(&signed).await), (304, Effect::Unknown));
     node.forget_plans();
-    node.plan(lost_then_refused(Mishap::LoseAnswer));
+    node.plan(fault_followed_by_refusals(Mishap::LoseAnswer));
     let outcome = Submitter::start(&fixture.client, SubmitterOptions::default()).submit(signed).await;
     assert_eq!(code_and_effect(&outcome), (304, Effect::Unknown));
 
@@ -43,11 +43,11 @@ async fn submitting_and_resolving_report_an_unknown_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_strategy_reports_an_unknown_outcome_as_304() {
+async fn every_strategy_reports_an_unknown_outcome_as_error_304() {
     for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
         let (fixture, node) = ClientFixture::with_slow_ledger().await;
-        let strategy = fixture.strategy_of(2, config).await;
-        node.plan(lost_then_refused(Mishap::LoseRequest));
+        let strategy = fixture.open_strategy_for(2, config).await;
+        node.plan(fault_followed_by_refusals(Mishap::LoseRequest));
         assert_eq!(strategy.settle(fixture.payment_to_bob(1)).await.unwrap_err().code(), 304, "{config}");
     }
 }

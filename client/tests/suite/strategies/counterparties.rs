@@ -13,7 +13,7 @@ use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 async fn pay_round_robin(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
     let fixture = StrategyFixture::open(None).await;
     fixture.client.separate_counterparties();
-    let strategy = fixture.strategy(config).await;
+    let strategy = fixture.open_strategy(config).await;
     let pay = |(number, quantity): (u8, &i128)| {
         let to = Key::from_seed([10 + number % 5; 32]).party();
         strategy.settle(Request::pay(
@@ -41,7 +41,7 @@ async fn no_transaction_has_two_counterparties_and_batches_still_form() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_takes_the_funds_of_an_older_one() {
+async fn older_requests_are_funded_before_newer_requests() {
     let results = pay_round_robin("batching:50", &[INITIAL_HOLDING / 8; 20]).await;
     let settled: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(settled, [[true; 8].as_slice(), &[false; 12]].concat());

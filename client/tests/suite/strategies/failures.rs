@@ -26,10 +26,10 @@ const STRATEGIES: [&str; 10] = [
 ];
 
 #[tokio::test(start_paused = true)]
-async fn withdrawn_and_rejected_proposals_fail_alone_and_the_rest_of_their_batch_settles() {
+async fn withdrawn_and_rejected_proposals_do_not_fail_the_rest_of_their_batch() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.commit_proposals(&[5; 60]).await;
         let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         assert!(other.withdraw(&proposals[7].allocations).await.unwrap().is_committed());
@@ -53,7 +53,7 @@ async fn a_proposal_withdrawn_during_settlement_does_not_affect_others() {
         let mut withdrawn_in_time = 0;
         for delay in [1, 200, 300, 600, 2_000] {
             let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-            let strategy = fixture.strategy(config).await;
+            let strategy = fixture.open_strategy(config).await;
             let proposals = fixture.commit_proposals(&[5; 12]).await;
             let allocations = proposals[3].allocations.clone();
             let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
@@ -79,7 +79,7 @@ async fn a_request_without_retries_fails_on_an_input_conflict() {
     for (retries_max, settles) in [(0, false), (1, true)] {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { retries_max, ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&"serial".parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&"serial".parse().unwrap(), options).await;
         let proposals = fixture.commit_proposals(&[5]).await;
         let other_process = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
         assert!(
@@ -99,7 +99,7 @@ async fn a_request_without_retries_fails_on_an_input_conflict() {
 #[tokio::test(start_paused = true)]
 async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     let fixture = StrategyFixture::open(None).await;
-    let strategy = fixture.strategy("command").await;
+    let strategy = fixture.open_strategy("command").await;
     let settle = async |quantity| settle_all(&*strategy, fixture.unfunded_terms(&[quantity])).await.0.remove(0);
     let result = settle(INITIAL_HOLDING + 1).await;
     assert!(matches!(result, Err(Unsettled::Shortage(Shortage::Insufficient { .. }))), "{result:?}");
@@ -134,7 +134,7 @@ async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
 async fn expired_allocations_are_reported_and_do_not_stop_others() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let late = fixture.commit_proposals(&[5; 3]).await;
         fixture.ledger.clock().advance(Duration::from_secs(3_601));
         let mut proposals = fixture.commit_proposals(&[5; 3]).await;
@@ -149,10 +149,10 @@ async fn expired_allocations_are_reported_and_do_not_stop_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_proposals_fail_without_a_transaction_each() {
+async fn expired_proposals_fail_without_wasting_one_transaction_per_proposal() {
     for config in ["serial", "batching:20", "per-position:20", "shards:4:20", "p99:4:20", "split"] {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let mut late = fixture.commit_proposals(&[5; 400]).await;
         let later = late.split_off(300);
         fixture.ledger.clock().advance(Duration::from_secs(3_601));
@@ -182,7 +182,7 @@ async fn a_single_request_does_not_linger_on_a_fast_ledger() {
         ..CostModel::SLOW_LEDGER
     };
     let fixture = StrategyFixture::open(Some(quick)).await;
-    let strategy = fixture.strategy("batching:50").await;
+    let strategy = fixture.open_strategy("batching:50").await;
     // the first request gives the strategy its estimate of the commit latency
     for (proposal, elapsed_ms_max) in fixture.commit_proposals(&[5; 3]).await.into_iter().zip([100, 1, 1]) {
         let started = tokio::time::Instant::now();
@@ -224,10 +224,10 @@ async fn a_strategy_with_a_slow_clock_learns_the_time_from_the_ledger() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_race_is_retried_with_other_positions() {
+async fn a_request_is_retried_with_other_positions_after_an_input_conflict() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.commit_proposals(&[5; 20]).await;
         // Simulate a second process with the same key, which spends a position without the strategy's knowledge.
         let other_process = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
@@ -249,7 +249,7 @@ async fn a_lost_race_is_retried_with_other_positions() {
 async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.commit_proposals(&[INITIAL_HOLDING + 1, 5]).await;
         let (results, _) = settle_all(&*strategy, proposals).await;
         let insufficient = matches!(results[0], Err(Unsettled::Shortage(Shortage::Insufficient { .. })));
@@ -260,7 +260,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
     for config in ["serial", "per-position:1", "shards:4:1"] {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { patience: Duration::from_secs(5), ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
         let proposals = fixture.commit_proposals(&[5, INITIAL_HOLDING - 5]).await;
         // Make the first request hang, so that its input position stays reserved.
         fixture.node.plan([Mishap::Hang]);
@@ -283,7 +283,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
 async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
     for config in ["serial", "per-position:1", "shards:4:1", "p99:4:1", "split"] {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let propose = |quantity| {
             let expires_at = fixture.client.now().plus_millis(3_600_000);
             strategy.settle(Request::Propose { terms: fixture.sale(quantity), expires_at })
@@ -304,13 +304,13 @@ async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shortage_among_several_assets_names_the_claimed_one() {
+async fn a_shortage_in_a_multi_asset_request_reports_the_locked_asset() {
     let fixture = StrategyFixture::open(None).await;
     fixture
         .commit_as_bank(|transaction| transaction.issue(fixture.cash, fixture.hot_party.party(), Quantity::new(100)))
         .await;
     let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
-    let strategy = fixture.strategy_with(&"shards:4:1".parse().unwrap(), options).await;
+    let strategy = fixture.open_strategy_with(&"shards:4:1".parse().unwrap(), options).await;
     let proposal = fixture.commit_proposals(&[5]).await.remove(0);
     // Make the next request hang, so that its stock position stays reserved.
     fixture.node.plan([Mishap::Hang]);
@@ -329,9 +329,9 @@ async fn a_shortage_among_several_assets_names_the_claimed_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_has_insufficient_funds_if_its_burst_has_spent_them() {
+async fn a_request_has_insufficient_funds_if_concurrent_requests_have_spent_them() {
     let fixture = StrategyFixture::open(None).await;
-    let strategy = fixture.strategy("split").await;
+    let strategy = fixture.open_strategy("split").await;
     let (results, _) = settle_all(
         &*strategy,
         fixture.commit_proposals(&[INITIAL_HOLDING / 10 * 6, INITIAL_HOLDING / 2, INITIAL_HOLDING / 5]).await,
@@ -353,7 +353,7 @@ async fn requests_beyond_the_limit_fail_at_once() {
     for config in ["serial", "split", "command"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let options = StrategyOptions { requests_max: 2, ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
         let mut proposals = fixture.sales_for_strategy(config, &[5; 4]).await;
         let last = proposals.pop().unwrap();
         let (results, _) = settle_all(&*strategy, proposals).await;
@@ -367,7 +367,7 @@ async fn requests_beyond_the_limit_fail_at_once() {
 async fn requests_settle_once_despite_lost_responses_and_lost_submissions() {
     for config in STRATEGIES.into_iter().chain(["command"]) {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.sales_for_strategy(config, &[5; 30]).await;
         fixture.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest, Mishap::LoseAnswer, Mishap::LoseRequest]);
         let (results, _) = settle_all(&*strategy, proposals).await;
@@ -382,7 +382,7 @@ async fn requests_batched_with_a_withdrawn_proposal_use_up_no_retries() {
     for config in ["batching:20", "per-position:20", "bookkeeping:20", "shards:8:10"] {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { retries_max: 0, ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
         let proposals = fixture.commit_proposals(&[5; 40]).await;
         let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         assert!(other.withdraw(&proposals[3].allocations).await.unwrap().is_committed());
@@ -397,7 +397,7 @@ async fn a_batch_is_not_split_if_no_node_responds() {
     let batched = [("batching:20", 3), ("per-position:20", 3), ("bookkeeping:20", 3), ("shards:8:20", 8), ("split", 1)];
     for (config, batches) in batched {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.commit_proposals(&[5; 60]).await;
         fixture.node.stop();
         let (results, _) = settle_all(&*strategy, proposals).await;
@@ -410,7 +410,7 @@ async fn a_batch_is_not_split_if_no_node_responds() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_response_to_a_split_leaves_no_request_with_an_unknown_outcome() {
     let fixture = StrategyFixture::open(None).await;
-    let strategy = fixture.strategy("split").await;
+    let strategy = fixture.open_strategy("split").await;
     let proposals = fixture.commit_proposals(&[5; 200]).await;
     fixture.node.plan([Mishap::LoseAnswer]);
     let node = fixture.node.clone();
@@ -437,7 +437,7 @@ async fn positions_that_cannot_be_merged_do_not_block_requests() {
                 outsider.issue("JUNK".parse().unwrap(), fixture.hot_party.party(), Quantity::new(i128::MAX)).await;
             assert!(paid.unwrap().is_committed());
         }
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[5; 20]).await).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
     }
@@ -447,7 +447,7 @@ async fn positions_that_cannot_be_merged_do_not_block_requests() {
 async fn queued_requests_survive_repeated_input_conflicts() {
     for config in ["batching:20", "per-position:20", "shards:1:20"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposals = fixture.commit_proposals(&[INITIAL_HOLDING / 1_000; 400]).await;
         let (client, hot) = (fixture.client.clone(), fixture.hot_party);
         let payment = Command::Transfer {
@@ -481,7 +481,7 @@ async fn time_in_the_queue_does_not_count_towards_the_timeout() {
         // Use a timeout that is longer than one transaction (250 ms), but much shorter than the time to drain the
         // queue.
         let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
         let (results, elapsed) = settle_all(&*strategy, fixture.commit_proposals(&[5; 80]).await).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
         assert!(elapsed > Duration::from_secs(4), "{config}: {elapsed:?} is too short to reach the timeout");
@@ -492,7 +492,7 @@ async fn time_in_the_queue_does_not_count_towards_the_timeout() {
 async fn an_unpayable_request_fails_even_if_no_node_responds() {
     for config in ["serial", "shards:4:1", "p99:4:1"] {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let proposal = fixture.commit_proposals(&[INITIAL_HOLDING + 1]).await.remove(0);
         // advance the paused clock, so that the request is newer than the strategy's last read of the ledger
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -503,10 +503,10 @@ async fn an_unpayable_request_fails_even_if_no_node_responds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn terms_with_a_zero_or_negative_leg_fail_alone() {
+async fn terms_with_a_zero_or_negative_leg_fail_without_affecting_other_requests() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(60_000);
         let bad = [0, -5].map(|size| strategy.settle(Request::Propose { terms: fixture.sale(size), expires_at }));
         let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[5; 20]).await).await;

@@ -65,11 +65,15 @@ impl StrategyFixture {
         commit(&self.client, &self.bank, &transaction).await;
     }
 
-    pub(crate) async fn strategy(&self, config: &str) -> Arc<dyn Strategy> {
-        self.strategy_with(&config.parse().unwrap(), StrategyOptions::default()).await
+    pub(crate) async fn open_strategy(&self, config: &str) -> Arc<dyn Strategy> {
+        self.open_strategy_with(&config.parse().unwrap(), StrategyOptions::default()).await
     }
 
-    pub(crate) async fn strategy_with(&self, config: &StrategyConfig, options: StrategyOptions) -> Arc<dyn Strategy> {
+    pub(crate) async fn open_strategy_with(
+        &self,
+        config: &StrategyConfig,
+        options: StrategyOptions,
+    ) -> Arc<dyn Strategy> {
         let co_signer: Arc<dyn CoSigner> = Arc::new(SignsAll(self.counterparty.clone()));
         let options = StrategyOptions { co_signer: Some(co_signer), ..options };
         open(&self.client, self.hot_party.clone(), config, &options).await.unwrap()

@@ -18,7 +18,7 @@ use super::swap_fixture::{
 async fn swaps_in_both_directions_share_transactions() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
+        let (alice, bob) = (fixture.open_strategy(0, config).await, fixture.open_strategy(1, config).await);
         let swaps = open_joint_swaps([&alice, &bob]);
         let terms = (0..50).flat_map(|_| [fixture.purchase(0, 1, 10, 1), fixture.purchase(1, 0, 3, 2)]);
         let results = join_all(terms.map(|terms| swaps.settle(terms, Vec::new()))).await;
@@ -45,7 +45,7 @@ async fn circular_swaps_and_payments_do_not_deadlock() {
         for step in [0, 1] {
             let configs = [0, 1, 2].map(|party| SWAP_STRATEGIES[(offset + step * party) % SWAP_STRATEGIES.len()]);
             let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-            let strategies = join_all((0..3).map(|party| fixture.strategy(party, configs[party]))).await;
+            let strategies = join_all((0..3).map(|party| fixture.open_strategy(party, configs[party]))).await;
             let ring = open_joint_swaps([&strategies[2], &strategies[0], &strategies[1]]);
             let pairs: Vec<JointSwaps> =
                 (0..3).map(|party| open_joint_swaps([&strategies[party], &strategies[(party + 1) % 3]])).collect();
@@ -79,10 +79,10 @@ async fn circular_swaps_and_payments_do_not_deadlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_swap_names_its_party_and_does_not_affect_other_swaps() {
+async fn a_failed_swap_reports_the_responsible_party_and_does_not_affect_other_swaps() {
     for config in ["batching:50", "shards:4:50", "p99:8:50"] {
         let fixture = SwapFixture::open(None).await;
-        let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
+        let (alice, bob) = (fixture.open_strategy(0, config).await, fixture.open_strategy(1, config).await);
         let (swaps, [a, b, c]) = (open_joint_swaps([&alice, &bob]), [0, 1, 2].map(|number| fixture.party(number)));
         let small = || fixture.purchase(0, 1, 10, 1);
         let (earlier, duplicate) = (small(), small());
@@ -115,9 +115,9 @@ async fn a_failed_swap_names_its_party_and_does_not_affect_other_swaps() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swap_survives_an_input_conflict_and_a_lost_response_with_all_references() {
+async fn a_swap_settles_with_all_references_despite_an_input_conflict_and_a_lost_response() {
     let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
-    let (alice, bob) = (fixture.strategy(0, "shards:4:50").await, fixture.strategy(1, "serial").await);
+    let (alice, bob) = (fixture.open_strategy(0, "shards:4:50").await, fixture.open_strategy(1, "serial").await);
     let other_process = Account::open(&fixture.client, fixture.keys[1].clone()).await.unwrap();
     assert!(other_process.transfer(fixture.party(2), fixture.stock, Quantity::new(5)).await.unwrap().is_committed());
     fixture.node.plan([Mishap::LoseAnswer]);
@@ -137,15 +137,16 @@ async fn a_swap_survives_an_input_conflict_and_a_lost_response_with_all_referenc
 
     let outbox = Outbox::open(directory.path()).unwrap();
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-    let carol = fixture.strategy_with(2, "serial", &options).await;
+    let carol = fixture.open_strategy_with(2, "serial", &options).await;
     let stored = open_joint_swaps([&alice, &carol]).settle(fixture.purchase(0, 2, 1, 1), Vec::new()).await.unwrap();
     assert_eq!(outbox.kept().unwrap().iter().map(|it| it.id()).collect::<Vec<_>>(), [stored.transaction]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revoked_grant_fails_the_swaps_under_it() {
+async fn swaps_that_use_a_revoked_grant_fail() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (fixture.strategy(0, "bookkeeping:50").await, fixture.strategy(1, "bookkeeping:50").await);
+    let (alice, bob) =
+        (fixture.open_strategy(0, "bookkeeping:50").await, fixture.open_strategy(1, "bookkeeping:50").await);
     let held = fixture.client.all_holdings(&fixture.party(0)).await.unwrap();
     let grant = held.iter().find(|it| it.contract.value().is_none() && it.contract.asset() == fixture.cash).unwrap();
     let revoked = fixture.client.begin().await.unwrap().revoke(grant).prepare().unwrap().sign(&fixture.bank).unwrap();
@@ -164,10 +165,10 @@ async fn a_revoked_grant_fails_the_swaps_under_it() {
 async fn a_strategy_without_swap_support_is_named_in_the_error() {
     let fixture = super::fixture::StrategyFixture::open(None).await;
     for config in ["naive", "split", "command"] {
-        let refused = fixture.strategy(config).await.swapper().unwrap_err();
+        let refused = fixture.open_strategy(config).await.swapper().unwrap_err();
         assert!(refused.code() == 416 && refused.to_string().contains(&format!("`{config}`")), "{refused}");
     }
-    let alone = swapper(&fixture.strategy("serial").await);
+    let alone = swapper(&fixture.open_strategy("serial").await);
     for swappers in [vec![], vec![alone.clone()], vec![alone.clone(), alone]] {
         assert!(matches!(JointSwaps::open(swappers), Err(Unsettled::Unsupported(_))));
     }
@@ -179,7 +180,7 @@ async fn a_strategy_without_swap_support_is_named_in_the_error() {
 async fn a_lone_request_does_not_wait_and_batches_still_fill() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
+        let (alice, bob) = (fixture.open_strategy(0, config).await, fixture.open_strategy(1, config).await);
         let swaps = open_joint_swaps([&alice, &bob]);
         let pay = || alice.settle(Request::pay(fixture.party(0), fixture.party(1), fixture.cash, Quantity::new(1), 0));
         let swap = || swaps.settle(fixture.purchase(0, 1, 1, 1), Vec::new());

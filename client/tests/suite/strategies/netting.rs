@@ -19,8 +19,8 @@ const TRADE_CYCLE: [(usize, usize); 3] = [(0, 1), (1, 2), (2, 0)];
 /// A quantity that exceeds every party's balance, so that it can settle only through netting.
 const UNAFFORDABLE_QUANTITY: i128 = 10 * INITIAL_BALANCE;
 
-async fn strategies(fixture: &SwapFixture, config: &str) -> Vec<Arc<dyn Strategy>> {
-    join_all((0..3).map(|party| fixture.strategy(party, config))).await
+async fn open_strategies(fixture: &SwapFixture, config: &str) -> Vec<Arc<dyn Strategy>> {
+    join_all((0..3).map(|party| fixture.open_strategy(party, config))).await
 }
 
 fn swappers(party_strategies: &[Arc<dyn Strategy>]) -> Vec<Swapper> {
@@ -43,7 +43,7 @@ fn circular_trades(fixture: &SwapFixture, name: &str, step: i128) -> Vec<NettedT
 async fn circular_trades_move_only_net_amounts_and_each_has_an_event() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(None).await;
-        let (party_strategies, trades) = (strategies(&fixture, config).await, circular_trades(&fixture, "T", 5));
+        let (party_strategies, trades) = (open_strategies(&fixture, config).await, circular_trades(&fixture, "T", 5));
         let settled = settle_netted(swappers(&party_strategies), trades.clone()).await.unwrap();
         assert_eq!(
             join_all((0..3).map(|party| fixture.balance_changes(party))).await,
@@ -71,9 +71,9 @@ async fn circular_trades_move_only_net_amounts_and_each_has_an_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_that_net_to_zero_settle_and_leave_at_most_one_marker() {
+async fn trades_that_net_to_zero_settle_and_leave_at_most_one_extra_output() {
     let fixture = SwapFixture::open(None).await;
-    let party_strategies = strategies(&fixture, "shards:4:50").await;
+    let party_strategies = open_strategies(&fixture, "shards:4:50").await;
     let outputs = async || fixture.client.all_holdings(&fixture.party(0)).await.unwrap().len();
     let before = outputs().await;
     for (name, markers) in [("A", 1), ("B", 0), ("C", 1)] {
@@ -83,9 +83,9 @@ async fn trades_that_net_to_zero_settle_and_leave_at_most_one_marker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_netted_payment_reads_as_a_payment_and_uses_up_its_reference() {
+async fn a_netted_payment_is_reported_as_a_payment_and_its_reference_cannot_be_reused() {
     let fixture = SwapFixture::open(None).await;
-    let party_strategies = strategies(&fixture, "serial").await;
+    let party_strategies = open_strategies(&fixture, "serial").await;
     for units in [1, 2, UNAFFORDABLE_QUANTITY] {
         let (legs, party_reference) = (
             TRADE_CYCLE.map(|(from, to)| fixture.leg(from, to, fixture.cash, units)),
@@ -112,9 +112,10 @@ async fn a_netted_payment_reads_as_a_payment_and_uses_up_its_reference() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_names_its_trade_or_party_and_frees_all_funds() {
+async fn a_failed_netting_reports_the_responsible_trade_or_party_and_releases_all_funds() {
     let fixture = SwapFixture::open(None).await;
-    let (party_strategies, earlier) = (strategies(&fixture, "shards:4:50").await, circular_trades(&fixture, "used", 0));
+    let (party_strategies, earlier) =
+        (open_strategies(&fixture, "shards:4:50").await, circular_trades(&fixture, "used", 0));
     let settled = NettedTrade::swap(fixture.purchase(1, 2, 1, 1), Vec::new());
     settle_netted(swappers(&party_strategies), [earlier, vec![settled.clone()]].concat()).await.unwrap();
     let with = |extra: NettedTrade| [circular_trades(&fixture, "new", 5), vec![extra]].concat();
@@ -147,7 +148,7 @@ async fn netting_survives_an_input_conflict_and_a_lost_response_and_is_stored_in
     let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
     let outbox = Outbox::open(directory.path()).unwrap();
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-    let party_strategies = join_all((0..3).map(|party| fixture.strategy_with(party, "serial", &options))).await;
+    let party_strategies = join_all((0..3).map(|party| fixture.open_strategy_with(party, "serial", &options))).await;
     let other_process = Account::open(&fixture.client, fixture.keys[1].clone()).await.unwrap();
     assert!(other_process.transfer(fixture.party(2), fixture.cash, Quantity::new(1)).await.unwrap().is_committed());
     fixture.node.plan([Mishap::LoseAnswer]);
@@ -160,7 +161,7 @@ async fn netting_survives_an_input_conflict_and_a_lost_response_and_is_stored_in
 async fn concurrent_nettings_swaps_and_payments_do_not_deadlock() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        let party_strategies = strategies(&fixture, config).await;
+        let party_strategies = open_strategies(&fixture, config).await;
         let nettings = (0..4).map(|number| {
             settle_netted(swappers(&party_strategies), circular_trades(&fixture, &format!("T{number}"), 5))
         });

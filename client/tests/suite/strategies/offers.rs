@@ -26,7 +26,7 @@ fn is_expired<T>(result: &Result<T, Unsettled>) -> bool {
 async fn every_strategy_swaps_with_every_other_in_one_transaction() {
     for (first, second) in SWAP_STRATEGIES.iter().flat_map(|first| SWAP_STRATEGIES.map(|second| (first, second))) {
         let fixture = SwapFixture::open(None).await;
-        let (alice, bob) = (fixture.strategy(0, first).await, fixture.strategy(1, second).await);
+        let (alice, bob) = (fixture.open_strategy(0, first).await, fixture.open_strategy(1, second).await);
         for number in 0..2 {
             let terms = fixture.purchase(0, 1, 100, 5);
             let open =
@@ -57,7 +57,10 @@ async fn every_strategy_swaps_with_every_other_in_one_transaction() {
 #[tokio::test(start_paused = true)]
 async fn both_parties_find_the_swap_by_their_references_and_cannot_use_them_again() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (swapper(&fixture.strategy(0, "serial").await), swapper(&fixture.strategy(1, "serial").await));
+    let (alice, bob) = (
+        swapper(&fixture.open_strategy(0, "serial").await),
+        swapper(&fixture.open_strategy(1, "serial").await),
+    );
     let swap = async |terms: &Terms, [first, second]: [&str; 2]| {
         let open = alice.offer(terms.clone(), &options_with_reference(first)).await.unwrap();
         let (acceptance, bob_result) = bob.accept(open.offer(), terms, &options_with_reference(second)).await.unwrap();
@@ -80,7 +83,7 @@ async fn both_parties_find_the_swap_by_their_references_and_cannot_use_them_agai
 #[tokio::test(start_paused = true)]
 async fn an_offer_that_is_replayed_is_paid_once() {
     let fixture = SwapFixture::open(None).await;
-    let bob = swapper(&fixture.strategy(1, "bookkeeping:5").await);
+    let bob = swapper(&fixture.open_strategy(1, "bookkeeping:5").await);
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
     // Fund the offer with a grant, so that the transactions of its two acceptances have no conflicting input.
     let grant =
@@ -100,9 +103,9 @@ async fn an_offer_that_is_replayed_is_paid_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
+async fn an_offer_frees_its_funds_when_it_is_released_or_dropped_or_expires() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (fixture.strategy(0, "serial").await, fixture.strategy(1, "serial").await);
+    let (alice, bob) = (fixture.open_strategy(0, "serial").await, fixture.open_strategy(1, "serial").await);
     let terms = fixture.purchase(0, 1, 100, 5);
     let offer = async || swapper(&alice).offer(terms.clone(), &SwapOptions::default()).await.unwrap();
     let open = offer().await;
@@ -137,7 +140,8 @@ async fn a_restarted_process_recovers_the_outcome_of_an_acceptance() {
         let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
         let outbox = Outbox::open(directory.path().join("first")).unwrap();
         let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-        let (alice, bob) = (fixture.strategy(0, "serial").await, fixture.strategy_with(1, "serial", &options).await);
+        let (alice, bob) =
+            (fixture.open_strategy(0, "serial").await, fixture.open_strategy_with(1, "serial", &options).await);
         let terms = fixture.purchase(0, 1, 100, 5);
         let open = swapper(&alice)
             .offer(terms.clone(), &SwapOptions::default().valid_for(Duration::from_secs(600)))
@@ -168,13 +172,13 @@ async fn find_output(fixture: &SwapFixture, party: usize, predicate: impl Fn(&Co
     held.into_iter().find(|output| predicate(&output.contract)).unwrap()
 }
 
-fn movements(body: &mut Body) -> &mut Movements {
+fn movements_mut(body: &mut Body) -> &mut Movements {
     let Intent::Movements(movements) = &mut body.intent else { panic!("a command") };
     movements
 }
 
 /// Builds an acceptance from any body, even one that breaks the ledger's rules.
-fn acceptance_of(body: &Body, signature: Signature) -> SwapAcceptance {
+fn build_acceptance(body: &Body, signature: Signature) -> SwapAcceptance {
     let bytes = [b"seriatim accept.\x01".as_slice(), &borsh::to_vec(&(body, signature)).unwrap()].concat();
     SwapAcceptance::decode(&bytes).unwrap()
 }
@@ -182,7 +186,7 @@ fn acceptance_of(body: &Body, signature: Signature) -> SwapAcceptance {
 #[tokio::test(start_paused = true)]
 async fn a_tampered_acceptance_is_never_signed() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, [a, b, c]) = (fixture.strategy(0, "serial").await, [0, 1, 2].map(|number| fixture.party(number)));
+    let (alice, [a, b, c]) = (fixture.open_strategy(0, "serial").await, [0, 1, 2].map(|number| fixture.party(number)));
     let (cash, stock, context) = (fixture.cash, fixture.stock, fixture.client.context().await.unwrap());
     let is_stock = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == stock);
     let (alice_position, bob_position) =
@@ -194,7 +198,7 @@ async fn a_tampered_acceptance_is_never_signed() {
     // This closure subtracts `units` from Alice's output position of `asset`.
     let reduce_alice_output = |body: &mut Body, asset, units: i128| {
         let is_alice_output = |output: &&mut Contract| output.holder() == a && output.asset() == asset;
-        let alice_output = movements(body).outputs.iter_mut().find(is_alice_output).unwrap();
+        let alice_output = movements_mut(body).outputs.iter_mut().find(is_alice_output).unwrap();
         *alice_output = position(a, asset, alice_output.value().unwrap().1.minor_units() - units);
     };
     let note = |party, target| Note::Reference { party, reference: reference("X"), target };
@@ -203,18 +207,18 @@ async fn a_tampered_acceptance_is_never_signed() {
     let attacks: &[Attack<'_>] = &[
         ("by -101, but the terms specify -100", &|body| {
             reduce_alice_output(body, cash, 1);
-            movements(body).outputs.push(position(b, cash, 1));
+            movements_mut(body).outputs.push(position(b, cash, 1));
         }),
         ("by 4, but the terms specify 5", &|body| {
             reduce_alice_output(body, stock, 1);
-            movements(body).outputs.push(position(b, stock, 1));
+            movements_mut(body).outputs.push(position(b, stock, 1));
         }),
         ("differ from those that it requested", &|body| {
             reduce_alice_output(body, cash, 1);
-            movements(body).outputs.push(position(a, cash, 1));
+            movements_mut(body).outputs.push(position(a, cash, 1));
         }),
         ("exactly the funds", &|body| {
-            movements(body).inputs.push(Input {
+            movements_mut(body).inputs.push(Input {
                 origin: alice_position.origin,
                 contract: alice_position.contract,
                 unlock: Unlock::Owner,
@@ -222,29 +226,29 @@ async fn a_tampered_acceptance_is_never_signed() {
             reduce_alice_output(body, stock, -INITIAL_BALANCE);
         }),
         ("exactly the funds", &|body| {
-            movements(body).references.push(Reference { origin: grant.origin, contract: grant.contract });
+            movements_mut(body).references.push(Reference { origin: grant.origin, contract: grant.contract });
             reduce_alice_output(body, cash, -7);
-            movements(body).outputs.push(position(a, cash, -7));
+            movements_mut(body).outputs.push(position(a, cash, -7));
         }),
         ("an input is not a position", &|body| {
             let contract = Contract::Grant(Grant { asset: own_asset, owner: b });
-            movements(body).inputs.push(Input { origin: grant.origin, contract, unlock: Unlock::Owner });
+            movements_mut(body).inputs.push(Input { origin: grant.origin, contract, unlock: Unlock::Owner });
         }),
         ("an output is not a position", &|body| {
-            movements(body).outputs.push(Contract::Grant(Grant { asset: own_asset, owner: b }))
+            movements_mut(body).outputs.push(Contract::Grant(Grant { asset: own_asset, owner: b }))
         }),
-        ("an output is not a position", &|body| movements(body).outputs.push(position(c, cash, 1))),
+        ("an output is not a position", &|body| movements_mut(body).outputs.push(position(c, cash, 1))),
         ("issues", &|body| {
-            movements(body).supply.push(SupplyChange { asset: own_asset, quantity: Quantity::new(9) });
-            movements(body).outputs.push(position(b, own_asset, 9));
+            movements_mut(body).supply.push(SupplyChange { asset: own_asset, quantity: Quantity::new(9) });
+            movements_mut(body).outputs.push(position(b, own_asset, 9));
         }),
-        ("exactly the offer's terms", &|body| movements(body).terms[0].terms.nonce ^= 1),
+        ("exactly the offer's terms", &|body| movements_mut(body).terms[0].terms.nonce ^= 1),
         ("exactly the offer's terms", &|body| {
-            let mut second = movements(body).terms[0].clone();
+            let mut second = movements_mut(body).terms[0].clone();
             second.terms.nonce ^= 1;
-            movements(body).terms.push(second);
+            movements_mut(body).terms.push(second);
         }),
-        ("exactly the offer's terms", &|body| movements(body).terms.clear()),
+        ("exactly the offer's terms", &|body| movements_mut(body).terms.clear()),
         ("a command", &|body| body.intent = Intent::Command(Command::Settle { terms: terms.clone() })),
         ("references differ", &|body| body.notes.push(note(a, ReferenceTarget::Terms(0)))),
         ("references differ", &|body| body.notes.clear()),
@@ -260,7 +264,7 @@ async fn a_tampered_acceptance_is_never_signed() {
         ("another ledger", &|body| body.cluster = ClusterId::of_name("elsewhere")),
         ("atomic group", &|body| body.atomic = Some(AtomicGroupId::of(&[]))),
         ("signers", &|body| body.signers.push(c)),
-        ("NotConserved", &|body| movements(body).outputs.push(position(b, cash, 1))),
+        ("NotConserved", &|body| movements_mut(body).outputs.push(position(b, cash, 1))),
     ];
     let honest = |offer: &SwapOffer| -> Prepared {
         offer.complete(&context, &terms, &SwapShare::new(b, [&bob_position], vec![])).unwrap()
@@ -269,7 +273,7 @@ async fn a_tampered_acceptance_is_never_signed() {
         let open = swapper(&alice).offer(terms.clone(), &options_with_reference("A")).await.unwrap();
         let mut body = honest(open.offer()).body().clone();
         attack(&mut body);
-        let refused = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap_err();
+        let refused = open.settle(&build_acceptance(&body, fixture.keys[1].sign(&body))).unwrap_err();
         assert!(refused.to_string().contains(expected_message), "{expected_message}: {refused}");
     }
     for (signer, code) in [(2, Some(414)), (1, None)] {
@@ -277,16 +281,16 @@ async fn a_tampered_acceptance_is_never_signed() {
         let body = honest(open.offer()).body().clone();
         assert_eq!(alice.metrics().transactions, 0);
         assert_eq!(
-            open.settle(&acceptance_of(&body, fixture.keys[signer].sign(&body))).err().map(|it| it.code()),
+            open.settle(&build_acceptance(&body, fixture.keys[signer].sign(&body))).err().map(|it| it.code()),
             code
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acceptance_may_name_a_head_and_is_rejected_if_the_head_is_unknown() {
+async fn an_acceptance_that_refers_to_a_head_commits_only_if_the_head_is_in_the_log() {
     let fixture = SwapFixture::open(None).await;
-    let alice = fixture.strategy(0, "serial").await;
+    let alice = fixture.open_strategy(0, "serial").await;
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
     let bob_position =
         find_output(&fixture, 1, |contract| contract.value().is_some_and(|(asset, _)| asset == fixture.stock)).await;
@@ -296,15 +300,15 @@ async fn an_acceptance_may_name_a_head_and_is_rejected_if_the_head_is_unknown() 
         let share = SwapShare::new(fixture.party(1), [&bob_position], vec![]);
         let mut body = open.offer().complete(&context, &terms, &share).unwrap().body().clone();
         body.seen_head = Some(SeenHead { size: head.size, log_root });
-        let settled = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap().await;
+        let settled = open.settle(&build_acceptance(&body, fixture.keys[1].sign(&body))).unwrap().await;
         assert_eq!(settled.err().map(|fault| fault.code()), code);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
+async fn an_invalid_or_unexpected_offer_is_refused() {
     let fixture = SwapFixture::open(None).await;
-    let bob = fixture.strategy(1, "serial").await;
+    let bob = fixture.open_strategy(1, "serial").await;
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
     let is_cash = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == fixture.cash);
     let (alice_position, bob_position) =

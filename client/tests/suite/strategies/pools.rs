@@ -14,7 +14,7 @@ use super::fixture::{INITIAL_HOLDING, StrategyFixture, settle_all};
 const SLOW_LEDGER: CostModel = CostModel::SLOW_LEDGER;
 
 /// Runs a future on simulated time.
-fn simulate<F: Future>(future: F) -> F::Output {
+fn run_with_simulated_time<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(future)
 }
 
@@ -67,7 +67,7 @@ fn pareto_sizes(seed: u64, count: usize, smallest: f64) -> Vec<i128> {
 #[tokio::test(start_paused = true)]
 async fn a_shard_pool_maintains_its_size_and_conserves_funds() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let strategy = fixture.strategy("shards:20:1").await;
+    let strategy = fixture.open_strategy("shards:20:1").await;
     let sizes = long_tailed_sizes(1, 600, 10);
     let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(20)).await;
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
@@ -89,7 +89,7 @@ async fn a_shard_pool_maintains_its_size_and_conserves_funds() {
 async fn the_maximum_shard_count_is_accepted() {
     for config in ["shards:18446744073709551615:1", "p99:18446744073709551615:18446744073709551615"] {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let results = settle_at_interval(&fixture, &*strategy, &[7; 30], Duration::from_millis(5)).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
     }
@@ -99,7 +99,7 @@ async fn the_maximum_shard_count_is_accepted() {
 async fn received_positions_are_merged_in_the_background() {
     for config in ["serial", "per-position:1", "p99:20:1"] {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let results = settle_at_interval(&fixture, &*strategy, &[7; 450], Duration::from_millis(20)).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
         let (paid, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await;
@@ -116,7 +116,7 @@ async fn proceeds_are_merged_with_small_positions_while_the_largest_stays_free()
         fixture
             .commit_as_bank(|issue| issue.issue(fixture.cash, fixture.hot_party.party(), Quantity::new(1_000)))
             .await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let watched = async {
             loop {
                 assert!(strategy.stocks()[&fixture.cash].free >= Quantity::new(1_000), "{config}");
@@ -135,12 +135,12 @@ async fn proceeds_are_merged_with_small_positions_while_the_largest_stays_free()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_after_a_lost_race_merges_no_small_positions() {
+async fn a_retry_after_an_input_conflict_merges_no_small_positions() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let (asset, from) = (fixture.cash, fixture.hot_party.party());
     fixture.commit_as_bank(|issue| (0..17).fold(issue, |issue, _| issue.issue(asset, from, Quantity::new(50)))).await;
     let proposal = fixture.commit_proposals(&[7]).await.remove(0);
-    let strategy = fixture.strategy("per-position:1").await;
+    let strategy = fixture.open_strategy("per-position:1").await;
     let (client, hot, to) = (fixture.client.clone(), fixture.hot_party.clone(), fixture.counterparty.party());
     // Simulate a second process with the same key. It spends the small cash positions one by one, at intervals that are
     // shorter than a settlement's latency.
@@ -169,7 +169,7 @@ async fn received_positions_join_the_pool_and_are_merged_by_payments() {
             })
             .await;
     }
-    let strategy = fixture.strategy("shards:10:1").await;
+    let strategy = fixture.open_strategy("shards:10:1").await;
     assert_eq!(strategy.stocks()[&fixture.stock].positions(), 41);
     let results = settle_at_interval(&fixture, &*strategy, &[50; 30], Duration::from_millis(5)).await;
     assert!(results.iter().all(Result::is_ok));
@@ -189,7 +189,7 @@ async fn requests_of_many_assets_are_all_served() {
             .await;
     }
     for config in ["per-position:1", "per-position:3", "serial", "shards:3:1", "p99:3:1"] {
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         let pending = (0..4 * assets).map(|number| {
             // Make every tenth request also pay a second asset, so that it competes with the requests for that asset.
@@ -224,7 +224,7 @@ async fn a_request_for_two_assets_does_not_break_up_other_batches() {
         fixture
             .commit_as_bank(|transaction| transaction.issue(second, fixture.hot_party.party(), Quantity::new(1_000)))
             .await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         let pending = (0..100).map(|number| {
             let mut terms = fixture.sale(7);
@@ -247,7 +247,7 @@ async fn a_request_for_two_assets_does_not_break_up_other_batches() {
 async fn a_large_settlement_collects_its_inputs_without_starving_other_requests() {
     for (share, config) in [(60, "shards:50:1"), (95, "shards:50:1"), (60, "p99:50:1"), (95, "p99:50:1")] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let small = settle_at_interval(&fixture, &*strategy, &[100; 200], Duration::from_millis(20)).await;
         assert!(small.iter().all(Result::is_ok));
         let mut sizes = vec![100; 120];
@@ -273,7 +273,7 @@ async fn a_large_settlement_collects_its_inputs_without_starving_other_requests(
 async fn a_whole_holding_can_be_spent_at_once() {
     for config in ["shards:20:1", "p99:20:1", "per-position:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let small = settle_at_interval(&fixture, &*strategy, &[10; 40], Duration::from_millis(300)).await;
         assert!(small.iter().all(Result::is_ok));
         let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[INITIAL_HOLDING - 400]).await).await;
@@ -295,7 +295,7 @@ async fn a_whole_holding_can_be_spent_at_once() {
 async fn a_request_for_the_whole_pool_is_not_starved_by_small_ones() {
     for config in ["shards:30:1", "p99:100:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let small = 4_000;
         let proposals = fixture.commit_proposals(&vec![1_000; small]).await;
         // request all funds that the small requests do not need, so that every position in the pool must be collected
@@ -330,7 +330,7 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
         // queue
         let zinc = AssetType { issuer: fixture.bank.party(), symbol: "ZINC".parse().unwrap() };
         fixture.commit_as_bank(|transaction| transaction.issue(zinc, owner, Quantity::new(1_000_000))).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         let paying = |units: i128, with_stock: bool| {
             let mut terms = fixture.sale(7);
@@ -369,16 +369,16 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
 
 /// Returns the fraction of requests, settled between two metric snapshots, that spent the pool's remainder (the large
 /// position that holds the funds not split into shards).
-fn remainder_share(before: &Metrics, after: &Metrics) -> f64 {
+fn remainder_usage_ratio(before: &Metrics, after: &Metrics) -> f64 {
     let part = |after: u64, before: u64| f64::from(u32::try_from(after - before).unwrap());
     part(after.on_remainder, before.on_remainder) / part(after.settled, before.settled)
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
-async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
+async fn a_p99_pool_rarely_spends_its_remainder_position_after_request_sizes_change() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let strategy = fixture.strategy("p99:60:1").await;
+    let strategy = fixture.open_strategy("p99:60:1").await;
     let interval = Duration::from_millis(12);
     for scale in [10, 200, 10] {
         // Warm up first, because the strategy's size estimate is based on about the last 2,000 requests.
@@ -387,7 +387,7 @@ async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
         let before = strategy.metrics();
         let settled = settle_at_interval(&fixture, &*strategy, &long_tailed_sizes(3, 1_500, scale), interval).await;
         assert!(settled.iter().all(Result::is_ok));
-        let share = remainder_share(&before, &strategy.metrics());
+        let share = remainder_usage_ratio(&before, &strategy.metrics());
         assert!(share <= 0.01, "sizes of {scale}: {share} of the requests touched the remainder");
         let position_count = strategy.stocks()[&fixture.stock].positions();
         assert!(position_count <= 2 * 60, "{position_count} positions");
@@ -397,17 +397,17 @@ async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
-async fn a_p99_pool_rarely_uses_its_remainder_with_a_noisy_estimate() {
+async fn a_p99_pool_rarely_spends_its_remainder_position_with_a_noisy_size_estimate() {
     for seed in [1, 6, 9, 11] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let strategy = fixture.strategy("p99:100:1").await;
+        let strategy = fixture.open_strategy("p99:100:1").await;
         let interval = Duration::from_millis(5);
         let sizes = pareto_sizes(seed, 2_500, 500.0);
         let (first, rest) = sizes.split_at(500);
         assert!(settle_at_interval(&fixture, &*strategy, first, interval).await.iter().all(Result::is_ok));
         let before = strategy.metrics();
         assert!(settle_at_interval(&fixture, &*strategy, rest, interval).await.iter().all(Result::is_ok));
-        let share = remainder_share(&before, &strategy.metrics());
+        let share = remainder_usage_ratio(&before, &strategy.metrics());
         assert!(share <= 0.01, "seed {seed}: {share} of the requests touched the remainder");
         let position_count = strategy.stocks()[&fixture.stock].positions();
         assert!(position_count <= 2 * 100, "{position_count} positions");
@@ -415,9 +415,9 @@ async fn a_p99_pool_rarely_uses_its_remainder_with_a_noisy_estimate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race() {
+async fn bookkeeping_nets_negative_positions_in_the_background_without_input_conflicts() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let strategy = fixture.strategy("bookkeeping:1").await;
+    let strategy = fixture.open_strategy("bookkeeping:1").await;
     let sizes = vec![INITIAL_HOLDING / 500; 1_000];
     let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(2)).await;
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
@@ -433,9 +433,9 @@ async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_grant_there_is_no_bookkeeping() {
+async fn the_bookkeeping_strategy_cannot_pay_an_asset_without_a_grant() {
     let fixture = StrategyFixture::open(None).await;
-    let strategy = fixture.strategy("bookkeeping:1").await;
+    let strategy = fixture.open_strategy("bookkeeping:1").await;
     // Propose to pay cash, for which the party has no grant.
     let expires_at = fixture.client.now().plus_millis(60_000);
     let proposed = strategy.settle(Request::Propose { terms: fixture.purchase(1), expires_at }).await;
@@ -446,7 +446,7 @@ async fn without_a_grant_there_is_no_bookkeeping() {
 async fn a_revoked_grant_is_reported_first_by_the_ledger_and_then_by_the_strategy() {
     for config in ["bookkeeping:1", "bookkeeping:20"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let revoked = async {
             while strategy.metrics().settled < 100 {
                 sleep(Duration::from_millis(1)).await;
@@ -484,7 +484,7 @@ async fn positions_beyond_the_input_limit_are_merged_first() {
             .commit_as_bank(|issue| (0..1_500).fold(issue, |issue, _| issue.issue(cash, owner, Quantity::new(1))))
             .await;
         // Pay cash in this test, because the party holds its cash only in positions of one unit.
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         let terms = fixture.purchase(1_400);
         let expires_at = fixture.client.now().plus_millis(60_000);
         let proposed = strategy.settle(Request::Propose { terms, expires_at }).await;
@@ -502,7 +502,7 @@ proptest! {
     fn any_pool_settles_everything_exactly_once(
         seed in any::<u64>(), target in 1_usize..40, batch in 1_usize..12, interval in 0_u64..40, sized in any::<bool>(),
     ) {
-        simulate(async move {
+        run_with_simulated_time(async move {
             let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
             let linger = Duration::from_millis(2);
             let config = if sized {
@@ -511,7 +511,7 @@ proptest! {
                 StrategyConfig::Shards { target, batch, linger }
             };
             let options = StrategyOptions { patience: Duration::from_secs(600), ..StrategyOptions::default() };
-            let strategy = fixture.strategy_with(&config, options).await;
+            let strategy = fixture.open_strategy_with(&config, options).await;
             let sizes = long_tailed_sizes(seed, 150, 1_000);
             let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(interval)).await;
             assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));

@@ -17,7 +17,7 @@ fn assert_near(label: &str, actual: f64, expected: f64) {
 /// Settles `count` requests at once, and returns how many were settled per second.
 async fn settlements_per_second(config: &str, count: usize) -> f64 {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let strategy = fixture.strategy(config).await;
+    let strategy = fixture.open_strategy(config).await;
     let proposals = fixture.sales_for_strategy(config, &vec![1; count]).await;
     let (results, elapsed) = settle_all(&*strategy, proposals).await;
     let failed = results.iter().find(|outcome| outcome.is_err());
@@ -37,7 +37,7 @@ async fn serial_and_batched_rates_on_one_position_match_the_model() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shards_follow_littles_law() {
+async fn shard_throughput_follows_littles_law() {
     // use a long run, so that the initial split and the idle shards at the end do not affect the rate
     for shards in [10, 50] {
         let actual = settlements_per_second(&format!("shards:{shards}:1"), 40 * shards).await;
@@ -46,11 +46,11 @@ async fn shards_follow_littles_law() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_linger_for_at_most_half_the_latency_and_a_lone_one_not_at_all() {
+async fn batching_waits_at_most_half_the_commit_latency_and_never_delays_a_single_request() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let linger = Duration::from_secs(60);
     let strategy =
-        fixture.strategy_with(&StrategyConfig::Batching { batch: 50, linger }, StrategyOptions::default()).await;
+        fixture.open_strategy_with(&StrategyConfig::Batching { batch: 50, linger }, StrategyOptions::default()).await;
     let single_latency = SLOW_LEDGER.latency_fixed + SLOW_LEDGER.latency_per_settlement;
     let mut elapsed = Vec::new();
     let pair_latency = single_latency + SLOW_LEDGER.latency_per_settlement;
@@ -65,9 +65,9 @@ async fn requests_linger_for_at_most_half_the_latency_and_a_lone_one_not_at_all(
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_naive_transaction_wins_and_all_losers_name_it() {
+async fn the_naive_strategy_commits_one_transaction_and_all_others_conflict_with_it() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let strategy = fixture.strategy("naive").await;
+    let strategy = fixture.open_strategy("naive").await;
     let proposals = fixture.commit_proposals(&[1; 200]).await;
     let (results, _) = settle_all(&*strategy, proposals).await;
     let winners: Vec<_> = results.iter().flatten().map(|settled| settled.transaction).collect();
@@ -91,7 +91,7 @@ async fn split_plan_durations_match_the_cost_model() {
     for (plan, count, expected) in [(Some(tree), 1_000, 1.79), (None, 1_000, 0.54), (Some(single_batch), 200, 2.25)] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let config = StrategyConfig::Split { plan: plan.clone(), gather };
-        let strategy = fixture.strategy_with(&config, StrategyOptions::default()).await;
+        let strategy = fixture.open_strategy_with(&config, StrategyOptions::default()).await;
         let proposals = fixture.commit_proposals(&vec![1; count]).await;
         let (results, elapsed) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));

@@ -36,7 +36,7 @@ async fn run_and_kill(
     let process = TaskGroup::new();
     process
         .scope(async {
-            let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+            let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
             for proposal in proposals {
                 drop(strategy.settle(Request::Settle(proposal)));
             }
@@ -53,7 +53,8 @@ async fn a_refused_transaction_is_not_left_in_the_outbox() {
     for broken in [false, true] {
         let fixture = StrategyFixture::open(None).await;
         let directory = tempfile::tempdir().unwrap();
-        let strategy = fixture.strategy_with(&"serial".parse().unwrap(), options_with_outbox(directory.path())).await;
+        let strategy =
+            fixture.open_strategy_with(&"serial".parse().unwrap(), options_with_outbox(directory.path())).await;
         let proposal = fixture.commit_proposals(&[7]).await.remove(0);
         fixture.node.stop();
         let settlement = strategy.settle(Request::Settle(proposal));
@@ -91,7 +92,7 @@ async fn a_recovery_resolves_outcomes_concurrently() {
     assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(outbox.kept().unwrap().len(), 40, "outcomes stay until a strategy is opened");
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-    fixture.strategy_with(&"serial".parse().unwrap(), options).await;
+    fixture.open_strategy_with(&"serial".parse().unwrap(), options).await;
     assert_eq!(outbox.kept().unwrap(), []);
 }
 
@@ -110,7 +111,7 @@ async fn a_transaction_stays_in_the_outbox_until_a_recovery_reports_its_outcome(
     assert!(matches!(result[0].1, Outcome::Unknown { .. }), "{result:?}");
     // Open a strategy, which resolves the stored transaction's outcome but does not report it to the application.
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-    fixture.strategy_with(&"serial".parse().unwrap(), options).await;
+    fixture.open_strategy_with(&"serial".parse().unwrap(), options).await;
     // Store a new transaction, which recovery must skip because it belongs to this process. Otherwise it could be sent
     // after recovery had reported it as failed.
     let mut issue = fixture.client.begin().await.unwrap();
@@ -133,7 +134,7 @@ async fn an_interrupted_recovery_loses_no_transaction() {
     outbox.keep(&issue.prepare().unwrap().sign(&fixture.bank).unwrap().finish().unwrap()).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(100), outbox.recover(&fixture.client)).await.is_err());
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-    fixture.strategy_with(&"serial".parse().unwrap(), options).await;
+    fixture.open_strategy_with(&"serial".parse().unwrap(), options).await;
     assert_eq!(outbox.kept().unwrap().len(), 1, "the application has not received the outcome that it requested");
 }
 
@@ -141,7 +142,7 @@ async fn an_interrupted_recovery_loses_no_transaction() {
 async fn a_panic_keeps_the_transaction_in_the_outbox_and_releases_the_lock() {
     let fixture = StrategyFixture::open(None).await;
     let directory = tempfile::tempdir().unwrap();
-    let strategy = fixture.strategy_with(&"serial".parse().unwrap(), options_with_outbox(directory.path())).await;
+    let strategy = fixture.open_strategy_with(&"serial".parse().unwrap(), options_with_outbox(directory.path())).await;
     let proposals = fixture.commit_proposals(&[7, 3]).await;
     let (results, _) = settle_all(&*strategy, proposals).await;
     let mut results = results.into_iter().map(Result::unwrap);
@@ -166,7 +167,7 @@ async fn a_settlement_stays_in_the_outbox_until_its_last_result_is_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let outbox = Outbox::open(directory.path()).unwrap();
         let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
+        let strategy = fixture.open_strategy_with(&config.parse().unwrap(), options).await;
         let requests = if terms { fixture.unfunded_terms(&[7]) } else { fixture.commit_proposals(&[7; 3]).await };
         let terms_ids: Vec<_> = requests.iter().map(|proposal| proposal.terms.id()).collect();
         let (results, _) = settle_all(&*strategy, requests).await;
@@ -188,7 +189,7 @@ async fn a_settlement_stays_in_the_outbox_until_its_last_result_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_clients_work_is_recovered_at_any_step() {
+async fn each_request_settles_once_whenever_the_client_is_killed() {
     for config in STRATEGIES {
         for lifetime in [0, 1, 240, 255, 270, 400, 520, 800, 1_300] {
             let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
@@ -198,7 +199,8 @@ async fn a_killed_clients_work_is_recovered_at_any_step() {
             run_and_kill(&fixture, config, options_with_outbox(directory.path()), proposals.clone(), lifetime).await;
             let sent = Outbox::open(directory.path()).unwrap().kept().unwrap().len();
 
-            let strategy = fixture.strategy_with(&config.parse().unwrap(), options_with_outbox(directory.path())).await;
+            let strategy =
+                fixture.open_strategy_with(&config.parse().unwrap(), options_with_outbox(directory.path())).await;
             assert_eq!(outbox_files(directory.path()), Vec::<PathBuf>::new(), "{config}: all are known");
             let stock = strategy.stocks().get(&fixture.stock).copied().unwrap_or_default();
             assert_eq!(stock.claimed_positions, 0, "{config}: no claim outlives its process");
@@ -251,7 +253,8 @@ async fn a_killed_clients_commands_are_completed_after_a_restart() {
             lifetime,
         )
         .await;
-        let strategy = fixture.strategy_with(&"command".parse().unwrap(), options_with_outbox(directory.path())).await;
+        let strategy =
+            fixture.open_strategy_with(&"command".parse().unwrap(), options_with_outbox(directory.path())).await;
         assert_eq!(outbox_files(directory.path()), Vec::<PathBuf>::new(), "all are known");
         let (held, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
         assert_eq!(
@@ -265,12 +268,12 @@ async fn a_killed_clients_commands_are_completed_after_a_restart() {
 }
 
 /// Returns a fixture in which a killed client has left 400 units locked in a proposal that has since expired.
-async fn with_an_expired_allocation() -> StrategyFixture {
+async fn fixture_with_expired_allocation() -> StrategyFixture {
     let fixture = StrategyFixture::open(None).await;
     let process = TaskGroup::new();
     process
         .scope(async {
-            let strategy = fixture.strategy("per-position:1").await;
+            let strategy = fixture.open_strategy("per-position:1").await;
             let expires_at = fixture.client.now().plus_millis(60_000);
             let locked = strategy.settle(Request::Propose { terms: fixture.sale(400), expires_at }).await;
             assert!(locked.is_ok(), "{locked:?}");
@@ -282,9 +285,9 @@ async fn with_an_expired_allocation() -> StrategyFixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_stays_locked_past_its_expiry() {
-    let fixture = with_an_expired_allocation().await;
-    let strategy = fixture.strategy("per-position:1").await;
+async fn a_strategy_refunds_expired_allocations() {
+    let fixture = fixture_with_expired_allocation().await;
+    let strategy = fixture.open_strategy("per-position:1").await;
     sleep(Duration::from_secs(1)).await;
     let stock = strategy.stocks()[&fixture.stock];
     assert_eq!(
@@ -305,25 +308,25 @@ async fn nothing_stays_locked_past_its_expiry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_uses_the_funds_of_expired_allocations() {
-    let fixture = with_an_expired_allocation().await;
-    let strategy = fixture.strategy("split").await;
+async fn the_split_strategy_uses_the_funds_of_expired_allocations() {
+    let fixture = fixture_with_expired_allocation().await;
+    let strategy = fixture.open_strategy("split").await;
     let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[INITIAL_HOLDING]).await).await;
     assert!(results[0].is_ok(), "{results:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn strategies_that_share_an_outbox_wait_for_none_of_each_others_transactions() {
+async fn strategies_that_share_an_outbox_do_not_wait_for_each_others_transactions() {
     let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
     let directory = tempfile::tempdir().unwrap();
     let options = options_with_outbox(directory.path());
-    let first = fixture.strategy_with(&"serial".parse().unwrap(), options.clone()).await;
+    let first = fixture.open_strategy_with(&"serial".parse().unwrap(), options.clone()).await;
     let proposal = fixture.commit_proposals(&[7]).await.remove(0);
     let settlement = first.settle(Request::Settle(proposal));
     sleep(Duration::from_millis(10)).await;
     assert_eq!(outbox_files(directory.path()).len(), 1, "the transaction is in flight");
     let started = tokio::time::Instant::now();
-    let _second = fixture.strategy_with(&"serial".parse().unwrap(), options).await;
+    let _second = fixture.open_strategy_with(&"serial".parse().unwrap(), options).await;
     assert!(started.elapsed() < Duration::from_millis(100), "it waited for {:?}", started.elapsed());
     assert!(settlement.await.is_ok());
 }
@@ -333,7 +336,8 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
     for config in ["serial", "shards:6:2", "split", "command"] {
         let fixture = StrategyFixture::open(None).await;
         let directory = tempfile::tempdir().unwrap();
-        let strategy = fixture.strategy_with(&config.parse().unwrap(), options_with_outbox(directory.path())).await;
+        let strategy =
+            fixture.open_strategy_with(&config.parse().unwrap(), options_with_outbox(directory.path())).await;
         let mut offers = fixture.sales_for_strategy(config, &[7, 3]).await.into_iter();
         let settlement = strategy.settle(Request::Settle(offers.next().unwrap()));
         sleep(Duration::from_secs(5)).await;
@@ -370,10 +374,10 @@ impl seams::Clock for FastClock {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unexpired_allocation_does_not_block_the_return_of_an_expired_one() {
+async fn an_unexpired_allocation_does_not_block_the_refund_of_an_expired_one() {
     let fixture = StrategyFixture::open(None).await;
     for (size, seconds) in [(400, 60), (30, 80)] {
-        let strategy = fixture.strategy("per-position:1").await;
+        let strategy = fixture.open_strategy("per-position:1").await;
         let expires_at = fixture.client.now().plus_millis(seconds * 1_000);
         assert!(strategy.settle(Request::Propose { terms: fixture.sale(size), expires_at }).await.is_ok());
     }

@@ -10,7 +10,7 @@ use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 const RING_COUNT: usize = 90;
 
 #[tokio::test(start_paused = true)]
-async fn rings_of_three_parties_and_more_do_not_contend() {
+async fn ring_trades_of_three_or_more_parties_settle_without_input_conflicts() {
     for (config, count) in [("per-position:1", 3), ("per-position:20", 3), ("per-position:20", 5)] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let keys: Vec<Key> = (4..).take(count).map(|name| Key::from_seed([name; 32])).collect();

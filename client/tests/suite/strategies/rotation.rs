@@ -16,10 +16,10 @@ use ledger::transaction::ReceivedTransaction;
 use tokio::time::{sleep, timeout};
 
 use super::swap_fixture::{SWAP_STRATEGIES, SwapFixture, claimed_position_count, open_joint_swaps, swapper};
-use crate::policies::{policy_signer, rotate, sign_under_policy};
+use crate::policies::{policy_signer, rotate_key, sign_under_policy};
 use crate::support::{describe_outcome, key};
 
-const LONGER_THAN_VALIDITY: Duration = Duration::from_secs(200);
+const TRANSACTION_EXPIRY_WAIT: Duration = Duration::from_secs(200);
 
 /// Opens a strategy for the first party. Its signer holds the keys with seeds 1, 11 and 12, so it can still sign after
 /// a rotation to any of them.
@@ -34,7 +34,7 @@ fn payment(fixture: &SwapFixture) -> Request {
     Request::pay(fixture.party(0), fixture.party(1), fixture.cash, Quantity::new(1), fixture.client.nonce())
 }
 
-fn with_outbox(outbox: &Outbox) -> StrategyOptions {
+fn options_with_outbox(outbox: &Outbox) -> StrategyOptions {
     StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() }
 }
 
@@ -46,7 +46,7 @@ async fn payments_in_flight_during_a_rotation_commit_once() {
         fixture.node.hold_submissions();
         let payments: Vec<_> = (0..10).map(|_| alice.settle(payment(&fixture))).collect();
         fixture.node.wait_until_held(1).await;
-        rotate(&fixture.ledger.client(), 1, 1, 11).await;
+        rotate_key(&fixture.ledger.client(), 1, 1, 11).await;
         fixture.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest]);
         fixture.node.release_submissions();
         try_join_all(payments).await.expect(config);
@@ -55,22 +55,22 @@ async fn payments_in_flight_during_a_rotation_commit_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn joint_swaps_and_netting_follow_a_rotation() {
+async fn joint_swaps_and_netting_use_the_new_key_after_a_rotation() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.strategy(1, "serial").await);
+    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.open_strategy(1, "serial").await);
     let (swaps, terms) = (open_joint_swaps([&alice, &bob]), || fixture.purchase(0, 1, 10, 1));
     let net = || settle_netted(vec![swapper(&alice), swapper(&bob)], vec![NettedTrade::swap(terms(), Vec::new())]);
     swaps.settle(terms(), Vec::new()).await.unwrap();
-    rotate(&fixture.ledger.client(), 1, 1, 11).await;
+    rotate_key(&fixture.ledger.client(), 1, 1, 11).await;
     assert_eq!(swaps.settle(terms(), Vec::new()).await.unwrap().retries, 0);
-    rotate(&fixture.ledger.client(), 1, 11, 12).await;
+    rotate_key(&fixture.ledger.client(), 1, 11, 12).await;
     assert_eq!(net().await.unwrap().retries, 0);
 
-    rotate(&fixture.ledger.client(), 2, 2, 22).await;
+    rotate_key(&fixture.ledger.client(), 2, 2, 22).await;
     let (netted, ()) = tokio::join!(net(), async {
         sleep(Duration::from_secs(1)).await;
         alice.settle(payment(&fixture)).await.expect("the refused netting does not hold the only position");
-        fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
+        fixture.ledger.clock().advance(TRANSACTION_EXPIRY_WAIT);
     });
     assert_eq!(netted.unwrap_err().party, Some(fixture.party(1)));
     assert_eq!(fixture.balance_changes(0).await, [-31, 3]);
@@ -79,16 +79,16 @@ async fn joint_swaps_and_netting_follow_a_rotation() {
 #[tokio::test(start_paused = true)]
 async fn a_retired_key_fails_only_its_own_swaps_of_a_batch() {
     let fixture = SwapFixture::open(None).await;
-    let open = |party| fixture.strategy(party, "batching:50");
+    let open = |party| fixture.open_strategy(party, "batching:50");
     let strategies = [open(0).await, open(1).await, open(2).await];
     let swaps = open_joint_swaps(strategies.each_ref());
-    rotate(&fixture.ledger.client(), 3, 3, 33).await;
+    rotate_key(&fixture.ledger.client(), 3, 3, 33).await;
     let mut pending =
         Vec::from([1, 1, 2, 1].map(|seller| swaps.settle(fixture.purchase(0, seller, 10, 1), Vec::new())));
     let mut retired = pending.remove(2);
-    timeout(LONGER_THAN_VALIDITY, try_join_all(pending)).await.expect("log time stands still").unwrap();
+    timeout(TRANSACTION_EXPIRY_WAIT, try_join_all(pending)).await.expect("log time stands still").unwrap();
     assert!(timeout(Duration::from_secs(5), &mut retired).await.is_err(), "its transaction has not expired");
-    fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
+    fixture.ledger.clock().advance(TRANSACTION_EXPIRY_WAIT);
     let fault = retired.await.unwrap_err();
     assert!(fault.party == Some(fixture.party(2)) && fault.to_string().contains("current keys"), "{fault}");
     assert_eq!(
@@ -101,9 +101,11 @@ async fn a_retired_key_fails_only_its_own_swaps_of_a_batch() {
 async fn a_refused_joint_swap_is_reported_as_settled_if_the_new_key_completes_it() {
     let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
     let outbox = Outbox::open(directory.path()).unwrap();
-    let (alice, bob) =
-        (fixture.strategy_with(0, "serial", &with_outbox(&outbox)).await, fixture.strategy(1, "serial").await);
-    let status = rotate(&fixture.ledger.client(), 2, 2, 22).await;
+    let (alice, bob) = (
+        fixture.open_strategy_with(0, "serial", &options_with_outbox(&outbox)).await,
+        fixture.open_strategy(1, "serial").await,
+    );
+    let status = rotate_key(&fixture.ledger.client(), 2, 2, 22).await;
     let swap = open_joint_swaps([&alice, &bob]).settle(fixture.purchase(0, 1, 10, 1), Vec::new());
     sleep(Duration::from_secs(5)).await;
     let body = ReceivedTransaction::decode(outbox.kept().unwrap()[0].bytes()).unwrap().into_transaction().body;
@@ -115,10 +117,10 @@ async fn a_refused_joint_swap_is_reported_as_settled_if_the_new_key_completes_it
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acceptance_with_foreign_keys_is_not_signed() {
+async fn an_acceptance_signed_by_keys_outside_the_policy_is_refused() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.strategy(1, "serial").await);
-    let status = rotate(&fixture.ledger.client(), 1, 1, 11).await;
+    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.open_strategy(1, "serial").await);
+    let status = rotate_key(&fixture.ledger.client(), 1, 1, 11).await;
     let (terms, options) = (fixture.purchase(0, 1, 10, 1), SwapOptions::default());
     let open = swapper(&bob).offer(terms.clone(), &options).await.unwrap();
     let (genuine, _result) = swapper(&alice).accept(open.offer(), &terms, &options).await.unwrap();
@@ -138,8 +140,8 @@ async fn an_acceptance_with_foreign_keys_is_not_signed() {
 async fn an_outbox_re_signs_only_transactions_not_reported_as_rejected() {
     let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
     let (outbox, client) = (Outbox::open(directory.path().join("retired")).unwrap(), &fixture.client);
-    let retired = fixture.strategy_with(0, "batching:50", &with_outbox(&outbox)).await;
-    rotate(&fixture.ledger.client(), 1, 1, 11).await;
+    let retired = fixture.open_strategy_with(0, "batching:50", &options_with_outbox(&outbox)).await;
+    rotate_key(&fixture.ledger.client(), 1, 1, 11).await;
     let results = futures::future::join_all((0..8).map(|_| retired.settle(payment(&fixture)))).await;
     assert!(results.iter().all(|result| result.as_ref().is_err_and(|fault| fault.code() == 126)), "{results:?}");
     assert_eq!((outbox.kept().unwrap(), retired.metrics().transactions), (Vec::<SignedTransaction>::new(), 1));
@@ -155,8 +157,8 @@ async fn an_outbox_re_signs_only_transactions_not_reported_as_rejected() {
         assert_eq!(describe_outcome(&outbox.recover(client).await.unwrap()[0].1), "committed");
     }
 
-    let (outbox, first) = (Outbox::open(directory.path().join("forged")).unwrap(), rotate(client, 1, 11, 12).await);
-    rotate(client, 1, 12, 11).await;
+    let (outbox, first) = (Outbox::open(directory.path().join("forged")).unwrap(), rotate_key(client, 1, 11, 12).await);
+    rotate_key(client, 1, 12, 11).await;
     let prepared =
         client.prepare_command(ledger::Command::Transfer { asset: fixture.cash, from, to, quantity }, None).await;
     outbox.keep(&crate::policies::sign_under_policy(prepared.unwrap(), &first, &[99]).finish().unwrap()).await.unwrap();

@@ -62,15 +62,15 @@ async fn processes_spend_the_whole_balance_without_a_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn processes_that_never_pause_do_not_starve_later_ones() {
-    const PROCESSES: u64 = 4;
-    const CALLERS: u64 = 6;
+async fn busy_processes_do_not_starve_processes_that_start_later() {
+    const PROCESS_COUNT: u64 = 4;
+    const CALLERS_PER_PROCESS: u64 = 6;
     for config in ["shards:4:200", "shards:4:1", "serial", "per-position:2", "p99:4:1"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let (served_callers, expires_at) = (Cell::new(0), fixture.client.now().plus_millis(60_000));
         // every caller continues until all callers have been served three times
         let call = async |strategy: &dyn Strategy| {
-            for round in (0..).take_while(|_| served_callers.get() < PROCESSES * CALLERS) {
+            for round in (0..).take_while(|_| served_callers.get() < PROCESS_COUNT * CALLERS_PER_PROCESS) {
                 let proposed = strategy.settle(Request::Propose { terms: fixture.sale(5), expires_at }).await;
                 assert!(proposed.is_ok(), "{config}: {proposed:?}");
                 served_callers.set(served_callers.get() + u64::from(round == 2));
@@ -79,10 +79,10 @@ async fn processes_that_never_pause_do_not_starve_later_ones() {
         let run = async |process_index| {
             sleep(Duration::from_millis(600 * process_index)).await;
             let strategy = open_process_strategy(&fixture, config, process_index).await;
-            join_all((0..CALLERS).map(|_| call(&*strategy))).await;
+            join_all((0..CALLERS_PER_PROCESS).map(|_| call(&*strategy))).await;
             strategy.metrics()
         };
-        let metrics = join_all((0..PROCESSES).map(run)).await;
+        let metrics = join_all((0..PROCESS_COUNT).map(run)).await;
         let (lost_races, committed) =
             metrics.iter().fold((0, 0), |sums, it| (sums.0 + it.lost_races, sums.1 + it.committed));
         assert!(lost_races < committed, "{config}: {metrics:?}");

@@ -61,11 +61,11 @@ impl SwapFixture {
         self.keys[party_index].party()
     }
 
-    pub(crate) async fn strategy(&self, party_index: usize, config: &str) -> Arc<dyn Strategy> {
-        self.strategy_with(party_index, config, &StrategyOptions::default()).await
+    pub(crate) async fn open_strategy(&self, party_index: usize, config: &str) -> Arc<dyn Strategy> {
+        self.open_strategy_with(party_index, config, &StrategyOptions::default()).await
     }
 
-    pub(crate) async fn strategy_with(
+    pub(crate) async fn open_strategy_with(
         &self,
         party_index: usize,
         config: &str,

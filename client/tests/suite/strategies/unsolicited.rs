@@ -99,7 +99,7 @@ async fn proposals_and_swaps_merge_their_funds_first() {
         fixture
             .commit_as_bank(|issue| issue.issue(fixture.stock, fixture.counterparty.party(), Quantity::new(1)))
             .await;
-        let (buyer, config) = (fixture.strategy("shards:4:200").await, "shards:4:200".parse().unwrap());
+        let (buyer, config) = (fixture.open_strategy("shards:4:200").await, "shards:4:200".parse().unwrap());
         let seller =
             client::strategy::open(&fixture.client, fixture.counterparty.clone(), &config, &Default::default()).await;
         let (terms, options) = (fixture.purchase(price), SwapOptions::default());
@@ -118,7 +118,7 @@ async fn unsolicited_assets_cost_no_transactions() {
         for number in 0..6 {
             fixture.issue_positions(fixture.asset(number), if number < 3 { 110 } else { 1 }, 1_000).await;
         }
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         fixture.pay(&*strategy, fixture.stock, 5).await.unwrap();
         sleep(Duration::from_secs(20)).await;
         assert_eq!(strategy.metrics().transactions, 1, "{config}");
@@ -130,7 +130,7 @@ async fn a_request_fails_with_the_cause_of_its_failed_merge() {
     for config in ["shards:4:200", "split"] {
         let fixture = StrategyFixture::open(None).await;
         fixture.issue_positions(fixture.cash, 1_100, 1).await;
-        let strategy = fixture.strategy(config).await;
+        let strategy = fixture.open_strategy(config).await;
         fixture.node.plan([Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "not today"))]);
         let refused = fixture.pay(&*strategy, fixture.cash, 1_100).await;
         assert!(matches!(refused, Err(Unsettled::Refused(_))), "{config}: {refused:?}");
@@ -148,11 +148,11 @@ async fn expired_proposals_are_reclaimed_whatever_their_total() {
         assert!(proposed.unwrap().0.is_committed());
     }
     fixture.ledger.clock().advance(Duration::from_secs(2));
-    fixture.pay(&*fixture.strategy("shards:4:200").await, fixture.cash, 1).await.unwrap();
+    fixture.pay(&*fixture.open_strategy("shards:4:200").await, fixture.cash, 1).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_account_merges_until_its_transaction_fits() {
+async fn an_account_merges_positions_until_its_transaction_is_within_the_limits() {
     // In the first case, the 1,024 positions alone are within the input limit, but the proposal's allocation adds one
     // more input.
     for (count, units, price) in [(1_024, 1, 1_024), (2_200, 1, 2_200), (2, 6 * TENTH_OF_MAX, 7 * TENTH_OF_MAX)] {

@@ -62,7 +62,7 @@ async fn a_file_is_never_overwritten_by_a_new_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_only_file_stays_as_it_is_and_its_holder_still_notices_a_rollback() {
+async fn a_read_only_trust_file_is_not_modified_and_a_rollback_is_still_detected() {
     let mut ledger = ScriptedLedger::governed();
     let (_directory, path) = create_trust_file(&ledger).await;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o444)).unwrap();
@@ -76,7 +76,7 @@ async fn a_read_only_file_stays_as_it_is_and_its_holder_still_notices_a_rollback
 }
 
 #[tokio::test(start_paused = true)]
-async fn holders_of_one_file_notice_a_fork_between_their_nodes() {
+async fn clients_that_share_a_trust_file_detect_a_fork_between_their_nodes() {
     let mut ledger = ScriptedLedger::governed();
     let (_directory, path) = create_trust_file(&ledger).await;
     let [mut one, mut other] = [(); 2].map(|()| TrustFile::open(&path).unwrap());

@@ -9,20 +9,20 @@ use ledger::{Head, SignedHead};
 use proptest::prelude::*;
 
 use super::scripted::{ScriptedLedger, connect_to_nodes};
-use super::{acceptance_with, is_trusted_head};
+use super::{accept_keys_or_history, is_trusted_head};
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    Transact(usize),
+    AddTransactions(usize),
     ReplaceNode,
     ReplaceProver,
     ReplaceGovernors,
-    VoidChanges,
+    ApplyEmptyChange,
     BackUp,
     /// Restores the backup with the given index. If the flag is set, the current governors sign the restore in addition
     /// to the backup's governors.
     Restore(usize, bool),
-    Update,
+    UpdateTrust,
     /// Updates the client's trusted keys from a Byzantine node, first alone and then together with an honest node.
     Forgery(Forgery, usize),
 }
@@ -45,14 +45,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let forgeries =
         [Withhold, Repeat, Reorder, NeverSubmitted, SignedByUnknownKeys, SignedByOne, NoGovernors, OldChanges];
     let step = prop_oneof![
-        3 => (1..6_usize).prop_map(Step::Transact),
+        3 => (1..6_usize).prop_map(Step::AddTransactions),
         2 => Just(Step::ReplaceNode),
         1 => Just(Step::ReplaceProver),
         2 => Just(Step::ReplaceGovernors),
-        1 => Just(Step::VoidChanges),
+        1 => Just(Step::ApplyEmptyChange),
         2 => Just(Step::BackUp),
         2 => (0..8_usize, any::<bool>()).prop_map(|(backup, is_signed)| Step::Restore(backup, is_signed)),
-        4 => Just(Step::Update),
+        4 => Just(Step::UpdateTrust),
         4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(forgery, index)| Step::Forgery(forgery, index)),
     ];
     prop::collection::vec(step, 8..24)
@@ -94,7 +94,7 @@ fn expected_result(last_seen: &ScriptedLedger, ledger: &ScriptedLedger) -> Updat
 
 struct ModelRun {
     ledger: ScriptedLedger,
-    last_seen: ScriptedLedger,
+    ledger_at_last_update: ScriptedLedger,
     backups: Vec<ScriptedLedger>,
     trust: Trust,
     /// The kinds of update results and forgeries that this run has exercised.
@@ -104,23 +104,23 @@ struct ModelRun {
 impl ModelRun {
     async fn apply_step(&mut self, step: Step) {
         match step {
-            Step::Transact(count) => self.ledger.add_transactions(count),
+            Step::AddTransactions(count) => self.ledger.add_transactions(count),
             Step::ReplaceNode => self.ledger.replace_node(),
             Step::ReplaceProver => self.ledger.replace_prover(),
             Step::ReplaceGovernors => self.ledger.replace_governors(),
-            Step::VoidChanges => self.ledger.apply_change(|_, _| {}),
+            Step::ApplyEmptyChange => self.ledger.apply_change(|_, _| {}),
             Step::BackUp => self.backups.push(self.ledger.clone()),
             Step::Restore(backup, is_signed) => {
                 let current_governors = self.ledger.settings.governors.clone();
                 self.ledger
                     .restore(&self.backups[backup % self.backups.len()], is_signed.then_some(&current_governors));
             }
-            Step::Update => self.update().await,
+            Step::UpdateTrust => self.update_trust().await,
             Step::Forgery(forgery, index) => self.update_from_byzantine_node(forgery, index).await,
         }
     }
 
-    async fn update(&mut self) {
+    async fn update_trust(&mut self) {
         let (client, before) = (self.ledger.client(), self.trust.clone());
         let found = match self.trust.update(&client, Acceptance::default()).await.map(|update| update.continuity) {
             Ok(Continuity::Proved) => UpdateResult::Continues,
@@ -129,14 +129,14 @@ impl ModelRun {
             Err(TrustFault::Conflict(_)) => UpdateResult::Conflict,
             other => panic!("{other:?}"),
         };
-        assert_eq!(found, expected_result(&self.last_seen, &self.ledger));
+        assert_eq!(found, expected_result(&self.ledger_at_last_update, &self.ledger));
         self.covered_cases.insert(format!("{found:?}").chars().take_while(|sign| *sign != '(').collect());
         if found >= UpdateResult::Unapproved {
             assert_eq!((self.trust.keys(), self.trust.newest()), (before.keys(), before.newest()));
             let fingerprint = Fingerprint::of(&self.trust.cluster(), &self.ledger.settings);
-            self.trust.update(&client, acceptance_with(Some(fingerprint), true)).await.unwrap();
+            self.trust.update(&client, accept_keys_or_history(Some(fingerprint), true)).await.unwrap();
         }
-        let previous = std::mem::replace(&mut self.last_seen, self.ledger.clone());
+        let previous = std::mem::replace(&mut self.ledger_at_last_update, self.ledger.clone());
         self.assert_invariants(&previous, found).await;
     }
 
@@ -161,7 +161,7 @@ impl ModelRun {
             let signers: BTreeSet<_> = signed.signatures.iter().map(|signature| signature.node).collect();
             let are_retired = signers.intersection(&trust.keys().nodes.keys).count() < 2;
             for head in [newer, Head { epoch: signed.head.epoch, ..newer }] {
-                assert_eq!(is_trusted_head(trust, &ledger.signed_by(head, &signers)), !are_retired, "{head:?}");
+                assert_eq!(is_trusted_head(trust, &ledger.sign_head(head, &signers)), !are_retired, "{head:?}");
             }
         }
         if let UpdateResult::Restored(restored_batch) = found {
@@ -182,7 +182,7 @@ impl ModelRun {
             assert_eq!((misled.keys(), misled.newest()), (self.trust.keys(), self.trust.newest()), "{forgery:?}");
             self.covered_cases.insert(format!("{forgery:?}"));
         }
-        if expected_result(&self.last_seen, &self.ledger) < UpdateResult::Unapproved {
+        if expected_result(&self.ledger_at_last_update, &self.ledger) < UpdateResult::Unapproved {
             let mut cross_checked = self.trust.clone();
             cross_checked
                 .update(&connect_to_nodes(&[&byzantine_node, &self.ledger]), Acceptance::default())
@@ -195,7 +195,7 @@ impl ModelRun {
     fn byzantine_node(&self, forgery: Forgery, index: usize) -> Option<ScriptedLedger> {
         let mut byzantine_node = self.ledger.forked();
         let (count, attackers) = (byzantine_node.changes.len(), Quorum::new(1, [byzantine_node.new_key()]));
-        let mut takeover = byzantine_node.prepare(|_, change| change.after.governors = attackers.clone());
+        let mut takeover = byzantine_node.prepare_change(|_, change| change.after.governors = attackers.clone());
         match forgery {
             Forgery::Withhold => drop(byzantine_node.changes.remove(index % count)),
             Forgery::Repeat => byzantine_node.changes.push(byzantine_node.changes[index % count].clone()),
@@ -230,8 +230,8 @@ fn trust_follows_only_changes_that_governors_have_signed() {
         runtime.block_on(async {
             let ledger = ScriptedLedger::governed();
             let trust = Trust::fetch(&ledger.client(), None).await.unwrap();
-            let mut run = ModelRun { last_seen: ledger.clone(), backups: vec![ledger.clone()], ledger, trust, covered_cases: BTreeSet::new() };
-            for step in steps.into_iter().chain([Step::Update]) {
+            let mut run = ModelRun { ledger_at_last_update: ledger.clone(), backups: vec![ledger.clone()], ledger, trust, covered_cases: BTreeSet::new() };
+            for step in steps.into_iter().chain([Step::UpdateTrust]) {
                 run.apply_step(step).await;
             }
             covered_cases.borrow_mut().extend(run.covered_cases);

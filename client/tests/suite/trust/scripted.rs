@@ -30,7 +30,7 @@ pub(super) struct ScriptedLedger {
     pub(super) leaves: Vec<Hash>,
     /// The smallest log size from which a consistency proof is available. Requests for smaller sizes are refused as
     /// pruned.
-    pub(super) pruned_before: u64,
+    pub(super) pruned_before_size: u64,
     /// The keys of the voters that are running and sign new heads.
     pub(super) running_nodes: Vec<Party>,
     /// The seed of every key that has been generated, by public key.
@@ -55,7 +55,7 @@ impl ScriptedLedger {
             changes,
             heads,
             leaves,
-            pruned_before: 0,
+            pruned_before_size: 0,
             running_nodes,
             key_seeds: BTreeMap::new(),
             clock,
@@ -95,7 +95,7 @@ impl ScriptedLedger {
         self.heads.last().unwrap()
     }
 
-    pub(super) fn signed_by<'a>(&self, head: Head, nodes: impl IntoIterator<Item = &'a Party>) -> SignedHead {
+    pub(super) fn sign_head<'a>(&self, head: Head, nodes: impl IntoIterator<Item = &'a Party>) -> SignedHead {
         SignedHead { head, signatures: nodes.into_iter().map(|node| head.sign(&key(self.key_seeds[node]))).collect() }
     }
 
@@ -112,7 +112,7 @@ impl ScriptedLedger {
             log_time: LogTime::from_unix_millis(1_000 * self.tick()),
             epoch: epoch + epoch_increment,
         };
-        self.heads.push(self.signed_by(head, &self.running_nodes));
+        self.heads.push(self.sign_head(head, &self.running_nodes));
     }
 
     pub(super) fn add_transactions(&mut self, count: usize) {
@@ -129,7 +129,7 @@ impl ScriptedLedger {
     }
 
     /// Prepares a change and signs it with both the old and the new governors.
-    pub(super) fn prepare(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) -> SignedChange {
+    pub(super) fn prepare_change(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) -> SignedChange {
         let mut change = GovernedChange::prepare(&self.status(), LogTime::from_unix_millis(1_000 * self.tick()));
         edit(self, &mut change);
         let signers = [change.before.governors.clone(), change.after.governors.clone()];
@@ -143,7 +143,7 @@ impl ScriptedLedger {
     }
 
     /// Applies a signed governance change. The nodes that the change adds are started separately.
-    pub(super) fn submit(&mut self, signed: SignedChange) {
+    pub(super) fn submit_change(&mut self, signed: SignedChange) {
         self.settings = signed.change.after.clone();
         self.changes.push(signed);
         self.running_nodes.retain(|node| self.settings.voters.values().any(|voter| voter == node));
@@ -153,7 +153,7 @@ impl ScriptedLedger {
         self.add_batch(1);
     }
 
-    pub(super) fn join(&mut self) {
+    pub(super) fn start_added_nodes(&mut self) {
         let last = self.changes.last().unwrap().change.clone();
         for (_, node) in last.after.voters.iter().filter(|(node, _)| !last.before.voters.contains_key(node)) {
             self.running_nodes.push(*node);
@@ -162,9 +162,9 @@ impl ScriptedLedger {
     }
 
     pub(super) fn apply_change(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) {
-        let signed = self.prepare(edit);
-        self.submit(signed);
-        self.join();
+        let signed = self.prepare_change(edit);
+        self.submit_change(signed);
+        self.start_added_nodes();
     }
 
     pub(super) fn replace_governors(&mut self) {
@@ -187,14 +187,14 @@ impl ScriptedLedger {
     /// Restores `backup` with new nodes. The backup's governors sign the restore, as do `extra_signers`.
     pub(super) fn restore(&mut self, backup: &Self, extra_signers: Option<&Quorum>) {
         *self = Self { clock: self.clock, key_seeds: std::mem::take(&mut self.key_seeds), ..backup.clone() };
-        let mut signed = self.prepare(|it, change| {
+        let mut signed = self.prepare_change(|it, change| {
             change.after.incarnation = u128::from(it.tick()).to_le_bytes();
             change.after.voters = (0..3).map(|_| it.new_node()).collect();
             change.restored = Some(RestorePoint::new(it.head().head, empty_root()));
         });
         extra_signers.into_iter().for_each(|governors| self.sign(&mut signed, governors));
-        self.submit(signed);
-        self.join();
+        self.submit_change(signed);
+        self.start_added_nodes();
     }
 
     /// Returns a clone whose future transactions differ from this ledger's.
@@ -241,7 +241,7 @@ fn error_response<T: Send + 'static>(kind: ProblemKind) -> ResponseFuture<T> {
     ready(Err(Problem::new(kind, "not here"))).boxed()
 }
 
-fn bytes(hash: &Hash) -> Bytes {
+fn hash_to_bytes(hash: &Hash) -> Bytes {
     Bytes::copy_from_slice(hash.as_bytes())
 }
 
@@ -269,11 +269,11 @@ impl LedgerApi for ScriptedLedger {
     fn get_consistency(&self, request: wire::GetConsistencyRequest) -> ResponseFuture<wire::GetConsistencyResponse> {
         let [old, new] = [request.old_size, request.new_size].map(|size| usize::try_from(size).unwrap());
         let Some(leaves) = self.leaves.get(..new) else { return error_response(ProblemKind::NotFound) };
-        if request.old_size < self.pruned_before {
+        if request.old_size < self.pruned_before_size {
             return error_response(ProblemKind::PositionUnavailable);
         }
-        let proof = subproof(old, leaves, true).iter().map(bytes).collect();
-        let (old_root, new_root) = (bytes(&merkle_root(&leaves[..old])), bytes(&merkle_root(leaves)));
+        let proof = subproof(old, leaves, true).iter().map(hash_to_bytes).collect();
+        let (old_root, new_root) = (hash_to_bytes(&merkle_root(&leaves[..old])), hash_to_bytes(&merkle_root(leaves)));
         ready(Ok(wire::GetConsistencyResponse { proof, old_root, new_root })).boxed()
     }
 

@@ -29,7 +29,7 @@ fn assert_expectation(file: &ProofFile, expectation: &SettlementExpectation, exp
 }
 
 #[test]
-fn the_legs_are_exactly_those_that_were_expected() {
+fn a_settlement_matches_only_if_it_has_exactly_the_expected_legs() {
     let settled = proof_file(swap_id(), &[proposal(), closing_transaction(Unlock::Settle)]);
     assert_expectation(&settled, &expect_swap(major_units("1000.50")), "");
     assert_expectation(&settled, &expect_swap(major_units("1000.5")).reference("T\u{2013}1", Some(party(ALICE))), "");
@@ -96,11 +96,14 @@ fn the_author_of_a_file_cannot_rescale_an_amount() {
     let mut paid = proof_file(payment_id(ALICE, "P-1"), &[transfer(ALICE, "P-1", usd, 1_000)]);
     assert_expectation(&paid, &expect_cash_leg(major_units("10.00")), "");
     for (descriptions, reason) in [
-        (descriptions(), "decimal point"),
+        (asset_descriptions(), "decimal point"),
         (Vec::new(), "has no signed description"),
-        (vec![description(usd, 0, 0, &[BANK, ALICE, NODES[0]])], "1 of the trusted nodes"),
-        (vec![description(asset("USD", MALLORY), 0, 0, &NODES)], "has no signed description"),
-        (vec![description(usd, 0, 3, &NODES)], "before its issuer"),
+        (vec![signed_asset_description(usd, 0, 0, &[BANK, ALICE, NODE_SEEDS[0]])], "1 of the trusted nodes"),
+        (
+            vec![signed_asset_description(asset("USD", MALLORY), 0, 0, &NODE_SEEDS)],
+            "has no signed description",
+        ),
+        (vec![signed_asset_description(usd, 0, 3, &NODE_SEEDS)], "before its issuer"),
     ] {
         paid.descriptions = descriptions;
         assert_expectation(&paid, &expect_cash_leg(major_units("1000")), reason);

@@ -20,8 +20,8 @@ pub(super) const ALICE: u8 = 1;
 pub(super) const BOB: u8 = 2;
 pub(super) const BANK: u8 = 3;
 pub(super) const MALLORY: u8 = 4;
-pub(super) const NODES: [u8; 3] = [11, 12, 13];
-pub(super) const PROVER: u8 = 21;
+pub(super) const NODE_SEEDS: [u8; 3] = [11, 12, 13];
+pub(super) const PROVER_SEED: u8 = 21;
 /// The log time of the first transaction: 2026-01-01 00:00 UTC, in Unix milliseconds.
 const START_MS: u64 = 1_767_225_600_000;
 
@@ -38,8 +38,9 @@ pub(super) fn asset(symbol: &str, issuer: u8) -> AssetType {
 }
 
 pub(super) fn trusted_keys() -> FixedKeys {
-    let nodes = TrustedNodes { cluster: ClusterId::of_name(LEDGER_NAME), keys: NODES.map(party).into(), required: 2 };
-    FixedKeys::new(nodes).with_provers(vec![party(PROVER)], 1)
+    let nodes =
+        TrustedNodes { cluster: ClusterId::of_name(LEDGER_NAME), keys: NODE_SEEDS.map(party).into(), required: 2 };
+    FixedKeys::new(nodes).with_provers(vec![party(PROVER_SEED)], 1)
 }
 
 /// Returns terms in which Alice pays 1000.50 of the bank's USD for 5 of Bob's BOND.
@@ -134,29 +135,37 @@ pub(super) fn transfer(payer: u8, text: &str, asset: AssetType, units: i128) -> 
     body(&[payer], vec![reference(payer, text, ReferenceTarget::Payment(0))], Intent::Command(command))
 }
 
-pub(super) fn in_group(body: Body) -> Body {
+pub(super) fn with_atomic_group(body: Body) -> Body {
     Body { atomic: Some(AtomicGroupId::of(&[body.id(), proposal().id()])), ..body }
 }
 
-pub(super) fn description(asset: AssetType, decimals: u8, sequence: u64, nodes: &[u8]) -> SignedDescription {
+pub(super) fn signed_asset_description(
+    asset: AssetType,
+    decimals: u8,
+    sequence: u64,
+    nodes: &[u8],
+) -> SignedDescription {
     let described = AssetDescription { asset, name: format!("The {}", asset.symbol).parse().unwrap(), decimals };
     let first = FirstDescription::new(ClusterId::of_name(LEDGER_NAME), 0, Sequence::new(sequence), described);
     let signatures = nodes.iter().map(|node| first.sign(&key(*node))).collect();
     SignedDescription::new(first, signatures)
 }
 
-pub(super) fn descriptions() -> Vec<SignedDescription> {
-    vec![description(asset("USD", BANK), 2, 0, &NODES), description(asset("BOND", BOB), 0, 1, &NODES[1..])]
+pub(super) fn asset_descriptions() -> Vec<SignedDescription> {
+    vec![
+        signed_asset_description(asset("USD", BANK), 2, 0, &NODE_SEEDS),
+        signed_asset_description(asset("BOND", BOB), 0, 1, &NODE_SEEDS[1..]),
+    ]
 }
 
 /// Builds a proof file for `bodies` that includes the descriptions of both assets.
 pub(super) fn proof_file(subject: Hash, bodies: &[Body]) -> ProofFile {
-    ProofFile::new(subject, SyntheticLog::from_bodies(bodies).proofs(), descriptions())
+    ProofFile::new(subject, SyntheticLog::from_bodies(bodies).proofs(), asset_descriptions())
 }
 
 /// The log position of the first transaction passed to `SyntheticLog::from_bodies`. Later transactions take every
 /// second position, and each batch contains one transaction.
-pub(super) const FIRST_POSITION: usize = 3;
+pub(super) const FIRST_LOG_POSITION: usize = 3;
 const LOG_SIZE: usize = 11;
 
 pub(super) struct SyntheticLog {
@@ -168,7 +177,7 @@ impl SyntheticLog {
     pub(super) fn from_bodies(bodies: &[Body]) -> Self {
         let record = |log_position: usize| {
             let supplied_body = log_position
-                .checked_sub(FIRST_POSITION)
+                .checked_sub(FIRST_LOG_POSITION)
                 .filter(|after| after % 2 == 0)
                 .and_then(|after| bodies.get(after / 2));
             let log_position = u64::try_from(log_position).unwrap();
@@ -196,7 +205,7 @@ impl SyntheticLog {
     pub(super) fn proofs(&self) -> Vec<TransactionProof> {
         let sizes = [(LOG_SIZE, 4), (6, 9), (8, 8)];
         let proof = |(index, transaction): (usize, &Transaction)| {
-            let (log_position, (size, attested)) = (FIRST_POSITION + 2 * index, sizes[index]);
+            let (log_position, (size, attested)) = (FIRST_LOG_POSITION + 2 * index, sizes[index]);
             let leaves = self.leaves(size);
             let head = Head {
                 cluster: ClusterId::of_name(LEDGER_NAME),
@@ -208,7 +217,7 @@ impl SyntheticLog {
                 log_time: self.records[size - 1].log_time,
                 epoch: 1,
             };
-            let head = SignedHead { head, signatures: NODES.iter().map(|node| head.sign(&key(*node))).collect() };
+            let head = SignedHead { head, signatures: NODE_SEEDS.iter().map(|node| head.sign(&key(*node))).collect() };
             let receipt = Receipt {
                 record: self.records[log_position].clone(),
                 inclusion: inclusion_proof(log_position, &leaves),
@@ -246,7 +255,7 @@ impl SyntheticLog {
             (Versions { checker: 2, encoder: 1, solver: "Z3".to_owned() }, ProofStatistics::default());
         let (verdict, patterns) = (Verdict::Proved, vec![Hash::from_bytes([6; 32])]);
         Findings { statement, verdict, versions, patterns, statistics, predecessor: Attestation::NONE }
-            .sign(&key(PROVER))
+            .sign(&key(PROVER_SEED))
     }
 }
 
@@ -263,17 +272,17 @@ fn small_order_signature() -> Signature {
 }
 
 // The Merkle tree functions below follow RFC 9162, section 2.1.
-fn split(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
+fn split_into_subtrees(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
     leaves.split_at(leaves.len().next_power_of_two() / 2)
 }
 
 fn merkle_root(leaves: &[Hash]) -> Hash {
-    let (left, right) = split(leaves);
+    let (left, right) = split_into_subtrees(leaves);
     if left.is_empty() { right[0] } else { node_hash(&merkle_root(left), &merkle_root(right)) }
 }
 
 fn inclusion_proof(index: usize, leaves: &[Hash]) -> Vec<Hash> {
-    match split(leaves) {
+    match split_into_subtrees(leaves) {
         ([], _) => Vec::new(),
         (left, right) if index < left.len() => [inclusion_proof(index, left), vec![merkle_root(right)]].concat(),
         (left, right) => [inclusion_proof(index - left.len(), right), vec![merkle_root(left)]].concat(),
@@ -281,7 +290,7 @@ fn inclusion_proof(index: usize, leaves: &[Hash]) -> Vec<Hash> {
 }
 
 fn consistency_proof(old: usize, leaves: &[Hash], is_root_known: bool) -> Vec<Hash> {
-    match split(leaves) {
+    match split_into_subtrees(leaves) {
         _ if old == leaves.len() => Vec::from_iter((!is_root_known).then(|| merkle_root(leaves))),
         (left, right) if old <= left.len() => {
             [consistency_proof(old, left, is_root_known), vec![merkle_root(right)]].concat()

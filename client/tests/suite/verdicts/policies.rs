@@ -12,9 +12,9 @@ use ledger::{Body, ClusterId, Sequence, Signature};
 
 use super::log::*;
 
-const OFFICERS: [u8; 2] = [31, 32];
+const ED25519_SEEDS: [u8; 2] = [31, 32];
 /// The placeholder for the P-256 key in lists of key seeds.
-const HSM: u8 = 0;
+const P256_PLACEHOLDER: u8 = 0;
 // ECDSA is randomised, so the P-256 signature of `payment` is hard-coded, in its low-S and high-S forms. OpenSSL
 // generated it with the private scalar 7.
 const P256_KEY: &str = "p256:028e533b6fa0bf7b4625bb30667c01fb607ef9f8b8a80fef5b300628703187b2a3";
@@ -27,12 +27,15 @@ fn payment() -> Body {
 }
 
 fn public_key(name: u8) -> PublicKey {
-    if name == HSM { P256_KEY.parse().unwrap() } else { party(name).into() }
+    if name == P256_PLACEHOLDER { P256_KEY.parse().unwrap() } else { party(name).into() }
 }
 
 fn policy() -> Policy {
-    Policy::new(Quorum::new(2, [OFFICERS[0], OFFICERS[1], HSM].map(public_key)), Quorum::new(1, [public_key(33)]))
-        .with_recovery(Quorum::new(1, [public_key(34)]), Recovery::DEFAULT_DELAY)
+    Policy::new(
+        Quorum::new(2, [ED25519_SEEDS[0], ED25519_SEEDS[1], P256_PLACEHOLDER].map(public_key)),
+        Quorum::new(1, [public_key(33)]),
+    )
+    .with_recovery(Quorum::new(1, [public_key(34)]), Recovery::DEFAULT_DELAY)
 }
 
 fn first_policy_id() -> PolicyId {
@@ -44,7 +47,9 @@ fn first_policy_id() -> PolicyId {
 fn payment_proof(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
     let message = authorization_message(&payment().id(), None, &party(ALICE), &id);
     let sign = |&name: &u8| match name {
-        HSM => Signature::from_bytes(hex::decode([SIGNATURE_R, LOW_S].concat()).unwrap().try_into().unwrap()),
+        P256_PLACEHOLDER => {
+            Signature::from_bytes(hex::decode([SIGNATURE_R, LOW_S].concat()).unwrap().try_into().unwrap())
+        }
         _ => key(name).sign(&message),
     };
     let signatures = signers.iter().map(|name| (public_key(*name), sign(name))).collect();
@@ -67,26 +72,35 @@ fn payment_proof(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut Pol
 }
 
 fn proof_signed_by(signers: &[u8]) -> ProofFile {
-    payment_proof(signers, first_policy_id(), &NODES, |_| ())
+    payment_proof(signers, first_policy_id(), &NODE_SEEDS, |_| ())
 }
 
 pub(super) fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    vec![("paid-under-a-policy", "settled", proof_signed_by(&[OFFICERS[0], HSM]).to_json().into())]
+    vec![(
+        "paid-under-a-policy",
+        "settled",
+        proof_signed_by(&[ED25519_SEEDS[0], P256_PLACEHOLDER]).to_json().into(),
+    )]
 }
 
 pub(super) fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
-    let with_statement_change = |change| payment_proof(&OFFICERS, first_policy_id(), &NODES, change);
+    let with_statement_change = |change| payment_proof(&ED25519_SEEDS, first_policy_id(), &NODE_SEEDS, change);
     let unauthorized = [
-        ("policy-missing", proof_signed_by(&OFFICERS).with_policies(Vec::new())),
-        ("policy-short-quorum", proof_signed_by(&[HSM])),
-        ("policy-foreign-key", proof_signed_by(&[OFFICERS[0], MALLORY])),
+        ("policy-missing", proof_signed_by(&ED25519_SEEDS).with_policies(Vec::new())),
+        ("policy-short-quorum", proof_signed_by(&[P256_PLACEHOLDER])),
+        ("policy-foreign-key", proof_signed_by(&[ED25519_SEEDS[0], MALLORY])),
         (
             "policy-other-version",
-            payment_proof(&OFFICERS, PolicyId::of(&party(ALICE), Some(first_policy_id()), &policy()), &NODES, |_| ()),
+            payment_proof(
+                &ED25519_SEEDS,
+                PolicyId::of(&party(ALICE), Some(first_policy_id()), &policy()),
+                &NODE_SEEDS,
+                |_| (),
+            ),
         ),
         (
             "policy-stated-by-one-node",
-            payment_proof(&OFFICERS, first_policy_id(), &[NODES[0], NODES[0], MALLORY], |_| ()),
+            payment_proof(&ED25519_SEEDS, first_policy_id(), &[NODE_SEEDS[0], NODE_SEEDS[0], MALLORY], |_| ()),
         ),
         ("policy-retired", with_statement_change(|it| it.until = Sequence::new(3))),
         ("policy-set-later", with_statement_change(|it| it.since = Sequence::new(3))),
@@ -95,7 +109,7 @@ pub(super) fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str
     ];
     let mut substituted = proof_signed_by(&[MALLORY]);
     substituted.policies[0].statement.policy = Policy::single(public_key(MALLORY));
-    let high_s = proof_signed_by(&[OFFICERS[0], HSM]).to_json().replace(LOW_S, HIGH_S);
+    let high_s = proof_signed_by(&[ED25519_SEEDS[0], P256_PLACEHOLDER]).to_json().replace(LOW_S, HIGH_S);
     let mut vectors = Vec::from(unauthorized.map(|(name, file)| (name, "3.7", "does not show", file.to_json().into())));
     vectors.push(("policy-substituted", "3.7", "signature of the policy", substituted.to_json().into()));
     vectors.push(("policy-high-s", "3.3", "signatures of its signers", high_s.into()));
@@ -103,8 +117,8 @@ pub(super) fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str
 }
 
 #[test]
-fn the_keys_in_a_transaction_prove_nothing_without_a_statement() {
-    let file = proof_signed_by(&OFFICERS);
+fn a_proof_signed_under_a_policy_verifies_only_with_a_policy_statement() {
+    let file = proof_signed_by(&ED25519_SEEDS);
     let proof = &file.transactions[0];
     let nodes = trusted_keys().nodes_for(&proof.receipt.head).unwrap();
     assert_eq!(proof.verify(&nodes, &[]).unwrap_err(), InvalidProof::Unauthorized(party(ALICE)));

@@ -58,7 +58,7 @@ const PYTHON_CHECKS: [&str; 28] = [
 #[tokio::test]
 #[ignore = "long; needs curl, python3-venv"]
 async fn the_python_verifier_agrees_on_valid_and_corrupt_files() {
-    let (fresh_trust, fresh) = fresh_proofs().await;
+    let (fresh_trust, fresh) = collect_sdk_proofs().await;
     verifying_once(|| {
         let mut verifiers = Verifiers::start(TrustedKeys::for_vectors());
         compare_vectors(&mut verifiers);
@@ -75,12 +75,12 @@ async fn the_python_verifier_agrees_on_valid_and_corrupt_files() {
         mutate_transaction_bodies(&mut verifiers);
         compare_released_proofs(&mut verifiers);
 
-        verifiers.trusted = fresh_trust;
+        verifiers.trusted_keys = fresh_trust;
         for (verdict, file) in &fresh {
             assert_eq!(verifiers.compare("a fresh proof", file.as_bytes()).as_deref(), Some(*verdict));
         }
         mutate_each_encoded_byte(&mut verifiers, "a fresh swap", fresh[2].1.as_bytes());
-        println!("{} files, of which both accept {}", verifiers.compared_files, verifiers.accepted_files);
+        println!("{} files, of which both accept {}", verifiers.compared_file_count, verifiers.accepted_file_count);
         assert_eq!(verifiers.unexercised_checks, BTreeSet::new(), "a verifier without these checks would pass");
     });
 }
@@ -96,9 +96,9 @@ fn compare_vectors(verifiers: &mut Verifiers) {
     for (old, new) in [("\"version\": 2", "\"version\": 2.0"), ("\"seriatim verify proof\"", "null")] {
         assert_eq!(verifiers.compare(new, paid.replace(old, new).as_bytes()), None);
     }
-    verifiers.trusted.ledger = "another";
+    verifiers.trusted_keys.ledger = "another";
     assert_eq!(verifiers.compare("a true file of another ledger", paid.as_bytes()), None);
-    verifiers.trusted.ledger = LEDGER_NAME;
+    verifiers.trusted_keys.ledger = LEDGER_NAME;
 }
 
 /// Compares the verifiers where Ed25519 libraries deviate from ZIP-215: every encoding of a small-order point as the
@@ -177,16 +177,16 @@ fn mutate_signed_statements(verifiers: &mut Verifiers) {
             canonical_bytes(&proof.receipt.head.head),
             b"seriatim head...",
             b"seriatim sign hd",
-            &NODES[..],
+            &NODE_SEEDS[..],
         ),
         (
             "description",
             canonical_bytes(&file.descriptions[0].first),
             b"seriatim first..",
             b"seriatim sign ds",
-            &NODES,
+            &NODE_SEEDS,
         ),
-        ("proof", findings(0), b"seriatim finding", b"seriatim sign at", &[PROVER]),
+        ("proof", findings(0), b"seriatim finding", b"seriatim sign at", &[PROVER_SEED]),
         ("refutation", findings(1), b"seriatim finding", b"seriatim sign at", &[MALLORY]),
     ];
     for (name, part, hash_tag, signature_tag, signers) in parts {
@@ -210,8 +210,8 @@ fn mutate_signed_statements(verifiers: &mut Verifiers) {
 /// Mutates transaction bodies, signs them again and puts them in the log. This produces different amounts, parties and
 /// verdicts, and transactions that no validator should have certified.
 fn mutate_transaction_bodies(verifiers: &mut Verifiers) {
-    verifiers.may_break_other_rules = true;
-    verifiers.trusted.provers_required = 0;
+    verifiers.may_skip_optional_rules = true;
+    verifiers.trusted_keys.provers_required = 0;
     let both_ways = ProofFile::read(&read_vector("paid-both-ways.proof")).unwrap();
     let both_ways = ReceivedTransaction::decode(&both_ways.transactions[0].transaction).unwrap();
     let bodies = [
@@ -228,7 +228,7 @@ fn mutate_transaction_bodies(verifiers: &mut Verifiers) {
         for (index, content) in bit_flip_mutations(content) {
             let id = TransactionId::from_bytes(tagged_hash(b"seriatim body...", &[&content]));
             let signatures: Vec<_> = signers.iter().map(|it| key(*it).sign(&transaction_message(&id, None))).collect();
-            log.records[FIRST_POSITION].transaction = id;
+            log.records[FIRST_LOG_POSITION].transaction = id;
             let mut proofs = log.proofs();
             proofs[0].transaction = [&content, no_group, &canonical_bytes(&signatures)].concat();
             proofs[0].attestations.clear();
@@ -236,14 +236,14 @@ fn mutate_transaction_bodies(verifiers: &mut Verifiers) {
             verifiers.compare(&format!("byte {index} of a body that is signed again"), &file);
         }
     }
-    verifiers.may_break_other_rules = false;
+    verifiers.may_skip_optional_rules = false;
 }
 
 /// Compares the verifiers on version 1 files that real nodes and a real prover of an earlier release produced.
 fn compare_released_proofs(verifiers: &mut Verifiers) {
     let released = |name: &str| std::fs::read_to_string(repository_path("cli/tests/verdicts").join(name)).unwrap();
     let attestation: Value = serde_json::from_str(&released("attestation.json")).unwrap();
-    verifiers.trusted = TrustedKeys {
+    verifiers.trusted_keys = TrustedKeys {
         ledger: "dev",
         nodes: released("node-keys.txt").split([',', '\n']).filter_map(|key| key.parse().ok()).collect(),
         nodes_required: 2,
@@ -261,7 +261,7 @@ fn compare_released_proofs(verifiers: &mut Verifiers) {
 
 /// Collects proofs of a payment, a proposal, its settlement and an issuance through the SDK, each with its expected
 /// verdict.
-async fn fresh_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
+async fn collect_sdk_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
     let fixture = ClientFixture::new().await;
     let ClientFixture { ledger, client, bank, alice, bob } = &fixture;
     assert!(bank.describe(symbol("USD"), "US dollar".parse().unwrap(), 2).await.unwrap().is_committed());
@@ -272,7 +272,7 @@ async fn fresh_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
     let paid = paid.transfer(bob.party(), fixture.asset("USD"), quantity(25)).await.unwrap();
     fixture.wait_until_visible(alice, &paid).await;
     let paid = client.reference_proof(&alice.party(), &reference).await;
-    let (_, proposal) = alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
+    let (_, proposal) = alice.propose(&terms, fixture.one_minute_from_now()).await.unwrap();
     let proposed = client.terms_proof(&terms.id()).await;
     assert!(bob.settle(&proposal.unwrap()).await.unwrap().is_committed());
     let settled = client.terms_proof(&terms.id()).await;
@@ -330,17 +330,17 @@ struct TrustedKeys {
 
 impl TrustedKeys {
     fn for_vectors() -> Self {
-        let (nodes, provers) = (NODES.map(party).into(), vec![party(PROVER)]);
+        let (nodes, provers) = (NODE_SEEDS.map(party).into(), vec![party(PROVER_SEED)]);
         Self { ledger: LEDGER_NAME, nodes, nodes_required: 2, provers, provers_required: 1 }
     }
 
-    fn for_rust(&self) -> FixedKeys {
+    fn to_fixed_keys(&self) -> FixedKeys {
         let (cluster, keys) = (ClusterId::of_name(self.ledger), self.nodes.clone());
         let nodes = TrustedNodes { cluster, keys, required: self.nodes_required };
         FixedKeys::new(nodes).with_provers(self.provers.clone(), self.provers_required)
     }
 
-    fn for_python(&self) -> Value {
+    fn to_json(&self) -> Value {
         let digits = |keys: &[Party]| keys.iter().map(Party::to_string).collect::<Value>();
         json!({
             "cluster": self.ledger,
@@ -355,15 +355,15 @@ impl TrustedKeys {
 struct Verifiers {
     python: Child,
     responses: BufReader<ChildStdout>,
-    trusted: TrustedKeys,
+    trusted_keys: TrustedKeys,
     /// Whether the Python verifier may skip the transaction rules that the specification makes optional for verifiers,
     /// and so accept a file that Rust refuses.
-    may_break_other_rules: bool,
+    may_skip_optional_rules: bool,
     /// The [`PYTHON_CHECKS`] that have not been exercised yet. A check is exercised once skipping it makes the Python
     /// verifier accept an invalid file.
     unexercised_checks: BTreeSet<&'static str>,
-    compared_files: usize,
-    accepted_files: usize,
+    compared_file_count: usize,
+    accepted_file_count: usize,
 }
 
 impl Verifiers {
@@ -378,23 +378,23 @@ impl Verifiers {
         Self {
             python,
             responses,
-            trusted,
-            may_break_other_rules: false,
+            trusted_keys: trusted,
+            may_skip_optional_rules: false,
             unexercised_checks,
-            compared_files: 0,
-            accepted_files: 0,
+            compared_file_count: 0,
+            accepted_file_count: 0,
         }
     }
 
     /// Asserts that both verifiers refuse the file or report the same result. Returns the verdict if they accept it.
     fn compare(&mut self, name: &str, file: &[u8]) -> Option<String> {
         self.send_request(file, None);
-        let rust = verify_proof(file, &mut self.trusted.for_rust());
-        self.compared_files += 1;
+        let rust = verify_proof(file, &mut self.trusted_keys.to_fixed_keys());
+        self.compared_file_count += 1;
         match (rust, self.read_response()) {
             (Ok(verified), Ok(lines)) => {
                 assert_eq!(lines, expected_output_lines(&verified), "{name}");
-                self.accepted_files += 1;
+                self.accepted_file_count += 1;
                 return lines.into_iter().next();
             }
             (Err(_), Err(reason)) if self.unexercised_checks.contains(reason.as_str()) => {
@@ -405,7 +405,7 @@ impl Verifiers {
             }
             (Err(_), Err(_)) => {}
             (Err(InvalidFile::Transaction { fault: InvalidProof::BrokenRule(rule), .. }), Ok(_))
-                if self.may_break_other_rules && matches!(rule.code(), 108..=124 | 127) => {}
+                if self.may_skip_optional_rules && matches!(rule.code(), 108..=124 | 127) => {}
             (rust, python) => {
                 panic!("{name}: Rust says {:?}, Python {python:?}", rust.map(|it| expected_output_lines(&it)))
             }
@@ -414,7 +414,7 @@ impl Verifiers {
     }
 
     fn send_request(&mut self, file: &[u8], skipped_check: Option<&str>) {
-        let request = json!({ "trust": self.trusted.for_python(), "bytes": file.len(), "skipped": skipped_check });
+        let request = json!({ "trust": self.trusted_keys.to_json(), "bytes": file.len(), "skipped": skipped_check });
         self.python.stdin.as_ref().unwrap().write_all(&[format!("{request}\n").as_bytes(), file].concat()).unwrap();
     }
 

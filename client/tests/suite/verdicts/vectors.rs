@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::log::*;
 
-fn directory() -> PathBuf {
+fn vectors_directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/proof-vectors")
 }
 
@@ -36,7 +36,7 @@ fn json_of(file: &ProofFile) -> Vec<u8> {
     file.to_json().into_bytes()
 }
 
-fn bytes_of(file: &ProofFile) -> Vec<u8> {
+fn version_1_bytes(file: &ProofFile) -> Vec<u8> {
     canonical_bytes(&SettlementProof::V1(file.transactions.clone()))
 }
 
@@ -56,7 +56,7 @@ fn json_with_replacement(old: &str, new: &str) -> Vec<u8> {
 }
 
 /// Returns the payment's proof with a second attestation, edited by `change` and signed by `prover`.
-fn attested_by(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
+fn proof_with_extra_attestation(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
     let mut file = payment_proof();
     let attestations = &mut file.transactions[0].attestations;
     let (mut findings, path) = (attestations[0].0.findings.clone(), attestations[0].1.clone());
@@ -89,10 +89,11 @@ fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     cosigned.signers.sort();
     let settle_command = body(&[ALICE, BOB], Vec::new(), Intent::Command(Command::Settle { terms: swap_terms() }));
     let mut chosen = SyntheticLog::from_bodies(&[settle_command]);
-    chosen.records[FIRST_POSITION].outcome = RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
+    chosen.records[FIRST_LOG_POSITION].outcome =
+        RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
     let utf16 = payment_proof().to_json().replace('\n', "\r\n");
     let utf16 = [0xFEFF].into_iter().chain(utf16.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-    let lines: Vec<String> = bytes_of(&payment_proof()).chunks(30).map(hex::encode_upper).collect();
+    let lines: Vec<String> = version_1_bytes(&payment_proof()).chunks(30).map(hex::encode_upper).collect();
     // This closure builds the proof of a transaction between Bob and Mallory. Depending on the arguments, they really
     // pay each other, or Mallory falsely labels Bob's change as her payment.
     let two_party_proof = |spent_by_mallory: i128, notes| {
@@ -111,11 +112,11 @@ fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     vec![
         ("settled", "settled", json_of(&swap_proof())),
         ("settled-version-1", "settled", version_1_json(swap_proof())),
-        ("settled-bytes", "settled", bytes_of(&swap_proof())),
+        ("settled-bytes", "settled", version_1_bytes(&swap_proof())),
         (
             "settled-by-command",
             "settled",
-            json_of(&ProofFile::new(swap_id(), chosen.proofs(), descriptions())),
+            json_of(&ProofFile::new(swap_id(), chosen.proofs(), asset_descriptions())),
         ),
         ("proposed", "proposed", json_of(&proof_file(swap_id(), &[proposal()]))),
         (
@@ -142,25 +143,36 @@ fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("only-claimed", "committed", two_party_proof(1, vec![to_bob])),
         ("paid-hexadecimal", "settled", lines.join("\n").into_bytes()),
         ("paid-utf-16", "settled", utf16),
-        ("paid-in-a-group", "settled", json_of(&proof_file(payment_id(ALICE, "P-1"), &[in_group(payment())]))),
+        (
+            "paid-in-a-group",
+            "settled",
+            json_of(&proof_file(payment_id(ALICE, "P-1"), &[with_atomic_group(payment())])),
+        ),
         ("paid-zip-215", "settled", json_of(&proof_file(payment_id(ALICE, "P-1"), &[cosigned]))),
         (
             "paid-described-later",
             "settled",
-            edited_json(payment_proof(), |it| it.descriptions = vec![description(usd, 2, 3, &NODES)]),
+            edited_json(payment_proof(), |it| it.descriptions = vec![signed_asset_description(usd, 2, 3, &NODE_SEEDS)]),
         ),
         (
             "paid-described-by-one-node",
             "settled",
             edited_json(payment_proof(), |it| {
-                it.descriptions = vec![description(usd, 0, 0, &[NODES[0], NODES[0], MALLORY, BANK])]
+                it.descriptions =
+                    vec![signed_asset_description(usd, 0, 0, &[NODE_SEEDS[0], NODE_SEEDS[0], MALLORY, BANK])]
             }),
         ),
-        ("paid-refuted-by-a-stranger", "settled", json_of(&attested_by(MALLORY, mark_refuted))),
+        (
+            "paid-refuted-by-a-stranger",
+            "settled",
+            json_of(&proof_with_extra_attestation(MALLORY, mark_refuted)),
+        ),
         (
             "paid-once-inconclusive",
             "settled",
-            json_of(&attested_by(PROVER, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()))),
+            json_of(&proof_with_extra_attestation(PROVER_SEED, |it| {
+                it.verdict = Verdict::Inconclusive("no time".to_owned())
+            })),
         ),
     ]
 }
@@ -170,7 +182,8 @@ fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
     let usd = asset("USD", BANK);
     let mut failed = SyntheticLog::from_bodies(&[payment()]);
-    failed.records[FIRST_POSITION].outcome = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
+    failed.records[FIRST_LOG_POSITION].outcome =
+        RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
     let stolen = Movements {
         inputs: vec![input(position(ALICE, usd, 9), 0)],
         outputs: vec![position(BOB, usd, 9)],
@@ -182,11 +195,11 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
         edited_json(payment_proof(), |it| change(&mut it.transactions[0].receipt.head))
     };
     let other_log = |findings: &mut Findings| findings.statement.after.log_root = Hash::from_bytes([1; 32]);
-    let mut foreign = description(usd, 0, 0, &[]);
+    let mut foreign = signed_asset_description(usd, 0, 0, &[]);
     foreign.first.cluster = ClusterId::of_name("another");
-    foreign.signatures = NODES.iter().map(|node| foreign.first.sign(&key(*node))).collect();
+    foreign.signatures = NODE_SEEDS.iter().map(|node| foreign.first.sign(&key(*node))).collect();
     vec![
-        ("trailing-byte", "1", "1 bytes follow", [bytes_of(&payment_proof()), vec![0]].concat()),
+        ("trailing-byte", "1", "1 bytes follow", [version_1_bytes(&payment_proof()), vec![0]].concat()),
         (
             "unknown-member",
             "1",
@@ -212,7 +225,7 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
             "belongs to ledger",
             head(|it| {
                 it.head.cluster = ClusterId::of_name("another");
-                it.signatures = NODES.iter().map(|node| it.head.sign(&key(*node))).collect();
+                it.signatures = NODE_SEEDS.iter().map(|node| it.head.sign(&key(*node))).collect();
             }),
         ),
         (
@@ -251,7 +264,7 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
             "false-signature-of-a-stranger",
             "3.5",
             "not the prover's",
-            edited_json(attested_by(MALLORY, |_| ()), |it| {
+            edited_json(proof_with_extra_attestation(MALLORY, |_| ()), |it| {
                 corrupt_signature(&mut it.transactions[0].attestations[1].0.signature)
             }),
         ),
@@ -259,10 +272,15 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
             "attestation-of-another-log",
             "3.5",
             "does not match the receipt's log",
-            json_of(&attested_by(MALLORY, other_log)),
+            json_of(&proof_with_extra_attestation(MALLORY, other_log)),
         ),
-        ("undecided", "3.5", "undecided", json_of(&attested_by(PROVER, |it| it.statistics.undecided = 1))),
-        ("refuted", "3.6", "REFUTED", json_of(&attested_by(PROVER, mark_refuted))),
+        (
+            "undecided",
+            "3.5",
+            "undecided",
+            json_of(&proof_with_extra_attestation(PROVER_SEED, |it| it.statistics.undecided = 1)),
+        ),
+        ("refuted", "3.6", "REFUTED", json_of(&proof_with_extra_attestation(PROVER_SEED, mark_refuted))),
         (
             "not-attested",
             "3.6",
@@ -291,7 +309,7 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
             "two-descriptions",
             "4",
             "two descriptions",
-            edited_json(payment_proof(), |it| it.descriptions.push(description(usd, 0, 2, &NODES))),
+            edited_json(payment_proof(), |it| it.descriptions.push(signed_asset_description(usd, 0, 2, &NODE_SEEDS))),
         ),
         (
             "unrelated-payment",
@@ -302,7 +320,7 @@ fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)>
     ]
 }
 
-fn settlements(file: &VerifiedFile) -> Value {
+fn settlements_json(file: &VerifiedFile) -> Value {
     let view = |settlement: &client::verdict::ProvedSettlement| {
         let legs = settlement.legs.iter().map(|leg| {
             json!({
@@ -339,7 +357,7 @@ fn published_vectors_verify_or_fail_for_the_documented_reason() {
             "{name}"
         );
         valid_entries.push(
-            json!({ "file": format!("{name}.proof"), "verdict": verdict, "settlements": settlements(&verified) }),
+            json!({ "file": format!("{name}.proof"), "verdict": verdict, "settlements": settlements_json(&verified) }),
         );
         files.push((format!("{name}.proof"), content));
     }
@@ -353,9 +371,9 @@ fn published_vectors_verify_or_fail_for_the_documented_reason() {
     }
     let index = json!({
         "ledger": LEDGER_NAME,
-        "node_keys": NODES.map(|node| party(node).to_string()),
+        "node_keys": NODE_SEEDS.map(|node| party(node).to_string()),
         "nodes_required": 2,
-        "prover_keys": [party(PROVER).to_string()],
+        "prover_keys": [party(PROVER_SEED).to_string()],
         "provers_required": 1,
         "valid": valid_entries,
         "invalid": invalid_entries,
@@ -363,16 +381,16 @@ fn published_vectors_verify_or_fail_for_the_documented_reason() {
     files.push(("index.json".to_owned(), format!("{index:#}\n").into_bytes()));
     for (name, content) in &files {
         if std::env::var_os("WRITE_VECTORS").is_some() {
-            std::fs::create_dir_all(directory()).unwrap();
-            std::fs::write(directory().join(name), content).unwrap();
+            std::fs::create_dir_all(vectors_directory()).unwrap();
+            std::fs::write(vectors_directory().join(name), content).unwrap();
         }
-        assert!(std::fs::read(directory().join(name)).unwrap() == *content, "{name} differs");
+        assert!(std::fs::read(vectors_directory().join(name)).unwrap() == *content, "{name} differs");
     }
 }
 
 #[test]
-fn no_byte_of_a_proof_changes_unnoticed() {
-    let mut file = attested_by(MALLORY, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()));
+fn changing_any_byte_invalidates_a_proof() {
+    let mut file = proof_with_extra_attestation(MALLORY, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()));
     file.descriptions.truncate(1);
     let original: Value = serde_json::from_str(&file.to_json()).unwrap();
     ledger::signature::verifying_once(|| {
@@ -395,6 +413,6 @@ fn no_byte_of_a_proof_changes_unnoticed() {
 #[test]
 fn a_version_2_file_embeds_the_version_1_proof() {
     let file: Value = serde_json::from_str(&swap_proof().to_json()).unwrap();
-    assert_eq!(hex::decode(file["canonical"].as_str().unwrap()).unwrap(), bytes_of(&swap_proof()));
+    assert_eq!(hex::decode(file["canonical"].as_str().unwrap()).unwrap(), version_1_bytes(&swap_proof()));
     assert_eq!(ProofFile::read(&json_of(&swap_proof())), Ok(swap_proof()));
 }

@@ -1,10 +1,10 @@
 //! Reads and writes checkpoints of replays that have moved history to an on-disk archive. These checkpoints are
 //! streamed in frames, so that memory use does not grow with the archive.
 //!
-//! After [`COMPLETE_MAGIC`], each frame consists of its length (8 bytes, little-endian), its content, and a hash of the
-//! previous hash and the content. The first frame holds the in-memory state, the following frames hold lists of facts,
-//! and the last frame is empty. A replay that has archived nothing is written with [`ReplayCheckpoint::to_bytes`],
-//! which release 0.1.0 can read.
+//! After [`COMPLETE_CHECKPOINT_MAGIC`], each frame consists of its length (8 bytes, little-endian), its content, and a
+//! hash of the previous hash and the content. The first frame holds the in-memory state, the following frames hold
+//! lists of facts, and the last frame is empty. A replay that has archived nothing is written with
+//! [`ReplayCheckpoint::to_bytes`], which release 0.1.0 can read.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::archive::{Archive, Fact, HistoryHorizon};
 use crate::{Frontier, Replay};
 
 /// The magic bytes that start a complete, framed checkpoint.
-const COMPLETE_MAGIC: &[u8; 16] = b"seriatim copy 2\n";
+const COMPLETE_CHECKPOINT_MAGIC: &[u8; 16] = b"seriatim copy 2\n";
 /// The magic bytes that start an [`InMemoryCheckpoint`] that cannot be restored without its archive.
-const PARTIAL_MAGIC: &[u8; 16] = b"seriatim part 2\n";
+const PARTIAL_CHECKPOINT_MAGIC: &[u8; 16] = b"seriatim part 2\n";
 const FACTS_PER_FRAME: usize = 200_000;
 
 /// A checkpoint of a replay's in-memory state. Restoring the replay also requires the archive's content from the same
@@ -35,7 +35,7 @@ impl InMemoryCheckpoint {
     #[must_use]
     pub fn from_replay(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
-        let checkpoint = ReplayCheckpoint { cluster, group, snapshot: replay.snapshot_of_memory()? };
+        let checkpoint = ReplayCheckpoint { cluster, raft_group: group, snapshot: replay.in_memory_snapshot()? };
         Some(Self { checkpoint, needs_archive: replay.archive().is_some() })
     }
 
@@ -56,7 +56,7 @@ impl InMemoryCheckpoint {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let bytes = self.checkpoint.to_bytes();
-        if self.needs_archive { [PARTIAL_MAGIC.as_slice(), &bytes].concat() } else { bytes }
+        if self.needs_archive { [PARTIAL_CHECKPOINT_MAGIC.as_slice(), &bytes].concat() } else { bytes }
     }
 
     /// Decodes a checkpoint that was encoded by [`Self::to_bytes`].
@@ -64,7 +64,7 @@ impl InMemoryCheckpoint {
     /// # Errors
     /// The bytes are not a valid in-memory checkpoint.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
-        let part = bytes.strip_prefix(PARTIAL_MAGIC);
+        let part = bytes.strip_prefix(PARTIAL_CHECKPOINT_MAGIC);
         Ok(Self { checkpoint: ReplayCheckpoint::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
     }
 
@@ -87,8 +87,8 @@ impl InMemoryCheckpoint {
     /// # Errors
     /// If the archive or the writer fails.
     pub fn write_with_archive(&self, archive: &dyn Archive, mut out: impl Write) -> io::Result<()> {
-        out.write_all(COMPLETE_MAGIC)?;
-        let mut frames = FrameChain::default();
+        out.write_all(COMPLETE_CHECKPOINT_MAGIC)?;
+        let mut frames = FrameHashChain::default();
         frames.write(&mut out, &self.checkpoint.to_bytes())?;
         let horizon = HistoryHorizon::from_history(&self.checkpoint.snapshot.kept);
         let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
@@ -122,26 +122,26 @@ pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
 /// The reader or the archive fails. If the checkpoint is invalid, the error wraps a [`CopyFault`].
 pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<InMemoryCheckpoint> {
     let mut needs_archive = false;
-    let checkpoint = parse(source, |facts| {
+    let checkpoint = parse_checkpoint(source, |facts| {
         needs_archive = true;
         archive.add(&facts, HistoryHorizon::default())
     })?;
     Ok(InMemoryCheckpoint { checkpoint, needs_archive })
 }
 
-pub(super) fn parse(
+pub(super) fn parse_checkpoint(
     mut source: impl Read,
     mut on_facts: impl FnMut(Vec<Fact>) -> io::Result<()>,
 ) -> io::Result<ReplayCheckpoint> {
     let mut bytes = read_exactly(&mut source, 16)?;
-    if bytes == PARTIAL_MAGIC {
+    if bytes == PARTIAL_CHECKPOINT_MAGIC {
         return Err(CopyFault::Partial.into());
     }
-    if bytes != COMPLETE_MAGIC {
+    if bytes != COMPLETE_CHECKPOINT_MAGIC {
         source.read_to_end(&mut bytes)?;
         return Ok(ReplayCheckpoint::decode(&bytes)?);
     }
-    let mut frames = FrameChain::default();
+    let mut frames = FrameHashChain::default();
     let checkpoint = ReplayCheckpoint::decode(&frames.read(&mut source)?)?;
     loop {
         let content = frames.read(&mut source)?;
@@ -155,9 +155,9 @@ pub(super) fn parse(
 /// A running hash over all checkpoint frames read or written so far, which detects corrupt, missing and reordered
 /// frames.
 #[derive(Default)]
-struct FrameChain([u8; 32]);
+struct FrameHashChain([u8; 32]);
 
-impl FrameChain {
+impl FrameHashChain {
     fn write(&mut self, out: &mut impl Write, content: &[u8]) -> io::Result<()> {
         self.0 = tagged_hash(HASH_DOMAIN, &[&self.0, content]);
         [&canonical_bytes(&content.len()), content, &self.0].into_iter().try_for_each(|bytes| out.write_all(bytes))

@@ -11,12 +11,12 @@ use ledger::{
     TransactionId, Unlock,
 };
 
-use crate::commands::{self, HeldPosition};
+use crate::commands::{self, SelectablePosition};
 use crate::counts::to_u16;
-use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedIndex};
+use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedOutputIndex};
 use crate::notes;
 use crate::rules;
-use crate::state::{HistoryCoverage, HoldingChanges, HoldingUndo, ReplayState, selectable_position};
+use crate::state::{HistoryCoverage, PositionChanges, PositionUndoRecord, ReplayState, selectable_position};
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// Returns whether the transaction is a command, whose inputs the ledger selects.
@@ -26,7 +26,7 @@ pub(super) fn is_command(entry: &Entry) -> bool {
 
 /// Returns whether the transaction creates `output`, or uses it as an input or a reference input. A command's inputs
 /// are the outputs that the ledger selected.
-pub(super) fn touches(entry: &Entry, output: &Touched) -> bool {
+pub(super) fn touches_output(entry: &Entry, output: &Touched) -> bool {
     if output.origin.transaction == entry.id() {
         return true;
     }
@@ -45,14 +45,14 @@ pub(super) fn touches(entry: &Entry, output: &Touched) -> bool {
 /// The indexes of one transaction's inputs, reference inputs and outputs in the chunk's list of touched outputs. Empty
 /// for a command that the ledger reports as rejected.
 #[derive(Debug, Clone, Default)]
-struct TouchedSlots {
+struct TransactionOutputIndexes {
     indexes: Vec<usize>,
     input_count: usize,
     /// The number of outputs that the transaction reads: its inputs plus its reference inputs.
     read_count: usize,
 }
 
-impl TouchedSlots {
+impl TransactionOutputIndexes {
     fn inputs(&self) -> &[usize] {
         self.indexes.get(..self.input_count).unwrap_or_default()
     }
@@ -72,36 +72,36 @@ impl TouchedSlots {
 
 /// The tentative outcome of one member of an atomic group.
 enum MemberOutcome {
-    Committed { chosen: Vec<OutputId> },
+    Committed { selected_inputs: Vec<OutputId> },
     Rejected(Rejection),
 }
 
 /// The changes needed to roll back the tentative effects of an atomic group.
 #[derive(Default)]
 struct UndoLog {
-    fates: Vec<(usize, Fate)>,
-    holdings: Vec<HoldingUndo>,
-    settled: Vec<TermsId>,
+    previous_output_states: Vec<(usize, Fate)>,
+    position_changes: Vec<PositionUndoRecord>,
+    settled_terms: Vec<TermsId>,
 }
 
 /// Executes a chunk's transactions serially, and tracks the current state of each touched output.
 pub(super) struct ChunkExecutor<'a> {
     chunk: &'a Chunk,
     state: &'a ReplayState,
-    index: TouchedIndex<'a>,
-    by_id: BTreeMap<OutputId, usize>,
-    fates: Vec<Fate>,
+    output_lookup: TouchedOutputIndex<'a>,
+    output_indexes_by_id: BTreeMap<OutputId, usize>,
+    output_states: Vec<Fate>,
     has_commands: bool,
-    changes: HoldingChanges,
+    position_changes: PositionChanges,
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
-    settled: BTreeMap<TermsId, TransactionId>,
+    settled_terms: BTreeMap<TermsId, TransactionId>,
     /// The index list and undo log of the previous transaction, which are reused to avoid allocations.
     reusable_buffers: (Vec<usize>, UndoLog),
 }
 
 impl<'a> ChunkExecutor<'a> {
     pub(super) fn new(chunk: &'a Chunk, state: &'a ReplayState) -> Result<Self, Finding> {
-        let index = TouchedIndex::new(&chunk.touched).map_err(|position| {
+        let index = TouchedOutputIndex::new(&chunk.touched).map_err(|position| {
             let counterexample = Counterexample::new(Invariant::Completeness, "an output is listed twice");
             Finding::from(match chunk.touched.get(position) {
                 Some(output) => counterexample.about(output.id),
@@ -113,12 +113,12 @@ impl<'a> ChunkExecutor<'a> {
         Ok(Self {
             chunk,
             state,
-            index,
-            by_id: if has_commands { ids.collect() } else { BTreeMap::new() },
-            fates: chunk.touched.iter().map(|output| output.before).collect(),
+            output_lookup: index,
+            output_indexes_by_id: if has_commands { ids.collect() } else { BTreeMap::new() },
+            output_states: chunk.touched.iter().map(|output| output.before).collect(),
             has_commands,
-            changes: HoldingChanges::default(),
-            settled: BTreeMap::new(),
+            position_changes: PositionChanges::default(),
+            settled_terms: BTreeMap::new(),
             reusable_buffers: (Vec::new(), UndoLog::default()),
         })
     }
@@ -126,42 +126,44 @@ impl<'a> ChunkExecutor<'a> {
     /// Executes the chunk. Returns the resulting UTXO set digest and the terms that settled.
     pub(super) fn run(mut self) -> Result<(UnspentDigest, BTreeMap<TermsId, TransactionId>), Finding> {
         for unit in self.chunk.units() {
-            self.check_unit(unit)?;
+            self.check_transaction_or_group(unit)?;
         }
-        Ok((self.check_final_state()?, self.settled))
+        Ok((self.check_final_state()?, self.settled_terms))
     }
 
     fn entry(&self, index: usize) -> &'a Entry {
         self.chunk.entries.get(index).expect("units are ranges of the entries")
     }
 
-    fn check_unit(&mut self, unit: Range<usize>) -> Result<(), Finding> {
-        self.check_decidable(&unit)?;
+    fn check_transaction_or_group(&mut self, unit: Range<usize>) -> Result<(), Finding> {
+        self.ensure_outcomes_checkable(&unit)?;
         let sequenced_member = self.previously_sequenced_member(&unit)?;
         if unit.len() == 1 && sequenced_member.is_none() {
             return self.check_single_transaction(self.entry(unit.start));
         }
-        let slots: Vec<TouchedSlots> =
-            unit.clone().map(|index| self.slots(self.entry(index), Vec::new())).collect::<Result<_, _>>()?;
+        let slots: Vec<TransactionOutputIndexes> = unit
+            .clone()
+            .map(|index| self.find_output_indexes(self.entry(index), Vec::new()))
+            .collect::<Result<_, _>>()?;
         let mut mismatch = Vec::with_capacity(slots.len());
         let mut members: Vec<MemberOutcome> = Vec::with_capacity(slots.len());
         let mut undo = UndoLog::default();
         for (index, slots) in unit.clone().zip(&slots) {
             let entry = self.entry(index);
-            mismatch.push(self.first_mismatch(entry, slots));
-            let failed = matches!(members.last(), Some(MemberOutcome::Rejected(_)));
-            if failed || sequenced_member.is_some() {
+            mismatch.push(self.first_observation_mismatch(entry, slots));
+            let has_failed = matches!(members.last(), Some(MemberOutcome::Rejected(_)));
+            if has_failed || sequenced_member.is_some() {
                 continue;
             }
             match self.execute(entry, slots, &mut undo) {
-                Ok(chosen) => members.push(MemberOutcome::Committed { chosen }),
+                Ok(chosen) => members.push(MemberOutcome::Committed { selected_inputs: chosen }),
                 Err(reason) => {
                     self.roll_back(std::mem::take(&mut undo));
                     members.push(MemberOutcome::Rejected(reason));
                 }
             }
         }
-        let outcomes = outcomes(members, slots.len(), sequenced_member);
+        let outcomes = atomic_group_outcomes(members, slots.len(), sequenced_member);
         for (index, outcome) in unit.clone().zip(&outcomes) {
             self.check_outcome(self.entry(index), outcome)?;
         }
@@ -174,17 +176,17 @@ impl<'a> ChunkExecutor<'a> {
     /// Checks a transaction that executes on its own. A rejected transaction has no effects, so no rollback is needed.
     fn check_single_transaction(&mut self, entry: &Entry) -> Result<(), Finding> {
         let (list, mut undo) = std::mem::take(&mut self.reusable_buffers);
-        let slots = self.slots(entry, list)?;
-        let mismatch = self.first_mismatch(entry, &slots);
+        let slots = self.find_output_indexes(entry, list)?;
+        let mismatch = self.first_observation_mismatch(entry, &slots);
         let outcome = match self.execute(entry, &slots, &mut undo) {
             Ok(chosen) => RecordedOutcome::Committed { chosen },
             Err(reason) => RecordedOutcome::Rejected(reason),
         };
         self.check_outcome(entry, &outcome)?;
         self.check_observations(entry, &slots, mismatch)?;
-        undo.fates.clear();
-        undo.holdings.clear();
-        undo.settled.clear();
+        undo.previous_output_states.clear();
+        undo.position_changes.clear();
+        undo.settled_terms.clear();
         self.reusable_buffers = (slots.indexes, undo);
         Ok(())
     }
@@ -192,10 +194,13 @@ impl<'a> ChunkExecutor<'a> {
     /// Returns an inconclusive result if the outcomes in `unit` cannot be checked. That happens when a replay without
     /// history encounters a rejected atomic group with a command, because the chunk does not list the inputs that the
     /// command would have selected.
-    fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
+    fn ensure_outcomes_checkable(&self, unit: &Range<usize>) -> Result<(), Finding> {
         let is_rejected_command = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
         let mut members = unit.clone().map(|index| self.entry(index));
-        if self.state.history() == HistoryCoverage::Claimed && unit.len() > 1 && members.any(is_rejected_command) {
+        if self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence
+            && unit.len() > 1
+            && members.any(is_rejected_command)
+        {
             let message = "a group with commands failed: what they found needs the state before".to_owned();
             return Err(Finding::Inconclusive(message));
         }
@@ -205,14 +210,14 @@ impl<'a> ChunkExecutor<'a> {
     /// Checks that each member of an atomic group either is in the entry range `unit` or was sequenced earlier. Returns
     /// the group index of the first member that was sequenced earlier, or `None` if all members are present.
     fn previously_sequenced_member(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
-        let first = self.entry(unit.start);
-        let Some(group) = first.received.transaction().body.atomic else { return Ok(None) };
+        let first_entry = self.entry(unit.start);
+        let Some(group) = first_entry.received.transaction().body.atomic else { return Ok(None) };
         let in_chunk: Vec<TransactionId> = unit.clone().map(|index| self.entry(index).id()).collect();
         let violation =
             |message: String| {
                 let counterexample = Counterexample::new(Invariant::Group, message);
-                let named = unit.clone().map(|index| self.entry(index));
-                Finding::from(named.fold(counterexample, |counterexample, entry| {
+                let group_entries = unit.clone().map(|index| self.entry(index));
+                Finding::from(group_entries.fold(counterexample, |counterexample, entry| {
                     counterexample.naming(entry.id(), Some(entry.sequence))
                 }))
             };
@@ -232,102 +237,115 @@ impl<'a> ChunkExecutor<'a> {
             return Err(violation(format!("the members of group {group} are not in its order")));
         }
         for member in missing {
-            let earlier = self.chunk.entries.get(..unit.start).unwrap_or_default();
-            let sequenced =
-                self.state.sequence_of(member).is_some() || earlier.iter().any(|entry| entry.id() == *member);
-            match self.state.history() {
-                HistoryCoverage::Complete if !sequenced => {
+            let earlier_entries = self.chunk.entries.get(..unit.start).unwrap_or_default();
+            let was_sequenced = self.state.log_position_of(member).is_some()
+                || earlier_entries.iter().any(|entry| entry.id() == *member);
+            match self.state.history_coverage() {
+                HistoryCoverage::Complete if !was_sequenced => {
                     return Err(violation(format!("member {member} of group {group} is missing and has no place")));
                 }
-                HistoryCoverage::SinceSnapshot if !sequenced => {
+                HistoryCoverage::SinceSnapshot if !was_sequenced => {
                     let message = format!("whether {member} had a place before the snapshot is not known");
                     return Err(Finding::Inconclusive(message));
                 }
-                HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot | HistoryCoverage::Claimed => {}
+                HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot | HistoryCoverage::AssumedFromEvidence => {}
             }
         }
         Ok(all.iter().position(|member| !in_chunk.contains(member)).map(to_u16))
     }
 
-    fn slots(&self, entry: &Entry, mut all: Vec<usize>) -> Result<TouchedSlots, Finding> {
+    fn find_output_indexes(
+        &self,
+        entry: &Entry,
+        mut index_buffer: Vec<usize>,
+    ) -> Result<TransactionOutputIndexes, Finding> {
         let missing = |origin: &Origin| {
             let message = format!("output {} of {} is named and not listed", origin.index, origin.transaction);
             let counterexample = Counterexample::new(Invariant::Completeness, message);
             Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
         };
-        let find =
-            |origin: &Origin, contract: &Contract| self.index.find(origin, contract).ok_or_else(|| missing(origin));
+        let find = |origin: &Origin, contract: &Contract| {
+            self.output_lookup.find(origin, contract).ok_or_else(|| missing(origin))
+        };
         match &entry.received.transaction().body.intent {
             Intent::Movements(movements) => {
                 let Movements { inputs, references, outputs, .. } = movements;
                 let read_count = inputs.len().saturating_add(references.len());
-                all.clear();
-                all.reserve(read_count.saturating_add(outputs.len()));
+                index_buffer.clear();
+                index_buffer.reserve(read_count.saturating_add(outputs.len()));
                 for input in inputs {
-                    all.push(find(&input.origin, &input.contract)?);
+                    index_buffer.push(find(&input.origin, &input.contract)?);
                 }
                 for reference in references {
-                    all.push(find(&reference.origin, &reference.contract)?);
+                    index_buffer.push(find(&reference.origin, &reference.contract)?);
                 }
-                for (origin, contract) in commands::with_origins(entry.id(), outputs) {
-                    all.push(find(&origin, contract)?);
+                for (origin, contract) in commands::outputs_with_origins(entry.id(), outputs) {
+                    index_buffer.push(find(&origin, contract)?);
                 }
-                Ok(TouchedSlots { indexes: all, input_count: inputs.len(), read_count })
+                Ok(TransactionOutputIndexes { indexes: index_buffer, input_count: inputs.len(), read_count })
             }
-            Intent::Command(command) => self.slots_of_command(entry, command, find),
+            Intent::Command(command) => self.find_command_output_indexes(entry, command, find),
         }
     }
 
-    fn slots_of_command(
+    fn find_command_output_indexes(
         &self,
         entry: &Entry,
         command: &Command,
         find: impl Fn(&Origin, &Contract) -> Result<usize, Finding>,
-    ) -> Result<TouchedSlots, Finding> {
-        let RecordedOutcome::Committed { chosen } = &entry.outcome else { return Ok(TouchedSlots::default()) };
+    ) -> Result<TransactionOutputIndexes, Finding> {
+        let RecordedOutcome::Committed { chosen } = &entry.outcome else {
+            return Ok(TransactionOutputIndexes::default());
+        };
         let violation = |message: &str| {
             let counterexample = Counterexample::new(Invariant::Completeness, message);
             Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
         };
-        let listed = |id: &OutputId| self.by_id.get(id).copied();
+        let index_of_output = |id: &OutputId| self.output_indexes_by_id.get(id).copied();
         let inputs: Vec<usize> = chosen
             .iter()
-            .map(|id| listed(id).ok_or_else(|| violation("a chosen output is not listed").clone()))
+            .map(|id| index_of_output(id).ok_or_else(|| violation("a chosen output is not listed").clone()))
             .collect::<Result<_, _>>()?;
         let positions = inputs.iter().filter_map(|slot| self.chunk.touched.get(*slot)).filter_map(selectable_position);
         let positions: Vec<_> = positions.map(|held| held.position).collect();
-        let created = commands::created_outputs(command, &positions);
-        let created = created.ok_or_else(|| {
+        let new_outputs = commands::created_outputs(command, &positions);
+        let new_outputs = new_outputs.ok_or_else(|| {
             let message = "what the command is said to have consumed does not cover it";
             let counterexample = Counterexample::new(Invariant::Conservation, message);
             Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
         })?;
-        let outputs = commands::with_origins(entry.id(), &created).map(|(origin, contract)| find(&origin, contract));
+        let outputs =
+            commands::outputs_with_origins(entry.id(), &new_outputs).map(|(origin, contract)| find(&origin, contract));
         let (consumed, mut all) = (inputs.len(), inputs);
         for output in outputs {
             all.push(output?);
         }
-        Ok(TouchedSlots { indexes: all, input_count: consumed, read_count: consumed })
+        Ok(TransactionOutputIndexes { indexes: all, input_count: consumed, read_count: consumed })
     }
 
-    fn fate(&self, slot: usize) -> Fate {
-        *self.fates.get(slot).expect("slots are indexes into the touched outputs")
+    fn output_state(&self, slot: usize) -> Fate {
+        *self.output_states.get(slot).expect("slots are indexes into the touched outputs")
     }
 
     /// Finds the transaction's first input or reference input whose reported state differs from the replayed state.
     /// Returns its index and the replayed state.
-    fn first_mismatch(&self, entry: &Entry, slots: &TouchedSlots) -> Option<(usize, Fate)> {
+    fn first_observation_mismatch(&self, entry: &Entry, slots: &TransactionOutputIndexes) -> Option<(usize, Fate)> {
         let claims = slots.inputs_and_references().iter().zip(&entry.observations).enumerate();
         let differs = |(position, (slot, claim)): (usize, (&usize, &Option<Fate>))| {
-            let seen = self.fate(*slot);
-            claim.is_some_and(|claim| claim != seen).then_some((position, seen))
+            let replayed_state = self.output_state(*slot);
+            claim.is_some_and(|claim| claim != replayed_state).then_some((position, replayed_state))
         };
         claims.into_iter().find_map(differs)
     }
 
     /// Executes one transaction. Either all of its effects are applied, or none.
-    fn execute(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) -> Result<Vec<OutputId>, Rejection> {
-        if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
+    fn execute(
+        &mut self,
+        entry: &Entry,
+        slots: &TransactionOutputIndexes,
+        undo: &mut UndoLog,
+    ) -> Result<Vec<OutputId>, Rejection> {
+        if !(entry.received.transaction().body.notes.is_empty() || self.state.allows_notes()) {
             return Err(Rejection::Malformed {});
         }
         self.check_validity_and_seen_head(entry)?;
@@ -336,7 +354,7 @@ impl<'a> ChunkExecutor<'a> {
                 self.check_expiries(movements)?;
                 self.check_inputs(slots)?;
                 self.check_and_record_terms(entry, undo)?;
-                self.apply(entry, slots, undo);
+                self.apply_transaction(entry, slots, undo);
                 Ok(Vec::new())
             }
             Intent::Command(command) => self.execute_command(entry, command, slots, undo),
@@ -375,18 +393,18 @@ impl<'a> ChunkExecutor<'a> {
         too_late.map_or(Ok(()), Err)
     }
 
-    fn check_inputs(&self, slots: &TouchedSlots) -> Result<(), Rejection> {
+    fn check_inputs(&self, slots: &TransactionOutputIndexes) -> Result<(), Rejection> {
         for (position, slot) in slots.inputs().iter().enumerate() {
-            let (input, output) = (to_u16(position), self.id(*slot));
-            match self.fate(*slot) {
+            let (input, output) = (to_u16(position), self.output_id(*slot));
+            match self.output_state(*slot) {
                 Fate::Live { .. } => {}
                 Fate::Absent => return Err(Rejection::InputUnknown { input, output }),
                 Fate::Spent { by: winner } => return Err(Rejection::InputSpent { input, output, winner }),
             }
         }
         for (position, slot) in slots.references().iter().enumerate() {
-            let (reference, output) = (to_u16(position), self.id(*slot));
-            match self.fate(*slot) {
+            let (reference, output) = (to_u16(position), self.output_id(*slot));
+            match self.output_state(*slot) {
                 Fate::Live { .. } => {}
                 Fate::Absent => return Err(Rejection::ReferenceUnknown { reference, output }),
                 Fate::Spent { by: winner } => return Err(Rejection::ReferenceSpent { reference, output, winner }),
@@ -402,11 +420,12 @@ impl<'a> ChunkExecutor<'a> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
         let refers_to_this_transaction = if let Rejection::TermsSettled { terms, .. } = reason {
-            rules::open_terms(&body.intent).contains_key(terms)
+            rules::proposed_or_settled_terms(&body.intent).contains_key(terms)
         } else {
             matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
-        (self.state.history() == HistoryCoverage::Claimed && refers_to_this_transaction).then(|| reason.clone())
+        (self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence && refers_to_this_transaction)
+            .then(|| reason.clone())
     }
 
     /// Rejects the transaction if any of its terms have already settled, or any of its notes were already committed.
@@ -415,11 +434,11 @@ impl<'a> ChunkExecutor<'a> {
         if let Some(reason) = self.assumed_duplicate_rejection(entry) {
             return Err(reason);
         }
-        if !self.state.terms_settle_once() {
+        if !self.state.forbids_repeat_settlement() {
             return Ok(());
         }
-        let open = rules::open_terms(&entry.received.transaction().body.intent);
-        let winner = |key: &TermsId| self.settled.get(key).copied().or_else(|| self.state.settled_by(key));
+        let open = rules::proposed_or_settled_terms(&entry.received.transaction().body.intent);
+        let winner = |key: &TermsId| self.settled_terms.get(key).copied().or_else(|| self.state.settled_by(key));
         for terms in open.keys() {
             if let Some(winner) = winner(terms) {
                 return Err(Rejection::TermsSettled { terms: *terms, winner });
@@ -431,10 +450,10 @@ impl<'a> ChunkExecutor<'a> {
                 return Err(Rejection::NoteRepeated { note: *note, winner });
             }
         }
-        let settled = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
-        for terms in settled.chain(notes.keys().map(ledger::NoteId::index_key)) {
-            self.settled.insert(terms, entry.id());
-            undo.settled.push(terms);
+        let newly_settled_terms = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
+        for terms in newly_settled_terms.chain(notes.keys().map(ledger::NoteId::index_key)) {
+            self.settled_terms.insert(terms, entry.id());
+            undo.settled_terms.push(terms);
         }
         Ok(())
     }
@@ -443,10 +462,11 @@ impl<'a> ChunkExecutor<'a> {
         &mut self,
         entry: &Entry,
         command: &Command,
-        slots: &TouchedSlots,
+        slots: &TransactionOutputIndexes,
         undo: &mut UndoLog,
     ) -> Result<Vec<OutputId>, Rejection> {
-        if let (HistoryCoverage::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
+        if let (HistoryCoverage::AssumedFromEvidence, RecordedOutcome::Rejected(reason)) =
+            (self.state.history_coverage(), &entry.outcome)
             && matches!(reason, Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. })
         {
             // Accept the reported rejection without checking it. A replay without history knows only the outputs that
@@ -456,17 +476,17 @@ impl<'a> ChunkExecutor<'a> {
         if let Some(reason) = self.assumed_duplicate_rejection(entry) {
             return Err(reason);
         }
-        let base = self.state.collected_holdings();
+        let base = self.state.position_index();
         let chosen = commands::select_inputs(command, &Limits::V1, |owner, after| {
-            self.changes.next_position(base, owner, after)
+            self.position_changes.next_position(base, owner, after)
         })?;
         self.check_and_record_terms(entry, undo)?;
         let ids: Vec<OutputId> = chosen.iter().map(|held| held.id).collect();
-        let claimed = matches!(&entry.outcome, RecordedOutcome::Committed { chosen } if *chosen == ids);
-        if claimed {
-            self.apply(entry, slots, undo);
+        let matches_reported_inputs = matches!(&entry.outcome, RecordedOutcome::Committed { chosen } if *chosen == ids);
+        if matches_reported_inputs {
+            self.apply_transaction(entry, slots, undo);
         } else {
-            self.apply_unlisted(entry, command, &chosen, undo);
+            self.apply_unlisted_command(entry, command, &chosen, undo);
         }
         Ok(ids)
     }
@@ -474,56 +494,63 @@ impl<'a> ChunkExecutor<'a> {
     /// Tentatively applies a command whose inputs and outputs may be missing from the chunk's evidence. This happens
     /// when a later transaction causes the command's atomic group to be rejected. The transactions in between must
     /// still see the command's effects.
-    fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[HeldPosition], undo: &mut UndoLog) {
+    fn apply_unlisted_command(
+        &mut self,
+        entry: &Entry,
+        command: &Command,
+        chosen: &[SelectablePosition],
+        undo: &mut UndoLog,
+    ) {
         for held in chosen {
-            match self.by_id.get(&held.id).copied() {
-                Some(slot) => self.set_fate(slot, Fate::Spent { by: entry.id() }, undo),
-                None => undo.holdings.push(self.changes.set(*held, false)),
+            match self.output_indexes_by_id.get(&held.id).copied() {
+                Some(slot) => self.set_output_state(slot, Fate::Spent { by: entry.id() }, undo),
+                None => undo.position_changes.push(self.position_changes.set(*held, false)),
             }
         }
-        let consumed: Vec<_> = chosen.iter().map(|held| held.position).collect();
-        let created = commands::created_outputs(command, &consumed).unwrap_or_default();
-        for (origin, contract) in commands::with_origins(entry.id(), &created) {
-            match self.index.find(&origin, contract) {
-                Some(slot) => self.set_fate(slot, Fate::Live { created_at: entry.sequence }, undo),
+        let consumed_positions: Vec<_> = chosen.iter().map(|held| held.position).collect();
+        let created = commands::created_outputs(command, &consumed_positions).unwrap_or_default();
+        for (origin, contract) in commands::outputs_with_origins(entry.id(), &created) {
+            match self.output_lookup.find(&origin, contract) {
+                Some(slot) => self.set_output_state(slot, Fate::Live { created_at: entry.sequence }, undo),
                 None => {
-                    let created = crate::state::selectable_position_in(origin.output_id(contract), origin, contract);
-                    undo.holdings.extend(created.map(|held| self.changes.set(held, true)));
+                    let created =
+                        crate::state::selectable_position_from_contract(origin.output_id(contract), origin, contract);
+                    undo.position_changes.extend(created.map(|held| self.position_changes.set(held, true)));
                 }
             }
         }
     }
 
-    fn apply(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) {
+    fn apply_transaction(&mut self, entry: &Entry, slots: &TransactionOutputIndexes, undo: &mut UndoLog) {
         for slot in slots.inputs() {
-            self.set_fate(*slot, Fate::Spent { by: entry.id() }, undo);
+            self.set_output_state(*slot, Fate::Spent { by: entry.id() }, undo);
         }
         for slot in slots.outputs() {
-            self.set_fate(*slot, Fate::Live { created_at: entry.sequence }, undo);
+            self.set_output_state(*slot, Fate::Live { created_at: entry.sequence }, undo);
         }
     }
 
-    fn set_fate(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
-        let Some(current) = self.fates.get_mut(slot) else { return };
-        undo.fates.push((slot, std::mem::replace(current, fate)));
+    fn set_output_state(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
+        let Some(current) = self.output_states.get_mut(slot) else { return };
+        undo.previous_output_states.push((slot, std::mem::replace(current, fate)));
         if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(selectable_position) {
-            undo.holdings.push(self.changes.set(held, fate.is_live()));
+            undo.position_changes.push(self.position_changes.set(held, fate.is_live()));
         }
     }
 
     fn roll_back(&mut self, undo: UndoLog) {
-        for (slot, fate) in undo.fates.into_iter().rev() {
-            if let Some(current) = self.fates.get_mut(slot) {
+        for (slot, fate) in undo.previous_output_states.into_iter().rev() {
+            if let Some(current) = self.output_states.get_mut(slot) {
                 *current = fate;
             }
         }
-        undo.holdings.into_iter().rev().for_each(|before| self.changes.undo(before));
-        undo.settled.iter().for_each(|terms| {
-            self.settled.remove(terms);
+        undo.position_changes.into_iter().rev().for_each(|before| self.position_changes.undo(before));
+        undo.settled_terms.iter().for_each(|terms| {
+            self.settled_terms.remove(terms);
         });
     }
 
-    fn id(&self, slot: usize) -> OutputId {
+    fn output_id(&self, slot: usize) -> OutputId {
         self.chunk.touched.get(slot).expect("slots are indexes into the touched outputs").id
     }
 
@@ -540,10 +567,13 @@ impl<'a> ChunkExecutor<'a> {
             }
             _ => Invariant::Outcome,
         };
-        let message =
-            format!("claimed {}; executed one after another it is {}", describe(&entry.outcome), describe(outcome));
+        let message = format!(
+            "claimed {}; executed one after another it is {}",
+            describe_outcome(&entry.outcome),
+            describe_outcome(outcome)
+        );
         let mut counterexample = Counterexample::new(invariant, message).naming(entry.id(), Some(entry.sequence));
-        for (winner, input, output) in [outcome, &entry.outcome].into_iter().flat_map(rejection_subjects) {
+        for (winner, input, output) in [outcome, &entry.outcome].into_iter().flat_map(rejection_details) {
             if let Some(winner) = winner {
                 counterexample = counterexample.naming(winner, self.log_position_of(&winner));
             }
@@ -555,8 +585,8 @@ impl<'a> ChunkExecutor<'a> {
         if let Some(creator) = creator.map(|output| output.origin.transaction) {
             counterexample = counterexample.naming(creator, self.log_position_of(&creator));
         }
-        let concerned = self.chunk.touched.iter().find(|output| Some(output.id) == counterexample.output);
-        Err(match concerned {
+        let disputed_output = self.chunk.touched.iter().find(|output| Some(output.id) == counterexample.output);
+        Err(match disputed_output {
             Some(output) => super::with_involved_transactions(counterexample, self.chunk, output).into(),
             None => counterexample.into(),
         })
@@ -564,13 +594,13 @@ impl<'a> ChunkExecutor<'a> {
 
     fn log_position_of(&self, transaction: &TransactionId) -> Option<ledger::Sequence> {
         let in_chunk = self.chunk.entries.iter().find(|entry| entry.id() == *transaction);
-        in_chunk.map(|entry| entry.sequence).or_else(|| self.state.sequence_of(transaction))
+        in_chunk.map(|entry| entry.sequence).or_else(|| self.state.log_position_of(transaction))
     }
 
     fn check_observations(
         &self,
         entry: &Entry,
-        slots: &TouchedSlots,
+        slots: &TransactionOutputIndexes,
         mismatch: Option<(usize, Fate)>,
     ) -> Result<(), Finding> {
         let violation = |message: String| {
@@ -581,18 +611,18 @@ impl<'a> ChunkExecutor<'a> {
             return Err(violation(format!("{reported} observations of {} named outputs", named.len())).into());
         }
         let Some((position, seen)) = mismatch else { return Ok(()) };
-        let claimed = entry.observations.get(position).copied().flatten();
-        let message = format!("said to have seen {claimed:?} where {seen:?} was");
+        let reported_state = entry.observations.get(position).copied().flatten();
+        let message = format!("said to have seen {reported_state:?} where {seen:?} was");
         let counterexample = violation(message).at_input(to_u16(position));
         Err(match named.get(position) {
-            Some(slot) => counterexample.about(self.id(*slot)).into(),
+            Some(slot) => counterexample.about(self.output_id(*slot)).into(),
             None => counterexample.into(),
         })
     }
 
     fn check_final_state(&self) -> Result<UnspentDigest, Finding> {
         let mut unspent = self.chunk.before.unspent;
-        for (output, fate) in self.chunk.touched.iter().zip(&self.fates) {
+        for (output, fate) in self.chunk.touched.iter().zip(&self.output_states) {
             if output.after != *fate {
                 let message = format!("after the chunk the output is claimed {:?}, and is {fate:?}", output.after);
                 let counterexample = Counterexample::new(Invariant::PostState, message).about(output.id);
@@ -609,21 +639,25 @@ impl<'a> ChunkExecutor<'a> {
 }
 
 /// Returns the outcomes of an atomic group's members, which are either all committed or all rejected.
-fn outcomes(members: Vec<MemberOutcome>, count: usize, sequenced_member: Option<u16>) -> Vec<RecordedOutcome> {
+fn atomic_group_outcomes(
+    members: Vec<MemberOutcome>,
+    count: usize,
+    sequenced_member: Option<u16>,
+) -> Vec<RecordedOutcome> {
     if let Some(member) = sequenced_member {
         return vec![RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member }); count];
     }
     let failed_member = members.len().saturating_sub(1);
     match members.last() {
         Some(MemberOutcome::Rejected(reason)) => {
-            let others = Rejection::GroupMemberRejected { member: to_u16(failed_member), code: reason.code() };
-            let outcome = |index: usize| if index == failed_member { reason.clone() } else { others.clone() };
+            let group_rejection = Rejection::GroupMemberRejected { member: to_u16(failed_member), code: reason.code() };
+            let outcome = |index: usize| if index == failed_member { reason.clone() } else { group_rejection.clone() };
             (0..count).map(|index| RecordedOutcome::Rejected(outcome(index))).collect()
         }
         Some(MemberOutcome::Committed { .. }) | None => members
             .into_iter()
             .filter_map(|member| match member {
-                MemberOutcome::Committed { chosen } => Some(RecordedOutcome::Committed { chosen }),
+                MemberOutcome::Committed { selected_inputs: chosen } => Some(RecordedOutcome::Committed { chosen }),
                 MemberOutcome::Rejected(_) => None,
             })
             .collect(),
@@ -638,7 +672,7 @@ const fn is_already_sequenced_rejection(reason: &Rejection) -> bool {
     matches!(reason, Rejection::GroupMemberSequenced { .. })
 }
 
-fn describe(outcome: &RecordedOutcome) -> String {
+fn describe_outcome(outcome: &RecordedOutcome) -> String {
     match outcome {
         RecordedOutcome::Committed { chosen } if chosen.is_empty() => "committed".to_owned(),
         RecordedOutcome::Committed { chosen } => format!("committed with {} chosen positions", chosen.len()),
@@ -647,7 +681,7 @@ fn describe(outcome: &RecordedOutcome) -> String {
 }
 
 /// Returns the conflicting transaction, the input index and the output that a rejection refers to.
-fn rejection_subjects(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
+fn rejection_details(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
     match outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, output, winner }) => {
             Some((Some(*winner), Some(*input), Some(*output)))

@@ -44,7 +44,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub(crate) fn extend(&mut self, facts: Vec<Fact>) {
+    pub(crate) fn add_history(&mut self, facts: Vec<Fact>) {
         for fact in facts {
             match fact {
                 Fact::Sequenced(transaction, position) => self.sequenced.push((transaction, position)),
@@ -72,7 +72,7 @@ impl BorshSerialize for Snapshot {
         (frontier, log, live, spent, sequenced, roots, retention, whole).serialize(writer)?;
         write_protocol(protocol, writer)?;
         if *protocol < Protocol::POLICIES {
-            write_settled(settled, writer)
+            write_settled_terms(settled, writer)
         } else {
             (settled, policies).serialize(writer)
         }
@@ -85,7 +85,7 @@ impl BorshDeserialize for Snapshot {
             BorshDeserialize::deserialize_reader(reader)?;
         let protocol = read_protocol(reader)?;
         let (settled, policies) = if protocol < Protocol::POLICIES {
-            (read_settled(reader)?, None)
+            (read_settled_terms(reader)?, None)
         } else {
             BorshDeserialize::deserialize_reader(reader)?
         };
@@ -111,15 +111,15 @@ fn read_protocol<R: Read>(reader: &mut R) -> io::Result<Protocol> {
 }
 
 /// Writes the settled terms, omitting an empty list so that older binaries can read the bytes.
-fn write_settled<W: Write>(settled: &Vec<(TermsId, TransactionId)>, writer: &mut W) -> io::Result<()> {
+fn write_settled_terms<W: Write>(settled: &Vec<(TermsId, TransactionId)>, writer: &mut W) -> io::Result<()> {
     if settled.is_empty() { Ok(()) } else { settled.serialize(writer) }
 }
 
-fn read_settled<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, TransactionId)>> {
-    let mut first = [0];
-    match reader.read(&mut first)? {
+fn read_settled_terms<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, TransactionId)>> {
+    let mut first_byte = [0];
+    match reader.read(&mut first_byte)? {
         0 => Ok(Vec::new()),
-        _ => Some(Vec::deserialize_reader(&mut first.as_slice().chain(reader))?)
+        _ => Some(Vec::deserialize_reader(&mut first_byte.as_slice().chain(reader))?)
             .filter(|settled| !settled.is_empty())
             .ok_or_else(|| {
                 io::Error::new(io::ErrorKind::InvalidData, "an empty list of settled terms must be omitted")
@@ -149,12 +149,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_that_the_writer_omits_are_rejected() {
+    fn decoding_rejects_values_that_the_encoder_would_have_omitted() {
         let protocol = |mut bytes: &[u8]| read_protocol(&mut bytes).ok();
         assert_eq!(protocol(&[]), Some(Protocol::FIRST));
         assert_eq!([0, 1, 2, 3].map(|number| protocol(&[number])), [None; 4]);
         assert_eq!(protocol(&[4]), Some(Protocol::TERMS_SETTLE_ONCE));
-        let settled = |mut bytes: &[u8]| read_settled(&mut bytes).ok();
+        let settled = |mut bytes: &[u8]| read_settled_terms(&mut bytes).ok();
         assert_eq!((settled(&[]), settled(&[0; 4])), (Some(Vec::new()), None));
     }
 }

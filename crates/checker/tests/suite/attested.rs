@@ -45,7 +45,7 @@ fn a_chain_with_its_evidence_leads_from_genesis_to_the_last_head() {
     let (chain, batches) = attestation_chain(&history, "one");
     let end = verify_chain(&chain, &trusted_provers(), &Frontier::genesis(), Attestation::NONE).unwrap();
     assert!(end.agrees_with(&history.batches[2].head));
-    let mut replay = fixture::genesis();
+    let mut replay = fixture::genesis_replay();
     for (attestation, chunks) in chain.iter().zip(&batches) {
         attestation.verify(&trusted_provers(), chunks, &mut replay).unwrap();
         let bytes = ledger::identifier::canonical_bytes(attestation);
@@ -92,10 +92,10 @@ fn a_forged_signature_and_an_unknown_prover_are_rejected() {
 }
 
 #[test]
-fn evidence_of_another_batch_is_not_what_was_attested() {
+fn evidence_that_differs_from_the_attested_evidence_is_refused() {
     let history = SampleHistory::new();
     let (links, batches) = attestation_chain(&history, "one");
-    let mut replay = fixture::genesis();
+    let mut replay = fixture::genesis_replay();
     let other = links[0].verify_evidence(&batches[1], &mut replay);
     assert!(matches!(other, Err(AttestationFault::OtherEvidence(_))), "{other:?}");
     let mut changed = batches[0].clone();
@@ -109,9 +109,9 @@ fn evidence_of_another_batch_is_not_what_was_attested() {
 fn a_signed_proof_of_a_forgery_is_refuted_by_its_evidence() {
     let history = SampleHistory::new();
     let mut claims = history.batches[1].clone();
-    let (_, mut replay) = fixture::chunks(&history.batches[..1], 6);
+    let (_, mut replay) = fixture::build_and_replay_chunks(&history.batches[..1], 6);
     claims.transactions[1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
-    let chunks = crate::forger::chunks(&claims, &replay, 200);
+    let chunks = crate::forger::build_forged_chunks(&claims, &replay, 200);
     let attestation = findings(&chunks, Attestation::NONE).sign(&key("one"));
     assert_eq!(attestation.verify_signature(&trusted_provers()), Ok(()));
     let result = attestation.verify_evidence(&chunks, &mut replay);
@@ -129,14 +129,14 @@ fn an_undecided_attestation_is_not_a_proof() {
     undecided.verdict = Verdict::Inconclusive("timeout".to_owned());
     let honest = undecided.sign(&key("one"));
     assert_eq!(honest.verify_signature(&trusted_provers()), Ok(()));
-    let mut replay = fixture::genesis();
+    let mut replay = fixture::genesis_replay();
     assert!(matches!(honest.verify_evidence(&chunks, &mut replay), Err(AttestationFault::NotProved(_))));
     let agreed = verify_agreement(1, std::slice::from_ref(&honest), &trusted_provers(), 1);
     assert!(matches!(agreed, Err(AttestationFault::TooFew { found: 0, .. })));
 }
 
 #[test]
-fn m_of_n_counts_different_provers_of_one_statement() {
+fn m_of_n_agreement_requires_distinct_provers_to_attest_the_same_evidence() {
     let history = SampleHistory::new();
     let (one, batches) = attestation_chain(&history, "one");
     let (two, _) = attestation_chain(&history, "two");
@@ -155,7 +155,7 @@ fn m_of_n_counts_different_provers_of_one_statement() {
 /// Builds a snapshot of the state after the first `batches` batches. It lists the spent outputs only if `is_complete`
 /// is set.
 fn snapshot(history: &SampleHistory, batches: usize, is_complete: bool) -> Snapshot {
-    let (chunks, replay) = fixture::chunks(&history.batches[..batches], 200);
+    let (chunks, replay) = fixture::build_and_replay_chunks(&history.batches[..batches], 200);
     let mut unspent: Vec<(Origin, Contract, Sequence)> = Vec::new();
     let mut spent: Vec<(Origin, OutputId, TransactionId)> = Vec::new();
     for output in chunks.iter().flat_map(|chunk| &chunk.touched) {
@@ -207,12 +207,12 @@ fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
     }
     let mut replay = Replay::from_snapshot(identity().cluster, identity().group, &snapshot, 3).unwrap();
     // Replace the last transaction with a rejected double spend of an output that was spent before the snapshot.
-    let (mut claims, (output, winner)) = (history.batches[2].clone(), history.spent_by_winner());
+    let (mut claims, (output, winner)) = (history.batches[2].clone(), history.contested_output_and_spender());
     let line = claims.transactions.last_mut().unwrap();
-    line.received = ledger::transaction::ReceivedTransaction::from(history.double_spend());
-    line.record.transaction = line.received.id();
+    line.transaction = ledger::transaction::ReceivedTransaction::from(history.double_spend());
+    line.record.transaction = line.transaction.id();
     line.record.outcome = RecordedOutcome::Rejected(Rejection::InputSpent { input: 0, output, winner });
-    let chunks = crate::forger::chunks(&claims, &replay, 200);
+    let chunks = crate::forger::build_forged_chunks(&claims, &replay, 200);
     assert!(matches!(replay.accept(&chunks[0]), Err(Finding::Inconclusive(_))));
 }
 
@@ -239,13 +239,14 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
 }
 
 #[test]
-fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_epoch() {
+fn a_configuration_change_is_an_empty_batch_that_increments_the_epoch() {
     let history = SampleHistory::new();
-    let (_, replay) = fixture::chunks(&history.batches, 6);
+    let (_, replay) = fixture::build_and_replay_chunks(&history.batches, 6);
     let last = history.batches[2].head;
     let configured = |epochs: u64, change: Option<ConfigurationChange>| {
         let head = ledger::Head { batch: last.batch + 1, epoch: last.epoch + epochs, ..last };
-        let claims = BatchClaims { head, transactions: Vec::new(), groups: Vec::new(), change };
+        let claims =
+            BatchClaims { head, transactions: Vec::new(), atomic_groups: Vec::new(), configuration_change: change };
         let chunks = checker::collect::chunks(&claims, &replay);
         assert_eq!(chunks.len(), 1);
         replay.clone().accept(&chunks[0]).map(|accepted| accepted.after.epoch)
@@ -308,7 +309,7 @@ fn a_full_log_is_refused_without_a_panic() {
 }
 
 #[test]
-fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
+fn version_1_and_inconclusive_attestations_do_not_cover_signatures() {
     let mut chunks = batch_chunks(&SampleHistory::new(), 0);
     let new = findings(&chunks, Attestation::NONE);
     let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..new.clone() };
@@ -320,6 +321,6 @@ fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
         Findings { versions: Versions { checker: 1, ..new.versions.clone() }, ..findings(&chunks, Attestation::NONE) };
     let [new, undecided, old] = [new, undecided, old].map(|findings| findings.sign(&key("one")));
     assert_eq!([&new, &undecided, &old].map(Attestation::covers_signatures), [true, false, false]);
-    let result = old.verify(&trusted_provers(), &chunks, &mut fixture::genesis()).unwrap_err().to_string();
+    let result = old.verify(&trusted_provers(), &chunks, &mut fixture::genesis_replay()).unwrap_err().to_string();
     assert!(result.contains("is false") && result.contains(&chunks[0].entries[0].id().to_string()), "{result}");
 }

@@ -10,14 +10,14 @@ use crate::history::{histories, histories_with_commands};
 
 /// Returns a proptest configuration that runs `default` cases, unless the environment variable `SERIATIM_CHECK_CASES`
 /// overrides the count.
-pub(crate) fn cases(default: u32) -> ProptestConfig {
+pub(crate) fn proptest_cases(default: u32) -> ProptestConfig {
     let requested = std::env::var("SERIATIM_CHECK_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(requested.unwrap_or(default)) }
 }
 
 fn assert_accepted(history: &[crate::history::Batch], transactions_max: usize) -> Result<(), TestCaseError> {
     let batch_claims = fixture::claims_of_history(history);
-    let (chunks, replay) = fixture::chunks(&batch_claims, transactions_max);
+    let (chunks, replay) = fixture::build_and_replay_chunks(&batch_claims, transactions_max);
     prop_assert!(batch_claims.last().is_some_and(|last| replay.frontier().agrees_with(&last.head)));
     for chunk in &chunks {
         match Replay::claimed(chunk).accept(chunk) {
@@ -32,23 +32,23 @@ fn assert_accepted(history: &[crate::history::Batch], transactions_max: usize) -
 }
 
 /// The minimum number of random batches that the long-running test checks.
-const BATCHES: usize = 10_000;
+const BATCH_COUNT: usize = 10_000;
 
 #[test]
 #[ignore = "long"]
 fn ten_thousand_honest_batches_are_accepted() {
     let (mut runner, mut batches) = (TestRunner::deterministic(), 0);
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);
-    while batches < BATCHES {
+    while batches < BATCH_COUNT {
         let (history, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
         ledger::signature::verifying_once(|| assert_accepted(&history, transactions_max)).unwrap();
         batches += history.len();
     }
-    assert!(batches >= BATCHES);
+    assert!(batches >= BATCH_COUNT);
 }
 
 proptest! {
-    #![proptest_config(cases(300))]
+    #![proptest_config(proptest_cases(300))]
 
     #[test]
     fn every_history_of_the_ledger_is_accepted(history in histories(), transactions_max in 1_usize..20) {
@@ -74,11 +74,11 @@ fn a_record_that_does_not_match_its_bundle_is_refused() {
     let records: Vec<ledger::OutcomeRecord> = claims.transactions.iter().map(|line| line.record.clone()).collect();
     let mut bundle = ledger::bundle::BundleBuilder::new();
     for line in &claims.transactions {
-        bundle.push(line.record.stamp, &[line.received.transaction().encode()]);
+        bundle.push(line.record.stamp, &[line.transaction.transaction().encode()]);
     }
     let bundle = bundle.finish();
     let positions: Vec<ledger::Sequence> =
-        claims.transactions.iter().flat_map(|line| line.created_at.clone()).collect();
+        claims.transactions.iter().flat_map(|line| line.inputs_created_at.clone()).collect();
     let nothing_chosen: Vec<(ledger::Origin, ledger::view::Place, ledger::Contract)> = Vec::new();
     let change: Option<ledger::entry::ConfigurationChange> = None;
     let read = |bundle: &[u8], members: &[u32], positions: &[ledger::Sequence]| {

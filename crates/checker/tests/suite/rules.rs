@@ -9,7 +9,7 @@ use testing::fixture;
 use testing::scenario::RuleTable;
 use testing::support::{TestLedger, TestSubmission, identity};
 
-const TABLES: [&str; 3] = [
+const RULE_TABLES: [&str; 3] = [
     include_str!("../../../../ledger/tests/suite/rules/stateless.txt"),
     include_str!("../../../../ledger/tests/suite/rules/stateful.txt"),
     include_str!("../../../../ledger/tests/suite/rules/precedence.txt"),
@@ -18,11 +18,11 @@ const TABLES: [&str; 3] = [
 #[test]
 fn the_checker_agrees_with_the_ledger_on_every_rule_table_row() {
     let (mut rejected, mut accepted) = (0, 0);
-    for table in TABLES.map(RuleTable::parse) {
+    for table in RULE_TABLES.map(RuleTable::parse) {
         for row in &table.rows {
-            let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
-            let (differences, _) = table.run_observed(row, &mut |log_time, submissions| {
-                rejected += rejected_by_both(submissions);
+            let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis_replay());
+            let (differences, _) = table.run_with_observer(row, &mut |log_time, submissions| {
+                rejected += compare_stateless_verdicts(submissions);
                 let effects = ledger.apply_batch(log_time, submissions);
                 let batch_claims = fixture::claims_from_effects(*ledger.commitments.head(), &effects, submissions);
                 for chunk in collect::chunks(&batch_claims, &replay) {
@@ -38,14 +38,14 @@ fn the_checker_agrees_with_the_ledger_on_every_rule_table_row() {
 
 /// Checks that the checker's stateless rules agree with the ledger's. Returns the number of transactions that both
 /// reject.
-fn rejected_by_both(submissions: &[TestSubmission]) -> usize {
+fn compare_stateless_verdicts(submissions: &[TestSubmission]) -> usize {
     let mut rejected = 0;
     let verdicts = testing::support::stateless_verdicts(submissions);
     // Use the latest possible log time, because the ledger checks the validity period only when it sequences a
     // transaction.
     let log_time = LogTime::from_unix_millis(u64::MAX);
     let LedgerIdentity { cluster, group } = identity();
-    let context = rules::RuleContext { cluster, group, limits: &Limits::V1, log_time };
+    let context = rules::RuleContext { cluster, raft_group: group, limits: &Limits::V1, log_time };
     let members = submissions.iter().flat_map(|submission| &submission.members);
     for (member, verdict) in members.zip(verdicts.iter().flatten()) {
         let received = ReceivedTransaction::from(member.clone());

@@ -12,7 +12,7 @@ const NOW: LogTime = LogTime::from_unix_millis(1_000);
 
 /// Builds an issuance with a stamp of zero. Issuances do not conflict, so only a signed head constrains their relative
 /// order.
-fn issue(nonce: u64, seen_head: Option<SeenHead>) -> TestSubmission {
+fn issuance_submission(nonce: u64, seen_head: Option<SeenHead>) -> TestSubmission {
     let (asset, quantity) = (asset("USD"), Quantity::new(1));
     let movements = Movements {
         outputs: vec![Contract::Position(Position { asset, owner: party("alice"), quantity })],
@@ -35,8 +35,8 @@ fn issue(nonce: u64, seen_head: Option<SeenHead>) -> TestSubmission {
 }
 
 /// Runs the checker on a simulated faulty ledger, which commits `batches` and pretends that its log contains `head`.
-fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding> {
-    let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
+fn check_faulty_history(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding> {
+    let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis_replay());
     for batch in batches {
         let submissions: Vec<TestSubmission> = batch.iter().copied().cloned().collect();
         ledger.state.log_roots.insert(head.size, head.log_root);
@@ -45,7 +45,7 @@ fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding
         let mut batch_claims = fixture::claims_from_effects(*ledger.commitments.head(), &effects, &submissions);
         // Clear the `responded` field of every transaction, because evidence from a production ledger does not include
         // it.
-        batch_claims.transactions.iter_mut().for_each(|line| line.responded = None);
+        batch_claims.transactions.iter_mut().for_each(|line| line.response_stamp = None);
         for chunk in collect::chunks(&batch_claims, &replay) {
             replay.accept(&chunk)?;
         }
@@ -54,20 +54,21 @@ fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding
 }
 
 #[test]
-fn a_history_that_is_reordered_against_a_signed_head_is_refuted_although_all_stamps_are_zero() {
-    let (first, unrelated, mut honest) = (issue(1, None), issue(2, None), TestLedger::new());
+fn a_reordering_that_contradicts_a_signed_head_is_refuted_even_if_all_stamps_are_zero() {
+    let (first, unrelated, mut honest) =
+        (issuance_submission(1, None), issuance_submission(2, None), TestLedger::new());
     honest.apply_batch(NOW, std::slice::from_ref(&first));
     let head = SeenHead { size: honest.next_sequence(), log_root: honest.commitments.head().log_root };
     for signed in [None, Some(head)] {
-        let second = issue(3, signed);
-        check(&[vec![&first], vec![&second]], head).unwrap();
+        let second = issuance_submission(3, signed);
+        check_faulty_history(&[vec![&first], vec![&second]], head).unwrap();
         let reorderings = [
             vec![vec![&second], vec![&first]],
             vec![vec![&second, &first]],
             vec![vec![&unrelated], vec![&second], vec![&first]],
         ];
         for batches in reorderings {
-            match (signed, check(&batches, head)) {
+            match (signed, check_faulty_history(&batches, head)) {
                 (None, Ok(())) => {}
                 (Some(_), Err(Finding::Refuted(found))) => {
                     assert!(found.to_string().contains("HeadUnknown"), "{found}")

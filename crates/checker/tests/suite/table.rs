@@ -7,7 +7,7 @@ use crate::fixture;
 use crate::sample_history::{SampleHistory, forgeries};
 
 fn first_finding(chunks: &[Chunk]) -> Option<Finding> {
-    let mut replay = fixture::genesis();
+    let mut replay = fixture::genesis_replay();
     chunks.iter().find_map(|chunk| replay.accept(chunk).err())
 }
 

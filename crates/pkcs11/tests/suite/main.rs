@@ -17,7 +17,7 @@ use ledger::signature::SigningKey;
 use pkcs11::Algorithm::{Ed25519, P256};
 use pkcs11::{Fault, TokenKey, Uri};
 
-const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
+const MODULE_PATH: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "correct pin";
 
 /// A SoftHSM2 test directory with two tokens, `bank` and `spare`.
@@ -66,23 +66,23 @@ impl Hsm {
     }
 
     fn uri(&self, path: &str) -> Uri {
-        format!("pkcs11:{path}?module-path={MODULE}&pin-source=file:{}/pin", self.0.display()).parse().unwrap()
+        format!("pkcs11:{path}?module-path={MODULE_PATH}&pin-source=file:{}/pin", self.0.display()).parse().unwrap()
     }
 
     /// Opens the Ed25519 key `ed` and the P-256 key `ec` on the `bank` token, generating them if they do not exist.
-    fn keys(&self) -> [TokenKey; 2] {
+    fn open_or_generate_keys(&self) -> [TokenKey; 2] {
         [("token=bank;object=ed", Ed25519), ("token=bank;object=ec", P256)]
             .map(|(path, algorithm)| TokenKey::open_or_generate(&self.uri(path), algorithm).unwrap())
     }
 }
 
-fn library() -> Pkcs11 {
-    Pkcs11::new(MODULE).unwrap()
+fn load_library() -> Pkcs11 {
+    Pkcs11::new(MODULE_PATH).unwrap()
 }
 
 /// Opens a session on the `bank` token. The session shares its login state with the keys under test.
-fn session() -> Session {
-    let library = library();
+fn open_session() -> Session {
+    let library = load_library();
     let mut slots = library.get_slots_with_token().unwrap().into_iter();
     library
         .open_rw_session(slots.find(|slot| library.get_token_info(*slot).unwrap().label() == "bank").unwrap())
@@ -102,15 +102,15 @@ async fn assert_signing(keys: &[TokenKey]) {
 #[ignore = "needs softhsm2"]
 async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let keys = hsm.keys();
+    let keys = hsm.open_or_generate_keys();
     let public = keys.each_ref().map(TokenKey::public_key);
     assert!(matches!(public, [PublicKey::Ed25519(_), PublicKey::P256(_)]));
-    assert_eq!(hsm.keys().map(|key| key.public_key()), public);
-    assert_signing(&hsm.keys()).await;
-    assert_eq!(session().find_objects(&[Attribute::NeverExtractable(true)]).unwrap().len(), 2);
+    assert_eq!(hsm.open_or_generate_keys().map(|key| key.public_key()), public);
+    assert_signing(&hsm.open_or_generate_keys()).await;
+    assert_eq!(open_session().find_objects(&[Attribute::NeverExtractable(true)]).unwrap().len(), 2);
 
-    session().logout().unwrap();
-    let uri = format!("pkcs11:token=bank;object=ec;type=private?module-path={MODULE}&pin-source=env:TEST_PIN");
+    open_session().logout().unwrap();
+    let uri = format!("pkcs11:token=bank;object=ec;type=private?module-path={MODULE_PATH}&pin-source=env:TEST_PIN");
     assert_eq!(TokenKey::open(&uri.parse().unwrap()).unwrap().public_key(), public[1]);
 }
 
@@ -118,14 +118,14 @@ async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_keys_survive_the_loss_of_their_login_and_sessions() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let keys = hsm.keys();
+    let keys = hsm.open_or_generate_keys();
     assert_signing(&keys).await;
-    session().logout().unwrap();
+    open_session().logout().unwrap();
     assert_signing(&keys).await;
-    library().finalize().unwrap();
+    load_library().finalize().unwrap();
     assert_signing(&keys).await;
-    library().finalize().unwrap();
-    library().initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).unwrap();
+    load_library().finalize().unwrap();
+    load_library().initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).unwrap();
     assert_signing(&keys).await;
 }
 
@@ -133,10 +133,10 @@ async fn softhsm_keys_survive_the_loss_of_their_login_and_sessions() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_keys_work_again_when_their_token_returns() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let (keys, tokens, removed) = (hsm.keys(), hsm.0.join("tokens"), hsm.0.join("removed"));
+    let (keys, tokens, removed) = (hsm.open_or_generate_keys(), hsm.0.join("tokens"), hsm.0.join("removed"));
     fs::rename(&tokens, &removed).unwrap();
     fs::create_dir(&tokens).unwrap();
-    assert_eq!(keys[0].sign([0; 48]).await, Err(Fault::NoToken(Vec::new())));
+    assert_eq!(keys[0].sign([0; 48]).await, Err(Fault::TokenNotFound(Vec::new())));
     fs::rename(&removed, &tokens).unwrap();
     for _ in 0..100 {
         if keys[0].sign([0; 48]).await.is_err() {
@@ -150,20 +150,20 @@ async fn softhsm_keys_work_again_when_their_token_returns() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_receives_a_wrong_pin_only_once() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let keys = hsm.keys();
-    session().logout().unwrap();
+    let keys = hsm.open_or_generate_keys();
+    open_session().logout().unwrap();
     hsm.store_pin("wrong pin");
     let results = join_all(keys.iter().cycle().take(16).map(|key| key.sign([0; 48]))).await;
     let record = fs::read_dir(hsm.0.join("seriatim/rejected-pins")).unwrap().next().unwrap().unwrap().path();
-    let rejected_earlier = Fault::WrongPinEarlier(Some(record));
+    let rejected_earlier = Fault::PinPreviouslyRejected(Some(record));
     let count = |fault| results.iter().filter(|result| result.as_ref().err() == Some(&fault)).count();
     assert_eq!((count(Fault::WrongPin), count(rejected_earlier.clone())), (1, 15), "{results:?}");
 
     // Check that the wrong PIN is not sent again: clear the token's failed-login flag with a successful login, and
     // verify that the flag stays clear.
-    let session = session();
+    let session = open_session();
     let has_failures =
-        || library().get_token_info(session.get_session_info().unwrap().slot_id()).unwrap().user_pin_count_low();
+        || load_library().get_token_info(session.get_session_info().unwrap().slot_id()).unwrap().user_pin_count_low();
     assert!(has_failures());
     session.login(UserType::User, Some(&PIN.into())).unwrap();
     session.logout().unwrap();
@@ -180,9 +180,9 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
 #[ignore = "needs softhsm2"]
 fn softhsm_uris_must_select_one_suitable_key() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let _logged_in = hsm.keys();
+    let _logged_in = hsm.open_or_generate_keys();
     let secp256k1 = Attribute::EcParams(vec![0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a]);
-    let (session, label) = (session(), Attribute::Label(b"k1".to_vec()));
+    let (session, label) = (open_session(), Attribute::Label(b"k1".to_vec()));
     session.generate_key_pair(&Mechanism::EccKeyPairGen, &[secp256k1, label.clone()], &[label]).unwrap();
     let (curve, label) = (b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07".to_vec(), Attribute::Label(b"always".to_vec()));
     session
@@ -192,7 +192,7 @@ fn softhsm_uris_must_select_one_suitable_key() {
             &[label, Attribute::AlwaysAuthenticate(true)],
         )
         .unwrap();
-    let other_user = format!("pkcs11:token=bank;object=ed?module-path={MODULE}&pin-source=env:TEST_HSM");
+    let other_user = format!("pkcs11:token=bank;object=ed?module-path={MODULE_PATH}&pin-source=env:TEST_HSM");
     assert!(TokenKey::open(&other_user.parse().unwrap()).unwrap_err().to_string().contains("different PIN"));
     for (path, algorithm, expected) in [
         ("token=bank;object=always", None, "for every signature"),
@@ -217,8 +217,8 @@ fn softhsm_uris_must_select_one_suitable_key() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let _logged_in = hsm.keys();
-    let (session, ed) = (session(), *SigningKey::from_seed([1; 32]).party().as_bytes());
+    let _logged_in = hsm.open_or_generate_keys();
+    let (session, ed) = (open_session(), *SigningKey::from_seed([1; 32]).party().as_bytes());
     let PublicKey::P256(ec) = P256Key::from_seed([1; 32]).public_key() else { unreachable!() };
     for (label, kind, point, public) in [
         ("ed", KeyType::EC_EDWARDS, ed.to_vec(), PublicKey::Ed25519(ed)),
@@ -237,8 +237,9 @@ async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_is_logged_in_only_from_the_first_signature_until_the_last_key_is_dropped() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let public = hsm.keys()[0].public_key();
-    let is_logged_in = || !session().find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY)]).unwrap().is_empty();
+    let public = hsm.open_or_generate_keys()[0].public_key();
+    let is_logged_in =
+        || !open_session().find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY)]).unwrap().is_empty();
     let key = TokenKey::find(&hsm.uri("token=bank;object=ed")).unwrap();
     assert_eq!((key.public_key(), is_logged_in()), (public, false));
     key.sign([0; 48]).await.unwrap();

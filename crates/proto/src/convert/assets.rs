@@ -54,14 +54,19 @@ impl AssetStatus {
     /// # Errors
     /// If a field is invalid.
     pub fn from_wire(asset: AssetType, wire: &wire::AssetStatus) -> Result<Self, ConversionFault> {
-        let described = wire.description.as_ref().map(|described| description(asset, described)).transpose()?.flatten();
+        let decoded_description = wire
+            .description
+            .as_ref()
+            .map(|decoded_description| description(asset, decoded_description))
+            .transpose()?
+            .flatten();
         let used_undescribed = match wire.undescribed_use() {
             wire::UndescribedUse::Used => Some(true),
             wire::UndescribedUse::Unused => Some(false),
             wire::UndescribedUse::Unknown => None,
         };
         Ok(Self::new(
-            described.map(|described| (Sequence::new(wire.described_at), described)),
+            decoded_description.map(|decoded_description| (Sequence::new(wire.described_at), decoded_description)),
             used_undescribed,
         ))
     }

@@ -4,14 +4,14 @@ use ledger::books::{AssetBalance, AssetBalances, Change, ChangeEvent, EventSourc
 use ledger::{Hash, Head, LogTime, Sequence};
 
 use super::events::{asset, asset_to_wire, event_from_wire, event_to_wire};
-use super::fields::{canonical, encode_canonical, id_bytes, identifier, parse_field, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, parse_field, require_field};
 use super::{ConversionFault, Doubt, parties};
 use crate::wire::find_position_request::After;
 use crate::{Problem, wire};
 
 /// The maximum number of settlement references in one lookup. Even if every settlement has 64 legs, the response is
 /// only a few megabytes.
-pub const REFERENCES_MAX: usize = 256;
+pub const REFERENCES_PER_LOOKUP_MAX: usize = 256;
 
 /// The events of one batch that match a subscription, with the balance changes that they caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct Balances {
     /// The head at which the balances were read.
     pub head: Head,
     /// The balance of each asset. Assets that the owner does not hold are omitted.
-    pub assets: AssetBalances,
+    pub balances_by_asset: AssetBalances,
 }
 
 /// A position in the log at the boundary between two batches.
@@ -37,13 +37,13 @@ pub struct LogPosition {
     /// The number of the last batch before this log position.
     pub batch: u64,
     /// The number of transactions in the log up to and including `batch`.
-    pub size: Sequence,
+    pub log_size: Sequence,
     /// The Merkle root of the log after `batch`.
     pub log_root: Hash,
     /// The log time of `batch`, or of the next batch if `batch` has been pruned.
     pub log_time: LogTime,
     /// The newest head at the time of the lookup.
-    pub newest: Head,
+    pub newest_head: Head,
 }
 
 impl LogPosition {
@@ -79,12 +79,12 @@ impl LogPosition {
             size = Sequence::new(size.get().saturating_sub(transactions.try_into().unwrap_or(u64::MAX)));
             log_root = if size.get() == 0 { ledger::merkle::empty_root() } else { root_at(size)? };
         }
-        Ok(Self { batch, size, log_root, log_time, newest })
+        Ok(Self { batch, log_size: size, log_root, log_time, newest_head: newest })
     }
 }
 
 impl From<LogPosition> for wire::LogPosition {
-    fn from(LogPosition { batch, size, log_root, log_time, newest }: LogPosition) -> Self {
+    fn from(LogPosition { batch, log_size: size, log_root, log_time, newest_head: newest }: LogPosition) -> Self {
         Self {
             batch,
             size: size.get(),
@@ -101,16 +101,16 @@ impl TryFrom<&wire::LogPosition> for LogPosition {
     fn try_from(wire: &wire::LogPosition) -> Result<Self, ConversionFault> {
         Ok(Self {
             batch: wire.batch,
-            size: Sequence::new(wire.size),
+            log_size: Sequence::new(wire.size),
             log_root: identifier("log_root", &wire.log_root)?,
             log_time: LogTime::from_unix_millis(wire.log_time_ms),
-            newest: canonical("newest", &wire.newest)?,
+            newest_head: decode_canonical("newest", &wire.newest)?,
         })
     }
 }
 
 impl From<&Balances> for wire::Balances {
-    fn from(Balances { head, assets }: &Balances) -> Self {
+    fn from(Balances { head, balances_by_asset: assets }: &Balances) -> Self {
         let balances = assets.iter().map(|(asset, balance)| wire::Balance {
             asset: Some(asset_to_wire(asset)),
             free: balance.free.to_string(),
@@ -129,8 +129,8 @@ impl TryFrom<&wire::Balances> for Balances {
             Ok((asset(wire.asset.as_ref())?, AssetBalance { free, locked }))
         };
         Ok(Self {
-            head: canonical("head", &wire.head)?,
-            assets: wire.balances.iter().map(balance).collect::<Result<_, _>>()?,
+            head: decode_canonical("head", &wire.head)?,
+            balances_by_asset: wire.balances.iter().map(balance).collect::<Result<_, _>>()?,
         })
     }
 }
@@ -157,8 +157,8 @@ impl TryFrom<&wire::BatchChanges> for BatchChanges {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::BatchChanges) -> Result<Self, ConversionFault> {
-        let head: Head = canonical("head", &wire.head)?;
-        let events: Vec<_> = wire.events.iter().map(change_event).collect::<Result<_, _>>()?;
+        let head: Head = decode_canonical("head", &wire.head)?;
+        let events: Vec<_> = wire.events.iter().map(change_event_from_wire).collect::<Result<_, _>>()?;
         if events.iter().any(|it| it.event.sequence >= head.size) {
             return Err(ConversionFault::new("head", Doubt::Contradicts("events")));
         }
@@ -166,7 +166,7 @@ impl TryFrom<&wire::BatchChanges> for BatchChanges {
     }
 }
 
-fn change_event(wire: &wire::ChangeEvent) -> Result<ChangeEvent, ConversionFault> {
+fn change_event_from_wire(wire: &wire::ChangeEvent) -> Result<ChangeEvent, ConversionFault> {
     let change = |wire: &wire::HoldingChange| {
         Ok(Change {
             party: identifier("party", &wire.party)?,

@@ -3,7 +3,7 @@
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits, Party};
 
-use super::fields::{id_bytes, identifier, narrow, require_field};
+use super::fields::{id_bytes, identifier, narrow_integer, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -44,7 +44,7 @@ impl TryFrom<&wire::ClusterInfo> for Cluster {
             return Err(ConversionFault::new("cluster", Doubt::Contradicts("cluster_name")));
         }
         Ok(Self {
-            identity: LedgerIdentity { cluster, group: narrow("group", u64::from(wire.group))? },
+            identity: LedgerIdentity { cluster, group: narrow_integer("group", u64::from(wire.group))? },
             name: wire.cluster_name.clone(),
             limits: limits(require_field("limits", wire.limits.as_ref())?)?,
             members: wire.members.iter().map(Member::try_from).collect::<Result<_, _>>()?,
@@ -117,5 +117,5 @@ fn decode_limit<T: TryFrom<u64>>(field: &'static str, number: u64) -> Result<T, 
     if number == 0 {
         return Err(ConversionFault::missing(field));
     }
-    narrow(field, number)
+    narrow_integer(field, number)
 }

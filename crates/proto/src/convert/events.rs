@@ -6,7 +6,9 @@ use ledger::{
     SettlementReference, Terms,
 };
 
-use super::fields::{canonical, encode_canonical, id_bytes, identifier, narrow, parse_field, require_field};
+use super::fields::{
+    decode_canonical, encode_canonical, id_bytes, identifier, narrow_integer, parse_field, require_field,
+};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -23,7 +25,7 @@ impl TryFrom<&wire::BatchEvents> for BatchEvents {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::BatchEvents) -> Result<Self, ConversionFault> {
-        let head: Head = canonical("head", &wire.head)?;
+        let head: Head = decode_canonical("head", &wire.head)?;
         let events: Vec<SettlementEvent> = wire.events.iter().map(event_from_wire).collect::<Result<_, _>>()?;
         if head.batch != wire.batch || events.iter().any(|event| event.sequence >= head.size) {
             return Err(ConversionFault::new("head", Doubt::Contradicts("batch or events")));
@@ -42,24 +44,25 @@ impl From<&BatchEvents> for wire::BatchEvents {
 pub(super) fn event_from_wire(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
     let kind = EventKind::ALL.into_iter().find(|kind| kind.name() == wire.kind);
     let terms = if wire.terms.is_empty() { None } else { Some(identifier("terms", &wire.terms)?) };
-    let revealed = Terms { legs: wire.legs.iter().map(leg_from_wire).collect::<Result<_, _>>()?, nonce: wire.nonce };
-    if terms.is_some_and(|terms| !revealed.legs.is_empty() && revealed.id() != terms) {
+    let decoded_terms =
+        Terms { legs: wire.legs.iter().map(leg_from_wire).collect::<Result<_, _>>()?, nonce: wire.nonce };
+    if terms.is_some_and(|terms| !decoded_terms.legs.is_empty() && decoded_terms.id() != terms) {
         return Err(ConversionFault::new("terms", Doubt::Contradicts("legs and nonce")));
     }
     let allocation = |wire: &wire::EventAllocation| {
         let transaction = identifier("transaction", &wire.transaction)?;
-        let origin = Origin { transaction, index: narrow("index", u64::from(wire.index))? };
-        Ok((origin, canonical("allocation", &wire.allocation)?))
+        let origin = Origin { transaction, index: narrow_integer("index", u64::from(wire.index))? };
+        Ok((origin, decode_canonical("allocation", &wire.allocation)?))
     };
 
     Ok(SettlementEvent {
         transaction: identifier("transaction", &wire.transaction)?,
         sequence: Sequence::new(wire.sequence),
-        number: narrow("number", u64::from(wire.number))?,
+        number: narrow_integer("number", u64::from(wire.number))?,
         kind: require_field("kind", kind)?,
         terms,
-        legs: revealed.legs,
-        nonce: revealed.nonce,
+        legs: decoded_terms.legs,
+        nonce: decoded_terms.nonce,
         allocations: wire.allocations.iter().map(allocation).collect::<Result<_, _>>()?,
         references: wire.references.iter().map(reference).collect::<Result<_, _>>()?,
     })

@@ -50,7 +50,7 @@ pub fn identifier<T: Identifier>(field: &'static str, bytes: &[u8]) -> Result<T,
 ///
 /// # Errors
 /// If the field is missing, or is not exactly one canonical encoding.
-pub fn canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, ConversionFault> {
+pub fn decode_canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, ConversionFault> {
     if bytes.is_empty() {
         return Err(ConversionFault::missing(field));
     }
@@ -81,6 +81,6 @@ pub(super) fn require_field<T>(field: &'static str, value: Option<T>) -> Result<
 }
 
 /// Converts a number to a narrower type.
-pub(super) fn narrow<T: TryFrom<u64>>(field: &'static str, number: u64) -> Result<T, ConversionFault> {
+pub(super) fn narrow_integer<T: TryFrom<u64>>(field: &'static str, number: u64) -> Result<T, ConversionFault> {
     T::try_from(number).map_err(|_too_large| ConversionFault::new(field, Doubt::OutOfRange(number)))
 }

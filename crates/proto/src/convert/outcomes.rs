@@ -4,9 +4,9 @@ use bytes::Bytes;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, SettlementEvent, TransactionId};
 
-use super::fields::{canonical, encode_canonical, id_bytes, identifier, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, require_field};
 use super::{ConversionFault, Doubt};
-use crate::problem::{Problem, explain};
+use crate::problem::{Problem, find_catalogue_entry};
 use crate::wire;
 
 /// Returns the encoded transactions of a submission: one transaction, or the members of an atomic group. Their content
@@ -14,7 +14,7 @@ use crate::wire;
 ///
 /// # Errors
 /// If the submission has no transactions, an empty transaction, or more than `members_max` transactions.
-pub fn submission_members(submission: &wire::Submission, members_max: usize) -> Result<&[Bytes], ConversionFault> {
+pub fn submission_transactions(submission: &wire::Submission, members_max: usize) -> Result<&[Bytes], ConversionFault> {
     let members = submission.transactions.as_slice();
     if members.is_empty() || members.iter().any(Bytes::is_empty) {
         return Err(ConversionFault::missing("transactions"));
@@ -58,13 +58,13 @@ impl TryFrom<&wire::Outcome> for Answer {
         let transaction = identifier("transaction", &wire.transaction)?;
         let decision = match require_field("result", wire.result.as_ref())? {
             wire::outcome::Result::Record(bytes) => {
-                let record: OutcomeRecord = canonical("record", bytes)?;
+                let record: OutcomeRecord = decode_canonical("record", bytes)?;
                 if record.transaction != transaction {
                     return Err(ConversionFault::new("record", Doubt::Contradicts("transaction")));
                 }
                 Decision::Sequenced { record, batch: wire.batch }
             }
-            wire::outcome::Result::Rejection(bytes) => Decision::Rejected(canonical("rejection", bytes)?),
+            wire::outcome::Result::Rejection(bytes) => Decision::Rejected(decode_canonical("rejection", bytes)?),
             wire::outcome::Result::Unknown(problem) => Decision::Unknown(Problem::from_wire(problem)),
         };
         Ok(Self { transaction, decision })
@@ -90,7 +90,7 @@ impl From<&Answer> for wire::Outcome {
 impl From<&Rejection> for wire::Reason {
     fn from(rejection: &Rejection) -> Self {
         let (meaning, advice) =
-            explain(rejection.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+            find_catalogue_entry(rejection.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
         Self {
             code: u32::from(rejection.code()),
             name: rejection.name().to_owned(),
@@ -160,8 +160,12 @@ impl TransactionStatus {
     /// requested.
     #[must_use]
     pub fn events(&self) -> Vec<SettlementEvent> {
-        let received = self.body.as_ref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        self.sequenced.iter().zip(received).flat_map(|((record, _), received)| record.events(&received)).collect()
+        let decoded_transaction = self.body.as_ref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        self.sequenced
+            .iter()
+            .zip(decoded_transaction)
+            .flat_map(|((record, _), decoded_transaction)| record.events(&decoded_transaction))
+            .collect()
     }
 
     /// Decodes a node's response to a status query for `transaction`.
@@ -169,11 +173,11 @@ impl TransactionStatus {
     /// # Errors
     /// If a field is invalid, or the response is for a different transaction.
     pub fn of(transaction: &TransactionId, wire: &wire::TransactionStatus) -> Result<Self, ConversionFault> {
-        let head: Head = canonical("head", &wire.head)?;
-        let sequenced = if wire.record.is_empty() {
+        let head: Head = decode_canonical("head", &wire.head)?;
+        let record_and_batch = if wire.record.is_empty() {
             None
         } else {
-            let record: OutcomeRecord = canonical("record", &wire.record)?;
+            let record: OutcomeRecord = decode_canonical("record", &wire.record)?;
             if record.transaction != *transaction {
                 return Err(ConversionFault::new("record", Doubt::Contradicts("the requested transaction")));
             }
@@ -184,7 +188,7 @@ impl TransactionStatus {
         };
         let body = [&wire.extended_body, &wire.body].into_iter().find(|bytes| !bytes.is_empty()).cloned();
         let pruned_until = LogTime::from_unix_millis(wire.forgotten_until_ms);
-        Ok(Self { sequenced, body, head, forgotten_until: pruned_until })
+        Ok(Self { sequenced: record_and_batch, body, head, forgotten_until: pruned_until })
     }
 }
 

@@ -7,7 +7,7 @@ use ledger::view::{LiveOutput, Place};
 use ledger::{Contract, LogTime, OutputId, Sequence, TermsAction, TermsEntry};
 
 use super::events::asset_to_wire;
-use super::fields::{canonical, encode_canonical, id_bytes, identifier, narrow, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, narrow_integer, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -15,10 +15,10 @@ use crate::wire;
 ///
 /// # Errors
 /// If a field is invalid, or the identifier does not match.
-pub fn unspent_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFault> {
-    let index = narrow("index", u64::from(wire.index))?;
+pub fn unspent_output_from_wire(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFault> {
+    let index = narrow_integer("index", u64::from(wire.index))?;
     let origin = Origin { transaction: identifier("transaction", &wire.transaction)?, index };
-    let contract: Contract = canonical("contract", &wire.contract)?;
+    let contract: Contract = decode_canonical("contract", &wire.contract)?;
     let id: OutputId = identifier("id", &wire.id)?;
     if id != origin.output_id(&contract) {
         return Err(ConversionFault::new("id", Doubt::Contradicts("transaction, index and contract")));
@@ -61,7 +61,7 @@ impl TryFrom<&wire::ConsumedOutput> for Consumed {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::ConsumedOutput) -> Result<Self, ConversionFault> {
-        let output = unspent_output(require_field("output", wire.output.as_ref())?)?;
+        let output = unspent_output_from_wire(require_field("output", wire.output.as_ref())?)?;
         let spender = Sequence::new(wire.spender_sequence);
         // A transaction can consume only the outputs of earlier transactions, never its own.
         if spender <= output.place.sequence {
@@ -105,12 +105,12 @@ impl TryFrom<&wire::Proposal> for Proposal {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::Proposal) -> Result<Self, ConversionFault> {
-        let entry: TermsEntry = canonical("terms", &wire.terms)?;
+        let entry: TermsEntry = decode_canonical("terms", &wire.terms)?;
         if entry.action != TermsAction::Propose {
             return Err(ConversionFault::new("terms", Doubt::Contradicts("being a proposal")));
         }
         let id = entry.terms.id();
-        let allocations = wire.allocations.iter().map(unspent_output).collect::<Result<Vec<_>, _>>()?;
+        let allocations = wire.allocations.iter().map(unspent_output_from_wire).collect::<Result<Vec<_>, _>>()?;
         let is_locked_to_terms = |output: &LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == id);
         if !allocations.iter().all(is_locked_to_terms) {
             return Err(ConversionFault::new("allocations", Doubt::Contradicts("terms")));

@@ -3,7 +3,7 @@
 use ledger::{Hash, Party};
 
 use super::ConversionFault;
-use super::fields::{id_bytes, identifier, narrow};
+use super::fields::{id_bytes, identifier, narrow_integer};
 use crate::wire;
 
 /// The state of all provers.
@@ -51,8 +51,8 @@ impl ProofStatus {
     /// Returns 0 if there are too few such provers.
     #[must_use]
     pub fn spoken_of(&self, keys: &[Party], required: usize) -> u64 {
-        let selected = self.provers.iter().filter(|prover| keys.contains(&prover.key));
-        let mut last_batches: Vec<u64> = selected.map(|prover| prover.last_batch).collect();
+        let selected_provers = self.provers.iter().filter(|prover| keys.contains(&prover.key));
+        let mut last_batches: Vec<u64> = selected_provers.map(|prover| prover.last_batch).collect();
         last_batches.sort_unstable_by(|one, other| other.cmp(one));
         required.checked_sub(1).and_then(|last| last_batches.get(last).copied()).unwrap_or_default()
     }
@@ -65,7 +65,7 @@ impl TryFrom<&wire::ProofStatus> for ProofStatus {
         Ok(Self {
             attestations: wire.attestations,
             attested_batch: wire.attested_batch,
-            required: narrow("required", u64::from(wire.required))?,
+            required: narrow_integer("required", u64::from(wire.required))?,
             provers: wire.provers.iter().map(ProverStatus::try_from).collect::<Result<_, _>>()?,
         })
     }

@@ -5,8 +5,8 @@ use ledger::effects::{Refund, RefundReason};
 use ledger::view::LiveOutput;
 use ledger::{Head, LogTime, OutcomeRecord, Party, Sequence, TermsId, TransactionId};
 
-use super::fields::{canonical, encode_canonical, id_bytes, identifier};
-use super::outputs::{Consumed, Proposal, unspent_output, unspent_output_to_wire};
+use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier};
+use super::outputs::{Consumed, Proposal, unspent_output_from_wire, unspent_output_to_wire};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -79,8 +79,8 @@ impl TryFrom<&wire::ListHoldingsResponse> for Holdings {
             return Err(ConversionFault::new("more", Doubt::Contradicts("next")));
         }
         Ok(Self {
-            outputs: wire.outputs.iter().map(unspent_output).collect::<Result<_, _>>()?,
-            head: canonical("head", &wire.head)?,
+            outputs: wire.outputs.iter().map(unspent_output_from_wire).collect::<Result<_, _>>()?,
+            head: decode_canonical("head", &wire.head)?,
             next: wire.more.then(|| wire.next.clone()),
         })
     }
@@ -169,9 +169,9 @@ impl TryFrom<&wire::ListProposalsResponse> for Proposals {
     fn try_from(wire: &wire::ListProposalsResponse) -> Result<Self, ConversionFault> {
         Ok(Self {
             proposals: wire.proposals.iter().map(Proposal::try_from).collect::<Result<_, _>>()?,
-            head: canonical("head", &wire.head)?,
+            head: decode_canonical("head", &wire.head)?,
             next: if wire.next.is_empty() { None } else { Some(identifier("next", &wire.next)?) },
-            refund: if wire.refund.is_empty() { None } else { Some(canonical("refund", &wire.refund)?) },
+            refund: if wire.refund.is_empty() { None } else { Some(decode_canonical("refund", &wire.refund)?) },
             settled_by: match wire.settled_by.as_ref() {
                 [] => None,
                 bytes => Some(identifier("settled_by", bytes)?),
@@ -211,15 +211,15 @@ impl TryFrom<&wire::Update> for Update {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::Update) -> Result<Self, ConversionFault> {
-        let head: Head = canonical("head", &wire.head)?;
+        let head: Head = decode_canonical("head", &wire.head)?;
         if head.batch != wire.batch {
             return Err(ConversionFault::new("batch", Doubt::Contradicts("head")));
         }
         Ok(Self {
             head,
-            created: wire.created.iter().map(unspent_output).collect::<Result<_, _>>()?,
+            created: wire.created.iter().map(unspent_output_from_wire).collect::<Result<_, _>>()?,
             consumed: wire.consumed.iter().map(Consumed::try_from).collect::<Result<_, _>>()?,
-            records: wire.records.iter().map(|bytes| canonical("records", bytes)).collect::<Result<_, _>>()?,
+            records: wire.records.iter().map(|bytes| decode_canonical("records", bytes)).collect::<Result<_, _>>()?,
             proposals: wire.proposals.iter().map(Proposal::try_from).collect::<Result<_, _>>()?,
         })
     }

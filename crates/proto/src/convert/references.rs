@@ -3,7 +3,7 @@
 use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 use ledger::{Head, LogTime, SettlementEvent};
 
-use super::fields::{canonical, encode_canonical};
+use super::fields::{decode_canonical, encode_canonical};
 use super::{BatchEvents, ConversionFault, Doubt};
 use crate::wire;
 
@@ -25,7 +25,7 @@ impl TryFrom<&wire::ReferenceStatus> for ReferenceStatus {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::ReferenceStatus) -> Result<Self, ConversionFault> {
-        let mut status = Self::absent(canonical("head", &wire.head)?, wire.forgotten.map(Into::into));
+        let mut status = Self::absent(decode_canonical("head", &wire.head)?, wire.forgotten.map(Into::into));
         status.found = wire.found.as_ref().map(|found| decode_single_event("found", found)).transpose()?;
         status.ended = wire.ended.as_ref().map(|ended| decode_single_event("ended", ended)).transpose()?;
         let terms = |event: &Option<(SettlementEvent, Head)>| event.as_ref().map(|(event, _)| event.terms);

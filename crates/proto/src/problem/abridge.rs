@@ -12,16 +12,16 @@ const OMISSION_MARKER: &str = "[...]";
 /// Shortens a message by omitting the middle of each oversized word, and then of the whole message if it still exceeds
 /// `bytes_max`. The start and the end are preserved, because they usually state the cause and the remedy.
 #[must_use]
-pub fn abridged(message: String, bytes_max: usize) -> String {
+pub fn shorten_message(message: String, bytes_max: usize) -> String {
     if message.len() <= WORD_BYTES_MAX.min(bytes_max) {
         return message;
     }
     let words = message.split_inclusive(char::is_whitespace);
-    let message: String = words.flat_map(|word| without_middle(word, WORD_BYTES_MAX)).collect();
-    without_middle(&message, bytes_max).concat()
+    let message: String = words.flat_map(|word| elide_middle(word, WORD_BYTES_MAX)).collect();
+    elide_middle(&message, bytes_max).concat()
 }
 
-fn without_middle(text: &str, bytes_max: usize) -> [&str; 3] {
+fn elide_middle(text: &str, bytes_max: usize) -> [&str; 3] {
     if text.len() <= bytes_max {
         return [text, "", ""];
     }

@@ -11,21 +11,21 @@ use super::{Problem, ProblemKind, Violation};
 /// The domain of the `ErrorInfo` in Seriatim's statuses.
 pub const ERROR_DOMAIN: &str = "seriatim";
 
-const CODE_KEY: &str = "code";
+const CODE_METADATA_KEY: &str = "code";
 /// The metadata key for the error's name as spelt in JSON, such as `NoLeader`. The `reason` field of
 /// `google.rpc.ErrorInfo` must use upper snake case instead.
-const NAME_KEY: &str = "name";
-const EARLIEST_BATCH_KEY: &str = "earliest_batch";
+const NAME_METADATA_KEY: &str = "name";
+const EARLIEST_BATCH_METADATA_KEY: &str = "earliest_batch";
 
 impl From<&Problem> for Status {
     fn from(problem: &Problem) -> Self {
         let entry = problem.kind.entry();
         let mut metadata = HashMap::from([
-            (CODE_KEY.to_owned(), entry.code.to_string()),
-            (NAME_KEY.to_owned(), entry.name.to_owned()),
+            (CODE_METADATA_KEY.to_owned(), entry.code.to_string()),
+            (NAME_METADATA_KEY.to_owned(), entry.name.to_owned()),
         ]);
         if let Some(batch) = problem.earliest_batch {
-            metadata.insert(EARLIEST_BATCH_KEY.to_owned(), batch.to_string());
+            metadata.insert(EARLIEST_BATCH_METADATA_KEY.to_owned(), batch.to_string());
         }
         let mut details = ErrorDetails::with_error_info(upper_snake_case(entry.name), ERROR_DOMAIN, metadata);
         if let Some(pause) = problem.retry_after {
@@ -63,13 +63,14 @@ impl From<&Status> for Problem {
         let seriatim_info = details.error_info().filter(|info| info.domain == ERROR_DOMAIN);
         let number =
             |key: &str| seriatim_info.and_then(|info| info.metadata.get(key)).and_then(|text| text.parse().ok());
-        let reported_kind = number(CODE_KEY).and_then(|code: u64| ProblemKind::from_code(u32::try_from(code).ok()?));
+        let reported_kind =
+            number(CODE_METADATA_KEY).and_then(|code: u64| ProblemKind::from_code(u32::try_from(code).ok()?));
         let violations = details.bad_request().map(|request| request.field_violations.as_slice()).unwrap_or_default();
         Self {
             kind: reported_kind.unwrap_or_else(|| kind_from_grpc_code(status.code())),
             message: status.message().to_owned(),
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
-            earliest_batch: number(EARLIEST_BATCH_KEY),
+            earliest_batch: number(EARLIEST_BATCH_METADATA_KEY),
             violations: violations
                 .iter()
                 .map(|violation| Violation {
@@ -128,7 +129,7 @@ mod tests {
             let info = status.get_details_error_info().expect("every status has an ErrorInfo");
             assert!(info.reason.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_'), "{}", info.reason);
             assert_eq!(info.reason.replace('_', "").to_lowercase(), entry.name.to_lowercase());
-            assert_eq!(info.metadata.get(NAME_KEY).map(String::as_str), Some(entry.name));
+            assert_eq!(info.metadata.get(NAME_METADATA_KEY).map(String::as_str), Some(entry.name));
             assert_eq!(Problem::from(&status), problem);
         }
     }
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_status_leaves_the_outcome_unknown() {
+    fn an_unavailable_status_without_details_leaves_the_outcome_unknown() {
         let problem = Problem::from(Status::unavailable("connection reset"));
         assert_eq!(problem.kind, ProblemKind::OutcomeUnknown);
         assert_eq!(problem.message, "connection reset");

@@ -3,12 +3,12 @@
 
 use tonic::Code;
 
-use super::{CatalogueEntry, Effect, Family, Retry};
+use super::{CatalogueEntry, Effect, ErrorFamily, Retry};
 
 /// The error codes of the refusals that a desk generates itself.
 pub mod codes {
     /// The error code of `Insufficient`: the party has insufficient funds.
-    pub const INSUFFICIENT: u16 = 400;
+    pub const INSUFFICIENT_FUNDS: u16 = 400;
     /// The error code of `NoKey`: the desk does not hold the party's key.
     pub const NO_KEY: u16 = 418;
     /// The error code of `ReferenceTaken`: the party has already used the reference for something else.
@@ -33,7 +33,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     CatalogueEntry {
         meaning: "The party has insufficient funds, even including those locked by its own proposals.",
         advice: "Fund the party, or reduce the quantity. Also check the issuer, because different assets can share a symbol (`seriatim wallet balance`).",
-        ..failed_precondition(codes::INSUFFICIENT, "Insufficient")
+        ..failed_precondition(codes::INSUFFICIENT_FUNDS, "Insufficient")
     },
     CatalogueEntry {
         meaning: "The party has enough funds, but they are used by pending transactions or locked by its own proposals.",
@@ -122,7 +122,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         meaning: "The contention strategy has too many pending requests.",
         advice: "Retry when some of them have finished.",
         retry: Retry::Later,
-        http: 503,
+        http_status: 503,
         ..failed_precondition(417, "TooManyOpen")
     },
     CatalogueEntry {
@@ -196,7 +196,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
 
 /// Creates the catalogue entry for a request that is invalid regardless of the party's holdings.
 const fn invalid_argument(code: u16, name: &'static str) -> CatalogueEntry {
-    CatalogueEntry { grpc: Code::InvalidArgument, http: 422, ..failed_precondition(code, name) }
+    CatalogueEntry { grpc_code: Code::InvalidArgument, http_status: 422, ..failed_precondition(code, name) }
 }
 
 const fn failed_precondition(code: u16, name: &'static str) -> CatalogueEntry {
@@ -205,10 +205,10 @@ const fn failed_precondition(code: u16, name: &'static str) -> CatalogueEntry {
         name,
         meaning: "",
         advice: "",
-        family: Family::Wallet,
+        family: ErrorFamily::WalletRefusal,
         retry: Retry::Never,
         effect: Effect::None,
-        grpc: Code::FailedPrecondition,
-        http: 409,
+        grpc_code: Code::FailedPrecondition,
+        http_status: 409,
     }
 }

@@ -12,8 +12,8 @@ use ledger::{
 };
 use proto::convert::{
     Answer, Cluster, Consistency, Consumed, Decision, Doubt, Holdings, ProofStatus, Proposal, ProverStatus,
-    SubmissionResult, TransactionStatus, Update, canonical, identifier, limits, limits_to_wire, submission_members,
-    unspent_output, unspent_output_to_wire,
+    SubmissionResult, TransactionStatus, Update, decode_canonical, identifier, limits, limits_to_wire,
+    submission_transactions, unspent_output_from_wire, unspent_output_to_wire,
 };
 use proto::{Problem, ProblemKind, wire};
 
@@ -68,27 +68,27 @@ fn record(outcome: RecordedOutcome) -> OutcomeRecord {
     }
 }
 
-fn encoded<T: BorshSerialize>(value: &T) -> Bytes {
+fn encode<T: BorshSerialize>(value: &T) -> Bytes {
     canonical_bytes(value).into()
 }
 
 #[test]
 fn an_unspent_output_round_trips() {
     let output = position(10);
-    assert_eq!(unspent_output(&unspent_output_to_wire(&output)), Ok(output));
+    assert_eq!(unspent_output_from_wire(&unspent_output_to_wire(&output)), Ok(output));
 }
 
 #[test]
 fn an_output_with_a_wrong_id_is_refused() {
     let mut wire = unspent_output_to_wire(&position(10));
     wire.contract = unspent_output_to_wire(&position(11)).contract;
-    assert_eq!(unspent_output(&wire).unwrap_err().field, "id");
+    assert_eq!(unspent_output_from_wire(&wire).unwrap_err().field, "id");
 }
 
 #[test]
 fn an_index_beyond_16_bits_is_refused() {
     let wire = wire::LiveOutput { index: 65_536, ..unspent_output_to_wire(&position(10)) };
-    assert_eq!(unspent_output(&wire).unwrap_err().doubt, Doubt::OutOfRange(65_536));
+    assert_eq!(unspent_output_from_wire(&wire).unwrap_err().doubt, Doubt::OutOfRange(65_536));
 }
 
 #[test]
@@ -102,9 +102,9 @@ fn identifiers_of_another_length_are_refused() {
 #[test]
 fn bytes_after_a_canonical_encoding_are_refused() {
     let mut bytes = canonical_bytes(&head());
-    assert_eq!(canonical::<Head>("head", &bytes), Ok(head()));
+    assert_eq!(decode_canonical::<Head>("head", &bytes), Ok(head()));
     bytes.push(0);
-    assert!(canonical::<Head>("head", &bytes).is_err());
+    assert!(decode_canonical::<Head>("head", &bytes).is_err());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_transaction_status_round_trips_and_must_fit_its_head() {
     let wire = wire::TransactionStatus::from(&status);
     assert_eq!(TransactionStatus::of(&transaction, &wire), Ok(status));
     let with_earlier_head =
-        wire::TransactionStatus { head: encoded(&Head { size: Sequence::new(8), ..head() }), ..wire.clone() };
+        wire::TransactionStatus { head: encode(&Head { size: Sequence::new(8), ..head() }), ..wire.clone() };
     assert_eq!(TransactionStatus::of(&transaction, &with_earlier_head).unwrap_err().field, "record");
     assert!(TransactionStatus::of(&TransactionId::from_bytes([8; 32]), &wire).is_err());
 }
@@ -231,17 +231,17 @@ fn a_cluster_id_must_match_its_name() {
 }
 
 #[test]
-fn a_submission_has_members_within_the_limit() {
+fn a_submission_that_is_empty_or_has_too_many_transactions_is_refused() {
     let submission = |transactions| wire::Submission { tag: 1, transactions };
     let transaction = Bytes::from_static(b"x");
-    assert_eq!(submission_members(&submission(vec![transaction.clone()]), 1).unwrap().len(), 1);
-    assert!(submission_members(&submission(vec![]), 1).is_err());
-    assert!(submission_members(&submission(vec![Bytes::new()]), 1).is_err());
-    assert!(submission_members(&submission(vec![transaction.clone(), transaction]), 1).is_err());
+    assert_eq!(submission_transactions(&submission(vec![transaction.clone()]), 1).unwrap().len(), 1);
+    assert!(submission_transactions(&submission(vec![]), 1).is_err());
+    assert!(submission_transactions(&submission(vec![Bytes::new()]), 1).is_err());
+    assert!(submission_transactions(&submission(vec![transaction.clone(), transaction]), 1).is_err());
 }
 
 #[test]
-fn a_conversion_fault_is_a_bad_request_for_its_sender() {
+fn a_conversion_error_is_reported_as_a_bad_request() {
     let fault = identifier::<Party>("owner", &[1; 31]).unwrap_err();
     let problem = Problem::from(fault);
     assert_eq!(problem.kind, ProblemKind::BadRequest);

@@ -20,11 +20,11 @@ use super::Caller;
 use super::table::RequestPermit;
 
 /// HTTP middleware that tracks in-flight requests. A response with server-sent events counts as a subscription.
-pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> axum::response::Response {
+pub(crate) async fn track_http_requests(request: axum::extract::Request, next: Next) -> axum::response::Response {
     let Some(permit) = begin_request(&request) else { return next.run(request).await };
     let response = next.run(request).await;
     let is_subscription = response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
-    match admit(permit, is_subscription) {
+    match admit_request(permit, is_subscription) {
         Ok(permit) => response.map(|body| axum::body::Body::new(TrackedBody { body, _permit: permit })),
         Err(problem) => {
             ([(header::CONNECTION, HeaderValue::from_static("close"))], HttpFailure::from(problem)).into_response()
@@ -34,9 +34,9 @@ pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> a
 
 /// gRPC middleware that tracks in-flight calls. A method whose name begins with `Watch` counts as a subscription.
 #[derive(Debug, Clone)]
-pub struct TrackCalls<S>(pub S);
+pub struct CallTrackingService<S>(pub S);
 
-impl<S> Service<Request<GrpcBody>> for TrackCalls<S>
+impl<S> Service<Request<GrpcBody>> for CallTrackingService<S>
 where
     S: Service<Request<GrpcBody>, Response = Response<GrpcBody>, Future: Send + 'static>,
 {
@@ -50,7 +50,7 @@ where
 
     fn call(&mut self, request: Request<GrpcBody>) -> Self::Future {
         let Some(permit) = begin_request(&request) else { return Box::pin(self.0.call(request)) };
-        let permit = match admit(permit, request.uri().path().contains("/Watch")) {
+        let permit = match admit_request(permit, request.uri().path().contains("/Watch")) {
             Ok(permit) => permit,
             Err(problem) => return Box::pin(async move { Ok(Status::from(problem).into_http()) }),
         };
@@ -63,7 +63,7 @@ fn begin_request<B>(request: &Request<B>) -> Option<RequestPermit> {
     request.extensions().get::<Caller>().map(|caller| caller.connection.begin_request())
 }
 
-fn admit(permit: RequestPermit, is_subscription: bool) -> Result<RequestPermit, Problem> {
+fn admit_request(permit: RequestPermit, is_subscription: bool) -> Result<RequestPermit, Problem> {
     if !is_subscription {
         return Ok(permit);
     }

@@ -24,9 +24,9 @@ const RESERVED_CAPACITY_DIVISOR: usize = 4;
 /// remain available for calls.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
 /// How long a new connection is safe from eviction: enough for a TLS handshake between continents.
-const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
+const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a connection is safe from eviction after a response, whose last bytes may still be buffered.
-const RESPONSE_GRACE: Duration = Duration::from_millis(100);
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 pub(crate) static REFUSED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
 pub(crate) static EVICTED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
@@ -36,22 +36,22 @@ pub(crate) static REFUSED_SUBSCRIPTIONS: IncidentCounter = IncidentCounter::new(
 pub(crate) struct ConnectionTable {
     connections_max: usize,
     connections_per_address_max: usize,
-    open: Mutex<OpenConnections>,
+    open_connections: Mutex<OpenConnections>,
 }
 
 #[derive(Debug, Default)]
 struct OpenConnections {
     next_id: u64,
-    by_id: BTreeMap<u64, ConnectionUsage>,
+    usage_by_id: BTreeMap<u64, ConnectionUsage>,
 }
 
 #[derive(Debug)]
 struct ConnectionUsage {
     address: IpAddr,
     /// The number of requests in flight on the connection, including subscriptions.
-    requests: u32,
-    subscriptions: u32,
-    evictable_from: Instant,
+    request_count: u32,
+    subscription_count: u32,
+    earliest_eviction_at: Instant,
     close_signal: Arc<CloseSignal>,
 }
 
@@ -74,7 +74,7 @@ impl ConnectionTable {
         Arc::new(Self {
             connections_max,
             connections_per_address_max: connections_max.div_ceil(PER_ADDRESS_DIVISOR),
-            open: Mutex::default(),
+            open_connections: Mutex::default(),
         })
     }
 
@@ -82,47 +82,49 @@ impl ConnectionTable {
     /// `None` if no connection can be evicted.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
         let (mut open, now) = (self.lock_connections(), Instant::now());
-        let is_address_full =
-            open.by_id.values().filter(|usage| usage.address == address).count() >= self.connections_per_address_max;
-        if is_address_full || open.by_id.len() >= self.connections_max {
-            let idle = open.by_id.iter().filter(|(_, usage)| {
-                usage.requests == 0 && usage.evictable_from <= now && (usage.address == address || !is_address_full)
+        let is_address_full = open.usage_by_id.values().filter(|usage| usage.address == address).count()
+            >= self.connections_per_address_max;
+        if is_address_full || open.usage_by_id.len() >= self.connections_max {
+            let idle = open.usage_by_id.iter().filter(|(_, usage)| {
+                usage.request_count == 0
+                    && usage.earliest_eviction_at <= now
+                    && (usage.address == address || !is_address_full)
             });
-            let Some((&id, _)) = idle.min_by_key(|(_, usage)| usage.evictable_from) else {
+            let Some((&id, _)) = idle.min_by_key(|(_, usage)| usage.earliest_eviction_at) else {
                 REFUSED_CONNECTIONS.record();
                 return None;
             };
-            open.by_id.remove(&id);
+            open.usage_by_id.remove(&id);
             EVICTED_CONNECTIONS.record();
         }
         let (id, close_signal) = (open.next_id, Arc::default());
         open.next_id += 1;
         let usage = ConnectionUsage {
             address,
-            requests: 0,
-            subscriptions: 0,
-            evictable_from: now + HANDSHAKE_GRACE,
+            request_count: 0,
+            subscription_count: 0,
+            earliest_eviction_at: now + HANDSHAKE_GRACE_PERIOD,
             close_signal: Arc::clone(&close_signal),
         };
-        open.by_id.insert(id, usage);
+        open.usage_by_id.insert(id, usage);
         Some(ConnectionPermit { address, handle: ConnectionHandle { table: Arc::clone(self), id }, close_signal })
     }
 
     /// Closes every connection, whether or not its peer is reading.
     pub(crate) fn close_all(&self) {
-        self.lock_connections().by_id.clear();
+        self.lock_connections().usage_by_id.clear();
     }
 
     fn has_room_for_subscriber(&self, open: &OpenConnections, address: IpAddr) -> bool {
-        let unreserved = |limit: usize| limit - limit.div_ceil(RESERVED_CAPACITY_DIVISOR);
-        let subscribers = || open.by_id.values().filter(|usage| usage.subscriptions > 0);
-        subscribers().count() < unreserved(self.connections_max)
+        let unreserved_slots = |limit: usize| limit - limit.div_ceil(RESERVED_CAPACITY_DIVISOR);
+        let subscribers = || open.usage_by_id.values().filter(|usage| usage.subscription_count > 0);
+        subscribers().count() < unreserved_slots(self.connections_max)
             && subscribers().filter(|usage| usage.address == address).count()
-                < unreserved(self.connections_per_address_max)
+                < unreserved_slots(self.connections_per_address_max)
     }
 
     fn lock_connections(&self) -> MutexGuard<'_, OpenConnections> {
-        self.open.lock()
+        self.open_connections.lock()
     }
 }
 
@@ -144,7 +146,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.handle.table.lock_connections().by_id.remove(&self.handle.id);
+        self.handle.table.lock_connections().usage_by_id.remove(&self.handle.id);
     }
 }
 
@@ -157,7 +159,7 @@ pub(super) struct ConnectionHandle {
 
 impl ConnectionHandle {
     pub(super) fn begin_request(&self) -> RequestPermit {
-        self.table.lock_connections().by_id.entry(self.id).and_modify(|usage| usage.requests += 1);
+        self.table.lock_connections().usage_by_id.entry(self.id).and_modify(|usage| usage.request_count += 1);
         RequestPermit { connection: self.clone(), is_subscription: false }
     }
 }
@@ -174,12 +176,12 @@ impl RequestPermit {
     pub(super) fn into_subscription(mut self) -> Option<Self> {
         let ConnectionHandle { table, id } = &self.connection;
         let mut open = table.lock_connections();
-        self.is_subscription = open.by_id.get(id).is_some_and(|usage| match usage.subscriptions {
+        self.is_subscription = open.usage_by_id.get(id).is_some_and(|usage| match usage.subscription_count {
             0 => table.has_room_for_subscriber(&open, usage.address),
             count => count < SUBSCRIPTIONS_PER_CONNECTION_MAX,
         });
         if self.is_subscription {
-            open.by_id.entry(*id).and_modify(|usage| usage.subscriptions += 1);
+            open.usage_by_id.entry(*id).and_modify(|usage| usage.subscription_count += 1);
         } else {
             REFUSED_SUBSCRIPTIONS.record();
         }
@@ -190,10 +192,10 @@ impl RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        if let Some(usage) = self.connection.table.lock_connections().by_id.get_mut(&self.connection.id) {
-            usage.requests -= 1;
-            usage.subscriptions -= u32::from(self.is_subscription);
-            usage.evictable_from = Instant::now() + RESPONSE_GRACE;
+        if let Some(usage) = self.connection.table.lock_connections().usage_by_id.get_mut(&self.connection.id) {
+            usage.request_count -= 1;
+            usage.subscription_count -= u32::from(self.is_subscription);
+            usage.earliest_eviction_at = Instant::now() + RESPONSE_GRACE_PERIOD;
         }
     }
 }
@@ -204,15 +206,15 @@ mod tests {
 
     use super::*;
 
-    fn address(last: u8) -> IpAddr {
+    fn test_address(last: u8) -> IpAddr {
         [127, 0, 0, last].into()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn subscribers_leave_connections_for_calls_from_every_address() {
+    async fn subscriptions_cannot_use_the_connection_slots_reserved_for_calls() {
         let table = ConnectionTable::new(16);
         let subscribe = |host| {
-            let connection = table.admit(address(host)).unwrap();
+            let connection = table.admit(test_address(host)).unwrap();
             Some((connection.handle.begin_request().into_subscription()?, connection))
         };
         let mut subscribers = [1, 2, 3].map(|host| (0..20).filter_map(|_| subscribe(host)).collect::<Vec<_>>());
@@ -223,7 +225,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn subscriptions_on_one_connection_are_limited() {
-        let connection = ConnectionTable::new(16).admit(address(1)).unwrap();
+        let connection = ConnectionTable::new(16).admit(test_address(1)).unwrap();
         let permits: Vec<_> =
             (0..2_000).filter_map(|_| connection.handle.begin_request().into_subscription()).collect();
         assert_eq!(u32::try_from(permits.len()).unwrap(), SUBSCRIPTIONS_PER_CONNECTION_MAX);
@@ -232,11 +234,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_connection_replaces_an_idle_one_but_never_a_busy_one() {
         let table = ConnectionTable::new(4);
-        let connections = [2, 1, 1].map(|host| table.admit(address(host)).unwrap());
+        let connections = [2, 1, 1].map(|host| table.admit(test_address(host)).unwrap());
         let _busy = connections[1].handle.begin_request();
-        assert!(table.admit(address(1)).is_none());
-        tokio::time::advance(HANDSHAKE_GRACE).await;
-        assert!(table.admit(address(1)).is_some());
+        assert!(table.admit(test_address(1)).is_none());
+        tokio::time::advance(HANDSHAKE_GRACE_PERIOD).await;
+        assert!(table.admit(test_address(1)).is_some());
         let context = Context::from_waker(std::task::Waker::noop());
         assert_eq!(connections.each_ref().map(|it| it.poll_closed(&context)), [false, false, true]);
     }

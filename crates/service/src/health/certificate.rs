@@ -5,11 +5,16 @@ use std::time::{Duration, SystemTime};
 use super::HealthReport;
 
 /// How long before a certificate expires the `certificate_expiring` warning is raised.
-const WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
 
 /// Adds the certificate expiry conditions to `report`. `expiry` is `None` without TLS. If a CA certificate expires
 /// before the process's own certificate, `authority` is that CA's subject name.
-pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, authority: Option<&str>, now: SystemTime) {
+pub(super) fn check_expiry(
+    report: &mut HealthReport,
+    expiry: Option<SystemTime>,
+    authority: Option<&str>,
+    now: SystemTime,
+) {
     let describe = |verb: &str, expiry: SystemTime| {
         let time = humantime::format_rfc3339_seconds(expiry);
         let problem = match authority {
@@ -19,8 +24,8 @@ pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, autho
         format!("{problem}; the files are reloaded without a restart")
     };
     report.add_not_ready("certificate_expired", expiry.filter(|at| *at < now).map(|at| describe("expired", at)));
-    let upcoming = expiry.filter(|at| (now..now + WARNING_PERIOD).contains(at));
-    report.add_warning("certificate_expiring", upcoming.map(|at| describe("expires", at)));
+    let upcoming_expiry = expiry.filter(|at| (now..now + EXPIRY_WARNING_PERIOD).contains(at));
+    report.add_warning("certificate_expiring", upcoming_expiry.map(|at| describe("expires", at)));
 }
 
 #[cfg(test)]
@@ -28,11 +33,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_warns_before_it_fails_readiness() {
+    fn an_expiring_certificate_raises_a_warning_and_an_expired_one_fails_readiness() {
         let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(number * 86_400);
         for (today, expected) in [(85, &[][..]), (87, &["certificate_expiring"]), (101, &["certificate_expired"])] {
             let mut report = HealthReport::default();
-            check(&mut report, Some(day(100)), Some("CN=root"), day(today));
+            check_expiry(&mut report, Some(day(100)), Some("CN=root"), day(today));
             assert_eq!(report.active_conditions().map(|condition| condition.name).collect::<Vec<_>>(), expected);
             assert!(report.active_conditions().all(|condition| condition.message.contains("CN=root")));
             assert_eq!(report.is_ready(), today < 100);

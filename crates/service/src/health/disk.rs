@@ -26,14 +26,14 @@ const PROBE_BYTES: usize = 4_096;
 const FULL_THRESHOLD_BYTES: u64 = 1 << 20;
 /// The free space, in bytes, below which the low disk space warning is raised. The free space must also be below 5% of
 /// the capacity (see `LOW_SPACE_DIVISOR`).
-const LOW_THRESHOLD_BYTES: u64 = 1 << 30;
+const LOW_SPACE_THRESHOLD_BYTES: u64 = 1 << 30;
 const LOW_SPACE_DIVISOR: u64 = 20;
 
 /// The free space and capacity of a file system.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskSpace {
-    pub(crate) available: u64,
-    pub(crate) capacity: u64,
+    pub(crate) available_bytes: u64,
+    pub(crate) capacity_bytes: u64,
 }
 
 impl DiskSpace {
@@ -42,19 +42,19 @@ impl DiskSpace {
     fn read(directory: &Path) -> Option<Self> {
         let statistics = rustix::fs::statvfs(directory).ok().filter(|statistics| statistics.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize);
-        Some(Self { available: bytes(statistics.f_bavail), capacity: bytes(statistics.f_blocks) })
+        Some(Self { available_bytes: bytes(statistics.f_bavail), capacity_bytes: bytes(statistics.f_blocks) })
     }
 }
 
 /// The latest results of the disk checks for a directory. Empty until a directory is watched.
 #[derive(Debug, Default)]
-pub(super) struct DiskProbe(Mutex<DiskFindings>);
+pub(super) struct DiskProbe(Mutex<DiskProbeResults>);
 
 #[derive(Debug, Default)]
-struct DiskFindings {
+struct DiskProbeResults {
     /// The free space and capacity of the probed file system that has the least free space.
     space: Option<DiskSpace>,
-    full_message: Option<String>,
+    disk_full_message: Option<String>,
     low_space_message: Option<String>,
     unwritable_message: Option<String>,
     /// The directory and start time of the probe in flight.
@@ -67,10 +67,10 @@ impl DiskProbe {
         // Check the free space now, so that a process on a full disk does not appear ready before the first probe
         // finishes.
         let space = DiskSpace::read(directory);
-        self.findings().record(directory, space, Ok(()));
+        self.lock_results().record(directory, space, Ok(()));
         let (probe, directory) = (Arc::downgrade(self), directory.to_owned());
         let run = move || {
-            while probe.upgrade().map(|probe| probe.run_once(&directory, subdirectories)).is_some() {
+            while probe.upgrade().map(|probe| probe.probe_directories(&directory, subdirectories)).is_some() {
                 std::thread::sleep(PROBE_INTERVAL);
             }
         };
@@ -78,56 +78,61 @@ impl DiskProbe {
     }
 
     pub(super) fn space(&self) -> Option<DiskSpace> {
-        self.findings().space
+        self.lock_results().space
     }
 
-    pub(super) fn check(&self, report: &mut HealthReport, now: Instant) {
-        let findings = self.findings();
+    pub(super) fn add_conditions(&self, report: &mut HealthReport, now: Instant) {
+        let findings = self.lock_results();
         let hung = findings.probe_in_flight.as_ref().filter(|(_, since)| now.duration_since(*since) > PROBE_TIMEOUT);
         let hung = hung.map(|(directory, _)| {
             format!("a write to {} has not finished within {PROBE_TIMEOUT:?}. Check the disk", directory.display())
         });
-        report.add_not_ready("disk_full", findings.full_message.clone());
+        report.add_not_ready("disk_full", findings.disk_full_message.clone());
         report.add_not_ready("disk_unwritable", hung.or_else(|| findings.unwritable_message.clone()));
         report.add_warning("disk_low", findings.low_space_message.clone());
     }
 
-    fn run_once(&self, root: &Path, subdirectories: &[&str]) {
-        let (mut findings, mut devices) = (DiskFindings::default(), BTreeSet::new());
+    fn probe_directories(&self, root: &Path, subdirectories: &[&str]) {
+        let (mut findings, mut devices) = (DiskProbeResults::default(), BTreeSet::new());
         for directory in std::iter::once(root.to_owned()).chain(subdirectories.iter().map(|name| root.join(name))) {
-            self.findings().probe_in_flight = Some((directory.clone(), Instant::now()));
+            self.lock_results().probe_in_flight = Some((directory.clone(), Instant::now()));
             let write_result = write_test_file(&directory, &mut devices);
             if directory == root || directory.exists() {
                 findings.record(&directory, DiskSpace::read(&directory), write_result);
             }
         }
-        *self.findings() = findings;
+        *self.lock_results() = findings;
     }
 
-    fn findings(&self) -> MutexGuard<'_, DiskFindings> {
+    fn lock_results(&self) -> MutexGuard<'_, DiskProbeResults> {
         self.0.lock()
     }
 }
 
-impl DiskFindings {
+impl DiskProbeResults {
     fn record(&mut self, directory: &Path, space: Option<DiskSpace>, write_result: io::Result<()>) {
-        self.space = self.space.into_iter().chain(space).min_by_key(|space| space.available);
+        self.space = self.space.into_iter().chain(space).min_by_key(|space| space.available_bytes);
         let directory = directory.display();
         let shortage =
             |state: &str| format!("the disk holding {directory} is {state}. Free some space or enlarge the volume");
         let (finding, message) = match (write_result, space) {
             (Err(error), _) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                (&mut self.full_message, shortage("full"))
+                (&mut self.disk_full_message, shortage("full"))
             }
             (Err(error), _) => (
                 &mut self.unwritable_message,
                 format!("{directory} cannot be written: {error}. Check the disk, the mount and the permissions"),
             ),
-            (Ok(()), Some(space)) if space.available < FULL_THRESHOLD_BYTES => {
-                (&mut self.full_message, shortage("full"))
+            (Ok(()), Some(space)) if space.available_bytes < FULL_THRESHOLD_BYTES => {
+                (&mut self.disk_full_message, shortage("full"))
             }
-            (Ok(()), Some(space)) if space.available < LOW_THRESHOLD_BYTES.min(space.capacity / LOW_SPACE_DIVISOR) => {
-                (&mut self.low_space_message, shortage(&format!("nearly full ({} MiB free)", space.available >> 20)))
+            (Ok(()), Some(space))
+                if space.available_bytes < LOW_SPACE_THRESHOLD_BYTES.min(space.capacity_bytes / LOW_SPACE_DIVISOR) =>
+            {
+                (
+                    &mut self.low_space_message,
+                    shortage(&format!("nearly full ({} MiB free)", space.available_bytes >> 20)),
+                )
             }
             (Ok(()), _) => return,
         };
@@ -138,7 +143,7 @@ impl DiskFindings {
 /// Creates a test file in `directory`, and writes and syncs it once per device. The file is unnamed, so a crash leaves
 /// nothing behind.
 fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::Result<()> {
-    let mut file = unnamed_file(directory)?;
+    let mut file = create_unnamed_file(directory)?;
     if synced_devices.insert(file.metadata()?.dev()) {
         file.write_all(&[1; PROBE_BYTES])?;
         file.sync_data()?;
@@ -146,7 +151,7 @@ fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::
     Ok(())
 }
 
-fn unnamed_file(directory: &Path) -> io::Result<File> {
+fn create_unnamed_file(directory: &Path) -> io::Result<File> {
     match rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
         // Fall back to creating and unlinking a named file, because some file systems, such as NFS, do not support
         // `O_TMPFILE`.
@@ -167,7 +172,7 @@ mod tests {
 
     fn active_conditions(probe: &DiskProbe, now: Instant) -> Vec<&'static str> {
         let mut report = HealthReport::default();
-        probe.check(&mut report, now);
+        probe.add_conditions(&mut report, now);
         report.active_conditions().map(|condition| condition.name).collect()
     }
 
@@ -181,8 +186,9 @@ mod tests {
             (1 << 31, Some(ErrorKind::StorageFull), &["disk_full"]),
             (1 << 31, Some(ErrorKind::ReadOnlyFilesystem), &["disk_unwritable"]),
         ] {
-            let (probe, space) = (DiskProbe::default(), DiskSpace { available, capacity: 1 << 40 });
-            probe.findings().record(Path::new("data"), Some(space), error.map_or(Ok(()), |kind| Err(kind.into())));
+            let (probe, space) =
+                (DiskProbe::default(), DiskSpace { available_bytes: available, capacity_bytes: 1 << 40 });
+            probe.lock_results().record(Path::new("data"), Some(space), error.map_or(Ok(()), |kind| Err(kind.into())));
             assert_eq!(active_conditions(&probe, Instant::now()), expected, "{available} {error:?}");
         }
     }
@@ -190,19 +196,19 @@ mod tests {
     #[test]
     fn a_hung_write_fails_readiness() {
         let (probe, since) = (DiskProbe::default(), Instant::now());
-        probe.findings().probe_in_flight = Some(("data".into(), since));
+        probe.lock_results().probe_in_flight = Some(("data".into(), since));
         assert!(active_conditions(&probe, since + PROBE_TIMEOUT).is_empty());
         assert_eq!(active_conditions(&probe, since + PROBE_TIMEOUT * 2), ["disk_unwritable"]);
     }
 
     #[test]
-    fn a_missing_directory_is_unwritable_until_it_returns() {
+    fn a_missing_directory_is_reported_as_unwritable_until_it_is_created() {
         let (probe, parent) = (DiskProbe::default(), tempfile::tempdir().unwrap());
         let directory = parent.path().join("data");
-        probe.run_once(&directory, &["optional"]);
+        probe.probe_directories(&directory, &["optional"]);
         assert_eq!(active_conditions(&probe, Instant::now()), ["disk_unwritable"]);
         fs::create_dir(&directory).unwrap();
-        probe.run_once(&directory, &["optional"]);
+        probe.probe_directories(&directory, &["optional"]);
         assert!(!active_conditions(&probe, Instant::now()).contains(&"disk_unwritable"));
         assert_eq!(directory.read_dir().unwrap().count(), 0);
     }

@@ -18,19 +18,19 @@ impl IncidentCounter {
     }
 
     pub(crate) fn record(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         *state = (state.0 + 1, Some(Instant::now()));
     }
 
     pub(crate) fn total(&self) -> u64 {
-        self.state().0
+        self.lock_state().0
     }
 
-    pub(crate) fn is_recent(&self) -> bool {
-        self.state().1.is_some_and(|latest| latest.elapsed() < WARNING_DURATION)
+    pub(crate) fn has_recent_incident(&self) -> bool {
+        self.lock_state().1.is_some_and(|latest| latest.elapsed() < WARNING_DURATION)
     }
 
-    fn state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {
+    fn lock_state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {
         self.0.lock()
     }
 }

@@ -41,19 +41,20 @@ impl ProcessHealth {
         let mut report = HealthReport::default();
         let authority = self.identity().and_then(Identity::expiring_authority);
         let expiry = self.identity().and_then(Identity::expires);
-        certificate::check(&mut report, expiry, authority.as_deref(), SystemTime::now());
-        self.disk.check(&mut report, Instant::now());
-        let dropped = dropped_lines().is_recent().then(|| {
+        certificate::check_expiry(&mut report, expiry, authority.as_deref(), SystemTime::now());
+        self.disk.add_conditions(&mut report, Instant::now());
+        let dropped_lines_message = dropped_lines().has_recent_incident().then(|| {
             let total = dropped_lines().total();
             format!("log lines were dropped ({total} so far) because standard error does not accept them. Check the log collector")
         });
-        report.add_warning("log_lines_dropped", dropped);
-        let refused = (REFUSED_CONNECTIONS.is_recent() || REFUSED_SUBSCRIPTIONS.is_recent()).then(|| {
-            "connections or subscriptions were refused because too many are open. Close unused ones, or raise the \
+        report.add_warning("log_lines_dropped", dropped_lines_message);
+        let connection_limit_message =
+            (REFUSED_CONNECTIONS.has_recent_incident() || REFUSED_SUBSCRIPTIONS.has_recent_incident()).then(|| {
+                "connections or subscriptions were refused because too many are open. Close unused ones, or raise the \
              limit on open files"
-                .to_owned()
-        });
-        report.add_warning("connection_limit", refused);
+                    .to_owned()
+            });
+        report.add_warning("connection_limit", connection_limit_message);
         let lookups = tls::lookup_problems().join("; ");
         let advice =
             "The last known addresses stay in use. Check the name servers in /etc/resolv.conf and the DNS records";

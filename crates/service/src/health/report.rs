@@ -23,7 +23,7 @@ impl Severity {
 
 /// An active health condition, such as a full disk or an expiring certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Condition<'a> {
+pub struct HealthCondition<'a> {
     /// A stable identifier in snake case, used as a metric label.
     pub name: &'static str,
     /// The condition's effect on readiness.
@@ -51,14 +51,14 @@ impl HealthReport {
     }
 
     /// The active conditions, in the order in which they were added.
-    pub fn active_conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+    pub fn active_conditions(&self) -> impl Iterator<Item = HealthCondition<'_>> {
         self.0.iter().filter_map(|(name, severity, message)| {
-            Some(Condition { name, severity: *severity, message: message.as_deref()? })
+            Some(HealthCondition { name, severity: *severity, message: message.as_deref()? })
         })
     }
 
     /// Returns the active conditions that make the readiness probe fail.
-    pub fn blocking_conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+    pub fn blocking_conditions(&self) -> impl Iterator<Item = HealthCondition<'_>> {
         self.active_conditions().filter(|condition| condition.severity == Severity::NotReady)
     }
 

@@ -17,11 +17,11 @@ const BODY_BYTES_MAX: usize = 4_096;
 
 /// The route with which operators read and change the log level.
 pub fn log_level_router<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let declare = || DeclaredRoutes::default().with_route("PUT", "/log-level", &[], DeclaredBody::Other);
-    refuse_undeclared_inputs(Router::new().route("/log-level", get(log_level).put(log_level)), declare)
+    let declare = || DeclaredRoutes::default().with_route("PUT", "/log-level", &[], DeclaredBody::CheckedByHandler);
+    refuse_undeclared_inputs(Router::new().route("/log-level", get(handle_log_level).put(handle_log_level)), declare)
 }
 
-async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
+async fn handle_log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
     require_admin(request_peer(request.extensions()))?;
     // Refuse proxied requests, so that a proxy in front of a cluster without TLS certificates does not expose this
     // route.
@@ -32,6 +32,6 @@ async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
     let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
     let body = body.map_err(|fault| Problem::bad_request("level", fault.to_string()))?;
     Ok(Json(
-        json!({ "level": telemetry::log_level(is_update.then_some(&String::from_utf8_lossy(&body)))? }),
+        json!({ "level": telemetry::get_or_set_log_level(is_update.then_some(&String::from_utf8_lossy(&body)))? }),
     ))
 }

@@ -23,7 +23,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::server::Connected;
 use tower::util::MapRequest;
 
-use crate::connections::{ConnectionTable, LimitedListener, connections_max, raise_open_file_limit, track_http};
+use crate::connections::{
+    ConnectionTable, LimitedListener, connections_max, raise_open_file_limit, track_http_requests,
+};
 
 /// How long running calls may take after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +81,7 @@ pub async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener
 /// A group of server tasks that run until the group is stopped or dropped.
 #[derive(Debug, Default)]
 pub struct Servers {
-    stop: watch::Sender<bool>,
+    stop_sender: watch::Sender<bool>,
     tasks: Vec<(JoinHandle<()>, Arc<ConnectionTable>)>,
 }
 
@@ -90,7 +92,7 @@ impl Servers {
         connections: LimitedListener,
         server: impl FnOnce(LimitedListener) -> F,
     ) {
-        let table = connections.table();
+        let table = connections.connection_table();
         // Spawn outside the node's task group, so that a shutdown lets running calls finish instead of aborting them.
         self.tasks.push((tokio::spawn(server(connections)), table));
     }
@@ -102,19 +104,20 @@ impl Servers {
         let connections = LimitedListener::new(listener, connections_max(raise_open_file_limit()), 0)
             .with_tls(identity.cloned(), ApplicationProtocol::Http);
         let router = router.layer(axum::middleware::map_response(disable_proxy_buffering));
-        let (router, stop_requested) = (router.layer(axum::middleware::from_fn(track_http)), self.stop_requested());
+        let (router, stop_requested) =
+            (router.layer(axum::middleware::from_fn(track_http_requests)), self.stop_requested());
         self.spawn(connections, |connections| serve(connections, router, stop_requested));
     }
 
     /// Returns a future that resolves when shutdown is requested.
     pub fn stop_requested(&self) -> impl Future<Output = ()> + use<> {
-        let mut stop = self.stop.subscribe();
+        let mut stop = self.stop_sender.subscribe();
         async move { drop(stop.wait_for(|stop| *stop).await) }
     }
 
     /// Stops accepting connections and calls.
     pub fn stop(&self) {
-        self.stop.send_replace(true);
+        self.stop_sender.send_replace(true);
     }
 
     /// Waits for running calls, and closes the remaining connections after `DRAIN_TIMEOUT`.
@@ -163,14 +166,14 @@ async fn serve(connections: LimitedListener, router: Router, stop: impl Future<O
             request
         };
         let service = TowerToHyperService::new(MapRequest::new(router.clone(), attach_caller));
-        let serving = server.serve_connection(TokioIo::new(connection), service).into_owned();
-        let serving = graceful.watch(serving);
+        let connection_future = server.serve_connection(TokioIo::new(connection), service).into_owned();
+        let connection_future = graceful.watch(connection_future);
         drop(tokio::spawn(async move {
-            let mut serving = std::pin::pin!(serving);
+            let mut connection_future = std::pin::pin!(connection_future);
             let result = tokio::select! {
-                result = &mut serving => result,
+                result = &mut connection_future => result,
                 requested = timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()) => match requested {
-                    Ok(()) => serving.await,
+                    Ok(()) => connection_future.await,
                     Err(_elapsed) => return,
                 },
             };

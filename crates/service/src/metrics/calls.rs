@@ -23,22 +23,22 @@ const OTHER_METHOD_PATH: &str = "/other/other";
 /// The number of gRPC status codes.
 const STATUS_CODE_COUNT: usize = 17;
 
-static METHODS: LazyLock<BTreeMap<&str, MethodMetrics>> = LazyLock::new(|| {
+static METRICS_BY_METHOD: LazyLock<BTreeMap<&str, MethodMetrics>> = LazyLock::new(|| {
     METHOD_PATHS.iter().chain([&OTHER_METHOD_PATH]).map(|path| (*path, MethodMetrics::default())).collect()
 });
 
 #[derive(Debug, Default)]
 struct MethodMetrics {
-    started: Counter,
-    handled: [Counter; STATUS_CODE_COUNT],
+    started_calls: Counter,
+    handled_calls_by_status: [Counter; STATUS_CODE_COUNT],
     durations: Durations,
 }
 
 /// Middleware that counts and times the calls to a gRPC server.
 #[derive(Debug, Clone)]
-pub struct CountCalls<S>(pub S);
+pub struct CallMetricsService<S>(pub S);
 
-impl<S> Service<Request<Body>> for CountCalls<S>
+impl<S> Service<Request<Body>> for CallMetricsService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Future: Send + 'static>,
 {
@@ -77,8 +77,8 @@ struct InFlightCall {
 
 impl InFlightCall {
     fn start(path: &str) -> Self {
-        let metrics = METHODS.get(path).unwrap_or_else(|| &METHODS[OTHER_METHOD_PATH]);
-        metrics.started.add(1);
+        let metrics = METRICS_BY_METHOD.get(path).unwrap_or_else(|| &METRICS_BY_METHOD[OTHER_METHOD_PATH]);
+        metrics.started_calls.add(1);
         Self { metrics, started_at: Instant::now(), code: Code::Cancelled }
     }
 
@@ -93,7 +93,7 @@ impl Drop for InFlightCall {
     fn drop(&mut self) {
         self.metrics.durations.record(self.started_at.elapsed());
         if let Some(counter) =
-            usize::try_from(i32::from(self.code)).ok().and_then(|code| self.metrics.handled.get(code))
+            usize::try_from(i32::from(self.code)).ok().and_then(|code| self.metrics.handled_calls_by_status.get(code))
         {
             counter.add(1);
         }
@@ -101,16 +101,18 @@ impl Drop for InFlightCall {
 }
 
 /// Writes the metrics of every gRPC method that has been called. Writes nothing if the process has served no calls.
-pub(super) fn write(writer: &mut MetricsWriter<'_>) -> fmt::Result {
+pub(super) fn write_call_metrics(writer: &mut MetricsWriter<'_>) -> fmt::Result {
     let (mut started, mut handled, mut durations) = (Vec::new(), Vec::new(), Vec::new());
-    for (path, metrics) in METHODS.iter().filter(|(_, metrics)| metrics.started.get() > 0) {
+    for (path, metrics) in METRICS_BY_METHOD.iter().filter(|(_, metrics)| metrics.started_calls.get() > 0) {
         let labels: Labels<'_> =
             ["grpc_service", "grpc_method"].into_iter().zip(path.split('/').skip(1).map(str::to_owned)).collect();
-        for (code, counter) in (0..).map(Code::from).zip(&metrics.handled).filter(|(_, counter)| counter.get() > 0) {
+        for (code, counter) in
+            (0..).map(Code::from).zip(&metrics.handled_calls_by_status).filter(|(_, counter)| counter.get() > 0)
+        {
             let name = if code == Code::Ok { "OK".to_owned() } else { format!("{code:?}") };
             handled.push(([labels.clone(), vec![("grpc_code", name)]].concat(), counter.get()));
         }
-        started.push((labels.clone(), metrics.started.get()));
+        started.push((labels.clone(), metrics.started_calls.get()));
         durations.push((labels, metrics.durations.distribution()));
     }
     if started.is_empty() {

@@ -10,12 +10,12 @@ use crate::telemetry::dropped_lines;
 #[derive(Debug)]
 pub(super) struct HealthMetrics {
     report: HealthReport,
-    space: Option<DiskSpace>,
+    disk_space: Option<DiskSpace>,
 }
 
 impl HealthMetrics {
     pub(super) fn read(health: &HealthMonitor) -> Self {
-        Self { report: health.report(), space: health.process().disk_space() }
+        Self { report: health.report(), disk_space: health.process_health().disk_space() }
     }
 }
 
@@ -32,7 +32,7 @@ impl Metrics for HealthMetrics {
             "1 while a health condition is active; otherwise 0 or absent",
             &conditions,
         )?;
-        if let Some(DiskSpace { available, capacity }) = self.space {
+        if let Some(DiskSpace { available_bytes: available, capacity_bytes: capacity }) = self.disk_space {
             writer.bytes_gauge("disk_available", "Free space in the file system that holds the data", available)?;
             writer.bytes_gauge("disk_capacity", "Size of the file system that holds the data", capacity)?;
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use tls::Identity;
 
-use super::{Metrics, MetricsWriter, count};
+use super::{Metrics, MetricsWriter, to_metric_value};
 use crate::telemetry::{SpanMetrics, span_metrics};
 
 /// A snapshot of the metrics common to all processes, taken for one scrape.
@@ -16,7 +16,7 @@ pub(super) struct ProcessMetrics {
     /// When the certificate expires, in Unix time; zero if connections are not secured.
     certificate_expiry: Duration,
     /// The numbers of successful and of failed certificate reloads.
-    certificate_reloads: (u64, u64),
+    certificate_reload_counts: (u64, u64),
 }
 
 impl ProcessMetrics {
@@ -27,7 +27,7 @@ impl ProcessMetrics {
             role,
             spans: span_metrics(),
             certificate_expiry: expires.unwrap_or_default(),
-            certificate_reloads: identity.map(Identity::reloads).unwrap_or_default(),
+            certificate_reload_counts: identity.map(Identity::reloads).unwrap_or_default(),
         }
     }
 }
@@ -37,8 +37,9 @@ impl Metrics for ProcessMetrics {
         let labels = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("role", self.role.to_owned())];
         writer.gauges("build_info", "Version and role of the process, as labels; always 1", &[(labels, 1)])?;
 
-        let SpanMetrics { queued, sent, failed, dropped } = self.spans;
-        writer.gauge("trace_spans_queued", "Trace spans waiting or being sent", count(queued))?;
+        let SpanMetrics { queued_count: queued, sent_count: sent, failed_count: failed, dropped_count: dropped } =
+            self.spans;
+        writer.gauge("trace_spans_queued", "Trace spans waiting or being sent", to_metric_value(queued))?;
         let span_outcomes = [("sent", sent), ("failed", failed), ("dropped", dropped)];
         let span_outcomes = span_outcomes.map(|(outcome, value)| (vec![("fate", outcome.to_owned())], value));
         let help = "Trace spans that were sent, that failed, or that were dropped because the queue was full";
@@ -46,7 +47,7 @@ impl Metrics for ProcessMetrics {
 
         let help = "Earliest expiry in this process's certificate chain, including the CA, in Unix time; 0 if connections are not secured";
         writer.seconds_gauge("certificate_expiry_timestamp", help, self.certificate_expiry)?;
-        let (used, refused) = self.certificate_reloads;
+        let (used, refused) = self.certificate_reload_counts;
         let results = [("used", used), ("refused", refused)];
         let results = results.map(|(result, value)| (vec![("result", result.to_owned())], value));
         writer.counters(
@@ -54,7 +55,7 @@ impl Metrics for ProcessMetrics {
             "TLS certificate reloads, by whether the new files were used or refused",
             &results,
         )?;
-        super::stages::write(writer)?;
-        super::calls::write(writer)
+        super::stages::write_stage_metrics(writer)?;
+        super::calls::write_call_metrics(writer)
     }
 }

@@ -7,7 +7,7 @@ use procfs::process::Process;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::ClockId;
 
-use super::{Metrics, MetricsWriter, count};
+use super::{Metrics, MetricsWriter, to_metric_value};
 
 /// The kernel's metrics for this process.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl StandardMetrics {
             start_time: Duration::from_secs(procfs::boot_time_secs().ok()?) + since_boot,
             resident_bytes: memory.resident.saturating_mul(procfs::page_size()),
             virtual_bytes: stat.vsize,
-            open_files: count(process.fd_count().ok()?),
+            open_files: to_metric_value(process.fd_count().ok()?),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         })
     }

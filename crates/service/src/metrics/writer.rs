@@ -28,7 +28,7 @@ impl<'a> MetricsWriter<'a> {
         Self { encoder }
     }
 
-    fn family<'b>(
+    fn start_family<'b>(
         &'b mut self,
         name: &'b str,
         unit: Option<&'b Unit>,
@@ -40,23 +40,23 @@ impl<'a> MetricsWriter<'a> {
 
     /// Writes a counter that has no unit.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        ConstCounter::new(value).encode(self.family(name, None, help, MetricType::Counter)?)
+        ConstCounter::new(value).encode(self.start_family(name, None, help, MetricType::Counter)?)
     }
 
     /// Writes a counter measured in bytes.
     pub fn bytes_counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        ConstCounter::new(value).encode(self.family(name, Some(&Unit::Bytes), help, MetricType::Counter)?)
+        ConstCounter::new(value).encode(self.start_family(name, Some(&Unit::Bytes), help, MetricType::Counter)?)
     }
 
     /// Writes a counter measured in seconds.
     pub fn seconds_counter(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
-        let family = self.family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
+        let family = self.start_family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
         ConstCounter::new(value.as_secs_f64()).encode(family)
     }
 
     /// Writes a family of labelled counters measured in seconds.
     pub fn seconds_counters(&mut self, name: &str, help: &str, values: &Series<'_, Duration>) -> fmt::Result {
-        let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
+        let mut family = self.start_family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
         values.iter().try_for_each(|(labels, value)| {
             ConstCounter::new(value.as_secs_f64()).encode(family.encode_family(labels)?)
         })
@@ -64,7 +64,7 @@ impl<'a> MetricsWriter<'a> {
 
     /// Writes a family of labelled counters that have no unit.
     pub fn counters(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
-        let mut family = self.family(name, None, help, MetricType::Counter)?;
+        let mut family = self.start_family(name, None, help, MetricType::Counter)?;
         for (labels, value) in values {
             ConstCounter::new(*value).encode(family.encode_family(labels)?)?;
         }
@@ -73,12 +73,12 @@ impl<'a> MetricsWriter<'a> {
 
     /// Writes a gauge that has no unit.
     pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        gauge(value).encode(self.family(name, None, help, MetricType::Gauge)?)
+        to_gauge(value).encode(self.start_family(name, None, help, MetricType::Gauge)?)
     }
 
     /// Writes a gauge measured in bytes.
     pub fn bytes_gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        gauge(value).encode(self.family(name, Some(&Unit::Bytes), help, MetricType::Gauge)?)
+        to_gauge(value).encode(self.start_family(name, Some(&Unit::Bytes), help, MetricType::Gauge)?)
     }
 
     /// Writes a gauge whose value is a ratio.
@@ -86,42 +86,42 @@ impl<'a> MetricsWriter<'a> {
         // Use a custom unit, because the Prometheus convention is "ratio" and the client library's built-in unit is
         // "ratios".
         let unit = Unit::Other("ratio".to_owned());
-        ConstGauge::new(value).encode(self.family(name, Some(&unit), help, MetricType::Gauge)?)
+        ConstGauge::new(value).encode(self.start_family(name, Some(&unit), help, MetricType::Gauge)?)
     }
 
     /// Writes a gauge measured in seconds.
     pub fn seconds_gauge(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
-        let family = self.family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
+        let family = self.start_family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
         ConstGauge::new(value.as_secs_f64()).encode(family)
     }
 
     /// Writes a family of labelled gauges that have no unit.
     pub fn gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
-        self.gauges_with_unit(None, name, help, values)
+        self.write_gauges_with_unit(None, name, help, values)
     }
 
     /// Writes a family of labelled gauges measured in bytes.
     pub fn bytes_gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
-        self.gauges_with_unit(Some(&Unit::Bytes), name, help, values)
+        self.write_gauges_with_unit(Some(&Unit::Bytes), name, help, values)
     }
 
-    fn gauges_with_unit(
+    fn write_gauges_with_unit(
         &mut self,
         unit: Option<&Unit>,
         name: &str,
         help: &str,
         values: &Series<'_, u64>,
     ) -> fmt::Result {
-        let mut family = self.family(name, unit, help, MetricType::Gauge)?;
+        let mut family = self.start_family(name, unit, help, MetricType::Gauge)?;
         for (labels, value) in values {
-            gauge(*value).encode(family.encode_family(labels)?)?;
+            to_gauge(*value).encode(family.encode_family(labels)?)?;
         }
         Ok(())
     }
 
     /// Writes a family of labelled gauges measured in seconds.
     pub fn seconds_gauges(&mut self, name: &str, help: &str, values: &Series<'_, Duration>) -> fmt::Result {
-        let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
+        let mut family = self.start_family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
         for (labels, value) in values {
             ConstGauge::new(value.as_secs_f64()).encode(family.encode_family(labels)?)?;
         }
@@ -130,12 +130,12 @@ impl<'a> MetricsWriter<'a> {
 
     /// Writes a histogram of durations, in seconds.
     pub fn histogram(&mut self, name: &str, help: &str, values: &Distribution) -> fmt::Result {
-        encode_histogram(self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?, values)
+        encode_histogram(self.start_family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?, values)
     }
 
     /// Writes a family of labelled histograms of durations, in seconds.
     pub fn histograms(&mut self, name: &str, help: &str, values: &Series<'_, Distribution>) -> fmt::Result {
-        let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?;
+        let mut family = self.start_family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?;
         for (labels, value) in values {
             encode_histogram(family.encode_family(labels)?, value)?;
         }
@@ -151,12 +151,12 @@ fn encode_histogram(mut metric: MetricEncoder<'_>, values: &Distribution) -> fmt
 }
 
 /// Converts a value to a gauge, saturating at `i64::MAX`. No real metric comes near that limit.
-fn gauge(value: u64) -> ConstGauge<i64> {
+fn to_gauge(value: u64) -> ConstGauge<i64> {
     ConstGauge::new(saturating::to_i64(value))
 }
 
 /// Converts a length to a metric value.
 #[must_use]
-pub fn count(length: usize) -> u64 {
+pub fn to_metric_value(length: usize) -> u64 {
     saturating::to_u64(length)
 }

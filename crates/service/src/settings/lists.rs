@@ -69,7 +69,7 @@ impl AddressList {
 }
 
 /// Splits a list at commas and newlines. Trims white space and quotes from each item, and skips empty items.
-pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
+pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     trim_quotes(text).split([',', '\n']).map(trim_quotes).filter(|item| !item.is_empty())
 }
 
@@ -77,11 +77,11 @@ pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// If the value is not a string, an integer or an array of those.
-pub fn list_in_file<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
-    comma_separated(&Value::deserialize(input)?).map(Some).map_err(de::Error::custom)
+pub fn deserialize_list<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    to_comma_separated(&Value::deserialize(input)?).map(Some).map_err(de::Error::custom)
 }
 
-fn comma_separated(list: &Value) -> Result<String, String> {
+fn to_comma_separated(list: &Value) -> Result<String, String> {
     let text = |item: &Value| item.as_str().map(str::to_owned).or_else(|| Some(item.as_integer()?.to_string()));
     let items = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
     let items: Option<Vec<String>> = items.iter().map(text).collect();
@@ -105,7 +105,7 @@ impl FromStr for MemberList {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut members = BTreeMap::new();
-        for item in list_items(text) {
+        for item in split_list(text) {
             let (node_id, host_port) =
                 item.split_once('=').ok_or_else(|| format!("{item:?} is not NUMBER=HOST:PORT"))?;
             let node_id = node_id.trim().parse().ok().filter(|node_id| *node_id > 0);
@@ -122,21 +122,21 @@ impl FromStr for AddressList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        list_items(text).map(parse_address).collect::<Result<_, _>>().map(Self)
+        split_list(text).map(parse_address).collect::<Result<_, _>>().map(Self)
     }
 }
 
 impl fmt::Display for MemberList {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed: Vec<String> = self.0.iter().map(|(node, address)| format!("{node}={address}")).collect();
-        formatter.write_str(&listed.join(","))
+        let formatted_members: Vec<String> = self.0.iter().map(|(node, address)| format!("{node}={address}")).collect();
+        formatter.write_str(&formatted_members.join(","))
     }
 }
 
 impl fmt::Display for AddressList {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed: Vec<&str> = self.0.iter().map(Address::as_str).collect();
-        formatter.write_str(&listed.join(","))
+        let formatted_addresses: Vec<&str> = self.0.iter().map(Address::as_str).collect();
+        formatter.write_str(&formatted_addresses.join(","))
     }
 }
 
@@ -146,7 +146,7 @@ macro_rules! as_text {
             type Error = String;
 
             fn try_from(list: Value) -> Result<Self, String> {
-                comma_separated(&list)?.parse()
+                to_comma_separated(&list)?.parse()
             }
         }
 
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_and_written() {
+    fn member_and_address_lists_are_parsed_and_formatted() {
         let members: MemberList = " 2=b:2, 1=a:1,".parse().unwrap();
         assert_eq!(members.to_string(), "1=a:1,2=b:2");
         assert_eq!("c:3,d:4".parse::<AddressList>().unwrap().as_slice().len(), 2);

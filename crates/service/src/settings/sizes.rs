@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, de};
 ///
 /// # Errors
 /// If the text is not a size, or the size does not fit.
-pub fn byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+pub fn parse_byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let size = super::trim_quotes(text).trim_end_matches("/s").parse::<ByteSize>().ok();
     size.and_then(|size| size.as_u64().try_into().ok())
         .ok_or_else(|| format!("{text:?} is not a size: specify a number of bytes, or add a unit as in 512MiB or 2GB"))
@@ -17,9 +17,9 @@ pub fn byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 ///
 /// # Errors
 /// If the value is not a size, or does not fit in `T`.
-pub fn byte_count_in_file<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<Option<T>, D::Error> {
+pub fn deserialize_byte_count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<Option<T>, D::Error> {
     let value = toml::Value::deserialize(input)?;
-    byte_count(&value.to_string()).map(Some).map_err(de::Error::custom)
+    parse_byte_count(&value.to_string()).map(Some).map_err(de::Error::custom)
 }
 
 #[cfg(test)]
@@ -29,11 +29,11 @@ mod tests {
     #[test]
     fn sizes_may_have_units() {
         for (text, bytes) in [("7", 7), ("512MiB", 512 << 20), ("1.5Gi", 3 << 29), (" 100 MB/s\r", 100_000_000_u64)] {
-            assert_eq!(byte_count(text), Ok(bytes));
+            assert_eq!(parse_byte_count(text), Ok(bytes));
         }
-        assert!(["", "-1", "1,5GB", "much", "8GB"].iter().all(|text| byte_count::<u32>(text).is_err()));
+        assert!(["", "-1", "1,5GB", "much", "8GB"].iter().all(|text| parse_byte_count::<u32>(text).is_err()));
         for value in [toml::Value::from(2_048), "2KiB".into()] {
-            assert_eq!(byte_count_in_file(value), Ok(Some(2_048_u64)));
+            assert_eq!(deserialize_byte_count(value), Ok(Some(2_048_u64)));
         }
     }
 }

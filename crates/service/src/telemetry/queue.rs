@@ -13,60 +13,63 @@ use crate::health::IncidentCounter;
 #[derive(Debug)]
 pub(super) struct LogQueue {
     bytes_max: usize,
-    pending: Mutex<PendingLines>,
-    changed: Condvar,
-    pub(super) dropped: IncidentCounter,
+    pending_lines: Mutex<PendingLines>,
+    change_signal: Condvar,
+    pub(super) dropped_lines: IncidentCounter,
 }
 
 #[derive(Debug)]
 struct PendingLines {
     lines: VecDeque<Vec<u8>>,
     /// The total size of the pending lines, including the line that is being written.
-    bytes: usize,
+    total_bytes: usize,
 }
 
 impl LogQueue {
     pub(super) const fn new(bytes_max: usize) -> Self {
-        let pending = Mutex::new(PendingLines { lines: VecDeque::new(), bytes: 0 });
-        Self { bytes_max, pending, changed: Condvar::new(), dropped: IncidentCounter::new() }
+        let pending = Mutex::new(PendingLines { lines: VecDeque::new(), total_bytes: 0 });
+        Self { bytes_max, pending_lines: pending, change_signal: Condvar::new(), dropped_lines: IncidentCounter::new() }
     }
 
     /// Queues a log line. If the queue is full, drops the oldest lines, because the newest lines explain why a process
     /// exits.
     pub(super) fn push(&self, line: Vec<u8>) {
-        let mut pending = self.pending();
-        pending.bytes += line.len();
-        while pending.bytes > self.bytes_max
+        let mut pending = self.lock_pending_lines();
+        pending.total_bytes += line.len();
+        while pending.total_bytes > self.bytes_max
             && let Some(oldest) = pending.lines.pop_front()
         {
-            pending.bytes -= oldest.len();
-            self.dropped.record();
+            pending.total_bytes -= oldest.len();
+            self.dropped_lines.record();
         }
         pending.lines.push_back(line);
-        self.changed.notify_all();
+        self.change_signal.notify_all();
     }
 
     /// Blocks until a log line is queued, and writes that line to `output`.
     pub(super) fn write_next(&self, output: &mut impl Write) {
         let line = self
-            .changed
-            .wait_while(self.pending(), |pending| pending.lines.is_empty())
+            .change_signal
+            .wait_while(self.lock_pending_lines(), |pending| pending.lines.is_empty())
             .lines
             .pop_front()
             .unwrap_or_default();
         if output.write_all(&line).is_err() {
-            self.dropped.record();
+            self.dropped_lines.record();
         }
-        self.pending().bytes -= line.len();
-        self.changed.notify_all();
+        self.lock_pending_lines().total_bytes -= line.len();
+        self.change_signal.notify_all();
     }
 
     pub(super) fn wait_until_written(&self, timeout: Duration) {
-        drop(self.changed.wait_timeout_while(self.pending(), timeout, |pending| pending.bytes > 0));
+        drop(
+            self.change_signal
+                .wait_timeout_while(self.lock_pending_lines(), timeout, |pending| pending.total_bytes > 0),
+        );
     }
 
-    fn pending(&self) -> MutexGuard<'_, PendingLines> {
-        self.pending.lock()
+    fn lock_pending_lines(&self) -> MutexGuard<'_, PendingLines> {
+        self.pending_lines.lock()
     }
 }
 
@@ -90,7 +93,10 @@ mod tests {
         let (queue, mut output) = (LogQueue::new(6), Vec::new());
         (0..10).for_each(|number| queue.push(format!("{number}\n").into_bytes()));
         (0..3).for_each(|_| queue.write_next(&mut output));
-        assert_eq!((&output[..], queue.dropped.total(), queue.pending().bytes), (&b"7\n8\n9\n"[..], 7, 0));
+        assert_eq!(
+            (&output[..], queue.dropped_lines.total(), queue.lock_pending_lines().total_bytes),
+            (&b"7\n8\n9\n"[..], 7, 0)
+        );
     }
 
     #[test]
@@ -98,6 +104,6 @@ mod tests {
         let queue = LogQueue::new(6);
         queue.push(b"1\n".to_vec());
         queue.write_next(&mut [0_u8; 0].as_mut_slice());
-        assert_eq!(queue.dropped.total(), 1);
+        assert_eq!(queue.dropped_lines.total(), 1);
     }
 }

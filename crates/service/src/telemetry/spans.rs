@@ -32,11 +32,11 @@ use tonic::transport::Endpoint;
 /// How long a stopping process may take to send the remaining spans.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default capacity of the span queue, including the spans being sent. It equals OpenTelemetry's default.
-const QUEUED_MAX_DEFAULT: usize = 2_048;
+const QUEUE_CAPACITY_DEFAULT: usize = 2_048;
 /// The environment variable that sets the capacity of the span queue.
-const QUEUED_MAX_VARIABLE: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
+const QUEUE_CAPACITY_VARIABLE: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
 
-static EXPORT: OnceLock<SpanExport> = OnceLock::new();
+static SPAN_EXPORT: OnceLock<SpanExport> = OnceLock::new();
 
 #[derive(Debug)]
 struct SpanExport {
@@ -48,34 +48,34 @@ struct SpanExport {
 #[derive(Debug, Default)]
 struct SpanCounters {
     /// The number of spans that are queued or being sent.
-    queued: AtomicUsize,
-    sent: Counter,
-    failed: Counter,
-    dropped: Counter,
+    queued_count: AtomicUsize,
+    sent_count: Counter,
+    failed_count: Counter,
+    dropped_count: Counter,
 }
 
 /// A snapshot of this process's span export counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SpanMetrics {
     /// The number of spans that are queued or being sent.
-    pub queued: usize,
+    pub queued_count: usize,
     /// The number of spans that the collector accepted.
-    pub sent: u64,
+    pub sent_count: u64,
     /// The number of spans that were lost because sending them failed.
-    pub failed: u64,
+    pub failed_count: u64,
     /// The number of spans that were dropped because the queue was full.
-    pub dropped: u64,
+    pub dropped_count: u64,
 }
 
 /// Returns a snapshot of the span export counters, which are all zero if tracing is disabled.
 #[must_use]
 pub fn span_metrics() -> SpanMetrics {
-    let Some(SpanExport { counters, .. }) = EXPORT.get() else { return SpanMetrics::default() };
+    let Some(SpanExport { counters, .. }) = SPAN_EXPORT.get() else { return SpanMetrics::default() };
     SpanMetrics {
-        queued: counters.queued.load(Ordering::Relaxed),
-        sent: counters.sent.get(),
-        failed: counters.failed.get(),
-        dropped: counters.dropped.get(),
+        queued_count: counters.queued_count.load(Ordering::Relaxed),
+        sent_count: counters.sent_count.get(),
+        failed_count: counters.failed_count.get(),
+        dropped_count: counters.dropped_count.get(),
     }
 }
 
@@ -83,13 +83,13 @@ pub fn span_metrics() -> SpanMetrics {
 #[derive(Debug, thiserror::Error)]
 enum ExporterFault {
     #[error("https:// needs the certificate of the collector's CA: set OTEL_EXPORTER_OTLP_CERTIFICATE to its file")]
-    NoAuthority,
+    MissingCaCertificate,
     #[error(transparent)]
-    Certificates(#[from] TlsFault),
+    InvalidCertificates(#[from] TlsFault),
     #[error(transparent)]
-    Address(#[from] tonic::transport::Error),
+    InvalidAddress(#[from] tonic::transport::Error),
     #[error(transparent)]
-    Exporter(#[from] ExporterBuildError),
+    BuildFailed(#[from] ExporterBuildError),
 }
 
 /// The value of an environment variable; `None` if it is empty.
@@ -122,12 +122,12 @@ pub fn init_traces(role: &str) {
     };
     let counters = Arc::new(SpanCounters::default());
     let provider = SdkTracerProvider::builder()
-        .with_resource(resource(role))
+        .with_resource(build_resource(role))
         .with_span_processor(BoundedProcessor::new(exporter, &counters))
         .build();
     global::set_text_map_propagator(TraceContextPropagator::new());
     global::set_tracer_provider(provider.clone());
-    if EXPORT.set(SpanExport { provider, counters }).is_ok() {
+    if SPAN_EXPORT.set(SpanExport { provider, counters }).is_ok() {
         seams::traces::turn_on();
         tracing::info!(endpoint, "traces are on");
     }
@@ -161,13 +161,13 @@ fn tls_connector() -> Result<Connector, ExporterFault> {
     };
     let client_files =
         file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| OwnFiles { certificate, key });
-    let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::NoAuthority)?, own: client_files };
+    let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::MissingCaCertificate)?, own: client_files };
     Ok(Connector::to_external_service(Identity::calling(files)?))
 }
 
 /// Builds the OpenTelemetry resource, whose attributes apply to all spans of this process. Environment variables may
 /// add attributes or override the service name.
-fn resource(role: &str) -> Resource {
+fn build_resource(role: &str) -> Resource {
     let resource = Resource::builder()
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_attribute(KeyValue::new("process.pid", i64::from(std::process::id())));
@@ -180,7 +180,7 @@ fn resource(role: &str) -> Resource {
 /// Sends the remaining spans, waiting at most `SHUTDOWN_TIMEOUT`. Blocks while the runtime does the work, so call this
 /// on a separate thread before the runtime shuts down.
 pub fn shut_down_traces() {
-    if let Some(SpanExport { provider, .. }) = EXPORT.get()
+    if let Some(SpanExport { provider, .. }) = SPAN_EXPORT.get()
         && let Err(fault) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
     {
         tracing::warn!(%fault, "the last trace spans may be lost");
@@ -192,27 +192,31 @@ pub fn shut_down_traces() {
 #[derive(Debug)]
 struct BoundedProcessor {
     queue: BatchSpanProcessor,
-    queued_max: usize,
+    queue_capacity: usize,
     is_shut_down: AtomicBool,
     counters: Arc<SpanCounters>,
 }
 
 impl BoundedProcessor {
     fn new(exporter: opentelemetry_otlp::SpanExporter, counters: &Arc<SpanCounters>) -> Self {
-        let queued_max = env_var(QUEUED_MAX_VARIABLE)
+        let queued_max = env_var(QUEUE_CAPACITY_VARIABLE)
             .and_then(|value| value.parse().ok())
             .filter(|max| *max > 0)
-            .unwrap_or(QUEUED_MAX_DEFAULT);
+            .unwrap_or(QUEUE_CAPACITY_DEFAULT);
         let exporter = CountingExporter { exporter, counters: Arc::clone(counters) };
         let config = BatchConfigBuilder::default().with_max_queue_size(queued_max).build();
         let queue = BatchSpanProcessor::builder(exporter).with_batch_config(config).build();
-        Self { queue, queued_max, is_shut_down: AtomicBool::new(false), counters: Arc::clone(counters) }
+        Self { queue, queue_capacity: queued_max, is_shut_down: AtomicBool::new(false), counters: Arc::clone(counters) }
     }
 
-    fn try_reserve(&self) -> bool {
-        let incremented = |queued: usize| (queued < self.queued_max).then_some(queued + 1);
+    fn try_reserve_queue_slot(&self) -> bool {
+        let increment_if_not_full = |queued: usize| (queued < self.queue_capacity).then_some(queued + 1);
         !self.is_shut_down.load(Ordering::Relaxed)
-            && self.counters.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, incremented).is_ok()
+            && self
+                .counters
+                .queued_count
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment_if_not_full)
+                .is_ok()
     }
 }
 
@@ -222,10 +226,10 @@ impl SpanProcessor for BoundedProcessor {
     }
 
     fn on_end(&self, span: SpanData) {
-        if self.try_reserve() {
+        if self.try_reserve_queue_slot() {
             self.queue.on_end(span);
         } else {
-            self.counters.dropped.add(1);
+            self.counters.dropped_count.add(1);
         }
     }
 
@@ -253,11 +257,11 @@ struct CountingExporter {
 impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
-        let sent = self.exporter.export(batch).await;
-        self.counters.queued.fetch_sub(count, Ordering::Relaxed);
-        let counter = if sent.is_ok() { &self.counters.sent } else { &self.counters.failed };
+        let export_result = self.exporter.export(batch).await;
+        self.counters.queued_count.fetch_sub(count, Ordering::Relaxed);
+        let counter = if export_result.is_ok() { &self.counters.sent_count } else { &self.counters.failed_count };
         counter.add(saturating::to_u64(count));
-        sent
+        export_result
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {

@@ -46,13 +46,13 @@ const MOVED_MODULES: &[(&str, &str)] = &[
 
 /// Expands log filter directives: after each directive that targets a module's former path, adds a copy that targets
 /// its current path.
-pub(super) fn with_current_targets(directives: &str) -> String {
-    let expanded =
-        directives.split(',').flat_map(|directive| [Some(directive.to_owned()), translate(directive.trim())]);
-    expanded.flatten().collect::<Vec<_>>().join(",")
+pub(super) fn expand_moved_targets(directives: &str) -> String {
+    let expanded_directives =
+        directives.split(',').flat_map(|directive| [Some(directive.to_owned()), retarget_directive(directive.trim())]);
+    expanded_directives.flatten().collect::<Vec<_>>().join(",")
 }
 
-fn translate(directive: &str) -> Option<String> {
+fn retarget_directive(directive: &str) -> Option<String> {
     let matches = MOVED_MODULES.iter().filter_map(|(former, current)| Some((current, directive.strip_prefix(former)?)));
     let (current, rest) = matches
         .filter(|(_, rest)| rest.is_empty() || rest.starts_with([':', '=', '[']))

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 4 | the length of the body, little-endian |
 //! | 32 | the hash of the body, tagged with the format version |
-//! | length | the body: a [`Record`] in Borsh |
+//! | length | the body: a [`JournalRecord`] in Borsh |
 //! | | zeros up to a multiple of 4 KiB |
 //!
 //! Invariant: a shard is loaded only if an unbroken chain of intact records leads from its own record to the tables' current state.
@@ -20,17 +20,17 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use storage::{KvStore, StorageFault, Table};
 
-use super::{Fingerprint, KeyFilter, SHARDS, Shard};
+use super::{Fingerprint, KeyFilter, SHARD_COUNT, Shard};
 use crate::{retained_references, tables};
 
-pub(super) const FILES: [&str; 2] = ["history-0.filter", "history-1.filter"];
+pub(super) const FILE_NAMES: [&str; 2] = ["history-0.filter", "history-1.filter"];
 const FORMAT_TAG: &[u8; 16] = b"history filter 1";
 /// The block size to which journal records are padded, as direct I/O requires.
 const BLOCK_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 36;
 /// The number of bytes of filter shards that a journal record saves for each byte of new ids. A higher ratio causes
 /// more disk writes, but shortens the replay at startup.
-const SHARD_RATIO: usize = 2;
+const SHARD_BYTES_PER_ID_BYTE: usize = 2;
 /// The soft size limit of a journal record, in 64-bit words (16 MiB). Unsaved Bloom filter shards that do not fit are
 /// written in later records.
 const RECORD_WORDS_MAX: usize = 2 << 20;
@@ -39,13 +39,13 @@ const RECORD_WORDS_MAX: usize = 2 << 20;
 type TablesHash = [u8; 32];
 
 #[derive(BorshSerialize, BorshDeserialize)]
-struct Record {
+struct JournalRecord {
     /// The sequence number of the journal file, incremented each time a file is started.
-    cycle: u64,
+    file_number: u64,
     /// The number of the next shard to write to this journal file in round-robin order.
     next_shard: u16,
-    hash_before: TablesHash,
-    hash_after: TablesHash,
+    tables_hash_before: TablesHash,
+    tables_hash_after: TablesHash,
     ids: Vec<Fingerprint>,
     /// Saved shards, as (shard number, spare capacity, words). The shards already contain `ids`.
     shards: Vec<(u16, usize, Vec<u64>)>,
@@ -54,7 +54,7 @@ struct Record {
 /// The journal's write cursor: the file and offset of the next record.
 #[derive(Default)]
 pub(super) struct Journal {
-    cycle: u64,
+    file_number: u64,
     next_shard: u16,
     offset: u64,
     tables_hash: TablesHash,
@@ -64,16 +64,21 @@ impl Journal {
     /// Opens the journal and rebuilds the Bloom filter's shards from its files. A shard is returned as `None` if it
     /// might be missing ids.
     pub(super) fn open(kv: &dyn KvStore) -> Result<(Self, Vec<Option<Shard>>), StorageFault> {
-        let (mut journal, mut shards) = (Self::default(), Vec::from_iter((0..SHARDS).map(|_| None)));
-        let mut cycles = FILES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.cycle));
-        cycles.sort_unstable();
-        for cycle in cycles.into_iter().flatten() {
-            (journal.cycle, journal.offset) = (cycle, 0);
-            while let Some((record, end)) = read_record(kv, journal.file(), journal.offset) {
-                if record.hash_before != journal.tables_hash {
+        let (mut journal, mut shards) = (Self::default(), Vec::from_iter((0..SHARD_COUNT).map(|_| None)));
+        let mut file_numbers = FILE_NAMES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.file_number));
+        file_numbers.sort_unstable();
+        for file_number in file_numbers.into_iter().flatten() {
+            (journal.file_number, journal.offset) = (file_number, 0);
+            while let Some((record, end)) = read_record(kv, journal.current_file_name(), journal.offset) {
+                if record.tables_hash_before != journal.tables_hash {
                     shards.fill_with(|| None);
                 }
-                journal = Self { cycle, next_shard: record.next_shard, offset: end, tables_hash: record.hash_after };
+                journal = Self {
+                    file_number,
+                    next_shard: record.next_shard,
+                    offset: end,
+                    tables_hash: record.tables_hash_after,
+                };
                 record.replay(&mut shards);
             }
         }
@@ -91,25 +96,26 @@ impl Journal {
     pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
             self.tables_hash = TablesHash::default();
-            for number in 0..SHARDS {
+            for number in 0..SHARD_COUNT {
                 filter.shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
             }
         }
     }
 
     fn try_append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) -> Result<(), StorageFault> {
-        if self.next_shard >= SHARDS {
-            (self.cycle, self.next_shard, self.offset) = (self.cycle + 1, 0, 0);
+        if self.next_shard >= SHARD_COUNT {
+            (self.file_number, self.next_shard, self.offset) = (self.file_number + 1, 0, 0);
         }
         if self.offset == 0 {
-            kv.remove_cache_file(self.file())?;
+            kv.remove_cache_file(self.current_file_name())?;
         }
-        let shards = self.take_shards(filter, SHARD_RATIO * (ids.len() + BLOCK_BYTES / size_of::<u64>()));
-        let record = Record {
-            cycle: self.cycle,
+        let shards =
+            self.collect_shards_to_save(filter, SHARD_BYTES_PER_ID_BYTE * (ids.len() + BLOCK_BYTES / size_of::<u64>()));
+        let record = JournalRecord {
+            file_number: self.file_number,
             next_shard: self.next_shard,
-            hash_before: self.tables_hash,
-            hash_after: tables_hash(kv)?,
+            tables_hash_before: self.tables_hash,
+            tables_hash_after: tables_hash(kv)?,
             ids,
             shards,
         };
@@ -117,17 +123,17 @@ impl Journal {
         let length = u32::try_from(body.len()).unwrap_or_default();
         let padding = vec![0; padded_length(body.len()) - HEADER_BYTES - body.len()];
         let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT_TAG, &[&body]), &body, &padding].concat();
-        kv.write_cache_file(self.file(), self.offset, &bytes)?;
+        kv.write_cache_file(self.current_file_name(), self.offset, &bytes)?;
         (self.offset, self.tables_hash) =
-            (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.hash_after);
+            (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.tables_hash_after);
         Ok(())
     }
 
     /// Returns copies of the Bloom filter shards to save in the next journal record. Shards are taken round-robin until
     /// they total `words_min` words. Shards that have not been saved yet are also included.
-    fn take_shards(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
+    fn collect_shards_to_save(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
         let (mut taken, mut round_robin_words, mut words) = (Vec::new(), 0, 0);
-        for number in 0..SHARDS {
+        for number in 0..SHARD_COUNT {
             let is_next = number == self.next_shard && round_robin_words < words_min;
             self.next_shard += u16::from(is_next);
             let Some(shard) = &*filter.shard(number) else { continue };
@@ -142,12 +148,12 @@ impl Journal {
         taken
     }
 
-    fn file(&self) -> &'static str {
-        FILES[usize::from(self.cycle % 2 == 1)]
+    fn current_file_name(&self) -> &'static str {
+        FILE_NAMES[usize::from(self.file_number % 2 == 1)]
     }
 }
 
-impl Record {
+impl JournalRecord {
     fn replay(self, shards: &mut [Option<Shard>]) {
         for id in self.ids {
             shards[usize::from(id.shard())].iter().for_each(|shard| shard.add(id));
@@ -165,7 +171,7 @@ impl Record {
 /// rows.
 fn tables_hash(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
     let [core, pruned] =
-        [tables::CORE_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));
+        [tables::CORE_METADATA_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));
     Ok(tagged_hash(FORMAT_TAG, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
 }
 
@@ -174,14 +180,14 @@ const fn padded_length(body_bytes: usize) -> usize {
 }
 
 /// The record at an offset, and the offset after it. `None` if the record is missing, unreadable or corrupt.
-fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(Record, u64)> {
+fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(JournalRecord, u64)> {
     let header = kv.read_cache_file(file, offset, HEADER_BYTES).ok()?;
     let (length, hash) = header.split_first_chunk()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let bytes = kv.read_cache_file(file, offset, HEADER_BYTES + length).ok()?;
     let body =
         bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT_TAG, &[body]) == hash)?;
-    let record = Record::try_from_slice(body).ok()?;
-    let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARDS && !words.is_empty());
+    let record = JournalRecord::try_from_slice(body).ok()?;
+    let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARD_COUNT && !words.is_empty());
     is_valid.then_some((record, offset + u64::try_from(padded_length(length)).ok()?))
 }

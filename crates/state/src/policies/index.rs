@@ -13,19 +13,19 @@ use seams::sync::RwLock;
 /// disk.
 const INDEXED_PARTIES_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
 /// The maximum number of entries in each of the policy cache's two segments. A 2-of-3 policy takes about a kilobyte.
-const GENERATION_ENTRIES_MAX: usize = 16_384;
+const CACHE_SEGMENT_ENTRIES_MAX: usize = 16_384;
 
 type Checksum = [u8; 8];
-type Generation = HashMap<Party, Option<Arc<PolicyState>>>;
+type CacheSegment = HashMap<Party, Option<Arc<PolicyState>>>;
 
 #[derive(Default)]
 pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
     checksums: HashMap<Party, Checksum>,
-    is_incomplete: bool,
+    has_overflowed: bool,
     /// The cached policy states in two segments, newer first. When the newer segment is full, it replaces the older
     /// segment.
-    cache: RwLock<[Generation; 2]>,
+    cache: RwLock<[CacheSegment; 2]>,
 }
 
 fn checksum(row: &[u8]) -> Checksum {
@@ -38,39 +38,39 @@ impl PolicyIndex {
         if self.checksums.len() < INDEXED_PARTIES_MAX || self.checksums.contains_key(&party) {
             self.checksums.insert(party, checksum(row));
         } else {
-            self.is_incomplete = true;
+            self.has_overflowed = true;
         }
-        for generation in self.cache.get_mut() {
-            generation.remove(&party);
+        for segment in self.cache.get_mut() {
+            segment.remove(&party);
         }
     }
 
     /// Returns whether the party may have a signing policy. False positives occur once the index has overflowed, but
     /// false negatives never do.
     pub(super) fn may_have_policy(&self, party: &Party) -> bool {
-        self.is_incomplete || self.checksums.contains_key(party)
+        self.has_overflowed || self.checksums.contains_key(party)
     }
 
     /// Returns whether `row` matches the checksum of the party's current state. Always true for a party that is not
     /// indexed.
-    pub(super) fn matches(&self, party: &Party, row: Option<&[u8]>) -> bool {
+    pub(super) fn matches_checksum(&self, party: &Party, row: Option<&[u8]>) -> bool {
         self.checksums.get(party).is_none_or(|expected| row.map(checksum) == Some(*expected))
     }
 
-    pub(super) fn cached(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
-        let generations = self.cache.read();
-        if let Some(state) = generations[0].get(party) {
+    pub(super) fn cached_state(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
+        let segments = self.cache.read();
+        if let Some(state) = segments[0].get(party) {
             return Some(state.clone());
         }
-        let state = generations[1].get(party)?.clone();
-        drop(generations);
-        self.cache(*party, state.clone());
+        let state = segments[1].get(party)?.clone();
+        drop(segments);
+        self.add_to_cache(*party, state.clone());
         Some(state)
     }
 
-    pub(super) fn cache(&self, party: Party, state: Option<Arc<PolicyState>>) {
+    pub(super) fn add_to_cache(&self, party: Party, state: Option<Arc<PolicyState>>) {
         let [newer, older] = &mut *self.cache.write();
-        if newer.len() >= GENERATION_ENTRIES_MAX {
+        if newer.len() >= CACHE_SEGMENT_ENTRIES_MAX {
             *older = std::mem::take(newer);
         }
         newer.insert(party, state);
@@ -92,25 +92,25 @@ mod tests {
     }
 
     #[test]
-    fn a_full_index_overlooks_no_party() {
+    fn a_full_index_has_no_false_negatives() {
         let (mut index, late) = (PolicyIndex::default(), party(INDEXED_PARTIES_MAX));
         (0..INDEXED_PARTIES_MAX).for_each(|number| index.insert(party(number), b"old"));
         assert!(!index.may_have_policy(&late));
-        index.cache(late, None);
+        index.add_to_cache(late, None);
         index.insert(late, b"new");
         index.insert(party(0), b"new");
-        assert!(index.may_have_policy(&late) && index.cached(&late).is_none());
-        assert!(index.matches(&party(0), Some(b"new")) && !index.matches(&party(0), Some(b"old")));
+        assert!(index.may_have_policy(&late) && index.cached_state(&late).is_none());
+        assert!(index.matches_checksum(&party(0), Some(b"new")) && !index.matches_checksum(&party(0), Some(b"old")));
         assert_eq!(index.checksums.len(), INDEXED_PARTIES_MAX);
     }
 
     #[test]
     fn the_cache_keeps_busy_parties_and_evicts_idle_ones() {
         let (index, busy) = (PolicyIndex::default(), party(0));
-        for number in 0..=2 * GENERATION_ENTRIES_MAX {
-            index.cache(party(number), None);
-            assert!(index.cached(&busy).is_some());
+        for number in 0..=2 * CACHE_SEGMENT_ENTRIES_MAX {
+            index.add_to_cache(party(number), None);
+            assert!(index.cached_state(&busy).is_some());
         }
-        assert!(index.cached(&party(1)).is_none());
+        assert!(index.cached_state(&party(1)).is_none());
     }
 }

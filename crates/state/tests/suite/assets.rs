@@ -16,7 +16,7 @@ fn run_steps(steps: &str) -> TestReplica {
     for step in steps.split(' ') {
         match step {
             "prune" => prune(&mut replica),
-            "upgrade" => upgrade(&mut replica),
+            "upgrade" => simulate_upgrade(&mut replica),
             "redescribe" => {
                 let again = [transaction_for_step(&replica, "describe")];
                 assert!(!replica.submit(&again)[0].is_committed(), "{steps}");
@@ -73,7 +73,7 @@ fn prune(replica: &mut TestReplica) {
 
 /// Simulates an upgrade from a release that did not index the first use of each asset, by deleting the index rows and
 /// reopening the state.
-fn upgrade(replica: &mut TestReplica) {
+fn simulate_upgrade(replica: &mut TestReplica) {
     replica.state().flush().unwrap();
     let rows = replica.rows(Table::Meta);
     let (_, kv) = replica.state.take().unwrap();
@@ -87,7 +87,7 @@ fn upgrade(replica: &mut TestReplica) {
 }
 
 #[test]
-fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() {
+fn the_ledger_permanently_records_whether_an_asset_was_used_before_its_description() {
     for (steps, expected) in [
         ("other", Some(false)),
         ("issue", Some(true)),
@@ -110,12 +110,12 @@ fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() 
         ("prune upgrade describe issue", Some(false)),
     ] {
         let mut replica = run_steps(steps);
-        let record = replica.state().asset(&asset()).unwrap();
-        assert_eq!(record.used_undescribed, expected, "{steps}");
+        let record = replica.state().asset_record(&asset()).unwrap();
+        assert_eq!(record.was_used_before_description, expected, "{steps}");
         replica.crash_and_recover();
-        assert_eq!(replica.state().asset(&asset()).unwrap(), record, "{steps}, after a crash");
+        assert_eq!(replica.state().asset_record(&asset()).unwrap(), record, "{steps}, after a crash");
 
         let (_directory, restored) = restore_snapshot(&*replica.state().snapshot().unwrap());
-        assert_eq!(restored.asset(&asset()).unwrap(), record, "{steps}, from a snapshot");
+        assert_eq!(restored.asset_record(&asset()).unwrap(), record, "{steps}, from a snapshot");
     }
 }

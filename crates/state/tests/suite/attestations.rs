@@ -69,17 +69,17 @@ impl TestReplica {
         let checked = self.state().check_attestation(attestation);
         let head = self.state().head();
         match self.apply(LogPayload::Attest(attestation.to_vec())) {
-            EntryResult::Attested(result) => {
+            EntryResult::AttestationProcessed(result) => {
                 let result = result.map(|_alarm| ());
                 assert_eq!(result, checked);
                 assert_eq!(self.state().head(), head, "an attestation changes nothing of the ledger");
                 result
             }
-            other @ (EntryResult::Applied { .. }
-            | EntryResult::NotAdmitted(_)
-            | EntryResult::Configured { .. }
+            other @ (EntryResult::BundleApplied { .. }
+            | EntryResult::BundleNotAdmitted(_)
+            | EntryResult::ConfigurationProcessed { .. }
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing) => panic!("{other:?}"),
+            | EntryResult::NothingToReport) => panic!("{other:?}"),
         }
     }
 }
@@ -112,16 +112,20 @@ fn attestations_are_stored_in_order_and_survive_flushes_crashes_and_snapshots() 
         let page = state.attestations(4, 2).unwrap();
         assert_eq!(page.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [4, 5]);
         let status = state.proof_status();
-        assert_eq!((status.attestations, status.attested_batch, status.required), (9, newest, 2));
+        assert_eq!((status.attestation_count, status.attested_batch, status.required_prover_count), (9, newest, 2));
         for batch in 1..=newest {
-            let attestations = state.attestations_of(batch).unwrap();
+            let attestations = state.attestations_for_batch(batch).unwrap();
             assert_eq!(
                 attestations.iter().map(|(_, it)| it.prover).collect::<BTreeSet<_>>(),
                 provers.iter().copied().collect()
             );
         }
         assert!(
-            status.provers.values().flatten().all(|progress| progress.alarm.is_none() && progress.proved == newest)
+            status
+                .progress_by_prover
+                .values()
+                .flatten()
+                .all(|progress| progress.alarm.is_none() && progress.proved_batch_count == newest)
         );
     };
     check(replica.state());
@@ -139,7 +143,7 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     let mut replica = TestReplica::new();
     let mut prover = TestProver::new(50);
     let first = prover.attest(replica.state());
-    assert!(matches!(replica.attest(&first), Err(AttestationRefusal::Fault(_))), "not configured");
+    assert!(matches!(replica.attest(&first), Err(AttestationRefusal::Invalid(_))), "not configured");
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party()])));
     assert_eq!(replica.attest(&first), Ok(()));
     assert!(matches!(replica.attest(&first), Err(AttestationRefusal::OutOfSequence { .. })), "a repetition");
@@ -167,15 +171,15 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     assert_eq!(replica.attest(&sign(&foreign)), Err(AttestationRefusal::OtherLedger));
     assert!(matches!(replica.attest(&sign(&ahead)), Err(AttestationRefusal::AheadOfLedger { .. })));
     assert!(matches!(replica.attest(&sign(&unlinked)), Err(AttestationRefusal::OutOfSequence { .. })));
-    assert!(matches!(replica.attest(&canonical_bytes(&forged)), Err(AttestationRefusal::Fault(_))));
-    assert_eq!(replica.state().proof_status().attestations, 1);
+    assert!(matches!(replica.attest(&canonical_bytes(&forged)), Err(AttestationRefusal::Invalid(_))));
+    assert_eq!(replica.state().proof_status().attestation_count, 1);
     assert_eq!(replica.attest(&sign(&next)), Ok(()));
     assert!(!replica.state().is_last_attestation(&first));
 }
 
 /// Submits three correctly signed attestations that do not continue the prover's chain. Returns the names of the cases
 /// that the replica wrongly accepts.
-fn accepted_out_of_chain() -> Vec<&'static str> {
+fn wrongly_accepted_attestations() -> Vec<&'static str> {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party()])));
     let mut prover = TestProver::new(50);
@@ -194,7 +198,7 @@ fn accepted_out_of_chain() -> Vec<&'static str> {
 
 #[test]
 fn a_provers_chain_has_no_gap_no_branch_and_no_repetition() {
-    assert_eq!(accepted_out_of_chain(), Vec::<&str>::new());
+    assert_eq!(wrongly_accepted_attestations(), Vec::<&str>::new());
 }
 
 /// Checks that the attestation chain test detects the injected bug `AttestationLinkUnchecked`.
@@ -203,18 +207,18 @@ fn a_provers_chain_has_no_gap_no_branch_and_no_repetition() {
 fn injected_bugs_are_detected() {
     let bug = injected_bugs::InjectedBug::AttestationLinkUnchecked;
     injected_bugs::inject(Some(bug));
-    let stored = accepted_out_of_chain();
+    let stored = wrongly_accepted_attestations();
     injected_bugs::inject(None);
     assert_eq!(stored, ["a repetition", "one without its predecessor", "a gap"]);
     println!(
         "| `{bug}` | {} | `crates/state/tests/suite/attestations.rs` | invariant 11 | case 1 |",
         bug.sentence()
     );
-    assert_eq!(accepted_out_of_chain(), Vec::<&str>::new(), "without it nothing is found");
+    assert_eq!(wrongly_accepted_attestations(), Vec::<&str>::new(), "without it nothing is found");
 }
 
 #[test]
-fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed() {
+fn a_refutation_or_a_contradicting_proof_raises_an_alarm_until_its_prover_is_removed() {
     let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "a node is faulty")));
     let forgeries: [&dyn Fn(&mut Findings); 3] = [
         &|findings| findings.verdict = refuted.clone(),
@@ -234,7 +238,8 @@ fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed
         assert_eq!(replica.attest(&forgery), Ok(()), "it is evidence");
         replica.crash_and_recover();
         let status = replica.state().proof_status();
-        let alarm = |party: &Party| status.provers[party].as_ref().and_then(|progress| progress.alarm.clone());
+        let alarm =
+            |party: &Party| status.progress_by_prover[party].as_ref().and_then(|progress| progress.alarm.clone());
         assert_eq!(alarm(&key(50).party()), None);
         let raised = alarm(&key(51).party()).unwrap();
         assert!(raised.batch == 1 && raised.description.contains(expected_text), "{raised:?}");
@@ -242,7 +247,7 @@ fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed
         replica.apply(LogPayload::Configure(removal));
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(51).party()])));
         let status = replica.state().proof_status();
-        assert!(status.provers.values().flatten().all(|progress| progress.alarm.is_none()));
+        assert!(status.progress_by_prover.values().flatten().all(|progress| progress.alarm.is_none()));
     }
 }
 
@@ -311,13 +316,13 @@ fn attestations_of_pruned_batches_are_deleted() {
     replica.state().flush().unwrap();
     let earliest = replica.state().earliest_batch();
     assert!(earliest > 50);
-    assert!(matches!(replica.state().attestations_of(1), Err(StateFault::Pruned { .. })));
+    assert!(matches!(replica.state().attestations_for_batch(1), Err(StateFault::Pruned { .. })));
     let stored = replica.state().attestations(0, 1_000).unwrap();
     let attestations: Vec<Attestation> =
         stored.iter().map(|(_, bytes)| Attestation::try_from_slice(bytes).unwrap()).collect();
     assert_eq!(attestations[0].findings.statement.last_batch, earliest);
     assert_eq!(attestations.len() * 2, replica.rows(Table::Attestations).len());
-    assert_eq!(replica.state().proof_status().attestations, 100);
+    assert_eq!(replica.state().proof_status().attestation_count, 100);
 }
 
 /// Checks that a prover can submit an attestation after a long outage, even if the attested batches have since been
@@ -414,31 +419,31 @@ pub(crate) fn join_findings(singles: &[Findings], batches: std::ops::RangeInclus
 /// same batch.
 #[test]
 fn replicas_find_the_same_contradiction_however_often_they_flush() {
-    const WIDTH: usize = 600;
-    const BATCHES: usize = WIDTH + 1_023;
+    const DISPUTED_BATCH: usize = 600;
+    const BATCH_COUNT: usize = DISPUTED_BATCH + 1_023;
     let (mut unflushed, mut flushing) = (TestReplica::new(), TestReplica::new());
     let apply_to_both = |unflushed: &mut TestReplica, flushing: &mut TestReplica, payload: LogPayload| {
         let (one, other) = (unflushed.apply(payload.clone()), flushing.apply(payload));
         assert_eq!(format!("{one:?}"), format!("{other:?}"));
         assert_eq!(unflushed.state().proof_status(), flushing.state().proof_status());
         match one {
-            EntryResult::Attested(result) => result.unwrap(),
-            EntryResult::Applied { .. }
-            | EntryResult::NotAdmitted(_)
-            | EntryResult::Configured { .. }
+            EntryResult::AttestationProcessed(result) => result.unwrap(),
+            EntryResult::BundleApplied { .. }
+            | EntryResult::BundleNotAdmitted(_)
+            | EntryResult::ConfigurationProcessed { .. }
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing => None,
+            | EntryResult::NothingToReport => None,
         }
     };
     let provers = [50, 51, 52, 53].map(|number| key(number).party()).to_vec();
     apply_to_both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
     let [mut one, mut two, mut wide, mut late, mut reader] = [50, 51, 52, 53, 54].map(TestProver::new);
-    for batch in usize::try_from(unflushed.state().head().batch).unwrap() + 1..=BATCHES {
+    for batch in usize::try_from(unflushed.state().head().batch).unwrap() + 1..=BATCH_COUNT {
         let keep = Some(1_000_000_000 + u64::try_from(batch).unwrap());
         apply_to_both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::KeepHistory(keep)));
     }
     let singles: Vec<Findings> =
-        (1..).take(BATCHES).map(|batch| reader.findings_up_to(unflushed.state(), batch, Verdict::Proved)).collect();
+        (1..).take(BATCH_COUNT).map(|batch| reader.findings_up_to(unflushed.state(), batch, Verdict::Proved)).collect();
     for (number, single) in singles.iter().enumerate() {
         for prover in [&mut one, &mut two] {
             let attestation = prover.sign(Findings { predecessor: prover.last_hash, ..single.clone() });
@@ -448,21 +453,22 @@ fn replicas_find_the_same_contradiction_however_often_they_flush() {
             flushing.state().flush().unwrap();
         }
     }
-    let before = wide.sign(join_findings(&singles, 1..=WIDTH - 1));
+    let before = wide.sign(join_findings(&singles, 1..=DISPUTED_BATCH - 1));
     assert_eq!(apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(before)), None);
-    let mut forgery = Findings { predecessor: wide.last_hash, ..join_findings(&singles, WIDTH..=BATCHES) };
+    let mut forgery = Findings { predecessor: wide.last_hash, ..join_findings(&singles, DISPUTED_BATCH..=BATCH_COUNT) };
     forgery.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]);
     let forgery = wide.sign(forgery);
     assert!(apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(forgery)).is_some());
     flushing.state().flush().unwrap();
 
-    let honest_attestation = late.sign(join_findings(&singles, 1..=WIDTH));
+    let honest_attestation = late.sign(join_findings(&singles, 1..=DISPUTED_BATCH));
     let raised = apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(honest_attestation)).unwrap();
     assert_eq!(
         raised.description,
-        format!("it proved batch {WIDTH} from other evidence than prover {}", wide.key.party())
+        format!("it proved batch {DISPUTED_BATCH} from other evidence than prover {}", wide.key.party())
     );
-    let reported = |replica: &TestReplica| replica.state().attestations_of(u64::try_from(WIDTH).unwrap()).unwrap();
+    let reported =
+        |replica: &TestReplica| replica.state().attestations_for_batch(u64::try_from(DISPUTED_BATCH).unwrap()).unwrap();
     assert_eq!(reported(&unflushed).len(), 4);
     assert_eq!(reported(&unflushed), reported(&flushing));
 }

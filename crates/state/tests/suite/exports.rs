@@ -8,19 +8,21 @@ use ledger::governance::GovernedChange;
 use ledger::protocol::Protocol;
 use ledger::{LogTime, ReferenceTarget, Unlock};
 use proptest::prelude::*;
-use state::{ChunkEntry, FlushSize, LedgerState, StateExport, StateFault, StateHashes, StatePart};
+use state::{ChunkEntry, FlushThresholds, LedgerState, StateExport, StateFault, StateHashes, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
 use crate::attestations::TestProver;
-use crate::governance::{governed_replica, reincarnate, set_governors, sign_change, try_configure, ungoverned_replica};
+use crate::governance::{
+    governed_replica, set_governors, set_incarnation, sign_change, try_configure, ungoverned_replica,
+};
 use crate::proposals::{close_proposal, propose};
-use crate::pruning::redo;
+use crate::pruning::apply_missing_batches;
 use crate::references::{RetentionStep, apply_step, reference, reference_status, retention_step, with_notes};
 use crate::support::{TestReplica, all_holdings, asset, issue, key};
 
 pub(crate) fn compute_hashes(export: &StateExport) -> StateHashes {
     while export.hashes().is_none() {
-        export.advance().unwrap();
+        export.advance_hashing().unwrap();
     }
     export.hashes().unwrap()
 }
@@ -44,7 +46,7 @@ pub(crate) fn import(state: &LedgerState, export: &StateExport, parts: &[StatePa
         for (number, entry) in export.chunks(*part).unwrap().iter().enumerate() {
             let chunk = export.chunk(*part, number)?.unwrap();
             assert_eq!(ChunkEntry::from_chunk(&chunk), *entry);
-            import.add(*part, &chunk)?;
+            import.add_chunk(*part, &chunk)?;
         }
     }
     assert_eq!(Some(state.complete_import(&import)?), export.position());
@@ -58,7 +60,7 @@ fn apply_signed_change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedCha
 
 #[derive(Debug, Clone)]
 enum ExportStep {
-    Memory(RetentionStep),
+    Retention(RetentionStep),
     /// Makes a proposal, and then settles or withdraws it according to the `Unlock`. `None` leaves the proposal open.
     Propose(Option<Unlock>),
     Attest,
@@ -67,26 +69,26 @@ enum ExportStep {
 fn export_step() -> impl Strategy<Value = ExportStep> {
     let ending = proptest::option::of(prop_oneof![Just(Unlock::Settle), Just(Unlock::Withdraw)]);
     prop_oneof![
-        10 => retention_step().prop_map(ExportStep::Memory),
+        10 => retention_step().prop_map(ExportStep::Retention),
         2 => ending.prop_map(ExportStep::Propose),
         1 => Just(ExportStep::Attest),
     ]
 }
 
-fn take_step(replica: &mut TestReplica, step: &ExportStep) {
+fn apply_export_step(replica: &mut TestReplica, step: &ExportStep) {
     let is_governed = replica.state().governed_settings().is_some();
     match step {
-        ExportStep::Memory(RetentionStep::KeepHistory(seconds)) if is_governed => {
+        ExportStep::Retention(RetentionStep::SetHistoryRetention(seconds)) if is_governed => {
             apply_signed_change(replica, |change| {
                 change.after.keep_history_ms = seconds.map(|seconds| seconds * 1_000)
             });
         }
-        ExportStep::Memory(RetentionStep::KeepReferences(seconds)) if is_governed => {
+        ExportStep::Retention(RetentionStep::SetReferenceRetention(seconds)) if is_governed => {
             apply_signed_change(replica, |change| {
                 change.after.keep_references_ms = seconds.map(|seconds| seconds * 1_000)
             });
         }
-        ExportStep::Memory(step) => drop(apply_step(replica, step)),
+        ExportStep::Retention(step) => drop(apply_step(replica, step)),
         ExportStep::Propose(ending) => {
             for party in [1, 2] {
                 replica.submit(&[with_notes(replica, &issue(0, party, 100), 0, Vec::new())]);
@@ -109,7 +111,7 @@ fn take_step(replica: &mut TestReplica, step: &ExportStep) {
 /// Upgrades a replica to the newest protocol version and appoints governors.
 fn appoint_governors(replica: &mut TestReplica) {
     replica.raise_protocol();
-    reincarnate(replica, 1);
+    set_incarnation(replica, 1);
     let appointment = sign_change(replica, set_governors, &[71, 72]).carrier();
     assert!(try_configure(replica, appointment));
 }
@@ -134,11 +136,11 @@ proptest! {
         });
         let (redone, imported, mut prover) = (TestReplica::new(), TestReplica::new(), TestProver::new(50));
         let mut attestations = std::collections::VecDeque::from([prover.attest(lazy.state())]);
-        redo(redone.state(), lazy.state());
+        apply_missing_batches(redone.state(), lazy.state());
         let mut sealed = None;
         for (index, step) in steps.iter().enumerate() {
             for replica in [&mut lazy, &mut flushing] {
-                take_step(replica, step);
+                apply_export_step(replica, step);
                 if matches!(step, ExportStep::Attest) {
                     attestations.iter().for_each(|it| drop(replica.apply(LogPayload::Attest(it.clone()))));
                 }
@@ -152,15 +154,15 @@ proptest! {
                 }
                 if redone.state().head() != lazy.state().head() {
                     attestations.push_back(prover.attest(lazy.state()));
-                    redo(redone.state(), lazy.state());
+                    apply_missing_batches(redone.state(), lazy.state());
                 }
             }
-            flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
-            if matches!(step, ExportStep::Memory(RetentionStep::Flush)) {
+            flushing.set_flush_size(FlushThresholds { bytes: 0, ..FlushThresholds::default() });
+            if matches!(step, ExportStep::Retention(RetentionStep::Flush)) {
                 flushing.state().flush().unwrap();
                 flushing.state().flush().unwrap();
                 flushing.compact();
-            } else if matches!(step, ExportStep::Memory(RetentionStep::Crash)) && sealed.is_none() {
+            } else if matches!(step, ExportStep::Retention(RetentionStep::Crash)) && sealed.is_none() {
                 flushing.crash_and_recover();
             }
             for number in 0..8 {
@@ -169,7 +171,7 @@ proptest! {
             if index > governed_from && index % 20 == 15 {
                 [&mut lazy, &mut flushing].into_iter().for_each(TestReplica::apply_snapshot_point);
                 let statuses: Vec<_> = (0..8).map(|number| reference_status(&lazy, 0, number)).collect();
-                sealed = Some((redone.state().restore_point(&|_| {}).unwrap(), statuses, all_holdings(lazy.state(), 1, 50)));
+                sealed = Some((redone.state().compute_restore_point(&|_| {}).unwrap(), statuses, all_holdings(lazy.state(), 1, 50)));
             } else if let Some((point, statuses, holdings)) = sealed.take_if(|_| index % 20 == 19) {
                 let (export, other) = (newest_export(flushing.state()), newest_export(lazy.state()));
                 let hashes = compute_hashes(&export);
@@ -193,15 +195,17 @@ fn populated_replica() -> TestReplica {
     });
     let mut prover = TestProver::new(50);
     for round in 0..5 {
-        let memory = [
+        let retention_steps = [
             RetentionStep::Pay(round),
-            RetentionStep::Describe,
+            RetentionStep::DescribeAsset,
             RetentionStep::Settle(round.try_into().unwrap(), false),
         ];
-        for step in
-            memory.map(ExportStep::Memory).into_iter().chain([None, Some(Unlock::Withdraw)].map(ExportStep::Propose))
+        for step in retention_steps
+            .map(ExportStep::Retention)
+            .into_iter()
+            .chain([None, Some(Unlock::Withdraw)].map(ExportStep::Propose))
         {
-            take_step(&mut replica, &step);
+            apply_export_step(&mut replica, &step);
         }
         let attestation = prover.attest(replica.state());
         replica.apply(LogPayload::Attest(attestation));
@@ -214,7 +218,7 @@ fn populated_replica() -> TestReplica {
 
 #[test]
 #[ignore = "long"]
-fn no_row_can_be_added_changed_or_dropped_unnoticed() {
+fn adding_changing_or_deleting_any_row_changes_the_state_hashes() {
     let (source, replica) = (populated_replica(), TestReplica::new());
     import(replica.state(), &export_now(source.state()), &StatePart::ALL).unwrap();
     let kv = &replica.state.as_ref().unwrap().1;
@@ -223,7 +227,7 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
         replica.state().export_snapshot(&*snapshot).ok()?;
         let export = replica.state().exports().pop().unwrap();
         while export.hashes().is_none() {
-            export.advance().ok()?;
+            export.advance_hashing().ok()?;
         }
         export.hashes()
     };
@@ -234,7 +238,7 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
         let kind = |(key, value): &(bytes::Bytes, bytes::Bytes)| match table {
             Table::Meta => key[..4].to_vec(),
             Table::Transactions => vec![key.len().try_into().unwrap(), u8::from(key.len() == 32 && value[16] == 7)],
-            Table::Live
+            Table::Unspent
             | Table::Owners
             | Table::Spent
             | Table::Batches
@@ -259,7 +263,7 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
                 assert_ne!(hashes().as_ref(), Some(&honest), "{table:?} {key:?} {forged:?}");
             }
             write(&key, Some(&value));
-            if matches!(table, Table::Live | Table::Owners) {
+            if matches!(table, Table::Unspent | Table::Owners) {
                 write(&[&key[..], &[1]].concat(), Some(&value));
                 assert_ne!(hashes().as_ref(), Some(&honest), "one more in {table:?}");
                 write(&[&key[..], &[1]].concat(), None);
@@ -280,20 +284,23 @@ fn an_import_without_indexes_rebuilds_them_from_retained_history() {
     let open = |state: &LedgerState| state.proposals(&key(2).party(), None, 100).unwrap().proposals;
     let (all, rebuilt) = (open(source.state()), open(replica.state()));
     assert!(!rebuilt.is_empty() && rebuilt.iter().all(|proposal| all.contains(proposal)));
-    assert_eq!(replica.state().description(&asset()).unwrap(), source.state().description(&asset()).unwrap());
+    assert_eq!(
+        replica.state().asset_description(&asset()).unwrap(),
+        source.state().asset_description(&asset()).unwrap()
+    );
 }
 
 #[test]
 fn an_import_is_refused_if_it_is_older_incomplete_or_hides_rows_in_another_part() {
     let mut replica = populated_replica();
     let older = export_now(replica.state());
-    take_step(&mut replica, &ExportStep::Memory(RetentionStep::Wait(1)));
+    apply_export_step(&mut replica, &ExportStep::Retention(RetentionStep::Wait(1)));
     let (head, newer) = (replica.state().head(), export_now(replica.state()));
     let refusal = |export, parts: &[StatePart]| import(replica.state(), export, parts).unwrap_err().to_string();
     assert!(refusal(&older, &StatePart::ALL).contains("older"));
     assert!(refusal(&newer, &[StatePart::Ledger, StatePart::Cluster]).contains("incomplete"));
     let outputs = newer.chunk(StatePart::Ledger, 1).unwrap().unwrap();
-    let hidden = replica.state().begin_import().unwrap().add(StatePart::Proofs, &outputs);
+    let hidden = replica.state().begin_import().unwrap().add_chunk(StatePart::Proofs, &outputs);
     assert!(matches!(hidden, Err(StateFault::ImportRefused(_))));
     assert_eq!(replica.state().head(), head);
 }
@@ -318,9 +325,9 @@ fn large_tables_are_exported_in_many_chunks() {
 /// The state hash must not change between releases, because governors sign it and nodes running different releases
 /// compare it.
 #[test]
-fn the_hash_of_a_state_is_fixed() {
+fn the_state_hash_matches_its_golden_value() {
     assert_eq!(
-        populated_replica().state().restore_point(&|_| {}).unwrap().state.to_string(),
+        populated_replica().state().compute_restore_point(&|_| {}).unwrap().state.to_string(),
         "bf5452f0bd8aff394e396c8487b2943dfcdd6ace8dc1d543137a98f705fbb7bd"
     );
 }

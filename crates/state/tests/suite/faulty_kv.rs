@@ -9,7 +9,7 @@ use bytes::Bytes;
 use seams::sync::Mutex;
 use storage::{
     KvChanges, KvOptions, KvStore, Manifest, RocksKv, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table,
-    WriteOptions, WrittenPart,
+    WriteOptions, WriteProgress,
 };
 
 /// A key-value store wrapper for tests. It can run hooks during reads and checkpoints, fail scans and writes, and make
@@ -17,11 +17,11 @@ use storage::{
 pub(crate) struct FaultyKv {
     kv: Arc<RocksKv>,
     /// A hook that runs after each read, except for reads made by the hook itself.
-    pub(crate) after_read: Mutex<Option<Box<dyn FnMut() + Send>>>,
-    pub(crate) during_checkpoint: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-    pub(crate) scan_fails: AtomicBool,
-    pub(crate) writes_fail: AtomicBool,
-    pub(crate) extra_write_parts: AtomicUsize,
+    pub(crate) after_read_hook: Mutex<Option<Box<dyn FnMut() + Send>>>,
+    pub(crate) checkpoint_hook: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    pub(crate) should_fail_next_scan: AtomicBool,
+    pub(crate) should_fail_writes: AtomicBool,
+    pub(crate) extra_write_pause_count: AtomicUsize,
 }
 
 impl FaultyKv {
@@ -32,23 +32,23 @@ impl FaultyKv {
     pub(crate) fn wrap(kv: Arc<RocksKv>) -> Arc<Self> {
         Arc::new(Self {
             kv,
-            after_read: Mutex::new(None),
-            during_checkpoint: Mutex::new(None),
-            scan_fails: AtomicBool::new(false),
-            writes_fail: AtomicBool::new(false),
-            extra_write_parts: AtomicUsize::new(0),
+            after_read_hook: Mutex::new(None),
+            checkpoint_hook: Mutex::new(None),
+            should_fail_next_scan: AtomicBool::new(false),
+            should_fail_writes: AtomicBool::new(false),
+            extra_write_pause_count: AtomicUsize::new(0),
         })
     }
 
     fn run_read_hook<T>(&self, result: T) -> T {
-        if let Some(mut hook) = self.after_read.try_lock() {
+        if let Some(mut hook) = self.after_read_hook.try_lock() {
             hook.iter_mut().for_each(|hook| hook());
         }
         result
     }
 
     fn check_writes(&self) -> Result<(), StorageFault> {
-        if self.writes_fail.load(Ordering::Relaxed) { Err(StorageFault::Stopped) } else { Ok(()) }
+        if self.should_fail_writes.load(Ordering::Relaxed) { Err(StorageFault::Stopped) } else { Ok(()) }
     }
 }
 
@@ -74,7 +74,7 @@ impl KvStore for FaultyKv {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        if self.scan_fails.swap(false, Ordering::Relaxed) {
+        if self.should_fail_next_scan.swap(false, Ordering::Relaxed) {
             return Err(StorageFault::Stopped);
         }
         self.run_read_hook(self.kv.scan(table, prefix, from, limit))
@@ -82,9 +82,12 @@ impl KvStore for FaultyKv {
 
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.check_writes()?;
-        while self.extra_write_parts.load(Ordering::Relaxed) > 0 {
-            (write_options.pause)(WrittenPart { duration: Duration::from_secs(3_600), written_bytes: 1 << 40 });
-            self.extra_write_parts.fetch_sub(1, Ordering::Relaxed);
+        while self.extra_write_pause_count.load(Ordering::Relaxed) > 0 {
+            (write_options.pause_between_chunks)(WriteProgress {
+                chunk_duration: Duration::from_secs(3_600),
+                written_bytes: 1 << 40,
+            });
+            self.extra_write_pause_count.fetch_sub(1, Ordering::Relaxed);
         }
         self.kv.write(write_options, emit)
     }
@@ -104,14 +107,17 @@ impl KvStore for FaultyKv {
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let checkpoint = self.kv.checkpoint(label, on_taken)?;
-        if let Some(during_checkpoint) = self.during_checkpoint.lock().take() {
+        if let Some(during_checkpoint) = self.checkpoint_hook.lock().take() {
             during_checkpoint();
         }
         Ok(checkpoint)
     }
 
-    fn detach(&self, content: storage::DetachedContent<'_>) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
-        self.kv.detach(content)
+    fn create_detached_tables(
+        &self,
+        content: storage::DetachedContent<'_>,
+    ) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
+        self.kv.create_detached_tables(content)
     }
 
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {

@@ -9,11 +9,13 @@ use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
 use ledger::parallel::Serial;
 use ledger::transaction::SupplyChange;
 use ledger::{Intent, Limits, LogTime, Movements, Quantity, RecordedOutcome};
-use state::{FlushSize, LedgerState, StateFault};
+use state::{FlushThresholds, LedgerState, StateFault};
 use storage::Table;
 
 use crate::faulty_kv::FaultyKv;
-use crate::support::{TestReplica, all_holdings, asset, identity, key, open, position, restore_snapshot, transaction};
+use crate::support::{
+    TestReplica, all_holdings, asset, identity, key, open_state, position, restore_snapshot, transaction,
+};
 
 fn apply_validator_change(state: &LedgerState, index: u64) {
     let change = ConfigurationChange::AddValidators(vec![key(u8::try_from(index).unwrap()).party()]);
@@ -31,7 +33,7 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
     let snapshot_head = state.head();
     let (done, written) = mpsc::channel();
     let writer = Arc::clone(&state);
-    *kv.during_checkpoint.lock() = Some(Box::new(move || {
+    *kv.checkpoint_hook.lock() = Some(Box::new(move || {
         std::thread::spawn(move || {
             apply_validator_change(&writer, 2);
             done.send(writer.flush().is_ok())
@@ -46,20 +48,20 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
 
 #[test]
 fn a_large_paced_flush_completes_with_or_without_a_waiter() {
-    const OUTPUTS: i128 = 1_000;
+    const OUTPUTS_PER_TRANSACTION: i128 = 1_000;
     // Use enough transactions to produce more than two megabytes of rows, so that the flush is split into several
     // writes.
-    const TRANSACTIONS: u64 = 6;
+    const TRANSACTIONS_PER_FLUSH: u64 = 6;
     let mut replica = TestReplica::new();
     for round in 0..4 {
-        for number in 0..TRANSACTIONS {
-            let owners = (0..OUTPUTS).map(|number| key(u8::try_from(number % 7).unwrap()).party());
+        for number in 0..TRANSACTIONS_PER_FLUSH {
+            let owners = (0..OUTPUTS_PER_TRANSACTION).map(|number| key(u8::try_from(number % 7).unwrap()).party());
             let movements = Movements {
                 outputs: owners.map(|owner| position(owner, 1)).collect(),
-                supply: vec![SupplyChange { asset: asset(), quantity: Quantity::new(OUTPUTS) }],
+                supply: vec![SupplyChange { asset: asset(), quantity: Quantity::new(OUTPUTS_PER_TRANSACTION) }],
                 ..Movements::default()
             };
-            let issue = transaction(round * TRANSACTIONS + number, Intent::Movements(movements), &[key(0)]);
+            let issue = transaction(round * TRANSACTIONS_PER_FLUSH + number, Intent::Movements(movements), &[key(0)]);
             assert!(replica.submit(&[issue]).iter().all(RecordedOutcome::is_committed));
         }
         let state = replica.state();
@@ -82,7 +84,7 @@ fn a_large_paced_flush_completes_with_or_without_a_waiter() {
 #[test]
 fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
     // Simulate so many pauses that the flush would take minutes unless it stops pausing.
-    const PARTS: usize = 1_000;
+    const PAUSE_COUNT: usize = 1_000;
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
     let state = Arc::new(LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap());
@@ -95,9 +97,9 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
     let interrupts: [fn(&LedgerState); 2] = [|state| state.flush().unwrap(), LedgerState::stop_pacing];
     for (index, interrupt) in (1..).zip(interrupts) {
         apply_validator_change(&state, index);
-        kv.extra_write_parts.store(PARTS, Ordering::Relaxed);
+        kv.extra_write_pause_count.store(PAUSE_COUNT, Ordering::Relaxed);
         let paced = in_thread(LedgerState::flush_paced);
-        while kv.extra_write_parts.load(Ordering::Relaxed) == PARTS {
+        while kv.extra_write_pause_count.load(Ordering::Relaxed) == PAUSE_COUNT {
             std::thread::yield_now();
         }
         let shared = Arc::clone(&state);
@@ -110,20 +112,21 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
 #[test]
 fn the_number_of_entries_alone_makes_a_flush_due() {
     let path = tempfile::tempdir().unwrap();
-    let state = open(path.path()).with_flush_size(FlushSize { entries: 10, ..FlushSize::default() });
+    let state = open_state(path.path())
+        .with_flush_thresholds(FlushThresholds { entry_count: 10, ..FlushThresholds::default() });
     (1..=9).for_each(|index| apply_validator_change(&state, index));
-    assert_eq!(state.fill_percent(), 90);
+    assert_eq!(state.overlay_fill_percent(), 90);
     state.flush().unwrap();
-    assert_eq!(state.fill_percent(), 0);
+    assert_eq!(state.overlay_fill_percent(), 0);
 }
 
 #[test]
-fn a_flush_that_could_not_read_loses_nothing_when_the_next_one_succeeds() {
+fn a_read_error_during_a_flush_loses_no_changes() {
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
     let state = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
     apply_validator_change(&state, 1);
-    kv.scan_fails.store(true, Ordering::Relaxed);
+    kv.should_fail_next_scan.store(true, Ordering::Relaxed);
     assert!(state.flush().is_err());
     apply_validator_change(&state, 2);
     state.flush().unwrap();
@@ -142,7 +145,7 @@ fn changes_stay_readable_after_repeated_failed_flushes() {
     let kv = FaultyKv::new(path.path());
     let state = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
     apply_validator_change(&state, 1);
-    kv.writes_fail.store(true, Ordering::Relaxed);
+    kv.should_fail_writes.store(true, Ordering::Relaxed);
     for index in 2..5 {
         assert!(state.flush().is_err());
         apply_validator_change(&state, index);

@@ -19,19 +19,19 @@ use state::{EntryResult, Incarnation, StateFault};
 
 use crate::support::{TestReplica, catch_up_replay, identity, issue, key, restore_snapshot};
 
-type Edit = fn(&mut GovernedChange);
+type ChangeEditor = fn(&mut GovernedChange);
 
 fn party(number: u8) -> Party {
     key(number).party()
 }
 
-pub(crate) fn reincarnate(replica: &TestReplica, byte: u8) {
+pub(crate) fn set_incarnation(replica: &TestReplica, byte: u8) {
     let incarnation: Incarnation = borsh::from_slice(&[byte; 16]).unwrap();
-    replica.state().reincarnate(incarnation, replica.state().position().unwrap()).unwrap();
+    replica.state().assign_new_incarnation(incarnation, replica.state().position().unwrap()).unwrap();
 }
 
 pub(crate) fn sign_change(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
-    let mut change = GovernedChange::prepare(&replica.state().governance([1, 2]), replica.now());
+    let mut change = GovernedChange::prepare(&replica.state().governance_status([1, 2]), replica.now());
     edit(&mut change);
     let mut signed = change.unsigned();
     signers.iter().for_each(|signer| signed.sign(&key(*signer)));
@@ -39,7 +39,10 @@ pub(crate) fn sign_change(replica: &TestReplica, edit: impl Fn(&mut GovernedChan
 }
 
 pub(crate) fn try_configure(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
-    matches!(replica.apply(LogPayload::Configure(change)), EntryResult::Configured { changed: true })
+    matches!(
+        replica.apply(LogPayload::Configure(change)),
+        EntryResult::ConfigurationProcessed { has_changed: true }
+    )
 }
 
 pub(crate) fn set_governors(change: &mut GovernedChange) {
@@ -57,7 +60,7 @@ pub(crate) fn ungoverned_replica(protocol: Protocol) -> TestReplica {
             ConfigurationChange::RegisterNode { node: node.into(), key: party(50 + node) }
         ));
     }
-    reincarnate(&replica, 1);
+    set_incarnation(&replica, 1);
     replica
 }
 
@@ -69,7 +72,7 @@ pub(crate) fn governed_replica() -> TestReplica {
     replica
 }
 
-fn replay_of(replica: &TestReplica) -> Replay {
+fn replay_from_genesis(replica: &TestReplica) -> Replay {
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
     catch_up_replay(&mut replay, replica.state());
     replay
@@ -85,9 +88,9 @@ fn replay_finding(replay: &Replay, head: Head, change: ConfigurationChange) -> O
 }
 
 #[test]
-fn no_change_without_signatures_takes_effect_or_is_proved() {
+fn an_unsigned_change_has_no_effect_and_is_refuted_by_a_replay() {
     let mut replica = governed_replica();
-    let (replay, head) = (replay_of(&replica), replica.state().head());
+    let (replay, head) = (replay_from_genesis(&replica), replica.state().head());
     for change in [
         ConfigurationChange::AddValidators(vec![party(66)]),
         ConfigurationChange::RemoveValidators(vec![party(51)]),
@@ -105,13 +108,13 @@ fn no_change_without_signatures_takes_effect_or_is_proved() {
 }
 
 #[test]
-fn a_signed_change_is_refused_for_its_first_fault() {
+fn an_invalid_signed_change_is_refused_with_the_first_rule_that_it_breaks() {
     let mut replica = governed_replica();
-    let (replay, head) = (replay_of(&replica), replica.state().head());
-    let take_over: Edit = |change| change.after.governors = Quorum::new(1, [party(66)]);
+    let (replay, head) = (replay_from_genesis(&replica), replica.state().head());
+    let take_over: ChangeEditor = |change| change.after.governors = Quorum::new(1, [party(66)]);
     // Each row lists an edit to the change, the signers, the expected error text, and whether a replay also refutes the
     // change.
-    let table: [(Edit, &[u8], &str, bool); 19] = [
+    let table: [(ChangeEditor, &[u8], &str, bool); 19] = [
         (|_| {}, &[], "0 of the governors have signed", true),
         (|_| {}, &[71], "1 of the governors have signed", true),
         (|_| {}, &[71, 51, 66], "1 of the governors have signed", true),
@@ -187,7 +190,7 @@ fn an_admitted_voter_registers_its_key_once_and_does_not_become_a_validator() {
     let register = |key| ConfigurationChange::RegisterNode { node: 4, key: party(key) };
     assert_eq!([66, 54, 54].map(|key| try_configure(&mut replica, register(key))), [false, true, false]);
     assert!(!replica.state().configuration().validators.keys.contains(&party(54)));
-    assert_eq!(replay_of(&replica).governed_settings(), Some(&admission.change.after));
+    assert_eq!(replay_from_genesis(&replica).governed_settings(), Some(&admission.change.after));
 }
 
 #[test]
@@ -195,13 +198,13 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_its_restore_poi
     let mut replica = governed_replica();
     let prepared_before = sign_change(&replica, |_| {}, &[71, 72]);
     let (_directory, older) = restore_snapshot(&*replica.state().snapshot().unwrap());
-    reincarnate(&replica, 2);
+    set_incarnation(&replica, 2);
     let head = replica.state().head();
-    assert!(replica.state().awaits_governors());
+    assert!(replica.state().awaits_restore_approval());
     let bundle = crate::support::bundle_of(replica.state(), &[issue(1, 1, 5)]);
-    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::Nothing));
-    let point = older.restore_point(&|_| {}).unwrap();
-    assert_eq!((point.head, replica.state().governance([]).restored), (head, Some(point)));
+    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NothingToReport));
+    let point = older.compute_restore_point(&|_| {}).unwrap();
+    assert_eq!((point.head, replica.state().governance_status([]).restored), (head, Some(point)));
     let approval = |point, signers: &[u8]| sign_change(&replica, |change| change.restored = point, signers);
     let other_head = approval(Some(RestorePoint::new(Head { batch: 1, ..head }, point.state)), &[71, 72]);
     let other_state = approval(Some(RestorePoint::new(head, Hash::from_bytes([0; 32]))), &[71, 72]);
@@ -212,10 +215,10 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_its_restore_poi
     let approval = sign_change(&replica, |_| {}, &[71, 72]);
     assert!(try_configure(&mut replica, approval.carrier()));
     assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
-    replay_of(&replica);
+    replay_from_genesis(&replica);
     // Check that a backup taken before the restore can still apply the batches that follow the restore.
     for batch in head.batch + 1..=replica.state().head().batch {
-        older.redo(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
+        older.replay_batch(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
     }
     assert_eq!(older.head(), replica.state().head());
 }
@@ -227,7 +230,7 @@ fn a_binary_stops_at_a_signed_change_to_an_unsupported_protocol() {
         let raise = sign_change(&replica, |change| change.after.protocol = next, &[71, 72]);
         assert!(try_configure(&mut replica, raise.carrier()));
     }
-    let (replay, head) = (replay_of(&replica), replica.state().head());
+    let (replay, head) = (replay_from_genesis(&replica), replica.state().head());
     let raise =
         sign_change(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();
     let entry = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Configure(raise.clone()) }.encode();
@@ -238,13 +241,13 @@ fn a_binary_stops_at_a_signed_change_to_an_unsupported_protocol() {
 }
 
 #[test]
-fn a_certificate_for_a_transaction_of_another_ledger_admits_nothing() {
+fn a_certified_bundle_with_a_transaction_for_another_ledger_is_refused() {
     let mut replica = governed_replica();
     let mut foreign = issue(1, 1, 5);
     foreign.body.cluster = ClusterId::of_name("other");
     foreign.signatures = vec![key(0).sign_transaction(&foreign.body)];
     let bundle = crate::support::bundle_of(replica.state(), &[issue(2, 1, 5), foreign]);
-    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_)));
+    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::BundleNotAdmitted(_)));
     assert_eq!(replica.state().unspent_count(), 0);
 }
 
@@ -260,7 +263,7 @@ enum GovernanceStep {
     Crash,
 }
 
-fn step() -> impl Strategy<Value = GovernanceStep> {
+fn governance_step() -> impl Strategy<Value = GovernanceStep> {
     let keys = |sizes| proptest::collection::btree_set(71_u8..75, sizes);
     let prepare = ((1_u16..3, keys(2..4)), proptest::option::of(10_u64..15), keys(1..5));
     prop_oneof![
@@ -278,9 +281,9 @@ proptest! {
     /// Compares a replica with a model that accepts a change if it is up to date and enough governors have signed it. A
     /// replay checks each step, and is then restarted from its own checkpoint.
     #[test]
-    fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(step(), 60)) {
+    fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(governance_step(), 60)) {
         let mut replica = governed_replica();
-        let mut replay = replay_of(&replica);
+        let mut replay = replay_from_genesis(&replica);
         let mut applied_changes = replica.state().signed_changes(1, 10).unwrap();
         let (mut governors, mut prepared) = ((2, BTreeSet::from([71, 72, 73])), Vec::new());
         for (nonce, step) in (0..).zip(steps) {
@@ -318,7 +321,7 @@ proptest! {
             prop_assert_eq!(replay.governed_settings(), applied_changes.last().map(|last| &last.change.after));
         }
         let (_directory, copy) = restore_snapshot(&*replica.state().snapshot().unwrap());
-        prop_assert_eq!(copy.governance([]), replica.state().governance([]));
+        prop_assert_eq!(copy.governance_status([]), replica.state().governance_status([]));
         prop_assert_eq!(copy.signed_changes(1, 100).unwrap(), applied_changes);
     }
 }

@@ -44,7 +44,7 @@ fn the_first_description_of_an_asset_survives_pruning() {
         |replica: &TestReplica, number| with_expiry(replica.now().plus_millis(10_000), &issue(number, 1, 1), 0);
     let description_with =
         |decimals| ledger::AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals };
-    assert_eq!(replica.state().description(&asset()).unwrap(), None);
+    assert_eq!(replica.state().asset_description(&asset()).unwrap(), None);
     for decimals in 2..6 {
         let describing = with_note(
             &short_lived_issue(&replica, u64::from(decimals)),
@@ -57,12 +57,12 @@ fn the_first_description_of_an_asset_survives_pruning() {
         for number in 0..60 {
             replica.submit(&[short_lived_issue(&replica, 100 * u64::from(decimals) + number)]);
         }
-        assert_eq!(replica.state().description(&asset()).unwrap(), Some(description_with(2)));
+        assert_eq!(replica.state().asset_description(&asset()).unwrap(), Some(description_with(2)));
         if decimals % 2 == 1 {
             replica.state().flush().unwrap();
             replica.compact();
             replica.crash_and_recover();
         }
     }
-    assert_eq!(replica.state().description(&asset()).unwrap(), Some(description_with(2)));
+    assert_eq!(replica.state().asset_description(&asset()).unwrap(), Some(description_with(2)));
 }

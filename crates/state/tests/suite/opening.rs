@@ -12,7 +12,7 @@ use ledger::{ClusterId, Limits, RecordedOutcome, Rejection};
 use state::{EntryResult, LedgerState, StateFault};
 use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
-use crate::support::{TestReplica, all_holdings, identity, issue, open, restore_snapshot};
+use crate::support::{TestReplica, all_holdings, identity, issue, open_state, restore_snapshot};
 
 #[test]
 fn a_snapshot_restores_the_whole_state_elsewhere() {
@@ -28,7 +28,7 @@ fn a_snapshot_restores_the_whole_state_elsewhere() {
 }
 
 #[test]
-fn a_wrong_state_is_neither_opened_nor_restored_from_a_snapshot() {
+fn an_inconsistent_state_is_neither_opened_nor_restored_from_a_snapshot() {
     let mut replica = TestReplica::new();
     for nonce in 0..5 {
         replica.submit(&[issue(nonce, 1, 5)]);
@@ -36,22 +36,22 @@ fn a_wrong_state_is_neither_opened_nor_restored_from_a_snapshot() {
     let lost = all_holdings(replica.state(), 1, 10)[2];
     replica.state().flush().unwrap();
     replica.state = None;
-    let kv = Arc::new(RocksKv::open(replica.path.path(), b"test", KvOptions::default()).unwrap());
+    let kv = Arc::new(RocksKv::open(replica.directory.path(), b"test", KvOptions::default()).unwrap());
     let label = Bytes::from_static(b"any");
-    kv.write(WriteOptions::default(), &|changes| changes.delete(Table::Live, lost.id.as_bytes())).unwrap();
+    kv.write(WriteOptions::default(), &|changes| changes.delete(Table::Unspent, lost.id.as_bytes())).unwrap();
     // the snapshot's files are intact, but the state in them is inconsistent
     let snapshot = kv.checkpoint(label, Box::new(|| ())).unwrap();
     let opened = LedgerState::open(kv, identity(), Limits::V1);
-    assert!(matches!(opened, Err(StateFault::Inconsistent { rows: 4, expected: 5, .. })));
+    assert!(matches!(opened, Err(StateFault::UnspentSetMismatch { found_count: 4, expected_count: 5, .. })));
 
     let directory = tempfile::tempdir().unwrap();
-    let honest = open(directory.path());
+    let honest = open_state(directory.path());
     let mut sink = honest.begin_restore(snapshot.manifest().clone()).unwrap();
     for file in snapshot.manifest().files() {
         let length = usize::try_from(file.length()).unwrap();
         sink.write(file.name(), 0, &snapshot.read(file.name(), 0, length).unwrap()).unwrap();
     }
-    assert!(matches!(honest.finish_restore(sink), Err(StateFault::Inconsistent { .. })));
+    assert!(matches!(honest.finish_restore(sink), Err(StateFault::UnspentSetMismatch { .. })));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     let log_time = replica.now();
     let bytes = LogEntry { log_time, payload: entry.clone() }.encode();
     let (state, kv) = replica.state.take().unwrap();
-    let old = state.with_protocol_newest(Protocol::FIRST).unwrap();
+    let old = state.with_newest_supported_protocol(Protocol::FIRST).unwrap();
     let head = old.head();
     let stopped = old.apply(&Serial, 1, Some(&bytes), Bytes::new()).unwrap_err();
     assert!(matches!(stopped, StateFault::UnreadableEntry { index: 1, .. }), "{stopped}");
@@ -75,7 +75,7 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     drop(old);
     replica.state = Some((LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap(), kv));
 
-    assert!(matches!(replica.apply(entry), EntryResult::Configured { changed: true }));
+    assert!(matches!(replica.apply(entry), EntryResult::ConfigurationProcessed { has_changed: true }));
     replica.state().flush().unwrap();
     let after = core(&replica);
     assert_eq!((after.len(), after.last()), (before.len() + 1, Some(&second.number())));
@@ -83,7 +83,7 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     drop(state);
     let reopened = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
     assert_eq!(reopened.configuration().protocol, second);
-    let refused = reopened.with_protocol_newest(Protocol::FIRST).unwrap_err();
+    let refused = reopened.with_newest_supported_protocol(Protocol::FIRST).unwrap_err();
     assert!(matches!(refused, StateFault::NewerProtocol { .. }), "{refused}");
 
     // this binary refuses a ledger whose version is newer than it supports
@@ -98,8 +98,8 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
 fn a_store_of_another_ledger_is_refused() {
     let replica = TestReplica::new();
     replica.state().flush().unwrap();
-    let path = replica.path.path().to_path_buf();
-    let TestReplica { path: directory, state, .. } = replica;
+    let path = replica.directory.path().to_path_buf();
+    let TestReplica { directory, state, .. } = replica;
     drop(state);
     let kv: Arc<dyn KvStore> = Arc::new(RocksKv::open(&path, b"test", KvOptions::default()).unwrap());
     let other = LedgerIdentity { cluster: ClusterId::of_name("another"), group: 0 };
@@ -115,6 +115,6 @@ fn redo_refuses_a_record_that_does_not_match_its_bundle() {
     let mut forged = BatchRecord::clone(&replica.state().batch(batch).unwrap().unwrap());
     forged.records[0].outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
     assert!(
-        matches!(restored.state().redo(&forged), Err(StateFault::ReplayMismatch { batch: found }) if found == batch)
+        matches!(restored.state().replay_batch(&forged), Err(StateFault::ReplayMismatch { batch: found }) if found == batch)
     );
 }

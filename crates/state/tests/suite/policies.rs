@@ -13,12 +13,12 @@ use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, Sequence};
 use proptest::prelude::*;
-use state::{EntryResult, HoldUpdate, LedgerState, StateFault, StatePart};
+use state::{EntryResult, LedgerState, RestoreHoldUpdate, StateFault, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
 use crate::exports::{compute_hashes, import};
-use crate::governance::reincarnate;
-use crate::pruning::redo;
+use crate::governance::set_incarnation;
+use crate::pruning::apply_missing_batches;
 use crate::support::{TestReplica, bundle_of, bundle_of_bytes, identity, issue, key, restore_snapshot, with_expiry};
 
 /// Builds a signed policy change. `kind` selects the action: 0 sets a policy, 1 starts a recovery, 2 vetoes it, and any
@@ -61,20 +61,20 @@ fn founding_key_entry(replica: &TestReplica) -> Vec<u8> {
 }
 
 fn is_refused(result: &EntryResult) -> bool {
-    matches!(result, EntryResult::Applied { batch: None, refusals, .. } if refusals.len() == 1)
+    matches!(result, EntryResult::BundleApplied { batch: None, policy_refusals: refusals, .. } if refusals.len() == 1)
 }
 
-fn assert_matches(state: &LedgerState, table: &PolicyTable, records: &[PolicyRecord]) {
+fn assert_policies_match(state: &LedgerState, table: &PolicyTable, records: &[PolicyRecord]) {
     let (summary, size) = (state.policy_summary(), state.head().size);
     let pending = table.states.values().filter(|state| state.pending.is_some()).count();
     let counts = [table.states.len(), records.len(), pending].map(|count| u64::try_from(count).unwrap());
     assert_eq!(
-        ([summary.parties, summary.changes, summary.pending_recoveries], summary.clock),
+        ([summary.party_count, summary.change_count, summary.pending_recovery_count], summary.recovery_clock),
         (counts, table.clock)
     );
     for party in (0..4).map(|number| key(number).party()) {
         let party_records: Vec<_> =
-            records.iter().filter(|record| record.signed.change.party == party).cloned().collect();
+            records.iter().filter(|record| record.signed_change.change.party == party).cloned().collect();
         assert_eq!(state.policies(&[party]).unwrap().0, [table.states.get(&party).cloned()]);
         assert_eq!(state.policy_changes(&party, 0, usize::MAX).unwrap(), party_records);
         assert!(state.policy_changes(&party, 1, 2).unwrap().iter().eq(party_records.iter().skip(1).take(2)));
@@ -100,7 +100,7 @@ proptest! {
         table.clock.log_time = replica.state().head().log_time;
         table.advance(replica.now(), &[]);
         replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
-        redo(redone.state(), replica.state());
+        apply_missing_batches(redone.state(), replica.state());
         for (bundle, event) in steps {
             let (log_time, mut changes) = (replica.now(), Vec::new());
             for (party, kind) in bundle {
@@ -108,7 +108,7 @@ proptest! {
                 let (signed, sequence) = (signed_policy_change(party, current, kind), Sequence::new(records.len().try_into().unwrap()));
                 changes.push(signed.clone());
                 if let Ok(state) = PolicyState::after(current, &signed, sequence, table.clock.advanced_to(log_time)) {
-                    records.push(PolicyRecord { sequence, log_time, signed, state });
+                    records.push(PolicyRecord { sequence, log_time, signed_change: signed, state });
                     table.advance(log_time, &records);
                 }
             }
@@ -118,8 +118,8 @@ proptest! {
                 1..=3 => replica.state().flush().unwrap(),
                 _ => {}
             }
-            redo(redone.state(), replica.state());
-            assert_matches(replica.state(), &table, &records);
+            apply_missing_batches(redone.state(), replica.state());
+            assert_policies_match(replica.state(), &table, &records);
         }
         assert!(replica.state().earliest_batch() > 1);
         let ((_directory, installed), imported) = (restore_snapshot(&*replica.state().snapshot().unwrap()), TestReplica::new());
@@ -127,8 +127,8 @@ proptest! {
         let export = replica.state().exports().pop().unwrap();
         import(imported.state(), &export, &StatePart::ALL).unwrap();
         for other in [redone.state(), &installed, imported.state()] {
-            assert_matches(other, &table, &records);
-            assert_eq!(other.restore_point(&|_| {}).unwrap().state, compute_hashes(&export)[&StatePart::Ledger]);
+            assert_policies_match(other, &table, &records);
+            assert_eq!(other.compute_restore_point(&|_| {}).unwrap().state, compute_hashes(&export)[&StatePart::Ledger]);
         }
     }
 }
@@ -208,18 +208,18 @@ fn every_deleted_or_altered_row_is_detected() {
 }
 
 #[test]
-fn an_older_ledger_has_no_policy_rows_and_a_hold_does_not_change_its_hash() {
+fn an_older_ledger_has_no_policy_rows_and_a_restore_hold_does_not_change_its_state_hash() {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(Protocol::PRUNING_WAITS);
     replica.submit(&[issue(0, 1, 1)]);
-    let before = replica.state().restore_point(&|_| {}).unwrap();
+    let before = replica.state().compute_restore_point(&|_| {}).unwrap();
     assert!(!replica.rows(Table::Meta).iter().any(|(key, _)| key.starts_with(b"polic") || key.ends_with(b"hold")));
-    replica.state().begin_hold([]).unwrap();
-    reincarnate(&replica, 1);
+    replica.state().begin_restore_hold([]).unwrap();
+    set_incarnation(&replica, 1);
     replica.crash_and_recover();
-    assert!(replica.state().restore_hold().unwrap().is_closed);
-    assert_eq!(replica.state().restore_point(&|_| {}).unwrap(), before);
-    let entry = HoldUpdate::Resume { unblock: Vec::new() }.encode();
+    assert!(replica.state().restore_hold().unwrap().blocks_all_parties);
+    assert_eq!(replica.state().compute_restore_point(&|_| {}).unwrap(), before);
+    let entry = RestoreHoldUpdate::Resume { parties_to_unblock: Vec::new() }.encode();
     assert_eq!(hex::encode(&entry), "0b0000000000000000050100000000");
     replica.state().apply(&Serial, 0, Some(&entry), Bytes::new()).unwrap();
     assert_eq!(replica.state().restore_hold(), None);

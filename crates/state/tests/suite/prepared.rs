@@ -74,7 +74,7 @@ fn cases_changed_by_preparation() -> Vec<InterveningEntry> {
 }
 
 /// Returns whether a prover's on-disk archive finds a record that was added after its key was prefetched.
-fn archive_finds_later_fact() -> bool {
+fn archive_finds_record_added_after_prefetch() -> bool {
     let parent = tempfile::tempdir().unwrap();
     let archive = state::open_archive(parent.path(), None).unwrap();
     let fact = Fact::Sequenced(ledger::TransactionId::from_bytes([1; 32]), ledger::Sequence::new(1));
@@ -86,8 +86,8 @@ fn archive_finds_later_fact() -> bool {
 }
 
 #[test]
-fn preparation_changes_no_result() {
-    assert!(archive_finds_later_fact());
+fn preparing_an_entry_in_advance_does_not_change_its_result() {
+    assert!(archive_finds_record_added_after_prefetch());
     assert_eq!(cases_changed_by_preparation(), []);
 }
 
@@ -99,8 +99,8 @@ fn injected_bugs_are_detected() {
         cases_changed_by_preparation(),
         [InterveningEntry::InputCreated, InterveningEntry::InputSpent, InterveningEntry::ReferenceUsed]
     );
-    assert!(!archive_finds_later_fact());
-    injected_bugs::inject(Some(injected_bugs::InjectedBug::PreparedUnderOldValidators));
+    assert!(!archive_finds_record_added_after_prefetch());
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::BundleNotRecheckedAfterValidatorChange));
     assert_eq!(cases_changed_by_preparation(), [InterveningEntry::ValidatorsChanged]);
     injected_bugs::inject(None);
 }

@@ -10,14 +10,14 @@ use crate::governance::{set_governors, sign_change, try_configure, ungoverned_re
 use crate::support::{catch_up_replay, identity};
 
 #[test]
-fn a_ledger_becomes_private_from_protocol_9_on_and_stays_so() {
+fn making_a_ledger_private_requires_protocol_9_and_is_irreversible() {
     let mut replica = ungoverned_replica(Protocol::GOVERNORS);
     assert!(!try_configure(&mut replica, Setting::MakePrivate.change()));
     replica.raise_protocol_to(Protocol::PRIVACY);
-    let open = replica.state().restore_point(&|_| {}).unwrap();
+    let open = replica.state().compute_restore_point(&|_| {}).unwrap();
     assert!(try_configure(&mut replica, Setting::MakePrivate.change()));
     assert!(!try_configure(&mut replica, Setting::MakePrivate.change()));
-    assert_ne!(replica.state().restore_point(&|_| {}).unwrap().state, open.state);
+    assert_ne!(replica.state().compute_restore_point(&|_| {}).unwrap().state, open.state);
     replica.crash_and_recover();
     assert!(replica.state().is_private());
 
@@ -30,7 +30,7 @@ fn a_ledger_becomes_private_from_protocol_9_on_and_stays_so() {
 }
 
 #[test]
-fn governors_make_a_ledger_private_and_until_then_its_settings_keep_their_encoding() {
+fn governors_can_make_a_ledger_private_without_changing_the_layout_of_its_settings() {
     let mut replica = ungoverned_replica(Protocol::GOVERNORS);
     let appointment = sign_change(&replica, set_governors, &[71, 72]);
     assert!(try_configure(&mut replica, appointment.carrier()));

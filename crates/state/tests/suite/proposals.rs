@@ -25,20 +25,20 @@ enum ProposalStep {
     Propose {
         from: u8,
         to: u8,
-        seconds: u64,
+        validity_seconds: u64,
     },
-    Conclude(Unlock, usize),
+    Close(Unlock, usize),
     Flush,
     Crash,
     /// Deletes some rows of the proposal index and marks it as outdated, as an older release would leave it.
     SimulateOlderRelease,
 }
 
-fn step() -> impl Strategy<Value = ProposalStep> {
+fn proposal_step() -> impl Strategy<Value = ProposalStep> {
     let unlock = prop_oneof![Just(Unlock::Settle), Just(Unlock::Withdraw), Just(Unlock::Reject), Just(Unlock::Expire)];
     prop_oneof![
-        6 => (1_u8..4, 1_u8..4, 1_u64..40).prop_map(|(from, to, seconds)| ProposalStep::Propose { from, to, seconds }),
-        6 => (unlock, any::<usize>()).prop_map(|(unlock, index)| ProposalStep::Conclude(unlock, index)),
+        6 => (1_u8..4, 1_u8..4, 1_u64..40).prop_map(|(from, to, seconds)| ProposalStep::Propose { from, to, validity_seconds: seconds }),
+        6 => (unlock, any::<usize>()).prop_map(|(unlock, index)| ProposalStep::Close(unlock, index)),
         3 => Just(ProposalStep::Flush),
         1 => Just(ProposalStep::Crash),
         1 => Just(ProposalStep::SimulateOlderRelease),
@@ -62,7 +62,7 @@ fn position_covering(state: &LedgerState, owner: u8, quantity: i128) -> (LiveOut
 }
 
 /// Returns the terms of a swap in which `from` pays two units and receives one.
-fn swap(nonce: u64, from: u8, to: u8) -> Terms {
+fn swap_terms(nonce: u64, from: u8, to: u8) -> Terms {
     let leg = |payer: u8, receiver: u8, quantity| Leg {
         payer: key(payer).party(),
         receiver: key(receiver).party(),
@@ -78,7 +78,7 @@ pub(crate) fn propose(
     (from, to): (u8, u8),
     expires_at: LogTime,
 ) -> (Terms, Transaction) {
-    let terms = swap(nonce, from, to);
+    let terms = swap_terms(nonce, from, to);
     let payer = key(from).party();
     let (paid, rest) = position_covering(state, from, 3);
     let locked = Allocation {
@@ -157,7 +157,7 @@ proptest! {
     /// Checks that a proposal is listed as open exactly while it has an unspent allocation, whichever release wrote the
     /// state and whether the rows are in memory or on disk.
     #[test]
-    fn open_proposals_are_those_with_locked_allocations(steps in proptest::collection::vec(step(), 1..60)) {
+    fn a_proposal_is_open_exactly_while_it_has_an_unspent_allocation(steps in proptest::collection::vec(proposal_step(), 1..60)) {
         let mut replica = TestReplica::new();
         for party in 1..4 {
             replica.submit(&[issue(u64::from(party), party, 10_000)]);
@@ -171,14 +171,14 @@ proptest! {
             }).collect();
             match step {
                 ProposalStep::Propose { from, to, .. } if from == to => {}
-                ProposalStep::Propose { from, to, seconds } => {
+                ProposalStep::Propose { from, to, validity_seconds: seconds } => {
                     let expires_at = replica.now().plus_millis(seconds * 1_000);
                     let (terms, transaction) = propose(replica.state(), nonce, (*from, *to), expires_at);
                     known.insert(terms.id(), terms);
                     let outcome = replica.submit(&[transaction]);
                     prop_assert!(matches!(outcome[..], [RecordedOutcome::Committed { .. }]), "{outcome:?}");
                 }
-                ProposalStep::Conclude(unlock, index) => {
+                ProposalStep::Close(unlock, index) => {
                     if let Some((output, terms)) = locked.get(index % locked.len().max(1)) {
                         // Ignore the outcome, because the ledger rejects `Settle` after the allocation's expiry and
                         // `Expire` before it.
@@ -279,7 +279,7 @@ fn terms_settle_once_within_the_retained_history() {
 /// Checks that settled terms cannot settle again with a second allocation that was made before the settlement, whether
 /// the rows are in memory or on disk.
 #[test]
-fn funds_locked_before_terms_settled_do_not_settle_them_again() {
+fn a_leftover_allocation_cannot_settle_the_same_terms_again() {
     for flushed_before in [false, true] {
         let mut replica = TestReplica::new();
         replica.raise_protocol();
@@ -314,7 +314,7 @@ fn funds_locked_before_terms_settled_do_not_settle_them_again() {
 
 /// An open proposal remains when the transaction that created it is pruned.
 #[test]
-fn pruning_leaves_open_proposals() {
+fn open_proposals_survive_pruning() {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     let soon = |replica: &TestReplica| replica.now().plus_millis(10_000);

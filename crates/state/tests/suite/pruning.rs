@@ -40,7 +40,7 @@ enum PruningStep {
     SpendAgain(usize),
     /// Submits a transaction whose `seen_head` is an earlier head. The index counts back from the newest head, which is
     /// 0.
-    SeenHead(usize),
+    SubmitWithSeenHead(usize),
     /// Tries to settle the test terms with the given number, even if they have already settled.
     Settle(u8),
     /// Sets the history retention period, in seconds.
@@ -55,7 +55,7 @@ fn pruning_step() -> impl Strategy<Value = PruningStep> {
         8 => (1_u8..4, any::<usize>(), prop_oneof![5 => 1..=VALIDITY_SECONDS_MAX, 1 => VALIDITY_SECONDS_MAX + 1..100]).prop_map(|(from, holding_index, valid)| PruningStep::Pay { from, holding_index, validity_seconds: valid }),
         3 => ago().prop_map(PruningStep::Resubmit),
         3 => ago().prop_map(PruningStep::SpendAgain),
-        2 => ago().prop_map(PruningStep::SeenHead),
+        2 => ago().prop_map(PruningStep::SubmitWithSeenHead),
         3 => (0..4_u8).prop_map(PruningStep::Settle),
         1 => proptest::option::of(10..40_u64).prop_map(PruningStep::SetRetention),
         3 => Just(PruningStep::Flush),
@@ -64,7 +64,7 @@ fn pruning_step() -> impl Strategy<Value = PruningStep> {
 }
 
 /// Returns the transaction that `step` submits, if any, and the seed of the key that signs it.
-fn transaction_of(
+fn transaction_for_step(
     step: &PruningStep,
     replica: &TestReplica,
     sent: &[(Transaction, u8)],
@@ -89,7 +89,7 @@ fn transaction_of(
             let again = Transaction { body: Body { nonce, ..first.body.clone() }, ..first.clone() };
             Some((with_expiry(valid, &again, *signer), *signer))
         }
-        PruningStep::SeenHead(past) => {
+        PruningStep::SubmitWithSeenHead(past) => {
             let head = heads.get(heads.len().checked_sub(past + 1)?)?;
             let mut seen = with_expiry(valid, &issue(nonce, 1, 1_000), 0);
             seen.body.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
@@ -128,9 +128,9 @@ pub(crate) fn restart_replay(replay: &Replay, scratch: &Path, mode: usize) -> Re
 }
 
 /// Brings `restored` up to date by applying the batch records of `state`, as a restore from a backup does.
-pub(crate) fn redo(restored: &LedgerState, state: &LedgerState) {
+pub(crate) fn apply_missing_batches(restored: &LedgerState, state: &LedgerState) {
     for batch in restored.head().batch + 1..=state.head().batch {
-        restored.redo(&state.batch(batch).unwrap().unwrap()).unwrap();
+        restored.replay_batch(&state.batch(batch).unwrap().unwrap()).unwrap();
     }
     assert_eq!((restored.head(), restored.earliest_batch()), (state.head(), state.earliest_batch()));
 }
@@ -215,9 +215,9 @@ proptest! {
                     replay = Replay::from_snapshot(identity().cluster, identity().group, &retained, 6).unwrap();
                     archived = restart_replay(&archived, scratch.path(), number);
                 }
-                PruningStep::Pay { .. } | PruningStep::Resubmit(_) | PruningStep::SpendAgain(_) | PruningStep::SeenHead(_) | PruningStep::Settle(_) => {}
+                PruningStep::Pay { .. } | PruningStep::Resubmit(_) | PruningStep::SpendAgain(_) | PruningStep::SubmitWithSeenHead(_) | PruningStep::Settle(_) => {}
             }
-            let Some(next) = transaction_of(step, &unflushed, &sent, &heads, 10 * u64::try_from(number).unwrap()) else { continue };
+            let Some(next) = transaction_for_step(step, &unflushed, &sent, &heads, 10 * u64::try_from(number).unwrap()) else { continue };
             let (results, sequenced) = unflushed.submit_with_results(std::slice::from_ref(&next.0));
             prop_assert_eq!(&flushing.submit_with_results(std::slice::from_ref(&next.0)), &(results, sequenced.clone()));
             prop_assert_eq!(unflushed.state().head(), flushing.state().head());
@@ -228,7 +228,7 @@ proptest! {
             sent.push(next);
             heads.push(unflushed.state().head());
             prop_assert_eq!(catch_up_replay(&mut replay, flushing.state()), catch_up_replay(&mut archived, flushing.state()));
-            redo(restored.state(), flushing.state());
+            apply_missing_batches(restored.state(), flushing.state());
         }
         for replica in [&unflushed, &flushing] {
             // Flush twice, because a row written by one flush can be pruned only by the next flush.
@@ -303,7 +303,7 @@ fn rows_expire_only_when_the_new_start_of_history_is_durable() {
 }
 
 #[test]
-fn a_replay_whose_archive_fails_accepts_nothing_more_and_refutes_nothing() {
+fn a_replay_is_inconclusive_after_its_archive_fails() {
     let mut replica = TestReplica::new();
     let no_directory = tempfile::NamedTempFile::new().unwrap();
     let mut replay = archiving_replay(no_directory.path());

@@ -46,7 +46,7 @@ fn commit(state: &Arc<LedgerState>, transaction: Transaction, flushes: usize) {
 fn a_transaction_commits_during_every_read_of_a_query() {
     let ((_replica, state, kv), reads) = (flushed_ledger(), Arc::new(AtomicUsize::new(0)));
     let (writer, counter, mut nonces) = (Arc::clone(&state), Arc::clone(&reads), 1_000..);
-    *kv.after_read.lock() = Some(Box::new(move || {
+    *kv.after_read_hook.lock() = Some(Box::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);
         commit(&writer, issue(nonces.next().unwrap(), 7, 1), 0);
     }));
@@ -59,35 +59,35 @@ fn a_transaction_commits_during_every_read_of_a_query() {
         &|| state.settled_by(&terms).unwrap().is_some(),
         &|| state.holdings(&key(1).party(), None, 90).unwrap().outputs.len() == 90,
         &|| state.proposals(&key(1).party(), None, 10).unwrap().proposals.is_empty(),
-        &|| state.asset(&asset()).unwrap().used_undescribed == Some(true),
+        &|| state.asset_record(&asset()).unwrap().was_used_before_description == Some(true),
         &|| state.attestations(1, 10).unwrap().is_empty(),
-        &|| state.attestations_of(batch).unwrap().is_empty(),
+        &|| state.attestations_for_batch(batch).unwrap().is_empty(),
     ];
     for (number, query) in queries.iter().enumerate() {
         assert!(query() && reads.swap(0, Ordering::Relaxed) > 0, "query {number}");
     }
-    kv.after_read.lock().take();
+    kv.after_read_hook.lock().take();
 }
 
 /// Queries a page of holdings, and returns whether the result is correct despite an interruption. After disk read
 /// number `interrupted_read`, the first output is spent and the state is flushed `flushes` times.
-fn page_is_correct(interrupted_read: usize, flushes: usize) -> bool {
+fn is_interrupted_query_correct(interrupted_read: usize, flushes: usize) -> bool {
     let (_replica, state, kv) = flushed_ledger();
     let (payment, writer, mut reads) = (pay(1_000, 1, &all_holdings(&state, 1, 200)[0], 3), Arc::clone(&state), 0..);
-    *kv.after_read.lock() = Some(Box::new(move || {
+    *kv.after_read_hook.lock() = Some(Box::new(move || {
         if reads.next() == Some(interrupted_read) {
             commit(&writer, payment.clone(), flushes);
         }
     }));
     let page = state.holdings(&key(1).party(), None, 3);
-    kv.after_read.lock().take();
+    kv.after_read_hook.lock().take();
     page.ok() == Some(state.holdings(&key(1).party(), None, 3).unwrap())
 }
 
 #[test]
-fn a_query_reflects_one_head_if_flushes_overtake_it() {
+fn a_query_is_consistent_despite_concurrent_flushes() {
     for (read, flushes) in (0..3).flat_map(|read| [0, 1, 2].map(|flushes| (read, flushes))) {
-        assert!(page_is_correct(read, flushes), "{flushes} flushes after read {read}");
+        assert!(is_interrupted_query_correct(read, flushes), "{flushes} flushes after read {read}");
     }
 }
 
@@ -95,6 +95,6 @@ fn a_query_reflects_one_head_if_flushes_overtake_it() {
 #[test]
 fn injected_bugs_are_detected() {
     injected_bugs::inject(Some(injected_bugs::InjectedBug::QueryIgnoresFlush));
-    assert!(!page_is_correct(2, 2));
+    assert!(!is_interrupted_query_correct(2, 2));
     injected_bugs::inject(None);
 }

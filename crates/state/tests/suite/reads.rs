@@ -22,7 +22,7 @@ enum LedgerStep {
     Crash,
 }
 
-fn step() -> impl Strategy<Value = LedgerStep> {
+fn ledger_step() -> impl Strategy<Value = LedgerStep> {
     let party = || 1_u8..5;
     prop_oneof![
         3 => (party(), 1_u16..1000).prop_map(|(owner, quantity)| LedgerStep::Issue(owner, quantity)),
@@ -34,7 +34,7 @@ fn step() -> impl Strategy<Value = LedgerStep> {
     ]
 }
 
-fn transactions_of(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Transaction> {
+fn transactions_for_step(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Transaction> {
     let held = |owner: u8, holding_index: usize| {
         let holdings = all_holdings(state, owner, 100);
         (!holdings.is_empty()).then(|| holdings[holding_index % holdings.len()])
@@ -75,21 +75,21 @@ proptest! {
     #![proptest_config(crate::support::proptest_cases(24))]
 
     #[test]
-    fn a_balance_read_across_batches_equals_the_outputs_and_the_sum_of_changes(steps in proptest::collection::vec(step(), 1..60)) {
+    fn a_balance_read_across_batches_equals_the_outputs_and_the_sum_of_changes(steps in proptest::collection::vec(ledger_step(), 1..60)) {
         let (mut replica, party) = (TestReplica::new(), key(1).party());
         replica.submit(&Vec::from_iter((1..6).map(|nonce| issue(nonce, 1, 100))));
         let mut scan = BalanceScan::new(&party, None, LogTime::ZERO);
         for (number, step) in (1..).zip(&steps) {
-            let transactions = transactions_of(step, replica.state(), 10 * number);
+            let transactions = transactions_for_step(step, replica.state(), 10 * number);
             if !transactions.is_empty() {
                 replica.submit(&transactions);
             }
-            if scan.advance(replica.state(), 1).unwrap().is_some() {
+            if scan.scan_next_page(replica.state(), 1).unwrap().is_some() {
                 let mut held = AssetBalances::new();
                 for output in all_holdings(replica.state(), 1, 100) {
                     add_to_balance(&mut held, asset(), AssetBalance::from_contract(&output.contract, LogTime::ZERO));
                 }
-                prop_assert_eq!(scan.sums(), &held);
+                prop_assert_eq!(scan.balances(), &held);
                 prop_assert_eq!(sum_of_changes(replica.state(), party), held);
                 scan = BalanceScan::new(&party, Some(&asset()), LogTime::ZERO);
             }
@@ -98,7 +98,7 @@ proptest! {
 
     /// One replica never flushes; the other flushes, crashes and recovers at random. Both must give the same results.
     #[test]
-    fn flushing_and_crashing_change_nothing(steps in proptest::collection::vec(step(), 1..60)) {
+    fn flushing_and_crashing_change_nothing(steps in proptest::collection::vec(ledger_step(), 1..60)) {
         let (mut unflushed, mut flushing) = (TestReplica::new(), TestReplica::new());
         for (number, step) in steps.iter().enumerate() {
             match step {
@@ -107,7 +107,7 @@ proptest! {
                 LedgerStep::Issue(..) | LedgerStep::Pay { .. } | LedgerStep::PayTwice { .. } | LedgerStep::Command { .. } => {}
             }
             let nonce = 10 * u64::try_from(number).unwrap();
-            let transactions = transactions_of(step, unflushed.state(), nonce);
+            let transactions = transactions_for_step(step, unflushed.state(), nonce);
             if !transactions.is_empty() {
                 prop_assert_eq!(unflushed.submit(&transactions), flushing.submit(&transactions));
             }
@@ -140,7 +140,7 @@ fn a_double_spend_rejection_names_the_spender_stored_on_disk() {
 }
 
 #[test]
-fn each_of_many_outputs_of_one_transaction_has_its_spender() {
+fn the_spender_of_each_output_of_a_large_transaction_is_recorded_separately() {
     let mut replica = TestReplica::new();
     let movements = Movements {
         outputs: vec![position(key(1).party(), 2); 600],
@@ -239,7 +239,7 @@ fn receipts_of_old_and_new_transactions_verify_against_any_later_head() {
 }
 
 #[test]
-fn a_duplicate_is_found_in_every_layer_whatever_its_expiry() {
+fn a_duplicate_is_detected_in_memory_and_on_disk_whatever_its_expiry() {
     let (mut replica, mut sequenced) = (TestReplica::new(), Vec::new());
     for (nonce, minute) in (0..).zip([10, 20, 20, 15, 30, 5, 40, 50]) {
         sequenced.push(with_expiry(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));

@@ -15,11 +15,11 @@ use ledger::{
     AssetDescription, Body, EventKind, LogTime, Note, RecordedOutcome, ReferenceTarget, Rejection, Transaction, Unlock,
 };
 use proptest::prelude::*;
-use state::{EntryResult, FlushSize};
+use state::{EntryResult, FlushThresholds};
 use storage::Table;
 
 use crate::proposals::{close_proposal, propose};
-use crate::pruning::{redo, restart_replay};
+use crate::pruning::{apply_missing_batches, restart_replay};
 use crate::support::{
     TestReplica, archiving_replay, asset, catch_up_replay, identity, issue, issuer_terms, key, restore_snapshot,
     settle_by_issue, with_expiry,
@@ -75,7 +75,7 @@ fn compact_and_restart(replica: &mut TestReplica) {
     replica.crash_and_recover();
 }
 
-fn keep_references(seconds: Option<u64>) -> LogPayload {
+fn reference_retention_payload(seconds: Option<u64>) -> LogPayload {
     LogPayload::Configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change())
 }
 
@@ -88,7 +88,7 @@ fn pruning_replica(protocol: Protocol) -> TestReplica {
 
 /// Pays with a reference, prunes the payment's batch, and pays with the same reference again. Returns whether the
 /// second payment committed, and the replica.
-fn settles_again_after_pruning() -> (bool, TestReplica) {
+fn repeat_payment_after_pruning() -> (bool, TestReplica) {
     let mut replica = pruning_replica(Protocol::NEWEST);
     assert!(pay(&mut replica, 1).is_committed());
     advance_time(&mut replica, 30);
@@ -98,7 +98,7 @@ fn settles_again_after_pruning() -> (bool, TestReplica) {
 
 #[test]
 fn a_reference_does_not_settle_again_after_pruning() {
-    assert!(!settles_again_after_pruning().0);
+    assert!(!repeat_payment_after_pruning().0);
 }
 
 /// Checks that the reference pruning test detects the injected bug that prunes references together with history.
@@ -107,7 +107,7 @@ fn a_reference_does_not_settle_again_after_pruning() {
 fn injected_bugs_are_detected() {
     let bug = injected_bugs::InjectedBug::ReferencePrunedWithHistory;
     injected_bugs::inject(Some(bug));
-    let (is_paid_twice, _) = settles_again_after_pruning();
+    let (is_paid_twice, _) = repeat_payment_after_pruning();
     injected_bugs::inject(None);
     assert!(is_paid_twice);
     println!(
@@ -128,7 +128,8 @@ fn first_finding(
     assert_eq!(records.last().unwrap().head, replica.state().head());
     records.iter().find_map(|record| {
         let mut testimony = BatchClaims::from_record(record).unwrap();
-        testimony.change = testimony.change.map(|change| if change == actual { claimed.clone() } else { change });
+        testimony.configuration_change =
+            testimony.configuration_change.map(|change| if change == actual { claimed.clone() } else { change });
         let chunks = collect::chunks(&testimony, &replay);
         chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(|finding| (record.head.batch, finding))
     })
@@ -140,7 +141,7 @@ fn first_finding(
 fn a_replay_refutes_references_that_are_pruned_too_early_or_too_late() {
     for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
         let (mut replica, mut records) = (pruning_replica(Protocol::REFERENCES), Vec::<BatchRecord>::new());
-        replica.apply(keep_references(Some(actual)));
+        replica.apply(reference_retention_payload(Some(actual)));
         for second in 0..=40 {
             let outcome = pay(&mut replica, second % 40);
             assert_eq!(outcome.is_committed(), second < 40 || is_paid_again);
@@ -159,7 +160,10 @@ fn a_replay_refutes_references_that_are_pruned_too_early_or_too_late() {
 #[test]
 fn a_protocol_upgrade_retains_references_in_history_and_reports_older_ones_as_pruned() {
     let mut replica = pruning_replica(Protocol::REGISTRY);
-    assert!(matches!(replica.apply(keep_references(Some(60))), EntryResult::Configured { changed: false }));
+    assert!(matches!(
+        replica.apply(reference_retention_payload(Some(60))),
+        EntryResult::ConfigurationProcessed { has_changed: false }
+    ));
     assert!(pay(&mut replica, 1).is_committed());
     let lost = reference_status(&replica, 0, 1);
     assert_eq!(lost.forgotten, None);
@@ -189,30 +193,33 @@ fn a_protocol_upgrade_retains_references_in_history_and_reports_older_ones_as_pr
 
 #[test]
 fn references_are_deleted_and_reusable_after_the_retention_period() {
-    let (_, mut replica) = settles_again_after_pruning();
+    let (_, mut replica) = repeat_payment_after_pruning();
     let count_retained_rows =
         |replica: &TestReplica| replica.rows(Table::Transactions).iter().filter(is_retained_reference_row).count();
     assert_eq!(count_retained_rows(&replica), 3, "the claim, its event and its head");
     for (seconds, changed) in [(9, false), (20, true), (20, false)] {
-        let result = replica.apply(keep_references(Some(seconds)));
-        assert!(matches!(result, EntryResult::Configured { changed: found } if found == changed), "{seconds}");
+        let result = replica.apply(reference_retention_payload(Some(seconds)));
+        assert!(
+            matches!(result, EntryResult::ConfigurationProcessed { has_changed: found } if found == changed),
+            "{seconds}"
+        );
     }
     advance_time(&mut replica, 10);
     assert!(!pay(&mut replica, 1).is_committed(), "nothing is pruned immediately");
     advance_time(&mut replica, 20);
     compact_and_restart(&mut replica);
-    assert_eq!((count_retained_rows(&replica), replica.state().keep_references_ms()), (0, Some(20_000)));
+    assert_eq!((count_retained_rows(&replica), replica.state().reference_retention_ms()), (0, Some(20_000)));
     assert!(reference_status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
 }
 
 /// Checks the storage figures in docs/operating/capacity.md, using references of 16 bytes.
 #[test]
 fn retained_references_have_the_documented_size() {
-    const COUNT: u64 = 1_000;
+    const TRANSACTION_COUNT: u64 = 1_000;
     let table = [("payment", 50, 298), ("payment", 1, 449), ("terms", 50, 87), ("terms and reference", 50, 528)];
     for (kind, batch, expected) in table {
         let mut replica = pruning_replica(Protocol::NEWEST);
-        for first in (0..COUNT).step_by(batch) {
+        for first in (0..TRANSACTION_COUNT).step_by(batch) {
             let transaction = |number: u64| {
                 let (terms, name) = (ledger::Terms { nonce: number, ..issuer_terms(0) }, 100_000_000_000 + number);
                 let (transaction, target) = match kind {
@@ -229,8 +236,8 @@ fn retained_references_have_the_documented_size() {
         let bytes: usize =
             rows.iter().filter(is_retained_reference_row).map(|(key, value)| key.len() + value.len()).sum();
         let tables = replica.state().table_bytes().unwrap();
-        let on_disk = tables.iter().find(|(table, _)| *table == Table::Transactions).unwrap().1 / COUNT;
-        let bytes = u64::try_from(bytes).unwrap() / COUNT;
+        let on_disk = tables.iter().find(|(table, _)| *table == Table::Transactions).unwrap().1 / TRANSACTION_COUNT;
+        let bytes = u64::try_from(bytes).unwrap() / TRANSACTION_COUNT;
         println!("{kind} in batches of {batch}: {bytes} bytes in rows, {on_disk} on disk");
         assert_eq!(bytes, expected);
     }
@@ -269,7 +276,7 @@ fn a_proposal_and_its_closing_event_survive_history_pruning() {
             (reference_status(&replica, 1, 1).found, reference_status(&replica, 1, 1).ended),
             (open.found.clone(), None)
         );
-        assert_eq!(replica.state().proposal_reference(&terms.id()).unwrap().found, open.found);
+        assert_eq!(replica.state().proposal_reference_status(&terms.id()).unwrap().found, open.found);
 
         let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
         let ending = close_proposal(replica.state(), 4, &terms, &locked[0], unlock);
@@ -320,11 +327,11 @@ pub(crate) enum RetentionStep {
     /// Settles the test terms with the given number. If the flag is set, the transaction also carries the reference
     /// `INV-<number>`.
     Settle(u8, bool),
-    Describe,
+    DescribeAsset,
     Wait(u64),
     RaiseProtocol,
-    KeepHistory(Option<u64>),
-    KeepReferences(Option<u64>),
+    SetHistoryRetention(Option<u64>),
+    SetReferenceRetention(Option<u64>),
     Flush,
     Crash,
 }
@@ -333,11 +340,11 @@ pub(crate) fn retention_step() -> impl Strategy<Value = RetentionStep> {
     prop_oneof![
         6 => (0..8_u64).prop_map(RetentionStep::Pay),
         4 => (0..8_u8, any::<bool>()).prop_map(|(terms, has_reference)| RetentionStep::Settle(terms, has_reference)),
-        1 => Just(RetentionStep::Describe),
+        1 => Just(RetentionStep::DescribeAsset),
         2 => (1..6_u64).prop_map(RetentionStep::Wait),
         3 => Just(RetentionStep::RaiseProtocol),
-        1 => proptest::option::weighted(0.8, 10..20_u64).prop_map(RetentionStep::KeepHistory),
-        1 => proptest::option::of(10..40_u64).prop_map(RetentionStep::KeepReferences),
+        1 => proptest::option::weighted(0.8, 10..20_u64).prop_map(RetentionStep::SetHistoryRetention),
+        1 => proptest::option::of(10..40_u64).prop_map(RetentionStep::SetReferenceRetention),
         3 => Just(RetentionStep::Flush),
         1 => Just(RetentionStep::Crash),
     ]
@@ -351,15 +358,15 @@ pub(crate) fn apply_step(replica: &mut TestReplica, step: &RetentionStep) -> Opt
             let note = has_reference.then(|| reference(0, terms.into(), ReferenceTarget::Terms(0)));
             (settle_by_issue(0, &issuer_terms(terms)), note.into_iter().collect())
         }
-        RetentionStep::Describe => {
+        RetentionStep::DescribeAsset => {
             let description = AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals: 2 };
             (issue(0, 1, 100), vec![Note::Description(description)])
         }
-        RetentionStep::KeepHistory(seconds) => {
+        RetentionStep::SetHistoryRetention(seconds) => {
             configure(ConfigurationChange::KeepHistory(seconds.map(|seconds| seconds * 1_000)));
             return None;
         }
-        RetentionStep::KeepReferences(seconds) => {
+        RetentionStep::SetReferenceRetention(seconds) => {
             configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change());
             return None;
         }
@@ -397,9 +404,9 @@ proptest! {
         for (index, step) in steps.iter().enumerate() {
             prop_assert_eq!(apply_step(&mut unflushed, step), apply_step(&mut flushing, step));
             prop_assert_eq!(catch_up_replay(&mut replay, flushing.state()), catch_up_replay(&mut archived, flushing.state()));
-            redo(redone.state(), flushing.state());
+            apply_missing_batches(redone.state(), flushing.state());
             if matches!(step, RetentionStep::Flush) {
-                flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
+                flushing.set_flush_size(FlushThresholds { bytes: 0, ..FlushThresholds::default() });
                 flushing.state().flush().unwrap();
                 flushing.state().flush().unwrap();
                 flushing.compact();

@@ -13,7 +13,7 @@ use state::EntryResult;
 
 use crate::support::{TestReplica, all_holdings, bundle_of, issue, issuer_terms, key, pay, settle_by_issue};
 
-fn entry(replica: &TestReplica, bundle: CertifiedBundle) -> Vec<u8> {
+fn encode_log_entry(replica: &TestReplica, bundle: CertifiedBundle) -> Vec<u8> {
     LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
 }
 
@@ -31,7 +31,7 @@ fn upgraded_replica() -> TestReplica {
 /// Applies a bundle to both replicas, trying the inline path on the first. Returns whether the bundle was applied
 /// inline.
 fn apply_to_both([inline_replica, regular_replica]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
-    let (bytes, position) = (entry(regular_replica, bundle.clone()), Bytes::from_static(b"position"));
+    let (bytes, position) = (encode_log_entry(regular_replica, bundle.clone()), Bytes::from_static(b"position"));
     let before = inline_replica.state().position_and_head();
     let inline = inline_replica.state().try_apply(&bytes, position.clone());
     assert!(
@@ -73,22 +73,22 @@ fn only_a_small_bundle_that_needs_no_disk_read_is_applied_inline() {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Interruption {
     Nothing,
-    Flushes,
+    FlushedTwice,
     ReplacedByNewLeader,
-    Restamped,
+    LogTimeChanged,
     ValidatorsChanged,
 }
 
 /// Applies a log entry with and without precomputation for each `Interruption`, and returns the cases whose results
 /// differ.
 fn cases_changed_by_precomputing() -> Vec<Interruption> {
-    use Interruption::{Flushes, Nothing, ReplacedByNewLeader, Restamped, ValidatorsChanged};
+    use Interruption::{FlushedTwice, LogTimeChanged, Nothing, ReplacedByNewLeader, ValidatorsChanged};
     let run = |case, precomputes: bool| {
         let mut replica = upgraded_replica();
         replica.submit(&[issue(1, 1, 100)]);
         let input = all_holdings(replica.state(), 1, 10)[0];
         let bundle = bundle_of(replica.state(), &[pay(2, 1, &input, 3)]);
-        let mut bytes = entry(&replica, bundle.clone());
+        let mut bytes = encode_log_entry(&replica, bundle.clone());
         if precomputes {
             let before = replica.state().position_and_head();
             replica.state().cache_verified_certificates(&bundle.certificates);
@@ -97,9 +97,11 @@ fn cases_changed_by_precomputing() -> Vec<Interruption> {
         }
         match case {
             Nothing => {}
-            Flushes => (0..2).for_each(|_| replica.state().flush().unwrap()),
-            ReplacedByNewLeader => bytes = entry(&replica, bundle_of(replica.state(), &[pay(3, 1, &input, 4)])),
-            Restamped => {
+            FlushedTwice => (0..2).for_each(|_| replica.state().flush().unwrap()),
+            ReplacedByNewLeader => {
+                bytes = encode_log_entry(&replica, bundle_of(replica.state(), &[pay(3, 1, &input, 4)]))
+            }
+            LogTimeChanged => {
                 bytes =
                     LogEntry { log_time: replica.now().plus_millis(5), payload: LogPayload::Bundle(bundle) }.encode();
             }
@@ -110,12 +112,12 @@ fn cases_changed_by_precomputing() -> Vec<Interruption> {
         let position = Bytes::from_static(b"position");
         let inline = replica.state().try_apply(&bytes, position.clone());
         assert!(
-            case != Flushes || inline.is_some() == precomputes,
+            case != FlushedTwice || inline.is_some() == precomputes,
             "only precomputed effects need no input from disk"
         );
         format!("{:?}", inline.unwrap_or_else(|| replica.state().apply(&Serial, 0, Some(&bytes), position).unwrap()))
     };
-    let cases = [Nothing, Flushes, ReplacedByNewLeader, Restamped, ValidatorsChanged];
+    let cases = [Nothing, FlushedTwice, ReplacedByNewLeader, LogTimeChanged, ValidatorsChanged];
     cases.into_iter().filter(|case| run(*case, true) != run(*case, false)).collect()
 }
 
@@ -127,14 +129,14 @@ fn precomputing_an_entry_changes_no_result() {
 #[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    use Interruption::{ReplacedByNewLeader, Restamped, ValidatorsChanged};
+    use Interruption::{LogTimeChanged, ReplacedByNewLeader, ValidatorsChanged};
     injected_bugs::inject(Some(injected_bugs::InjectedBug::StalePrecomputedEffects));
-    assert_eq!(cases_changed_by_precomputing(), [ReplacedByNewLeader, Restamped, ValidatorsChanged]);
+    assert_eq!(cases_changed_by_precomputing(), [ReplacedByNewLeader, LogTimeChanged, ValidatorsChanged]);
     injected_bugs::inject(None);
 }
 
 #[test]
-fn a_recent_head_needs_nothing_from_the_disk() {
+fn a_transaction_that_refers_to_a_recent_head_needs_no_disk_read() {
     let (mut both, mut nonces) = ([upgraded_replica(), upgraded_replica()], 0..);
     let mut submit_after = |both: &mut [TestReplica; 2], head: Head| {
         let mut transaction = issue(nonces.next().unwrap(), 1, 1);
@@ -167,10 +169,10 @@ fn batch_verification_does_not_accept_a_forged_certificate_among_valid_ones() {
             if forged_index == Some(number) { with_forged_certificate(bundle) } else { bundle }
         };
         let bundles = [0, 1, 2].map(bundle);
-        let entries = bundles.clone().map(|bundle| entry(&replica, bundle));
+        let entries = bundles.clone().map(|bundle| encode_log_entry(&replica, bundle));
         replica.state().verify_certificates(entries.iter().map(Vec::as_slice).chain([b"no entry".as_slice()]));
         for (number, bundle) in (0..).zip(bundles) {
-            let is_skipped = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_));
+            let is_skipped = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::BundleNotAdmitted(_));
             assert_eq!(is_skipped, forged_index == Some(number));
         }
     }
@@ -192,11 +194,13 @@ fn stored_ids_are_found_after_a_restart_before_and_after_the_filter_is_built() {
 }
 
 #[test]
-fn a_flush_makes_room_before_it_writes() {
+fn a_flush_frees_overlay_capacity_before_it_writes_to_disk() {
     let mut replica = upgraded_replica();
     replica.submit(&[issue(1, 1, 100)]);
     let (state, seen) = (replica.state(), Cell::new(None));
-    state.flush_for_room(&|| seen.set(Some((state.overlay_metrics().rows, state.durable_position())))).unwrap();
+    state
+        .flush_to_free_memory(&|| seen.set(Some((state.overlay_metrics().row_count, state.durable_position()))))
+        .unwrap();
     assert_eq!(seen.take(), Some((0, None)));
     assert_eq!(state.durable_position(), state.position());
 }

@@ -37,11 +37,11 @@ pub(crate) fn asset() -> AssetType {
     AssetType { issuer: key(0).party(), symbol: "X".parse().unwrap() }
 }
 
-pub(crate) fn open(path: &Path) -> LedgerState {
-    open_with(path, Limits::V1).0
+pub(crate) fn open_state(path: &Path) -> LedgerState {
+    open_state_with_limits(path, Limits::V1).0
 }
 
-fn open_with(path: &Path, limits: Limits) -> (LedgerState, Arc<RocksKv>) {
+fn open_state_with_limits(path: &Path, limits: Limits) -> (LedgerState, Arc<RocksKv>) {
     let kv = Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap());
     (LedgerState::open(kv.clone(), identity(), limits).unwrap(), kv)
 }
@@ -49,7 +49,7 @@ fn open_with(path: &Path, limits: Limits) -> (LedgerState, Arc<RocksKv>) {
 /// A ledger state with an in-memory log. After a simulated crash, the replica replays the entries that were not
 /// flushed.
 pub(crate) struct TestReplica {
-    pub(crate) path: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     limits: Limits,
     pub(crate) state: Option<(LedgerState, Arc<RocksKv>)>,
     log: Vec<Vec<u8>>,
@@ -62,8 +62,8 @@ impl TestReplica {
 
     pub(crate) fn with_limits(limits: Limits) -> Self {
         let path = tempfile::tempdir().unwrap();
-        let state = Some(open_with(path.path(), limits));
-        let mut replica = Self { path, limits, state, log: Vec::new() };
+        let state = Some(open_state_with_limits(path.path(), limits));
+        let mut replica = Self { directory: path, limits, state, log: Vec::new() };
         replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![key(99).party()])));
         replica
     }
@@ -73,8 +73,8 @@ impl TestReplica {
     }
 
     /// Sets the flush threshold. The setting lasts until the next simulated crash.
-    pub(crate) fn set_flush_size(&mut self, size: state::FlushSize) {
-        self.state = self.state.take().map(|(state, kv)| (state.with_flush_size(size), kv));
+    pub(crate) fn set_flush_size(&mut self, size: state::FlushThresholds) {
+        self.state = self.state.take().map(|(state, kv)| (state.with_flush_thresholds(size), kv));
     }
 
     pub(crate) fn rows(&self, table: Table) -> Vec<(Bytes, Bytes)> {
@@ -126,14 +126,14 @@ impl TestReplica {
     ) -> (Vec<MemberResult>, Vec<OutcomeRecord>) {
         let bundle = bundle_of(self.state(), transactions);
         match self.apply(LogPayload::Bundle(bundle)) {
-            EntryResult::Applied { results, batch, .. } => {
+            EntryResult::BundleApplied { results, batch, .. } => {
                 (results, batch.map_or_else(Vec::new, |batch| batch.records.clone()))
             }
-            other @ (EntryResult::NotAdmitted(_)
-            | EntryResult::Configured { .. }
-            | EntryResult::Attested(_)
+            other @ (EntryResult::BundleNotAdmitted(_)
+            | EntryResult::ConfigurationProcessed { .. }
+            | EntryResult::AttestationProcessed(_)
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing) => {
+            | EntryResult::NothingToReport) => {
                 panic!("{other:?}")
             }
         }
@@ -154,7 +154,7 @@ impl TestReplica {
     /// Simulates a crash: discards all unflushed state, reopens the store and replays the unflushed log entries.
     pub(crate) fn crash_and_recover(&mut self) {
         self.state = None;
-        self.state = Some(open_with(self.path.path(), self.limits));
+        self.state = Some(open_state_with_limits(self.directory.path(), self.limits));
         let durable = self.state().position();
         let next =
             durable.map_or(0, |bytes| usize::try_from(u64::from_le_bytes(bytes[..].try_into().unwrap())).unwrap() + 1);
@@ -182,10 +182,10 @@ pub(crate) fn bundle_of_bytes(state: &LedgerState, transactions: &[Vec<u8>]) -> 
 }
 
 pub(crate) fn transaction(nonce: u64, intent: Intent, signers: &[SigningKey]) -> Transaction {
-    transaction_until(10_000_000, nonce, intent, signers)
+    transaction_valid_until(10_000_000, nonce, intent, signers)
 }
 
-fn transaction_until(valid_until: u64, nonce: u64, intent: Intent, signers: &[SigningKey]) -> Transaction {
+fn transaction_valid_until(valid_until: u64, nonce: u64, intent: Intent, signers: &[SigningKey]) -> Transaction {
     let mut keys = signers.to_vec();
     keys.sort_by_key(SigningKey::party);
     keys.dedup_by_key(|key| key.party());
@@ -230,13 +230,13 @@ pub(crate) fn pay(nonce: u64, from: u8, output: &LiveOutput, to: u8) -> Transact
     transaction(nonce, Intent::Movements(movements), &[key(from)])
 }
 
-pub(crate) fn all_holdings(state: &LedgerState, owner: u8, page: usize) -> Vec<LiveOutput> {
+pub(crate) fn all_holdings(state: &LedgerState, owner: u8, page_size: usize) -> Vec<LiveOutput> {
     let mut all = Vec::new();
     let mut cursor = None;
     loop {
-        let holdings = state.holdings(&key(owner).party(), cursor.as_ref(), page).unwrap();
+        let holdings = state.holdings(&key(owner).party(), cursor.as_ref(), page_size).unwrap();
         all.extend(holdings.outputs);
-        cursor = holdings.next;
+        cursor = holdings.next_cursor;
         if cursor.is_none() {
             return all;
         }
@@ -246,7 +246,7 @@ pub(crate) fn all_holdings(state: &LedgerState, owner: u8, page: usize) -> Vec<L
 /// Returns a copy of the transaction with the expiry `valid_until`, signed by `signer`.
 pub(crate) fn with_expiry(valid_until: LogTime, transaction: &Transaction, signer: u8) -> Transaction {
     let Body { nonce, intent, .. } = transaction.body.clone();
-    transaction_until(valid_until.unix_millis(), nonce, intent, &[key(signer)])
+    transaction_valid_until(valid_until.unix_millis(), nonce, intent, &[key(signer)])
 }
 
 /// Builds settlement terms with two legs, both paid by the issuer.
@@ -295,7 +295,7 @@ pub(crate) fn archiving_replay(scratch: &Path) -> Replay {
 /// Restores a snapshot into a new temporary directory, and returns the directory and the ledger state.
 pub(crate) fn restore_snapshot(snapshot: &dyn SnapshotSource) -> (tempfile::TempDir, LedgerState) {
     let directory = tempfile::tempdir().unwrap();
-    let restored = open(directory.path());
+    let restored = open_state(directory.path());
     let mut sink = restored.begin_restore(snapshot.manifest().clone()).unwrap();
     for file in snapshot.manifest().files() {
         let length = usize::try_from(file.length()).unwrap();

@@ -31,13 +31,13 @@ use rocksdb::{
 };
 use seams::sync::RwLock;
 
-pub(crate) use self::expiry::Expiries;
+pub(crate) use self::expiry::CompactionRules;
 pub use self::volume::RocksVolume;
-use self::{detached::RocksDetached, restore::Restore, snapshots::Snapshots};
-use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
+use self::{detached::RocksDetachedTables, restore::Restore, snapshots::Snapshots};
+use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WriteProgress};
 use crate::{
     ScrubItem, StorageFault,
-    directory::{self, Directory},
+    directory::{self, LockedDirectory},
     fault::{Poison, display_bytes},
     pacing,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
@@ -45,13 +45,13 @@ use crate::{
 };
 
 const FORMAT: &str = "seriatim-kv 2\n";
-const POINTER_FILE: &str = "CURRENT_LEDGER";
-const GENERATION_PREFIX: &str = "ledger-";
+const CURRENT_DATABASE_FILE: &str = "CURRENT_LEDGER";
+const DATABASE_DIRECTORY_PREFIX: &str = "ledger-";
 const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
 /// The size of the chunks into which a large write is split, in bytes. The write then needs memory for only one chunk,
 /// and can pause between chunks.
-const PART_BYTES: usize = 1 << 20;
+const WRITE_CHUNK_BYTES: usize = 1 << 20;
 /// The key of a marker row in the `Meta` table, which exists only while a multi-chunk write is in progress.
 ///
 /// If the row is found at startup, only part of a write reached the disk. That can happen because RocksDB always
@@ -59,13 +59,13 @@ const PART_BYTES: usize = 1 << 20;
 const INCOMPLETE_WRITE_KEY: &[u8] = b"incomplete-write";
 /// The size of the blocks in which memtables allocate memory. With much larger blocks, the allocator would return them
 /// to the operating system after every flush, and the resulting page faults would cost more than the writes.
-const MEMORY_BLOCK_BYTES: usize = 4 << 20;
+const MEMTABLE_BLOCK_BYTES: usize = 4 << 20;
 /// Approximate overhead of a row in a batch and in the memtable, in bytes, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 48;
 
 /// Scans of at least this many rows bypass the block cache. They are part of a full table scan, and would only evict
 /// other blocks.
-const UNCACHED_ROWS_MIN: usize = 2_048;
+const UNCACHED_SCAN_ROWS_MIN: usize = 2_048;
 
 /// The memory, thread and write rate limits of the RocksDB store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Default for KvOptions {
 
 /// A [`KvStore`] backed by RocksDB.
 pub struct RocksKv {
-    shared: Arc<RocksInner>,
+    inner: Arc<RocksInner>,
 }
 
 /// The internal state of a [`RocksKv`], shared with any restores that are in progress.
@@ -106,44 +106,44 @@ struct RocksInner {
     options: KvOptions,
     /// The database that is currently in use. Every operation takes the read lock, and a restore takes the write lock
     /// to swap in a new database.
-    content: RwLock<Generation>,
+    database: RwLock<LedgerDatabase>,
     poison: Poison,
     snapshots: Snapshots,
     /// The next unused number for a `ledger-<n>/` database directory.
-    next_generation: AtomicU64,
+    next_database_number: AtomicU64,
     /// The locked data directory. This must be the last field, so that the lock is released only after the database is
     /// closed.
-    directory: Directory,
+    directory: LockedDirectory,
 }
 
 /// Buffers the changes of one write, and passes them to RocksDB's memtables in chunks.
 struct RocksChanges<'a> {
-    content: &'a Generation,
+    database: &'a LedgerDatabase,
     /// The column family of each table, in the order of [`Table::ALL`].
-    families: [&'a ColumnFamily; Table::ALL.len()],
+    column_families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
     batch_bytes: usize,
     /// The size, in bytes, at which the buffered rows are written to RocksDB as one chunk.
-    part_bytes: usize,
-    part_started_at: Instant,
-    has_parts: bool,
+    chunk_bytes: usize,
+    chunk_started_at: Instant,
+    has_multiple_chunks: bool,
     /// Size of all keys and values so far, in bytes.
     written_bytes: usize,
     no_wal_options: rocksdb::WriteOptions,
-    pause: &'a dyn Fn(WrittenPart),
+    pause_between_chunks: &'a dyn Fn(WriteProgress),
     /// The result of the write so far. After the first error, no further rows are written.
-    outcome: Result<(), StorageFault>,
+    write_result: Result<(), StorageFault>,
 }
 
 /// An open RocksDB database that stores the ledger's tables in one `ledger-<n>/` directory.
-struct Generation {
+struct LedgerDatabase {
     /// The RocksDB handle. `None` only while this struct is being dropped.
     database: Option<DB>,
     path: PathBuf,
     /// Whether a write has started but not completed. While this is set, the database must not be closed, because
     /// closing would flush the partial write to disk.
     has_incomplete_write: AtomicBool,
-    expiries: Expiries,
+    compaction_rules: CompactionRules,
 }
 
 impl RocksKv {
@@ -155,43 +155,44 @@ impl RocksKv {
     /// The directory is in use, belongs to another node, has an unknown format, or its content is corrupt or
     /// incomplete.
     pub fn open(path: &Path, identity: &[u8], options: KvOptions) -> Result<Self, StorageFault> {
-        let mut directory = Directory::claim(path, FORMAT, identity)?;
-        let generation = current_generation(&directory)?;
-        discard_other_generations(path, generation)?;
-        let content = Generation::open(generation_path(path, generation), directory.is_fresh(), options)?;
+        let mut directory = LockedDirectory::open(path, FORMAT, identity)?;
+        let database_number = current_database_number(&directory)?;
+        remove_other_databases(path, database_number)?;
+        let database =
+            LedgerDatabase::open(database_path(path, database_number), directory.is_uninitialised(), options)?;
         let snapshots = Snapshots::open(path.join(SNAPSHOTS_DIRECTORY))?;
-        if directory.is_fresh() {
-            write_generation_pointer(path, generation)?;
+        if directory.is_uninitialised() {
+            write_current_database_pointer(path, database_number)?;
         }
         directory.mark_initialised()?;
-        let shared = RocksInner {
+        let inner = RocksInner {
             directory,
             options,
-            content: RwLock::new(content),
+            database: RwLock::new(database),
             poison: Poison::default(),
             snapshots,
-            next_generation: AtomicU64::new(generation.saturating_add(1)),
+            next_database_number: AtomicU64::new(database_number.saturating_add(1)),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { inner: Arc::new(inner) })
     }
 }
 
 impl KvStore for RocksKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        let content = self.shared.content();
+        let database = self.inner.database();
         let mut options = ReadOptions::default();
         // Do not cache batches: they are large, so reading old history would evict the blocks that commits need.
         options.fill_cache(table != Table::Batches);
-        let found = content.get_pinned_cf_opt(content.family(table), key, &options);
-        Ok(found.map_err(content.fault_mapper("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
+        let found = database.get_pinned_cf_opt(database.column_family(table), key, &options);
+        Ok(found.map_err(database.fault_mapper("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
-        let content = self.shared.content();
-        content
-            .batched_multi_get_cf(content.family(table), keys.iter().copied(), false)
+        let database = self.inner.database();
+        database
+            .batched_multi_get_cf(database.column_family(table), keys.iter().copied(), false)
             .into_iter()
-            .map(|row| Ok(row.map_err(content.fault_mapper("reading rows"))?.map(|row| Bytes::copy_from_slice(&row))))
+            .map(|row| Ok(row.map_err(database.fault_mapper("reading rows"))?.map(|row| Bytes::copy_from_slice(&row))))
             .collect()
     }
 
@@ -202,39 +203,44 @@ impl KvStore for RocksKv {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        self.shared.content().scan(table, prefix, from, limit)
+        self.inner.database().scan(table, prefix, from, limit)
     }
 
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.shared.poison.check()?;
-        let content = self.shared.content();
+        self.inner.poison.check()?;
+        let database = self.inner.database();
         // Split the write into chunks only if it cannot fill the memtables. The chunks then reach the disk atomically,
         // because nothing is flushed before the next `sync`.
-        let in_parts = write_options.estimated_bytes.saturating_mul(2) <= self.shared.options.memtable_bytes();
-        let part_bytes = if in_parts { PART_BYTES } else { usize::MAX };
+        let is_chunked =
+            write_options.estimated_bytes.saturating_mul(2) <= self.inner.options.memtable_capacity_bytes();
+        let chunk_bytes = if is_chunked { WRITE_CHUNK_BYTES } else { usize::MAX };
         assert!(
-            !content.has_incomplete_write.swap(true, Ordering::Relaxed),
+            !database.has_incomplete_write.swap(true, Ordering::Relaxed),
             "writes never overlap, or they would not be atomic"
         );
-        let mut changes = RocksChanges::new(&content, part_bytes, &write_options);
+        let mut changes = RocksChanges::new(&database, chunk_bytes, &write_options);
         emit(&mut changes);
-        content.expiries.pace.record_ingest(&content.path, changes.written_bytes, content.surplus_runs());
+        database.compaction_rules.rate_limiter.record_ingest(
+            &database.path,
+            changes.written_bytes,
+            database.compaction_backlog(),
+        );
         let outcome = changes.finish();
         // Clear the incomplete-write flag if the write succeeded, or if it failed because of corruption. RocksDB
         // flushes nothing after it detects corruption, so the database can then be closed safely for a repair.
-        content
+        database
             .has_incomplete_write
             .store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
-        self.shared.poison.record_failure(outcome)
+        self.inner.poison.record_failure(outcome)
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
-        self.shared.poison.check()?;
-        self.shared.poison.record_failure(self.shared.content().sync())
+        self.inner.poison.check()?;
+        self.inner.poison.record_failure(self.inner.database().sync())
     }
 
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.shared.content().expire(table, expiry)
+        self.inner.database().expire(table, expiry)
     }
 
     fn checkpoint(
@@ -242,8 +248,8 @@ impl KvStore for RocksKv {
         label: Bytes,
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
-        let snapshot = self.shared.snapshots.create(label, |path| {
-            self.shared.content().copy_to(path)?;
+        let snapshot = self.inner.snapshots.create(label, |path| {
+            self.inner.database().copy_to(path)?;
             on_taken();
             Ok(())
         })?;
@@ -251,32 +257,32 @@ impl KvStore for RocksKv {
     }
 
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
-        Ok(self.shared.snapshots.newest().map(|newest| -> Arc<dyn SnapshotSource> { newest }))
+        Ok(self.inner.snapshots.newest().map(|newest| -> Arc<dyn SnapshotSource> { newest }))
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
-        Ok(Box::new(Restore::begin(Arc::clone(&self.shared), manifest)?))
+        Ok(Box::new(Restore::begin(Arc::clone(&self.inner), manifest)?))
     }
 
-    fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
-        Ok(Box::new(RocksDetached::open(Arc::clone(&self.shared), content)?))
+    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+        Ok(Box::new(RocksDetachedTables::open(Arc::clone(&self.inner), content)?))
     }
 
     fn verify_startup_files(&self) -> Vec<String> {
         // Hold the read lock, so that a restore cannot replace the database during the check.
-        let (content, root) = (self.shared.content(), &self.shared.directory);
-        let pointer = format!("{}\n", content.path.file_name().unwrap_or_default().display());
+        let (database, root) = (self.inner.database(), &self.inner.directory);
+        let pointer = format!("{}\n", database.path.file_name().unwrap_or_default().display());
         let mut findings = root.verify();
-        findings.extend(directory::verify_file(&root.path().join(POINTER_FILE), pointer.as_bytes()));
+        findings.extend(directory::verify_file(&root.path().join(CURRENT_DATABASE_FILE), pointer.as_bytes()));
         findings
     }
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
-        scrub::items(&self.shared)
+        scrub::scrub_items(&self.inner)
     }
 
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
-        let path = self.shared.content().path.join(name);
+        let path = self.inner.database().path.join(name);
         if path.exists() {
             uncached::read(&path, offset, length).map_err(|error| StorageFault::from_read_error(error, &path))
         } else {
@@ -285,26 +291,28 @@ impl KvStore for RocksKv {
     }
 
     fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        let path = self.shared.content().path.join(name);
-        let opened = std::fs::File::options().create(true).append(true).open(&path);
-        let written = opened.and_then(|file| uncached::write(&path, offset, bytes).and_then(|()| file.sync_data()));
-        written.map_err(|error| StorageFault::from_io(error, "writing a cache file", &path))
+        let path = self.inner.database().path.join(name);
+        let open_result = std::fs::File::options().create(true).append(true).open(&path);
+        let write_result =
+            open_result.and_then(|file| uncached::write(&path, offset, bytes).and_then(|()| file.sync_data()));
+        write_result.map_err(|error| StorageFault::from_io(error, "writing a cache file", &path))
     }
 
     fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault> {
-        let path = self.shared.content().path.join(name);
+        let path = self.inner.database().path.join(name);
         if path.exists() { directory::remove(&path) } else { Ok(()) }
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        directory::disk_usage(self.shared.directory.path())
+        directory::disk_usage(self.inner.directory.path())
     }
 
     fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
-        let content = self.shared.content();
+        let database = self.inner.database();
         let bytes = |table: Table| {
-            let found = content.property_int_value_cf(content.family(table), rocksdb::properties::LIVE_SST_FILES_SIZE);
-            Ok((table, found.map_err(content.fault_mapper("measuring a table"))?.unwrap_or(0)))
+            let found =
+                database.property_int_value_cf(database.column_family(table), rocksdb::properties::LIVE_SST_FILES_SIZE);
+            Ok((table, found.map_err(database.fault_mapper("measuring a table"))?.unwrap_or(0)))
         };
         Table::ALL.into_iter().map(bytes).collect()
     }
@@ -325,31 +333,31 @@ impl KvOptions {
     }
 
     /// Returns the number of bytes that the memtables are guaranteed to accept before RocksDB flushes on its own.
-    fn memtable_bytes(&self) -> usize {
+    fn memtable_capacity_bytes(&self) -> usize {
         self.write_buffer_bytes.min(self.write_buffers_total_bytes / 2)
     }
 }
 
 impl<'a> RocksChanges<'a> {
-    fn new(content: &'a Generation, part_bytes: usize, write_options: &WriteOptions<'a>) -> Self {
-        let families = Table::ALL.map(|table| content.family(table));
-        let capacity = write_options.estimated_bytes.min(part_bytes);
+    fn new(database: &'a LedgerDatabase, chunk_bytes: usize, write_options: &WriteOptions<'a>) -> Self {
+        let families = Table::ALL.map(|table| database.column_family(table));
+        let capacity = write_options.estimated_bytes.min(chunk_bytes);
         let mut no_wal_options = rocksdb::WriteOptions::default();
         no_wal_options.disable_wal(true);
         // Enable insert hints, because rows arrive sorted and each is inserted next to the previous row.
         no_wal_options.set_memtable_insert_hint_per_batch(true);
         Self {
-            content,
-            families,
+            database,
+            column_families: families,
             batch: WriteBatch::with_capacity_bytes(capacity),
             batch_bytes: 0,
-            part_bytes,
-            part_started_at: Instant::now(),
-            has_parts: false,
+            chunk_bytes,
+            chunk_started_at: Instant::now(),
+            has_multiple_chunks: false,
             written_bytes: 0,
             no_wal_options,
-            pause: write_options.pause,
-            outcome: Ok(()),
+            pause_between_chunks: write_options.pause_between_chunks,
+            write_result: Ok(()),
         }
     }
 
@@ -357,58 +365,63 @@ impl<'a> RocksChanges<'a> {
     /// is written first, because growing it would copy its contents.
     fn reserve(&mut self, row_bytes: usize) {
         let bytes = row_bytes + ROW_OVERHEAD_BYTES;
-        if self.batch_bytes > 0 && self.batch_bytes + bytes > self.part_bytes {
-            if !std::mem::replace(&mut self.has_parts, true) {
-                self.batch.put_cf(self.family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
+        if self.batch_bytes > 0 && self.batch_bytes + bytes > self.chunk_bytes {
+            if !std::mem::replace(&mut self.has_multiple_chunks, true) {
+                self.batch.put_cf(self.column_family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
             }
-            self.write_part(self.part_bytes);
-            (self.pause)(WrittenPart { duration: self.part_started_at.elapsed(), written_bytes: self.written_bytes });
-            self.part_started_at = Instant::now();
+            self.write_chunk(self.chunk_bytes);
+            (self.pause_between_chunks)(WriteProgress {
+                chunk_duration: self.chunk_started_at.elapsed(),
+                written_bytes: self.written_bytes,
+            });
+            self.chunk_started_at = Instant::now();
         }
         self.batch_bytes += bytes;
         self.written_bytes += row_bytes;
     }
 
     /// Writes the buffered rows to RocksDB, and starts a new buffer with a capacity of `next_bytes`.
-    fn write_part(&mut self, next_bytes: usize) {
+    fn write_chunk(&mut self, next_bytes: usize) {
         let batch = std::mem::replace(&mut self.batch, WriteBatch::with_capacity_bytes(next_bytes));
         self.batch_bytes = 0;
         // Skip this chunk if an earlier chunk failed, because a partial write must not become durable.
-        if self.outcome.is_ok() {
-            self.outcome =
-                self.content.write_opt(batch, &self.no_wal_options).map_err(self.content.fault_mapper("writing rows"));
+        if self.write_result.is_ok() {
+            self.write_result = self
+                .database
+                .write_opt(batch, &self.no_wal_options)
+                .map_err(self.database.fault_mapper("writing rows"));
         }
     }
 
     fn finish(mut self) -> Result<(), StorageFault> {
-        if self.has_parts {
-            self.batch.delete_cf(self.family(Table::Meta), INCOMPLETE_WRITE_KEY);
+        if self.has_multiple_chunks {
+            self.batch.delete_cf(self.column_family(Table::Meta), INCOMPLETE_WRITE_KEY);
         }
-        self.write_part(0);
-        self.outcome
+        self.write_chunk(0);
+        self.write_result
     }
 
-    fn family(&self, table: Table) -> &'a ColumnFamily {
+    fn column_family(&self, table: Table) -> &'a ColumnFamily {
         let position = Table::ALL.iter().position(|listed| *listed == table);
-        position.and_then(|position| self.families.get(position).copied()).expect("every table is listed")
+        position.and_then(|position| self.column_families.get(position).copied()).expect("every table is listed")
     }
 }
 
 impl KvChanges for RocksChanges<'_> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
         self.reserve(key.len() + value.len());
-        self.batch.put_cf(self.family(table), key, value);
+        self.batch.put_cf(self.column_family(table), key, value);
     }
 
     fn delete(&mut self, table: Table, key: &[u8]) {
         self.reserve(key.len());
-        self.batch.delete_cf(self.family(table), key);
+        self.batch.delete_cf(self.column_family(table), key);
     }
 }
 
 impl fmt::Debug for RocksKv {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.shared.fmt(formatter)
+        self.inner.fmt(formatter)
     }
 }
 
@@ -419,44 +432,48 @@ impl fmt::Debug for RocksInner {
 }
 
 impl RocksInner {
-    fn content(&self) -> RwLockReadGuard<'_, Generation> {
-        self.content.read()
+    fn database(&self) -> RwLockReadGuard<'_, LedgerDatabase> {
+        self.database.read()
     }
 
-    fn new_generation(&self) -> u64 {
-        self.next_generation.fetch_add(1, Ordering::Relaxed)
+    fn allocate_database_number(&self) -> u64 {
+        self.next_database_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Switches the store to the prepared database with this number. The old database is removed only after the
     /// `CURRENT_LEDGER` file durably points to the new database.
-    fn replace_content(&self, generation: u64) -> Result<(), StorageFault> {
+    fn switch_database(&self, database_number: u64) -> Result<(), StorageFault> {
         let root = self.directory.path();
-        let prepared = generation_path(root, generation);
-        assert_ne!(prepared, self.content().path, "a restore has a new generation, because the old one is removed");
-        let next = Generation::open(prepared.clone(), false, self.options).inspect_err(|_| {
+        let prepared_path = database_path(root, database_number);
+        assert_ne!(
+            prepared_path,
+            self.database().path,
+            "a restore has a new generation, because the old one is removed"
+        );
+        let next = LedgerDatabase::open(prepared_path.clone(), false, self.options).inspect_err(|_| {
             // Remove the database that failed to open. Errors are ignored, because the next start removes the
             // directory.
-            drop(directory::remove(&prepared));
+            drop(directory::remove(&prepared_path));
         })?;
-        let mut content = self.content.write();
+        let mut current = self.database.write();
         // If updating `CURRENT_LEDGER` fails, refuse all further writes, because it is unknown which database a restart
         // would open.
-        self.poison.record_failure(write_generation_pointer(root, generation))?;
-        let replaced = std::mem::replace(&mut *content, next);
-        drop(content);
-        let path = replaced.path.clone();
-        drop(replaced);
+        self.poison.record_failure(write_current_database_pointer(root, database_number))?;
+        let old_database = std::mem::replace(&mut *current, next);
+        drop(current);
+        let path = old_database.path.clone();
+        drop(old_database);
         directory::remove(&path)
     }
 }
 
-impl Generation {
+impl LedgerDatabase {
     fn open(path: PathBuf, is_fresh: bool, options: KvOptions) -> Result<Self, StorageFault> {
         let mut database = Options::default();
         database.create_if_missing(is_fresh);
         database.create_missing_column_families(true);
         database.set_paranoid_checks(true);
-        rocksdb_checksums::enable(&mut database);
+        rocksdb_checksums::enable_file_checksums(&mut database);
         // Flush all tables atomically, so that the disk holds only complete writes even though RocksDB's write-ahead
         // log is disabled. Unflushed writes are recovered from the Raft log.
         database.set_atomic_flush(true);
@@ -466,27 +483,28 @@ impl Generation {
         database.set_keep_log_file_num(4);
         database.set_max_log_file_size(8 << 20);
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
-        let expiries = Expiries::default();
+        let compaction_rules = CompactionRules::default();
         let families = Table::ALL.map(|table| {
             let mut family = table_options(table, &cache, options);
-            expiries.install_filter(table, &mut family);
+            compaction_rules.install_filter(table, &mut family);
             ColumnFamilyDescriptor::new(table.name(), family)
         });
         let database = DB::open_cf_descriptors(&database, &path, families)
             .map_err(|error| StorageFault::from_rocks_open(error, &path))?;
-        let opened = Self { database: Some(database), path, has_incomplete_write: AtomicBool::new(false), expiries };
-        if opened
-            .get_cf(opened.family(Table::Meta), INCOMPLETE_WRITE_KEY)
-            .map_err(opened.fault_mapper("opening the ledger"))?
+        let ledger_database =
+            Self { database: Some(database), path, has_incomplete_write: AtomicBool::new(false), compaction_rules };
+        if ledger_database
+            .get_cf(ledger_database.column_family(Table::Meta), INCOMPLETE_WRITE_KEY)
+            .map_err(ledger_database.fault_mapper("opening the ledger"))?
             .is_some()
         {
             return Err(StorageFault::corruption(
-                &opened.path,
+                &ledger_database.path,
                 "the ledger",
                 "only a part of its last write reached the disk",
             ));
         }
-        Ok(opened)
+        Ok(ledger_database)
     }
 
     fn scan(
@@ -500,10 +518,10 @@ impl Generation {
         let mut rows = Vec::new();
         // Limit the iterator to the key prefix. Otherwise RocksDB would step over all deleted rows after the prefix,
         // only to find an irrelevant row.
-        let mut bounded = ReadOptions::default();
-        bounded.set_iterate_range(PrefixRange(prefix));
-        bounded.fill_cache(!(UNCACHED_ROWS_MIN..usize::MAX).contains(&limit));
-        for row in self.iterator_cf_opt(self.family(table), bounded, start).take(limit) {
+        let mut read_options = ReadOptions::default();
+        read_options.set_iterate_range(PrefixRange(prefix));
+        read_options.fill_cache(!(UNCACHED_SCAN_ROWS_MIN..usize::MAX).contains(&limit));
+        for row in self.iterator_cf_opt(self.column_family(table), read_options, start).take(limit) {
             let (key, value) = row.map_err(self.fault_mapper("scanning a table"))?;
             rows.push((key.into(), value.into()));
         }
@@ -511,7 +529,7 @@ impl Generation {
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
-        let families = Table::ALL.map(|table| self.family(table));
+        let families = Table::ALL.map(|table| self.column_family(table));
         self.flush_cfs_opt(&families, &FlushOptions::default()).map_err(self.fault_mapper("syncing the ledger"))
     }
 
@@ -522,7 +540,7 @@ impl Generation {
             .map_err(self.fault_mapper("writing a snapshot"))
     }
 
-    fn family(&self, table: Table) -> &ColumnFamily {
+    fn column_family(&self, table: Table) -> &ColumnFamily {
         self.cf_handle(table.name()).expect("the database was opened with every table")
     }
 
@@ -531,7 +549,7 @@ impl Generation {
     }
 }
 
-impl Drop for Generation {
+impl Drop for LedgerDatabase {
     fn drop(&mut self) {
         if self.has_incomplete_write.load(Ordering::Relaxed) {
             std::mem::forget(self.database.take());
@@ -539,7 +557,7 @@ impl Drop for Generation {
     }
 }
 
-impl Deref for Generation {
+impl Deref for LedgerDatabase {
     type Target = DB;
 
     fn deref(&self) -> &DB {
@@ -549,7 +567,7 @@ impl Deref for Generation {
 
 /// Returns block options that split indexes and filters into cached partitions of a few KB, with only their top level
 /// pinned in memory. A cache miss then costs one small read instead of loading a whole filter of several megabytes.
-fn partitioned_blocks(cache: &Cache) -> BlockBasedOptions {
+fn partitioned_block_options(cache: &Cache) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -560,28 +578,28 @@ fn partitioned_blocks(cache: &Cache) -> BlockBasedOptions {
 }
 
 /// Returns block options with a Bloom filter, for a table in which most lookups are for absent keys.
-pub(crate) fn filtered_blocks(cache: &Cache, bits_per_key: f64) -> BlockBasedOptions {
-    let mut blocks = partitioned_blocks(cache);
+pub(crate) fn bloom_filter_block_options(cache: &Cache, bits_per_key: f64) -> BlockBasedOptions {
+    let mut blocks = partitioned_block_options(cache);
     blocks.set_bloom_filter(bits_per_key, false);
     blocks
 }
 
 fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
-    let mut blocks = partitioned_blocks(cache);
-    let mut family = merges::options(table);
+    let mut blocks = partitioned_block_options(cache);
+    let mut family = merges::compaction_options(table);
     // These tables are looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16
     // bits per key resolves all but one in a thousand such lookups without reading a block.
-    if matches!(table, Table::Live | Table::Transactions) {
-        blocks = filtered_blocks(cache, 16.0);
+    if matches!(table, Table::Unspent | Table::Transactions) {
+        blocks = bloom_filter_block_options(cache, 16.0);
     }
-    if table == Table::Live {
+    if table == Table::Unspent {
         // Use 1% of the write buffer for a Bloom filter, which avoids searching the memtable for absent keys.
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(0.01);
     }
     match table {
         // Leave level 0 uncompressed, because compaction soon rewrites its files.
-        Table::Live | Table::Owners => {
+        Table::Unspent | Table::Owners => {
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
         }
         // Compress only the oldest sorted run of `Transactions`, which also holds the events of pruned history. The
@@ -599,33 +617,36 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         }
     }
     family.set_write_buffer_size(options.write_buffer_bytes);
-    family.set_arena_block_size(MEMORY_BLOCK_BYTES.min(options.write_buffer_bytes / 8));
+    family.set_arena_block_size(MEMTABLE_BLOCK_BYTES.min(options.write_buffer_bytes / 8));
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     family.set_block_based_table_factory(&blocks);
     family
 }
 
-fn generation_path(root: &Path, generation: u64) -> PathBuf {
-    root.join(format!("{GENERATION_PREFIX}{generation}"))
+fn database_path(root: &Path, database_number: u64) -> PathBuf {
+    root.join(format!("{DATABASE_DIRECTORY_PREFIX}{database_number}"))
 }
 
-fn write_generation_pointer(root: &Path, generation: u64) -> Result<(), StorageFault> {
-    directory::replace_file(&root.join(POINTER_FILE), format!("{GENERATION_PREFIX}{generation}\n").as_bytes())
+fn write_current_database_pointer(root: &Path, database_number: u64) -> Result<(), StorageFault> {
+    directory::replace_file(
+        &root.join(CURRENT_DATABASE_FILE),
+        format!("{DATABASE_DIRECTORY_PREFIX}{database_number}\n").as_bytes(),
+    )
 }
 
 /// Reads the number of the current `ledger-<n>/` database from the `CURRENT_LEDGER` file. Returns 1 for an
 /// uninitialised directory without that file.
-fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
-    let file = directory.path().join(POINTER_FILE);
+fn current_database_number(directory: &LockedDirectory) -> Result<u64, StorageFault> {
+    let file = directory.path().join(CURRENT_DATABASE_FILE);
     let Some(content) = directory::read_optional(&file)? else {
         let missing = || StorageFault::corruption(&file, "the pointer to the current ledger", "the file is missing");
-        return if directory.is_fresh() { Ok(1) } else { Err(missing()) };
+        return if directory.is_uninitialised() { Ok(1) } else { Err(missing()) };
     };
     let number = std::str::from_utf8(&content).ok().and_then(|text| {
-        let number: u64 = text.strip_prefix(GENERATION_PREFIX)?.strip_suffix('\n')?.parse().ok()?;
+        let number: u64 = text.strip_prefix(DATABASE_DIRECTORY_PREFIX)?.strip_suffix('\n')?.parse().ok()?;
         // Check that this database directory exists. All other database directories are deleted next, so a corrupt
         // number would destroy the data.
-        let exists = directory.is_fresh() || generation_path(directory.path(), number).is_dir();
+        let exists = directory.is_uninitialised() || database_path(directory.path(), number).is_dir();
         (exists && number.checked_add(1).is_some()).then_some(number)
     });
     number.ok_or_else(|| {
@@ -639,11 +660,11 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
 
 /// Removes every `ledger-<n>/` directory except number `current`. A restore that is interrupted can leave either its
 /// new or its old database behind.
-fn discard_other_generations(root: &Path, current: u64) -> Result<(), StorageFault> {
-    let current_name = format!("{GENERATION_PREFIX}{current}");
+fn remove_other_databases(root: &Path, current: u64) -> Result<(), StorageFault> {
+    let current_name = format!("{DATABASE_DIRECTORY_PREFIX}{current}");
     for name in directory::list_names(root)?
         .into_iter()
-        .filter(|name| name.starts_with(GENERATION_PREFIX) && *name != current_name)
+        .filter(|name| name.starts_with(DATABASE_DIRECTORY_PREFIX) && *name != current_name)
     {
         directory::remove(&root.join(name))?;
     }
@@ -662,8 +683,8 @@ mod tests {
             kv.write(WriteOptions::default(), &|rows| rows.put(table, b"key", &row))?;
             kv.sync()?;
             assert_eq!(kv.get(table, b"key")?.as_deref(), Some(&row[..]));
-            let content = kv.shared.content();
-            let cached = content.property_int_value_cf(content.family(table), "rocksdb.block-cache-usage")?;
+            let database = kv.inner.database();
+            let cached = database.property_int_value_cf(database.column_family(table), "rocksdb.block-cache-usage")?;
             assert_eq!(cached.map(|bytes| bytes >> 20), Some(cached_mib), "{table:?}");
         }
         Ok(())

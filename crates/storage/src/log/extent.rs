@@ -8,12 +8,12 @@ const WORD_BYTES: usize = 8;
 
 /// The half-open range of indices in a log: it holds exactly `begin..end`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct LogIndexRange {
     begin: u64,
     end: u64,
 }
 
-impl Extent {
+impl LogIndexRange {
     /// Returns the first index in the log, or the lowest index that an empty log accepts.
     #[must_use]
     pub fn begin(self) -> u64 {
@@ -62,7 +62,7 @@ impl Extent {
         let is_contiguous = if empty { index >= self.begin } else { index == self.end };
         match index.checked_add(1).filter(|_| is_contiguous) {
             Some(end) => Ok(Self { begin: if empty { index } else { self.begin }, end }),
-            None => Err(StorageFault::OutOfOrder { index, begin: self.begin, end: self.end }),
+            None => Err(StorageFault::OutOfOrder { index, first_index: self.begin, end_index: self.end }),
         }
     }
 
@@ -85,7 +85,7 @@ impl Extent {
         bytes
     }
 
-    /// Decodes the output of [`Extent::to_bytes`]; `None` for anything else.
+    /// Decodes the output of [`LogIndexRange::to_bytes`]; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (begin, rest) = bytes.split_first_chunk::<WORD_BYTES>()?;
@@ -103,31 +103,31 @@ mod tests {
 
     use super::*;
 
-    fn extent(begin: u64, end: u64) -> Extent {
-        Extent { begin, end }
+    fn index_range(begin: u64, end: u64) -> LogIndexRange {
+        LogIndexRange { begin, end }
     }
 
     #[test]
-    fn each_operation_moves_the_extent_or_is_refused() {
+    fn each_operation_updates_the_index_range_or_is_refused() {
         let batch = LogBatch::new;
         let table = [
             // Each case lists the initial index range, the batch, and the resulting range (`None` if the batch is
             // refused).
-            (extent(0, 0), batch().put(0, "a").put(1, "b"), Some(extent(0, 2))),
-            (extent(0, 0), batch().put(500, "a"), Some(extent(500, 501))),
-            (extent(1, 4), batch().put(4, "a"), Some(extent(1, 5))),
-            (extent(1, 4), batch().put(5, "a"), None),
-            (extent(1, 4), batch().put(3, "a"), None),
-            (extent(1, 4), batch().truncate_from(3).put(3, "a"), Some(extent(1, 4))),
-            (extent(1, 4), batch().put(4, "a").truncate_from(2), Some(extent(1, 2))),
-            (extent(1, 4), batch().truncate_from(9), Some(extent(1, 4))),
-            (extent(1, 4), batch().truncate_from(0), Some(extent(1, 1))),
-            (extent(1, 4), batch().purge_through(2), Some(extent(3, 4))),
-            (extent(1, 4), batch().purge_through(0), Some(extent(1, 4))),
-            (extent(1, 4), batch().purge_through(9), Some(extent(10, 10))),
-            (extent(1, 4), batch().purge_through(9).put(9, "a"), None),
-            (extent(1, 4), batch().purge_through(9).put(10, "a"), Some(extent(10, 11))),
-            (extent(0, 0), batch().put(u64::MAX, "a"), None),
+            (index_range(0, 0), batch().put(0, "a").put(1, "b"), Some(index_range(0, 2))),
+            (index_range(0, 0), batch().put(500, "a"), Some(index_range(500, 501))),
+            (index_range(1, 4), batch().put(4, "a"), Some(index_range(1, 5))),
+            (index_range(1, 4), batch().put(5, "a"), None),
+            (index_range(1, 4), batch().put(3, "a"), None),
+            (index_range(1, 4), batch().truncate_from(3).put(3, "a"), Some(index_range(1, 4))),
+            (index_range(1, 4), batch().put(4, "a").truncate_from(2), Some(index_range(1, 2))),
+            (index_range(1, 4), batch().truncate_from(9), Some(index_range(1, 4))),
+            (index_range(1, 4), batch().truncate_from(0), Some(index_range(1, 1))),
+            (index_range(1, 4), batch().purge_through(2), Some(index_range(3, 4))),
+            (index_range(1, 4), batch().purge_through(0), Some(index_range(1, 4))),
+            (index_range(1, 4), batch().purge_through(9), Some(index_range(10, 10))),
+            (index_range(1, 4), batch().purge_through(9).put(9, "a"), None),
+            (index_range(1, 4), batch().purge_through(9).put(10, "a"), Some(index_range(10, 11))),
+            (index_range(0, 0), batch().put(u64::MAX, "a"), None),
         ];
         for (before, batch, after) in table {
             assert_eq!(before.after_batch(&batch).ok(), after, "{before:?} {batch:?}");
@@ -135,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn an_extent_round_trips_and_invalid_bytes_are_refused() {
-        assert_eq!(Extent::from_bytes(&extent(3, 9).to_bytes()).unwrap(), extent(3, 9));
-        assert_eq!(Extent::from_bytes(&extent(9, 3).to_bytes()), None);
-        assert_eq!(Extent::from_bytes(&[0; 15]), None);
-        assert_eq!(Extent::from_bytes(&[0; 17]), None);
+    fn an_index_range_round_trips_and_invalid_bytes_are_refused() {
+        assert_eq!(LogIndexRange::from_bytes(&index_range(3, 9).to_bytes()).unwrap(), index_range(3, 9));
+        assert_eq!(LogIndexRange::from_bytes(&index_range(9, 3).to_bytes()), None);
+        assert_eq!(LogIndexRange::from_bytes(&[0; 15]), None);
+        assert_eq!(LogIndexRange::from_bytes(&[0; 17]), None);
     }
 }

@@ -44,11 +44,11 @@ use tokio::sync::oneshot;
 
 use self::file::{ActiveSegment, SegmentHeader};
 use self::positions::{RecordPosition, RecordPositions};
-use self::reclaimer::Reclaimer;
-use super::{Extent, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey};
+use self::reclaimer::SegmentReclaimer;
+use super::{LogBatch, LogEngine, LogIndexRange, LogMetrics, LogOp, MetaKey};
 use crate::{
     ScrubItem, StorageFault,
-    directory::{self, Directory},
+    directory::{self, LockedDirectory},
     fault::Poison,
     record,
 };
@@ -66,21 +66,21 @@ pub struct LogOptions {
     pub segment_bytes: usize,
     /// The maximum number of batches queued for the writer thread, which bounds memory use. A caller that finds the
     /// queue full waits for one sync.
-    pub queue_batches_max: usize,
+    pub queued_batches_max: usize,
     /// The payload size at which a group commit stops taking more batches, so that each sync stays short.
-    pub group_bytes_max: usize,
+    pub group_commit_bytes_max: usize,
 }
 
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, queue_batches_max: 4096, group_bytes_max: 32 << 20 }
+        Self { segment_bytes: 64 << 20, queued_batches_max: 4096, group_commit_bytes_max: 32 << 20 }
     }
 }
 
 /// A [`LogEngine`] backed by segment files. Dropping it blocks until the queued batches are written and the writer
 /// thread has exited.
 pub struct SegmentLog {
-    shared: Arc<SegmentLogInner>,
+    inner: Arc<SegmentLogInner>,
     queue: Option<SyncSender<WriteRequest>>,
     writer: Option<JoinHandle<()>>,
 }
@@ -88,15 +88,15 @@ pub struct SegmentLog {
 /// State shared by readers and the writer thread.
 #[derive(Debug)]
 struct SegmentLogInner {
-    directory: Directory,
-    durable: Mutex<DurableLog>,
+    directory: LockedDirectory,
+    durable_log: Mutex<DurableLog>,
     poison: Poison,
 }
 
 /// The in-memory index and metadata of the log's contents, as of the last sync.
 #[derive(Debug, Default)]
 struct DurableLog {
-    extent: Extent,
+    index_range: LogIndexRange,
     meta: BTreeMap<MetaKey, Bytes>,
     positions: RecordPositions,
     segments: BTreeMap<u64, Segment>,
@@ -112,7 +112,7 @@ struct Segment {
     highest_index: Option<u64>,
     salt: u64,
     /// The offset just past the segment's last durable frame.
-    end: usize,
+    end_offset: usize,
 }
 
 struct WriteRequest {
@@ -123,11 +123,11 @@ struct WriteRequest {
 /// State that the writer thread owns.
 #[derive(Debug)]
 struct SegmentWriter {
-    shared: Arc<SegmentLogInner>,
+    log: Arc<SegmentLogInner>,
     segments_directory: PathBuf,
-    active: ActiveSegment,
+    active_segment: ActiveSegment,
     options: LogOptions,
-    reclaimer: Reclaimer,
+    reclaimer: SegmentReclaimer,
 }
 
 impl SegmentLog {
@@ -140,17 +140,17 @@ impl SegmentLog {
     /// incomplete.
     pub fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<Self, StorageFault> {
         let (writer, shared) = SegmentWriter::open(path, identity, options)?;
-        let (queue, inbox) = mpsc::sync_channel(options.queue_batches_max);
+        let (queue, inbox) = mpsc::sync_channel(options.queued_batches_max);
         let thread = thread::Builder::new()
             .name("log-writer".to_owned())
             .spawn(move || writer.run(&inbox))
             .map_err(|error| StorageFault::from_io(error, "starting the log's writer thread", path))?;
-        Ok(Self { shared, queue: Some(queue), writer: Some(thread) })
+        Ok(Self { inner: shared, queue: Some(queue), writer: Some(thread) })
     }
 
     /// Checks the small files that are read only when the log is opened. Describes each faulty file and its remedy.
     pub fn verify_startup_files(&self) -> Vec<String> {
-        self.shared.directory.verify()
+        self.inner.directory.verify()
     }
 }
 
@@ -165,28 +165,28 @@ impl LogEngine for SegmentLog {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
-        let locations = self.shared.durable().locate_records(range, bytes_max);
+        let locations = self.inner.lock_durable_log().locate_records(range, bytes_max);
         locations.into_iter().map(|record| Ok((record.index, record.read()?))).collect()
     }
 
-    fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
-        Ok(self.shared.durable().extent.bounds())
+    fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
+        Ok(self.inner.lock_durable_log().index_range.bounds())
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.shared.durable().meta.get(&key).cloned())
+        Ok(self.inner.lock_durable_log().meta.get(&key).cloned())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        directory::disk_usage(self.shared.directory.path())
+        directory::disk_usage(self.inner.directory.path())
     }
 
     fn scrub_items(&self) -> Vec<ScrubItem> {
-        scrub::items(&self.shared)
+        scrub::scrub_items(&self.inner)
     }
 
     fn metrics(&self) -> LogMetrics {
-        self.shared.durable().metrics
+        self.inner.lock_durable_log().metrics
     }
 }
 
@@ -202,19 +202,19 @@ impl Drop for SegmentLog {
 
 impl fmt::Debug for SegmentLog {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let durable = self.shared.durable();
+        let durable_log = self.inner.lock_durable_log();
         formatter
             .debug_struct("SegmentLog")
-            .field("directory", &self.shared.directory)
-            .field("extent", &durable.extent)
-            .field("stats", &durable.metrics)
+            .field("directory", &self.inner.directory)
+            .field("extent", &durable_log.index_range)
+            .field("stats", &durable_log.metrics)
             .finish_non_exhaustive()
     }
 }
 
 impl SegmentLogInner {
-    fn durable(&self) -> MutexGuard<'_, DurableLog> {
-        self.durable.lock()
+    fn lock_durable_log(&self) -> MutexGuard<'_, DurableLog> {
+        self.durable_log.lock()
     }
 }
 
@@ -229,11 +229,11 @@ struct RecordLocation {
 
 impl RecordLocation {
     fn read(&self) -> Result<Bytes, StorageFault> {
-        let mut sealed = vec![0; usize::try_from(self.position.length).expect("a record fits in memory")];
+        let mut record_bytes = vec![0; usize::try_from(self.position.length).expect("a record fits in memory")];
         self.file
-            .read_exact_at(&mut sealed, self.position.offset)
+            .read_exact_at(&mut record_bytes, self.position.offset)
             .map_err(|error| StorageFault::from_io(error, "reading the log", &self.path))?;
-        record::unseal(self.index, &Bytes::from(sealed)).map_err(|corruption| {
+        record::unseal(self.index, &Bytes::from(record_bytes)).map_err(|corruption| {
             StorageFault::corruption(&self.path, format!("log entry {}", self.index), corruption.to_string())
         })
     }
@@ -244,9 +244,10 @@ impl DurableLog {
     /// `bytes_max`.
     fn locate_records(&self, range: Range<u64>, bytes_max: usize) -> Vec<RecordLocation> {
         let (mut locations, mut bytes) = (Vec::new(), 0_usize);
-        for index in range.start.max(self.extent.begin())..range.end.min(self.extent.end()) {
+        for index in range.start.max(self.index_range.begin())..range.end.min(self.index_range.end()) {
             let position = self.positions.get(index).expect("every entry of the extent has a position");
-            let segment = self.segments.get(&position.segment).expect("a segment stays while an entry in it does");
+            let segment =
+                self.segments.get(&position.segment_number).expect("a segment stays while an entry in it does");
             locations.push(RecordLocation {
                 index,
                 position,
@@ -292,24 +293,29 @@ impl DurableLog {
 
     fn add_segment(&mut self, header: &SegmentHeader, path: &Path, end: usize) -> Result<(), StorageFault> {
         let file = File::open(path).map_err(|error| StorageFault::from_io(error, "opening a log segment", path))?;
-        let segment =
-            Segment { path: path.to_path_buf(), file: Arc::new(file), highest_index: None, salt: header.salt, end };
+        let segment = Segment {
+            path: path.to_path_buf(),
+            file: Arc::new(file),
+            highest_index: None,
+            salt: header.salt,
+            end_offset: end,
+        };
         self.segments.insert(header.number, segment);
         Ok(())
     }
 
     /// Records that the frames of a segment are durable up to this offset.
     fn extend_segment(&mut self, number: u64, end: usize) {
-        self.segments.get_mut(&number).expect("the segment is open").end = end;
+        self.segments.get_mut(&number).expect("the segment is open").end_offset = end;
     }
 
     /// Builds the header of a new segment from the log's current state.
-    fn header(&self, number: u64, previous_end: usize) -> SegmentHeader {
+    fn next_segment_header(&self, number: u64, previous_end: usize) -> SegmentHeader {
         SegmentHeader {
             number,
             salt: RandomState::new().hash_one(number),
-            previous_end: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
-            extent: self.extent.to_bytes(),
+            previous_segment_end: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
+            index_range: self.index_range.to_bytes(),
             meta: self.meta.iter().map(|(key, value)| (key.code(), value.to_vec())).collect(),
         }
     }
@@ -317,29 +323,33 @@ impl DurableLog {
 
 impl SegmentWriter {
     fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<(Self, Arc<SegmentLogInner>), StorageFault> {
-        let mut directory = Directory::claim(path, FORMAT, identity)?;
+        let mut directory = LockedDirectory::open(path, FORMAT, identity)?;
         let segments_directory = path.join(SEGMENTS_DIRECTORY);
         directory::create(&segments_directory)?;
-        directory::discard_partial(&segments_directory)?;
+        directory::remove_partial_files(&segments_directory)?;
         let (mut durable, last) =
-            Priority::Reduced.run(|| recovery::recover(&segments_directory, directory.is_fresh()))?;
+            Priority::Reduced.run(|| recovery::recover(&segments_directory, directory.is_uninitialised()))?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
-        let header = durable.header(number, previous_end);
+        let header = durable.next_segment_header(number, previous_end);
         let active = ActiveSegment::create(&segments_directory, &header, options.segment_bytes, 0)?;
-        durable.add_segment(&header, active.path(), active.end())?;
+        durable.add_segment(&header, active.path(), active.end_offset())?;
         if let Some((last, end)) = last {
             file::seal(&file::segment_path(&segments_directory, last), end)?;
         }
         directory.mark_initialised()?;
-        let shared = Arc::new(SegmentLogInner { directory, durable: Mutex::new(durable), poison: Poison::default() });
-        let reclaimer = Reclaimer::start(Arc::clone(&shared))
+        let inner =
+            Arc::new(SegmentLogInner { directory, durable_log: Mutex::new(durable), poison: Poison::default() });
+        let reclaimer = SegmentReclaimer::start(Arc::clone(&inner))
             .map_err(|error| StorageFault::from_io(error, "starting the log's reclaimer thread", path))?;
-        Ok((Self { shared: Arc::clone(&shared), segments_directory, active, options, reclaimer }, shared))
+        Ok((
+            Self { log: Arc::clone(&inner), segments_directory, active_segment: active, options, reclaimer },
+            inner,
+        ))
     }
 
     /// Writes queued batches until the queue is closed and drained, and then marks a clean shutdown.
     fn run(mut self, inbox: &Receiver<WriteRequest>) {
-        while let Some(group) = next_group(inbox, self.options.group_bytes_max) {
+        while let Some(group) = next_commit_group(inbox, self.options.group_commit_bytes_max) {
             let _activity = Stage::LogWrite.activity("syncing the log");
             Stage::LogWrite.sample(|| self.commit(group));
         }
@@ -349,28 +359,29 @@ impl SegmentWriter {
     /// Makes a group of batches durable with one write and one sync, then responds to each request.
     fn commit(&mut self, group: Vec<WriteRequest>) {
         let (mut extent, mut metrics) = {
-            let durable = self.shared.durable();
-            (durable.extent, durable.metrics)
+            let durable_log = self.log.lock_durable_log();
+            (durable_log.index_range, durable_log.metrics)
         };
-        let mut accepted = Vec::with_capacity(group.len());
+        let mut accepted_requests = Vec::with_capacity(group.len());
         for WriteRequest { batch, reply } in group {
-            match self.shared.poison.check().and_then(|()| extent.after_batch(&batch)) {
+            match self.log.poison.check().and_then(|()| extent.after_batch(&batch)) {
                 Ok(after) => {
                     extent = after;
                     metrics.record_batch(&batch);
-                    accepted.push((batch, reply));
+                    accepted_requests.push((batch, reply));
                 }
                 Err(fault) => respond(reply, Err(fault)),
             }
         }
-        let outcome = self.write(&accepted, extent, metrics);
-        let outcome = self.shared.poison.record_failure(outcome);
-        let purged =
-            accepted.iter().any(|(batch, _)| batch.ops().iter().any(|op| matches!(op, LogOp::PurgeThrough(_))));
-        for (_, reply) in accepted {
+        let outcome = self.write(&accepted_requests, extent, metrics);
+        let outcome = self.log.poison.record_failure(outcome);
+        let has_purge = accepted_requests
+            .iter()
+            .any(|(batch, _)| batch.ops().iter().any(|op| matches!(op, LogOp::PurgeThrough(_))));
+        for (_, reply) in accepted_requests {
             respond(reply, outcome.clone());
         }
-        if purged && outcome.is_ok() {
+        if has_purge && outcome.is_ok() {
             self.reclaim_purged_segments();
         }
     }
@@ -378,7 +389,7 @@ impl SegmentWriter {
     fn write(
         &mut self,
         accepted: &[(LogBatch, oneshot::Sender<Result<(), StorageFault>>)],
-        extent: Extent,
+        extent: LogIndexRange,
         mut metrics: LogMetrics,
     ) -> Result<(), StorageFault> {
         let ops = || accepted.iter().flat_map(|(batch, _)| batch.ops());
@@ -386,23 +397,23 @@ impl SegmentWriter {
         // A group of empty batches needs no sync, because all earlier batches are already durable.
         if ops().next().is_some() {
             let length = frame::encoded_length(ops());
-            if !self.active.fits(length) {
+            if !self.active_segment.has_room_for(length) {
                 self.roll_segment(length)?;
             }
             let started_at = Instant::now();
-            records = self.active.append(length, ops())?;
-            metrics.syncs += 1;
+            records = self.active_segment.append(length, ops())?;
+            metrics.sync_count += 1;
             metrics.write_times.record(started_at.elapsed());
         }
-        let mut durable = self.shared.durable();
-        durable.apply(self.active.number(), ops(), records);
-        durable.extend_segment(self.active.number(), self.active.end());
-        durable.extent = extent;
-        let indexed_range = durable.positions.range();
+        let mut durable_log = self.log.lock_durable_log();
+        durable_log.apply(self.active_segment.number(), ops(), records);
+        durable_log.extend_segment(self.active_segment.number(), self.active_segment.end_offset());
+        durable_log.index_range = extent;
+        let indexed_range = durable_log.positions.range();
         let indexed_range = (!indexed_range.is_empty()).then(|| (indexed_range.start, indexed_range.end - 1));
         assert_eq!(indexed_range, extent.bounds(), "exactly the entries of the log have positions");
-        durable.metrics = metrics;
-        drop(durable);
+        durable_log.metrics = metrics;
+        drop(durable_log);
         if ops().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })) {
             self.append_empty_frame()?;
         }
@@ -411,21 +422,25 @@ impl SegmentWriter {
 
     /// Continues in a new segment that has space for a frame of `frame_bytes` bytes.
     fn roll_segment(&mut self, frame_bytes: usize) -> Result<(), StorageFault> {
-        let header = self.shared.durable().header(self.active.number().saturating_add(1), self.active.end());
+        let header = self
+            .log
+            .lock_durable_log()
+            .next_segment_header(self.active_segment.number().saturating_add(1), self.active_segment.end_offset());
         let next = ActiveSegment::create(&self.segments_directory, &header, self.options.segment_bytes, frame_bytes)?;
-        self.shared.durable().add_segment(&header, next.path(), next.end())?;
-        let previous = std::mem::replace(&mut self.active, next);
-        file::seal(previous.path(), previous.end())
+        self.log.lock_durable_log().add_segment(&header, next.path(), next.end_offset())?;
+        let previous = std::mem::replace(&mut self.active_segment, next);
+        file::seal(previous.path(), previous.end_offset())
     }
 
     /// Removes the segments whose entries are all purged, oldest first. Reads in progress can finish, because they hold
     /// the file open.
     fn reclaim_purged_segments(&self) {
-        let mut durable = self.shared.durable();
-        let begin = durable.extent.begin();
-        let first_needed = durable.positions.get(begin).map_or(self.active.number(), |position| position.segment);
-        while let Some(oldest) = durable.segments.first_entry() {
-            if *oldest.key() == self.active.number()
+        let mut durable_log = self.log.lock_durable_log();
+        let begin = durable_log.index_range.begin();
+        let first_needed =
+            durable_log.positions.get(begin).map_or(self.active_segment.number(), |position| position.segment_number);
+        while let Some(oldest) = durable_log.segments.first_entry() {
+            if *oldest.key() == self.active_segment.number()
                 || oldest.get().highest_index.is_some_and(|highest_index| highest_index >= begin)
             {
                 break;
@@ -441,15 +456,15 @@ impl SegmentWriter {
     /// Appends an empty frame to mark a clean shutdown. Errors are ignored, because every acknowledged batch is already
     /// durable.
     fn close(&mut self) {
-        if self.shared.poison.check().is_ok() {
+        if self.log.poison.check().is_ok() {
             drop(self.append_empty_frame());
         }
     }
 
     /// Appends an empty frame, so that corruption of the earlier frames cannot be mistaken for an interrupted write.
     fn append_empty_frame(&mut self) -> Result<(), StorageFault> {
-        if self.active.fits(frame::HEADER_BYTES) {
-            self.active.append(frame::HEADER_BYTES, std::iter::empty()).map(drop)
+        if self.active_segment.has_room_for(frame::HEADER_BYTES) {
+            self.active_segment.append(frame::HEADER_BYTES, std::iter::empty()).map(drop)
         } else {
             self.roll_segment(0)
         }
@@ -462,23 +477,23 @@ impl SegmentWriter {
 /// `is_sector_written` returns whether the sector with a given index reached the disk, and `salt` is the segment's
 /// random salt. The simulator uses this function because its disks store no real bytes.
 #[must_use]
-pub fn recover_torn_write(ops: &[LogOp], salt: u64, is_sector_written: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
+pub fn simulate_torn_write(ops: &[LogOp], salt: u64, is_sector_written: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
     let mut content = Vec::new();
     frame::encode(&mut content, salt, ops.iter());
     for (_, sector) in content.chunks_mut(SECTOR_BYTES).enumerate().filter(|(number, _)| !is_sector_written(*number)) {
         sector.fill(0);
     }
-    let operations = frame::find(&content, 0, salt)?;
+    let operations = frame::find_payload(&content, 0, salt)?;
     let found = frame::decode(&Bytes::from(content), operations)?;
     Some(found.into_iter().map(|(op, _)| op).collect())
 }
 
 /// Collects the requests for the next group commit: waits for one request, then adds queued requests until their
 /// payloads reach `bytes_max`.
-fn next_group(inbox: &Receiver<WriteRequest>, bytes_max: usize) -> Option<Vec<WriteRequest>> {
-    let first = inbox.recv().ok()?;
-    let mut bytes = first.batch.payload_bytes();
-    let mut group = vec![first];
+fn next_commit_group(inbox: &Receiver<WriteRequest>, bytes_max: usize) -> Option<Vec<WriteRequest>> {
+    let first_request = inbox.recv().ok()?;
+    let mut bytes = first_request.batch.payload_bytes();
+    let mut group = vec![first_request];
     while bytes < bytes_max {
         let Ok(next) = inbox.try_recv() else { break };
         bytes = bytes.saturating_add(next.batch.payload_bytes());
@@ -521,19 +536,19 @@ mod tests {
         for response in responses {
             block_on(response).unwrap().unwrap();
         }
-        let metrics = shared.durable().metrics;
-        assert_eq!((metrics.batches, metrics.entries, metrics.syncs), (50, 50, 1));
+        let metrics = shared.lock_durable_log().metrics;
+        assert_eq!((metrics.batch_count, metrics.entry_count, metrics.sync_count), (50, 50, 1));
     }
 
     #[test]
-    fn a_group_ends_at_its_byte_bound() {
+    fn a_group_commit_stops_taking_batches_at_its_byte_limit() {
         let (queue, inbox) = mpsc::sync_channel(64);
         for index in 0..5 {
             let (reply, _) = oneshot::channel();
             queue.send(WriteRequest { batch: LogBatch::new().put(index, vec![0; 100]), reply }).unwrap();
         }
         drop(queue);
-        let sizes: Vec<_> = std::iter::from_fn(|| next_group(&inbox, 150)).map(|group| group.len()).collect();
+        let sizes: Vec<_> = std::iter::from_fn(|| next_commit_group(&inbox, 150)).map(|group| group.len()).collect();
         assert_eq!(sizes, [2, 2, 1]);
     }
 
@@ -543,13 +558,13 @@ mod tests {
         let log = SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap();
         block_on(log.append(LogBatch::new().put(1, "kept"))).unwrap();
         let first = StorageFault::from_io(std::io::Error::other("device gone"), "appending to the log", root.path());
-        drop(log.shared.poison.record_failure::<()>(Err(first.clone())));
+        drop(log.inner.poison.record_failure::<()>(Err(first.clone())));
         for index in [2, 3] {
             let fault = block_on(log.append(LogBatch::new().put(index, "lost"))).unwrap_err();
             assert_eq!(fault.to_string(), first.to_string());
         }
-        assert_eq!(log.bounds().unwrap(), Some((1, 1)));
-        assert_eq!(log.metrics().syncs, 1);
+        assert_eq!(log.index_bounds().unwrap(), Some((1, 1)));
+        assert_eq!(log.metrics().sync_count, 1);
     }
 
     #[test]
@@ -558,9 +573,9 @@ mod tests {
         let (mut writer, shared) = SegmentWriter::open(root.path(), b"test", LogOptions::default()).unwrap();
         let mut append = |index: u64, record: &'static str, fails: bool| {
             let (reply, outcome) = oneshot::channel();
-            let original_file = fails.then(|| writer.active.make_syncs_fail());
+            let original_file = fails.then(|| writer.active_segment.make_syncs_fail());
             writer.commit(vec![WriteRequest { batch: LogBatch::new().put(index, record), reply }]);
-            original_file.into_iter().for_each(|file| writer.active.replace_file(file));
+            original_file.into_iter().for_each(|file| writer.active_segment.replace_file(file));
             block_on(outcome).unwrap()
         };
         append(1, "kept", false).unwrap();
@@ -569,16 +584,16 @@ mod tests {
         // Appends are still refused after the disk recovers, because the data of the failed sync may have been lost
         // silently.
         assert_eq!(append(2, "refused", false).unwrap_err().to_string(), fault.to_string());
-        assert_eq!(shared.durable().extent.bounds(), Some((1, 1)));
+        assert_eq!(shared.lock_durable_log().index_range.bounds(), Some((1, 1)));
         drop((writer, shared));
         let log = SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap();
-        assert_eq!(log.bounds().unwrap(), Some((1, 1)));
+        assert_eq!(log.index_bounds().unwrap(), Some((1, 1)));
     }
 
     #[test]
     fn a_torn_write_is_read_back_whole_or_not_at_all() {
         let batch = LogBatch::new().put(7, vec![3; 1_500]).put_meta(MetaKey::Vote, "me");
-        let torn = |lost: Option<usize>| recover_torn_write(batch.ops(), 5, |sector| Some(sector) != lost);
+        let torn = |lost: Option<usize>| simulate_torn_write(batch.ops(), 5, |sector| Some(sector) != lost);
         assert_eq!(torn(None).as_deref(), Some(batch.ops()));
         assert!((0..4).all(|sector| torn(Some(sector)).is_none()));
     }
@@ -591,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_grow_only_for_a_large_group_and_are_removed_once_purged() {
+    fn segments_grow_only_for_a_large_write_and_are_removed_once_purged() {
         let root = tempfile::tempdir().unwrap();
         let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
         for index in 0..10 {
@@ -609,7 +624,7 @@ mod tests {
         let remaining: Vec<_> = segment_files(root.path()).into_iter().map(|(number, _)| number).collect();
         assert!(remaining.len() < numbers.len() && remaining.last() >= numbers.last(), "{numbers:?} {remaining:?}");
         let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
-        assert_eq!(log.bounds().unwrap(), Some((9, 10)));
+        assert_eq!(log.index_bounds().unwrap(), Some((9, 10)));
         assert_eq!(log.read(10..11, 0).unwrap()[0].1.len(), 100_000);
     }
 
@@ -644,7 +659,7 @@ mod tests {
         for index in 0..20 {
             block_on(log.append(LogBatch::new().put(index, vec![7; 3_000]))).unwrap();
         }
-        let found = log.shared.durable().locate_records(0..20, usize::MAX);
+        let found = log.inner.lock_durable_log().locate_records(0..20, usize::MAX);
         block_on(log.append(LogBatch::new().purge_through(18))).unwrap();
         drop(log);
         assert!(!found[0].path.exists());

@@ -18,16 +18,16 @@ use rustix::process::{Resource, getrlimit};
 use seams::stages::Stage;
 use seams::sync::Mutex;
 
-const PACED_EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
+const PACED_FILE_EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
 /// The magic numbers of ext4 and XFS. On other file systems, holding a deleted file open can do harm: NFS, for example,
 /// would keep the file under another name.
 const SUPPORTED_FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-const STEP_BYTES: u64 = 1 << 20;
-const STEP_INTERVAL: Duration = Duration::from_millis(50);
+const TRUNCATION_STEP_BYTES: u64 = 1 << 20;
+const TRUNCATION_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of truncation steps within which all deleted files should be freed. If there is more to free, each step
 /// truncates more bytes.
-const BACKLOG_STEPS: u64 = 1_024;
+const STEPS_TO_CLEAR_BACKLOG: u64 = 1_024;
 
 /// The device and the inode of a file.
 type FileId = (u64, u64);
@@ -45,7 +45,8 @@ impl PacedDeletion {
         if rustix::fs::statfs(directory).is_ok_and(|found| SUPPORTED_FILE_SYSTEMS.contains(&found.f_type)) {
             lock_held_files().directories.push(directory.to_owned());
             // If the thread cannot start, no file is held open, so deletion is simply not paced.
-            THREAD.call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run)));
+            THREAD
+                .call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run_deletion_loop)));
         }
         Self(directory.to_owned())
     }
@@ -55,7 +56,7 @@ impl Drop for PacedDeletion {
     fn drop(&mut self) {
         let mut files = lock_held_files();
         files.directories.retain(|directory| *directory != self.0);
-        files.held.retain(|_, file| file.directory != self.0);
+        files.files_by_id.retain(|_, file| file.directory != self.0);
     }
 }
 
@@ -63,12 +64,12 @@ fn lock_held_files() -> MutexGuard<'static, HeldFiles> {
     HELD_FILES.lock()
 }
 
-fn run() {
+fn run_deletion_loop() {
     loop {
         Stage::Compaction.measure(|| lock_held_files().scan(super::has_free_space));
         let next_scan = Instant::now() + SCAN_INTERVAL;
-        while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_held_files().free_step()) {
-            sleep(STEP_INTERVAL);
+        while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_held_files().truncate_one_step()) {
+            sleep(TRUNCATION_INTERVAL);
         }
         sleep(next_scan.saturating_duration_since(Instant::now()));
     }
@@ -76,19 +77,19 @@ fn run() {
 
 struct HeldFiles {
     directories: Vec<PathBuf>,
-    held: BTreeMap<FileId, HeldFile>,
+    files_by_id: BTreeMap<FileId, HeldFile>,
 }
 
 struct HeldFile {
     file: File,
     directory: PathBuf,
     /// The number of bytes left to free. `None` until the file is deleted and has no other open handles.
-    unused_bytes: Option<u64>,
+    bytes_to_free: Option<u64>,
 }
 
 impl HeldFiles {
     const fn new() -> Self {
-        Self { directories: Vec::new(), held: BTreeMap::new() }
+        Self { directories: Vec::new(), files_by_id: BTreeMap::new() }
     }
 
     /// Opens new files in the watched directories, and marks deleted files without other open handles as ready for
@@ -97,34 +98,39 @@ impl HeldFiles {
         let mut linked_files = BTreeSet::new();
         for directory in self.directories.clone() {
             if has_free_space(&directory) {
-                drop(self.hold_files(&directory, &directory, &mut linked_files));
+                drop(self.hold_files_open(&directory, &directory, &mut linked_files));
             } else {
-                self.held.retain(|_, file| file.directory != directory);
+                self.files_by_id.retain(|_, file| file.directory != directory);
             }
         }
         let unlinked_files =
-            self.held.iter().filter(|(id, held)| held.unused_bytes.is_none() && !linked_files.contains(id));
-        let deleted: Vec<_> = unlinked_files
+            self.files_by_id.iter().filter(|(id, held)| held.bytes_to_free.is_none() && !linked_files.contains(id));
+        let deleted_files: Vec<_> = unlinked_files
             .filter_map(|(id, held)| Some((*id, held.file.metadata().ok().filter(|it| it.nlink() == 0)?.len())))
             .collect();
-        if deleted.is_empty() {
+        if deleted_files.is_empty() {
             return;
         }
         // Count the open handles only after confirming that the files are unlinked. An unlinked file cannot be opened
         // again, so the counts cannot grow afterwards.
         let handles = count_handles().unwrap_or_default();
-        for (id, bytes) in deleted {
+        for (id, bytes) in deleted_files {
             match handles.get(&id) {
-                Some(1) if bytes > STEP_BYTES => {
-                    self.held.entry(id).and_modify(|held| held.unused_bytes = Some(bytes));
+                Some(1) if bytes > TRUNCATION_STEP_BYTES => {
+                    self.files_by_id.entry(id).and_modify(|held| held.bytes_to_free = Some(bytes));
                 }
-                Some(1) | None => drop(self.held.remove(&id)),
+                Some(1) | None => drop(self.files_by_id.remove(&id)),
                 Some(_) => {}
             }
         }
     }
 
-    fn hold_files(&mut self, root: &Path, directory: &Path, linked_files: &mut BTreeSet<FileId>) -> io::Result<()> {
+    fn hold_files_open(
+        &mut self,
+        root: &Path,
+        directory: &Path,
+        linked_files: &mut BTreeSet<FileId>,
+    ) -> io::Result<()> {
         let device = directory.metadata()?.dev();
         // Use at most an eighth of the file descriptor limit, leaving the rest for RocksDB and network connections.
         let held_max =
@@ -133,17 +139,17 @@ impl HeldFiles {
             let (path, id, kind) = (entry.path(), (device, entry.ino()), entry.file_type()?);
             linked_files.insert(id);
             if kind.is_dir() {
-                drop(self.hold_files(root, &path, linked_files));
+                drop(self.hold_files_open(root, &path, linked_files));
             } else if kind.is_file()
-                && !self.held.contains_key(&id)
-                && self.held.len() < held_max
-                && path.extension().is_some_and(|found| PACED_EXTENSIONS.iter().any(|it| found == *it))
+                && !self.files_by_id.contains_key(&id)
+                && self.files_by_id.len() < held_max
+                && path.extension().is_some_and(|found| PACED_FILE_EXTENSIONS.iter().any(|it| found == *it))
                 && let Ok(file) = File::options().write(true).open(&path)
             {
-                let opened = file.metadata()?;
-                self.held.insert(
-                    (opened.dev(), opened.ino()),
-                    HeldFile { file, directory: root.to_owned(), unused_bytes: None },
+                let opened_file_metadata = file.metadata()?;
+                self.files_by_id.insert(
+                    (opened_file_metadata.dev(), opened_file_metadata.ino()),
+                    HeldFile { file, directory: root.to_owned(), bytes_to_free: None },
                 );
             }
         }
@@ -151,11 +157,11 @@ impl HeldFiles {
     }
 
     /// Truncates deleted files by one step. Returns `false` if there was nothing to free.
-    fn free_step(&mut self) -> bool {
-        let backlog: u64 = self.held.values().filter_map(|held| held.unused_bytes).sum();
-        let mut step = STEP_BYTES * backlog.div_ceil(BACKLOG_STEPS * STEP_BYTES);
-        self.held.retain(|_, held| {
-            let Some(bytes) = held.unused_bytes.as_mut().filter(|_| step > 0) else { return true };
+    fn truncate_one_step(&mut self) -> bool {
+        let backlog: u64 = self.files_by_id.values().filter_map(|held| held.bytes_to_free).sum();
+        let mut step = TRUNCATION_STEP_BYTES * backlog.div_ceil(STEPS_TO_CLEAR_BACKLOG * TRUNCATION_STEP_BYTES);
+        self.files_by_id.retain(|_, held| {
+            let Some(bytes) = held.bytes_to_free.as_mut().filter(|_| step > 0) else { return true };
             let _activity = Stage::Compaction.activity("deleting obsolete files");
             (*bytes, step) = (bytes.saturating_sub(step), step.saturating_sub(*bytes));
             // Sync after each truncation, or the file system's journal would free the blocks of many truncations in one
@@ -188,43 +194,46 @@ mod tests {
     fn hold_sparse_file(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
         let path = root.join("tables/nested/1.sst");
         fs::create_dir_all(root.join("tables/nested"))?;
-        File::create(&path)?.set_len(steps * STEP_BYTES)?;
+        File::create(&path)?.set_len(steps * TRUNCATION_STEP_BYTES)?;
         let mut files = HeldFiles { directories: vec![root.join("tables")], ..HeldFiles::new() };
         files.scan(|_| true);
         Ok((files, path))
     }
 
-    fn count_free_steps(files: &mut HeldFiles) -> usize {
+    fn count_truncation_steps(files: &mut HeldFiles) -> usize {
         files.scan(|_| true);
-        (0..).take_while(|_| files.free_step()).count()
+        (0..).take_while(|_| files.truncate_one_step()).count()
     }
 
     #[test]
     fn a_file_is_truncated_only_after_its_last_link_and_reader_are_gone() -> io::Result<()> {
         let root = tempfile::tempdir()?;
         let ((mut files, path), link) = (hold_sparse_file(root.path(), 3)?, root.path().join("backup"));
-        assert_eq!(count_free_steps(&mut files), 0);
+        assert_eq!(count_truncation_steps(&mut files), 0);
         fs::hard_link(&path, &link)?;
         fs::remove_file(path)?;
-        assert_eq!(count_free_steps(&mut files), 0);
+        assert_eq!(count_truncation_steps(&mut files), 0);
         let reader = File::open(&link)?;
         fs::remove_file(link)?;
-        assert_eq!((count_free_steps(&mut files), reader.metadata()?.len()), (0, 3 * STEP_BYTES));
+        assert_eq!((count_truncation_steps(&mut files), reader.metadata()?.len()), (0, 3 * TRUNCATION_STEP_BYTES));
         drop(reader);
-        assert_eq!((count_free_steps(&mut files), files.held.len()), (3, 0));
+        assert_eq!((count_truncation_steps(&mut files), files.files_by_id.len()), (3, 0));
         Ok(())
     }
 
     #[test]
     fn a_backlog_enlarges_the_steps_and_a_full_disk_disables_pacing() -> io::Result<()> {
         let root = tempfile::tempdir()?;
-        let (mut files, path) = hold_sparse_file(root.path(), 8 * BACKLOG_STEPS)?;
+        let (mut files, path) = hold_sparse_file(root.path(), 8 * STEPS_TO_CLEAR_BACKLOG)?;
         fs::remove_file(path)?;
         files.scan(|_| true);
-        assert!(files.free_step());
-        assert_eq!(files.held.values().find_map(|held| held.unused_bytes), Some(8 * (BACKLOG_STEPS - 1) * STEP_BYTES));
+        assert!(files.truncate_one_step());
+        assert_eq!(
+            files.files_by_id.values().find_map(|held| held.bytes_to_free),
+            Some(8 * (STEPS_TO_CLEAR_BACKLOG - 1) * TRUNCATION_STEP_BYTES)
+        );
         files.scan(|_| false);
-        assert!(files.held.is_empty());
+        assert!(files.files_by_id.is_empty());
         Ok(())
     }
 }

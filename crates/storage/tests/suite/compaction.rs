@@ -8,7 +8,7 @@ use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
 #[test]
 fn fifty_flushes_do_not_wait_for_compaction() {
-    if !crate::own_process::is_alone_or_rerun() {
+    if !crate::own_process::ensure_own_process() {
         return;
     }
     let root = tempfile::tempdir().unwrap();

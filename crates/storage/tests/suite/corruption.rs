@@ -18,17 +18,17 @@ fn volume(root: &Path, name: &str) -> RocksVolume {
     RocksVolume { path, record_path: record, identity: b"node 1".to_vec(), options: KvOptions::default() }
 }
 
-fn put(kv: &dyn KvStore, value: &str) {
-    kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"row", value.as_bytes())).unwrap();
+fn put_and_sync(kv: &dyn KvStore, value: &str) {
+    kv.write(WriteOptions::default(), &|changes| changes.put(Table::Unspent, b"row", value.as_bytes())).unwrap();
     kv.sync().unwrap();
 }
 
 /// Creates a store with one SST file. If `is_legacy` is set, the file has no file checksum, as if an older release had
 /// written it.
-fn store(volume: &RocksVolume, is_legacy: bool) -> Arc<dyn KvStore> {
+fn create_store(volume: &RocksVolume, is_legacy: bool) -> Arc<dyn KvStore> {
     let kv = volume.open().unwrap();
     if !is_legacy {
-        put(&*kv, "value");
+        put_and_sync(&*kv, "value");
         return kv;
     }
     drop(kv);
@@ -74,14 +74,14 @@ fn checkpoint(kv: &dyn KvStore) -> Arc<dyn SnapshotSource> {
 }
 
 fn is_marked_corrupt(snapshot: &dyn SnapshotSource) -> bool {
-    snapshot.manifest().files().iter().any(|file| file.hash() == FileEntry::CORRUPT)
+    snapshot.manifest().files().iter().any(|file| file.hash() == FileEntry::CORRUPT_FILE_HASH)
 }
 
 #[test]
 fn a_snapshot_reports_a_deleted_file_as_corruption() {
     for name in [".sst", "MANIFEST"] {
         let root = tempfile::tempdir().unwrap();
-        let kv = store(&volume(root.path(), "a"), false);
+        let kv = create_store(&volume(root.path(), "a"), false);
         fs::remove_file(find_file(&root.path().join("a/ledger-1"), name)).unwrap();
         let fault = kv.checkpoint(Bytes::new(), Box::new(|| ())).unwrap_err();
         assert!(fault.is_corruption(), "{fault}");
@@ -92,7 +92,7 @@ fn a_snapshot_reports_a_deleted_file_as_corruption() {
 fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
     for is_legacy in [false, true] {
         let root = tempfile::tempdir().unwrap();
-        let kv = store(&volume(root.path(), "a"), is_legacy);
+        let kv = create_store(&volume(root.path(), "a"), is_legacy);
         // A checkpoint records a hash for a file that has no checksum.
         is_legacy.then(|| checkpoint(&*kv));
         let table = find_file(&root.path().join("a/ledger-1"), ".sst");
@@ -108,10 +108,10 @@ fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
 }
 
 #[test]
-fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_matches_it() {
+fn a_snapshot_of_a_corrupt_store_is_rejected_even_if_its_manifest_hashes_match() {
     for (is_legacy, name, offset) in [(false, ".sst", 5), (true, ".sst", 5), (false, "MANIFEST-", 40)] {
         let root = tempfile::tempdir().unwrap();
-        let kv = store(&volume(root.path(), "a"), is_legacy);
+        let kv = create_store(&volume(root.path(), "a"), is_legacy);
         assert_eq!(scrub(&*kv), []);
         flip_bit(&find_file(&root.path().join("a/ledger-1"), name), offset);
         assert_eq!(scrub(&*kv), [DataKind::Tables], "{name}, older: {is_legacy}");
@@ -126,13 +126,13 @@ fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_match
             )
             .unwrap()
         });
-        let receiver = store(&volume(root.path(), "b"), false);
+        let receiver = create_store(&volume(root.path(), "b"), false);
         for manifest in [snapshot.manifest().clone(), Manifest::new(Bytes::new(), rehashed.collect()).unwrap()] {
             let mut sink = receiver.begin_restore(manifest).unwrap();
             snapshot.copy_to(&mut *sink, 4_096).unwrap();
             assert!(matches!(sink.prepare(), Err(StorageFault::SnapshotMismatch { .. })), "{name}, older: {is_legacy}");
         }
-        put(&*receiver, "still works");
+        put_and_sync(&*receiver, "still works");
         assert_eq!(scrub(&*receiver), []);
     }
 }
@@ -140,7 +140,7 @@ fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_match
 #[test]
 fn a_discarded_snapshot_makes_the_next_one_verify_every_file() {
     let root = tempfile::tempdir().unwrap();
-    let kv = store(&volume(root.path(), "a"), false);
+    let kv = create_store(&volume(root.path(), "a"), false);
     let first = checkpoint(&*kv);
     flip_bit(&first.directory().unwrap().join("CURRENT"), 0);
     assert_eq!(scrub(&*kv), [DataKind::Snapshot]);
@@ -158,7 +158,7 @@ fn a_snapshot_with_a_missing_or_changed_manifest_is_dropped_and_reported() {
     for offset in [None, Some(label_offset)] {
         let root = tempfile::tempdir().unwrap();
         let volume = volume(root.path(), "a");
-        let manifest = checkpoint(&*store(&volume, false)).directory().unwrap().join("MANIFEST.seriatim");
+        let manifest = checkpoint(&*create_store(&volume, false)).directory().unwrap().join("MANIFEST.seriatim");
         offset.map_or_else(|| fs::remove_file(&manifest).unwrap(), |offset| flip_bit(&manifest, offset));
         let kv = volume.open().unwrap();
         assert!(kv.newest_checkpoint().unwrap().is_none());
@@ -169,11 +169,11 @@ fn a_snapshot_with_a_missing_or_changed_manifest_is_dropped_and_reported() {
 #[test]
 fn scrubbing_does_not_flush_and_ignores_files_that_were_replaced() {
     let root = tempfile::tempdir().unwrap();
-    let kv = store(&volume(root.path(), "a"), false);
+    let kv = create_store(&volume(root.path(), "a"), false);
     let listed = kv.scrub_items().unwrap();
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Heads, b"unsynced", b"row")).unwrap();
     assert_eq!(kv.scrub_items().unwrap().len(), listed.len());
-    kv.detach(storage::DetachedContent::Empty).unwrap().install().unwrap();
+    kv.create_detached_tables(storage::DetachedContent::Empty).unwrap().install().unwrap();
     assert_eq!(corrupt_kinds(listed), []);
 }
 
@@ -181,18 +181,18 @@ fn scrubbing_does_not_flush_and_ignores_files_that_were_replaced() {
 fn a_store_that_does_not_open_is_replaced_and_quarantined() {
     let root = tempfile::tempdir().unwrap();
     let volume = volume(root.path(), "a");
-    checkpoint(&*store(&volume, false));
+    checkpoint(&*create_store(&volume, false));
     for (generation, corrupt) in [("ledger-1", "ledger-1/CURRENT"), ("ledger-2", "CURRENT_LEDGER")] {
         let table = fs::read(find_file(&volume.path.join(generation), ".sst")).unwrap();
         flip_bit(&volume.path.join(corrupt), 7);
         assert!(volume.open().unwrap_err().is_corruption());
         assert_eq!(volume.checkpoints().len(), 1);
-        put(&*volume.stage().unwrap(), "never promoted");
+        put_and_sync(&*volume.create_staged_store().unwrap(), "never promoted");
         assert!(volume.open().unwrap_err().is_corruption());
-        put(&*volume.stage().unwrap(), corrupt);
-        volume.promote_staged().unwrap();
+        put_and_sync(&*volume.create_staged_store().unwrap(), corrupt);
+        volume.promote_staged_store().unwrap();
         let kv = volume.open().unwrap();
-        assert_eq!(kv.get(Table::Live, b"row").unwrap().unwrap(), corrupt);
+        assert_eq!(kv.get(Table::Unspent, b"row").unwrap().unwrap(), corrupt);
         assert!(kv.newest_checkpoint().unwrap().is_none() && !volume.path.join("repair").exists());
         assert_eq!(fs::read(find_file(&volume.path.join("quarantine").join(generation), ".sst")).unwrap(), table);
         checkpoint(&*kv);

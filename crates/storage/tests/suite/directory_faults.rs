@@ -20,7 +20,7 @@ const ENGINES: [(&str, OpenEngine); 2] = [
 const IDENTITY: &[u8] = b"cluster a, node 1";
 
 #[test]
-fn a_directory_of_another_node_is_refused_by_name() {
+fn another_nodes_directory_is_refused_with_an_error_that_names_its_owner() {
     for (engine, open) in ENGINES {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path(), b"cluster a, node 2").unwrap());
@@ -108,7 +108,7 @@ fn an_interrupted_creation_is_resumed() {
 }
 
 #[test]
-fn a_lost_identity_is_a_fault() {
+fn a_missing_identity_file_is_reported_as_corruption() {
     let root = tempfile::tempdir().unwrap();
     let (_, open) = ENGINES[0];
     drop(open(root.path(), IDENTITY).unwrap());

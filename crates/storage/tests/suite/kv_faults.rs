@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-use storage::{KvOptions, KvStore, RocksKv, SnapshotSource, StorageFault, Table, WriteOptions, WrittenPart};
+use storage::{KvOptions, KvStore, RocksKv, SnapshotSource, StorageFault, Table, WriteOptions, WriteProgress};
 
 fn open(path: &Path) -> Result<RocksKv, StorageFault> {
     RocksKv::open(path, b"cluster a, node 1", KvOptions::default())
@@ -14,13 +14,13 @@ fn open(path: &Path) -> Result<RocksKv, StorageFault> {
 /// Creates a store and durably writes one row with the given value.
 fn store_with_row(path: &Path, value: &'static str) -> RocksKv {
     let kv = open(path).unwrap();
-    kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"row", value.as_bytes())).unwrap();
+    kv.write(WriteOptions::default(), &|changes| changes.put(Table::Unspent, b"row", value.as_bytes())).unwrap();
     kv.sync().unwrap();
     kv
 }
 
 fn read_row(kv: &RocksKv) -> Option<Bytes> {
-    kv.get(Table::Live, b"row").unwrap()
+    kv.get(Table::Unspent, b"row").unwrap()
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -81,7 +81,7 @@ fn a_crash_at_any_point_of_a_restore_leaves_the_old_or_the_new_content() {
 }
 
 #[test]
-fn unfinished_snapshots_are_discarded_and_two_are_retained() {
+fn only_the_two_newest_complete_snapshots_are_retained() {
     let root = tempfile::tempdir().unwrap();
     let kv = store_with_row(root.path(), "1");
     for label in ["a", "b", "c"] {
@@ -113,7 +113,7 @@ fn a_snapshot_in_use_stays_until_it_is_dropped() {
 }
 
 #[test]
-fn a_flipped_byte_in_a_table_file_is_a_fault_that_says_what_to_do() {
+fn a_flipped_byte_in_a_table_file_is_reported_with_a_link_to_the_runbook() {
     let root = tempfile::tempdir().unwrap();
     let kv = store_with_row(root.path(), "1");
     drop(kv.checkpoint(Bytes::new(), Box::new(|| ())).unwrap()); // flushes the tables
@@ -123,14 +123,14 @@ fn a_flipped_byte_in_a_table_file_is_a_fault_that_says_what_to_do() {
     let mut content = fs::read(ledger.join(&table)).unwrap();
     content[3] ^= 1; // in the first data block
     fs::write(ledger.join(&table), content).unwrap();
-    let fault = open(root.path()).and_then(|kv| kv.get(Table::Live, b"row").map(drop)).unwrap_err();
+    let fault = open(root.path()).and_then(|kv| kv.get(Table::Unspent, b"row").map(drop)).unwrap_err();
     assert!(matches!(fault, StorageFault::Corruption { .. }), "{fault:?}");
     let message = fault.to_string();
     assert!(message.contains("ledger-1") && message.contains("runbooks/corruption.md"), "{message}");
 }
 
 #[test]
-fn a_missing_or_corrupt_pointer_is_a_fault_and_removes_nothing() {
+fn a_missing_or_corrupt_pointer_file_is_reported_and_no_data_is_deleted() {
     for pointer_content in [None, Some("ledger-x\n"), Some("ledger-1"), Some("ledger-3\n"), Some("")] {
         let root = tempfile::tempdir().unwrap();
         drop(store_with_row(root.path(), "1"));
@@ -155,14 +155,14 @@ fn a_missing_database_is_a_fault() {
     assert!(fault.is_corruption(), "{fault:?}");
 }
 
-const LARGE_ROWS: u32 = 5_000;
+const LARGE_ROW_COUNT: u32 = 5_000;
 const LARGE_ROW: [u8; 1_000] = [7; 1_000];
-const LARGE_BYTES: usize = 5_000 * 1_004;
+const LARGE_WRITE_BYTES: usize = 5_000 * 1_004;
 
 /// Writes five megabytes of rows in one call. If the store splits the write, it calls `pause` between the pieces.
-fn write_large(kv: &RocksKv, pause: &dyn Fn(WrittenPart)) -> Result<(), StorageFault> {
-    kv.write(WriteOptions { estimated_bytes: LARGE_BYTES, pause }, &|changes| {
-        for number in 0..LARGE_ROWS {
+fn write_large_rows(kv: &RocksKv, pause: &dyn Fn(WriteProgress)) -> Result<(), StorageFault> {
+    kv.write(WriteOptions { estimated_bytes: LARGE_WRITE_BYTES, pause_between_chunks: pause }, &|changes| {
+        for number in 0..LARGE_ROW_COUNT {
             changes.put(Table::Batches, &number.to_be_bytes(), &LARGE_ROW);
         }
     })
@@ -177,10 +177,10 @@ fn a_large_write_pauses_between_its_parts() {
     let root = tempfile::tempdir().unwrap();
     let kv = store_with_row(root.path(), "value");
     let written = RefCell::new(Vec::new());
-    write_large(&kv, &|part| written.borrow_mut().push(part.written_bytes)).unwrap();
+    write_large_rows(&kv, &|part| written.borrow_mut().push(part.written_bytes)).unwrap();
     let written = written.into_inner();
     assert!((3..=6).contains(&written.len()) && written.is_sorted(), "{written:?}");
-    assert!(written.iter().all(|bytes| (1..LARGE_BYTES * 2).contains(bytes)), "{written:?}");
+    assert!(written.iter().all(|bytes| (1..LARGE_WRITE_BYTES * 2).contains(bytes)), "{written:?}");
     kv.sync().unwrap();
     drop(kv);
     assert_eq!(count_large_rows(&open(root.path()).unwrap()), 5_000);
@@ -189,9 +189,9 @@ fn a_large_write_pauses_between_its_parts() {
 #[test]
 fn a_write_that_could_fill_the_memtables_is_not_split() {
     let root = tempfile::tempdir().unwrap();
-    let small = KvOptions { write_buffer_bytes: 2 * LARGE_BYTES - 2, ..KvOptions::default() };
+    let small = KvOptions { write_buffer_bytes: 2 * LARGE_WRITE_BYTES - 2, ..KvOptions::default() };
     let kv = RocksKv::open(root.path(), b"cluster a, node 1", small).unwrap();
-    write_large(&kv, &|_| panic!("it pauses, and RocksDB may write the first part out meanwhile")).unwrap();
+    write_large_rows(&kv, &|_| panic!("it pauses, and RocksDB may write the first part out meanwhile")).unwrap();
     assert_eq!(count_large_rows(&kv), 5_000);
 }
 
@@ -210,7 +210,7 @@ fn an_interrupted_write_leaves_nothing_on_disk() {
             panic!("the writing thread ends");
         }
     };
-    catch_unwind(AssertUnwindSafe(|| write_large(&kv, &cut_power))).unwrap_err();
+    catch_unwind(AssertUnwindSafe(|| write_large_rows(&kv, &cut_power))).unwrap_err();
     let recovered = open(&path("cut")).unwrap();
     assert_eq!((count_large_rows(&recovered), read_row(&recovered)), (0, Some(Bytes::from_static(b"value"))));
     // Closing the store must not flush the partial write to disk either.
@@ -221,7 +221,7 @@ fn an_interrupted_write_leaves_nothing_on_disk() {
 }
 
 #[test]
-fn a_store_with_a_part_of_a_write_on_disk_is_refused() {
+fn a_store_with_a_partial_write_on_disk_fails_to_open() {
     let root = tempfile::tempdir().unwrap();
     let (store, crash_image) = (root.path().join("store"), root.path().join("cut"));
     let kv = store_with_row(&store, "value");
@@ -232,7 +232,7 @@ fn a_store_with_a_part_of_a_write_on_disk_is_refused() {
             copy_directory(&store, &crash_image);
         }
     };
-    write_large(&kv, &flush_once).unwrap();
+    write_large_rows(&kv, &flush_once).unwrap();
     assert!(open(&crash_image).unwrap_err().to_string().contains("only a part of its last write"));
     kv.sync().unwrap();
     drop(kv);

@@ -32,7 +32,7 @@ fn create_closed_log(path: &Path) {
 }
 
 /// Returns the paths of the log's segment files, oldest first.
-fn segments(path: &Path) -> Vec<PathBuf> {
+fn segment_paths(path: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> = fs::read_dir(path.join("segments")).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files
@@ -45,7 +45,7 @@ fn crash_image(path: &Path) -> tempfile::TempDir {
     for name in ["IDENTITY", "FORMAT"] {
         fs::copy(path.join(name), copy.path().join(name)).unwrap();
     }
-    for file in segments(path) {
+    for file in segment_paths(path) {
         fs::copy(&file, copy.path().join("segments").join(file.file_name().unwrap())).unwrap();
     }
     copy
@@ -64,7 +64,7 @@ fn used_bytes(file: &Path) -> usize {
 
 type RecoveredContent = (Vec<(u64, Bytes)>, Option<Bytes>);
 
-fn content(log: &SegmentLog) -> Result<RecoveredContent, StorageFault> {
+fn read_entries_and_vote(log: &SegmentLog) -> Result<RecoveredContent, StorageFault> {
     Ok((log.read(0..u64::MAX, usize::MAX)?, log.meta(MetaKey::Vote)?))
 }
 
@@ -72,15 +72,15 @@ fn content(log: &SegmentLog) -> Result<RecoveredContent, StorageFault> {
 fn a_flipped_byte_in_a_closed_log_never_yields_wrong_data() {
     let root = tempfile::tempdir().unwrap();
     create_closed_log(root.path());
-    let expected = content(&open(crash_image(root.path()).path()).unwrap()).unwrap();
+    let expected = read_entries_and_vote(&open(crash_image(root.path()).path()).unwrap()).unwrap();
     assert_eq!(expected.0.len(), 9);
     assert_eq!(expected.1.as_deref(), Some(&b"vote 9"[..]));
     let mut detected = 0;
-    for number in 0..segments(root.path()).len() {
-        for position in (0..used_bytes(&segments(root.path())[number])).step_by(61) {
+    for number in 0..segment_paths(root.path()).len() {
+        for position in (0..used_bytes(&segment_paths(root.path())[number])).step_by(61) {
             let copy = crash_image(root.path());
-            edit_file(&segments(copy.path())[number], |content| content[position] ^= 0x10);
-            match open(copy.path()).and_then(|log| content(&log)) {
+            edit_file(&segment_paths(copy.path())[number], |content| content[position] ^= 0x10);
+            match open(copy.path()).and_then(|log| read_entries_and_vote(&log)) {
                 Ok(recovered) => assert_eq!(recovered, expected, "segment {number}, byte {position}"),
                 Err(StorageFault::Corruption { .. }) => detected += 1,
                 Err(other) => panic!("segment {number}, byte {position}: {other:?}"),
@@ -91,10 +91,10 @@ fn a_flipped_byte_in_a_closed_log_never_yields_wrong_data() {
 }
 
 #[test]
-fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file() {
+fn corruption_in_an_open_log_is_reported_with_the_entry_and_the_file() {
     let root = tempfile::tempdir().unwrap();
     let log = log_with_nine_entries(root.path());
-    let first = segments(root.path())[0].clone();
+    let first = segment_paths(root.path())[0].clone();
     let offset = fs::read(&first).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
     edit_file(&first, |content| content[offset + 50] ^= 1);
     let StorageFault::Corruption { location, subject, .. } = log.read(1..4, usize::MAX).unwrap_err() else {
@@ -110,17 +110,17 @@ fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file(
 fn a_torn_last_write_loses_only_its_own_batch() {
     let root = tempfile::tempdir().unwrap();
     let log = log_with_nine_entries(root.path());
-    let last = segments(root.path()).len() - 1;
-    let begin = used_bytes(&segments(root.path())[last]).next_multiple_of(8);
+    let last = segment_paths(root.path()).len() - 1;
+    let begin = used_bytes(&segment_paths(root.path())[last]).next_multiple_of(8);
     block_on(log.append(LogBatch::new().put(10, vec![9; 1_000]).put(11, vec![9; 1_000]))).unwrap();
-    let end = used_bytes(&segments(root.path())[last]);
+    let end = used_bytes(&segment_paths(root.path())[last]);
     assert!(end > begin + 2_000, "the batch follows the others");
     for cut in (begin..end).step_by(97) {
         let copy = crash_image(root.path());
-        edit_file(&segments(copy.path())[last], |content| content[cut..].fill(0));
+        edit_file(&segment_paths(copy.path())[last], |content| content[cut..].fill(0));
         let log = open(copy.path()).unwrap();
-        assert_eq!(log.bounds().unwrap(), Some((1, 9)), "cut at {cut}");
-        assert_eq!(content(&log).unwrap().1.as_deref(), Some(&b"vote 9"[..]));
+        assert_eq!(log.index_bounds().unwrap(), Some((1, 9)), "cut at {cut}");
+        assert_eq!(read_entries_and_vote(&log).unwrap().1.as_deref(), Some(&b"vote 9"[..]));
         block_on(log.append(LogBatch::new().put(10, "again"))).unwrap();
         drop(log);
         let log = open(copy.path()).unwrap();
@@ -128,23 +128,23 @@ fn a_torn_last_write_loses_only_its_own_batch() {
     }
     let copy = crash_image(root.path());
     drop(log);
-    assert_eq!(open(copy.path()).unwrap().bounds().unwrap(), Some((1, 11)));
+    assert_eq!(open(copy.path()).unwrap().index_bounds().unwrap(), Some((1, 11)));
 }
 
 #[test]
-fn leftovers_after_the_last_write_are_never_read() {
+fn stale_frames_after_the_last_write_are_never_read() {
     let root = tempfile::tempdir().unwrap();
     let log = log_with_nine_entries(root.path());
     let copy = crash_image(root.path());
     drop(log);
-    let last = segments(copy.path()).pop().unwrap();
+    let last = segment_paths(copy.path()).pop().unwrap();
     let end = used_bytes(&last);
     // Simulate stale data by copying the segment's complete frames to the space after its last write.
     edit_file(&last, |content| {
         let frames = content[..end].to_vec();
         content[end.next_multiple_of(8)..][..frames.len()].copy_from_slice(&frames);
     });
-    assert_eq!(open(copy.path()).unwrap().bounds().unwrap(), Some((1, 9)));
+    assert_eq!(open(copy.path()).unwrap().index_bounds().unwrap(), Some((1, 9)));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn an_invalid_frame_before_a_valid_frame_is_corruption() {
     let root = tempfile::tempdir().unwrap();
     create_closed_log(root.path());
     let copy = crash_image(root.path());
-    let last = segments(copy.path()).pop().unwrap();
+    let last = segment_paths(copy.path()).pop().unwrap();
     let offset = fs::read(&last).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
     edit_file(&last, |content| content[offset] ^= 1);
     let fault = open(copy.path()).unwrap_err();
@@ -164,21 +164,21 @@ fn an_invalid_frame_before_a_valid_frame_is_corruption() {
 fn a_missing_segment_is_a_fault() {
     let root = tempfile::tempdir().unwrap();
     create_closed_log(root.path());
-    let count = segments(root.path()).len();
+    let count = segment_paths(root.path()).len();
     assert!(count >= 3, "the test needs a middle segment");
     for missing in 0..count - 1 {
         let copy = crash_image(root.path());
-        fs::remove_file(&segments(copy.path())[missing]).unwrap();
+        fs::remove_file(&segment_paths(copy.path())[missing]).unwrap();
         let fault = open(copy.path()).unwrap_err();
         let is_expected_fault = if missing == 0 {
-            matches!(fault, StorageFault::MissingEntry { index: 1, begin: 1, end: 10, .. })
+            matches!(fault, StorageFault::MissingEntry { index: 1, first_index: 1, end_index: 10, .. })
         } else {
             matches!(fault, StorageFault::Corruption { .. }) && fault.to_string().contains("is followed by segment")
         };
         assert!(is_expected_fault, "{missing}: {fault:?}");
     }
     let copy = crash_image(root.path());
-    segments(copy.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
+    segment_paths(copy.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
     assert!(open(copy.path()).unwrap_err().to_string().contains("it has no segment"));
 }
 
@@ -186,16 +186,16 @@ fn a_missing_segment_is_a_fault() {
 fn a_misnamed_segment_is_a_fault_but_an_equivalent_one_is_read() {
     let root = tempfile::tempdir().unwrap();
     create_closed_log(root.path());
-    let files = segments(root.path());
+    let files = segment_paths(root.path());
     let copy = crash_image(root.path());
-    fs::copy(&files[0], &segments(copy.path())[1]).unwrap();
+    fs::copy(&files[0], &segment_paths(copy.path())[1]).unwrap();
     assert!(open(copy.path()).unwrap_err().to_string().contains("it is the header of segment 1"));
 
     let other = tempfile::tempdir().unwrap();
     create_closed_log(other.path());
     let copy = crash_image(root.path());
-    fs::copy(&segments(other.path())[0], &segments(copy.path())[0]).unwrap();
-    let log = open(copy.path()).and_then(|log| content(&log));
+    fs::copy(&segment_paths(other.path())[0], &segment_paths(copy.path())[0]).unwrap();
+    let log = open(copy.path()).and_then(|log| read_entries_and_vote(&log));
     // The substituted segment has valid frames and the same content, so the substitution cannot be detected.
     assert!(log.is_ok_and(|(entries, _)| entries.len() == 9));
 }
@@ -206,5 +206,5 @@ fn a_full_disk_is_reported() {
     let options = LogOptions { segment_bytes: 1 << 50, ..LogOptions::default() };
     let fault = SegmentLog::open(root.path(), b"cluster a, node 1", options).unwrap_err();
     assert!(matches!(fault, StorageFault::DiskFull { .. } | StorageFault::Io { .. }), "{fault:?}");
-    assert_eq!(open(root.path()).unwrap().bounds().unwrap(), None);
+    assert_eq!(open(root.path()).unwrap().index_bounds().unwrap(), None);
 }

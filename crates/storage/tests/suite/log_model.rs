@@ -51,7 +51,7 @@ enum LogStep {
     Reopen,
 }
 
-fn steps() -> impl Strategy<Value = Vec<LogStep>> {
+fn arbitrary_steps() -> impl Strategy<Value = Vec<LogStep>> {
     let batch = prop::collection::vec((0..12_u8, 0..30_u64), 1..6).prop_map(LogStep::Append);
     prop::collection::vec(prop_oneof![12 => batch, 1 => Just(LogStep::Reopen)], 1..40)
 }
@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_behaves_like_a_map(steps in steps()) {
+    fn the_log_behaves_like_a_map(steps in arbitrary_steps()) {
         let root = tempfile::tempdir().unwrap();
         let open = || SegmentLog::open(root.path(), b"test", LogOptions { segment_bytes: 8192, ..LogOptions::default() }).unwrap();
         let (mut log, mut model) = (open(), LogModel::default());

@@ -17,8 +17,8 @@ const NEW_IP: &str = "127.0.0.2";
 
 struct MockHost {
     name: Arc<HostName>,
-    results: mpsc::Sender<Vec<SocketAddr>>,
-    lookups: Arc<AtomicUsize>,
+    lookup_results: mpsc::Sender<Vec<SocketAddr>>,
+    lookup_count: Arc<AtomicUsize>,
     port: u16,
     _listeners: [TcpListener; 2],
 }
@@ -36,18 +36,18 @@ impl MockHost {
         let new = TcpListener::bind((NEW_IP, port)).await.unwrap();
         Self {
             name: HostName::get_or_insert_with(host, Box::new(lookup)),
-            results,
-            lookups,
+            lookup_results: results,
+            lookup_count: lookups,
             port,
             _listeners: [old, new],
         }
     }
 
     /// Creates a mock host whose first DNS lookup returned `addresses` and whose second lookup is still pending.
-    async fn cached(host: &str, addresses: &[&str]) -> Self {
+    async fn with_cached_addresses(host: &str, addresses: &[&str]) -> Self {
         let test = Self::new(host).await;
         test.complete_lookup(addresses);
-        while !test.name.is_pending() {
+        while !test.name.is_lookup_pending() {
             test.name.resolve().await.unwrap();
             sleep(Duration::from_millis(10)).await;
         }
@@ -55,7 +55,7 @@ impl MockHost {
     }
 
     fn complete_lookup(&self, addresses: &[&str]) {
-        self.results.send(addresses.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect()).unwrap();
+        self.lookup_results.send(addresses.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect()).unwrap();
     }
 
     fn candidate_order(&self) -> Vec<String> {
@@ -75,7 +75,7 @@ async fn cancelled_attempts_share_one_lookup_that_outlives_them() {
     }
     test.complete_lookup(&[OLD_IP]);
     test.name.wait_for_lookup().await;
-    assert_eq!(test.lookups.load(Ordering::Relaxed), 1);
+    assert_eq!(test.lookup_count.load(Ordering::Relaxed), 1);
     connect_plain("shared.test", test.port).await.unwrap();
 }
 
@@ -95,7 +95,7 @@ async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() 
 
 #[tokio::test]
 async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
-    let test = MockHost::cached("cached.test", &[OLD_IP]).await;
+    let test = MockHost::with_cached_addresses("cached.test", &[OLD_IP]).await;
     connect_plain("cached.test", test.port).await.unwrap();
     test.complete_lookup(&[]);
     test.name.wait_for_lookup().await;
@@ -105,15 +105,15 @@ async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
 
 #[tokio::test]
 async fn a_refused_connection_does_not_wait_for_a_slow_lookup() {
-    let test = MockHost::cached("dead.test", &["127.0.0.3"]).await;
+    let test = MockHost::with_cached_addresses("dead.test", &["127.0.0.3"]).await;
     let fault = connect_plain("dead.test", test.port).await.unwrap_err();
     assert!(matches!(fault, ConnectFault::Network(error) if error.kind() == io::ErrorKind::ConnectionRefused));
 }
 
 #[tokio::test]
-async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
+async fn a_newly_resolved_address_is_used_whether_the_old_address_hangs_refuses_or_accepts() {
     for host in ["hangs.test", "refuses.test", "accepts.test"] {
-        let test = &MockHost::cached(host, &[OLD_IP]).await;
+        let test = &MockHost::with_cached_addresses(host, &[OLD_IP]).await;
         let handshake = |stream| async move {
             if peer_ip(&stream) == NEW_IP {
                 return Ok(stream);
@@ -131,44 +131,44 @@ async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
 }
 
 #[tokio::test]
-async fn a_silent_address_loses_the_race_and_is_then_tried_last() {
-    let test = MockHost::cached("two.test", &[OLD_IP, NEW_IP]).await;
+async fn an_unresponsive_address_is_tried_last_after_another_address_connects() {
+    let test = MockHost::with_cached_addresses("two.test", &[OLD_IP, NEW_IP]).await;
     let handshake = |stream| async move { if peer_ip(&stream) == NEW_IP { Ok(()) } else { pending().await } };
     dial("two.test", test.port, DEFAULT_TIMEOUT, handshake).await.unwrap();
     assert_eq!(test.candidate_order(), [NEW_IP, OLD_IP]);
 }
 
 #[tokio::test]
-async fn address_families_alternate() {
-    let test = MockHost::cached("families.test", &["::1", "::2", "::3", OLD_IP, NEW_IP]).await;
+async fn ipv6_and_ipv4_addresses_are_tried_alternately() {
+    let test = MockHost::with_cached_addresses("families.test", &["::1", "::2", "::3", OLD_IP, NEW_IP]).await;
     assert_eq!(test.candidate_order(), ["::1", OLD_IP, "::2", NEW_IP, "::3"]);
 }
 
 #[tokio::test]
-async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
-    let test = MockHost::cached("moves.test", &[OLD_IP]).await;
+async fn a_connection_to_a_cached_address_is_outdated_when_the_dns_record_changes() {
+    let test = MockHost::with_cached_addresses("moves.test", &[OLD_IP]).await;
     let address = format!("http://moves.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
-    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
+    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_address_outdated());
     test.complete_lookup(&[NEW_IP]);
     test.name.wait_for_lookup().await;
-    assert!(dialler.is_outdated());
+    assert!(dialler.is_address_outdated());
 }
 
 #[tokio::test]
 async fn a_connection_made_while_lookups_fail_is_outdated_when_the_name_resolves_to_a_new_address() {
-    let test = MockHost::cached("returns.test", &[OLD_IP]).await;
+    let test = MockHost::with_cached_addresses("returns.test", &[OLD_IP]).await;
     // Simulate a stopped container, whose host name resolves to no address.
     test.complete_lookup(&[]);
     test.name.wait_for_lookup().await;
     let address = format!("http://returns.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
-    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
+    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_address_outdated());
     // Connecting may have started another DNS lookup, so supply an empty result before the new address.
     test.complete_lookup(&[]);
     test.complete_lookup(&[NEW_IP]);
     let outdated = async {
-        while !dialler.is_outdated() {
+        while !dialler.is_address_outdated() {
             sleep(Duration::from_millis(20)).await;
         }
     };

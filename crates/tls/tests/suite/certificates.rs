@@ -14,7 +14,7 @@ use tls::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-const VALIDITY: Duration = Duration::from_secs(86_400);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
 struct TestAuthority {
     directory: TempDir,
@@ -29,12 +29,12 @@ impl TestAuthority {
     }
 
     fn issue(&self, role: Role, file: &str) -> IssuedCertificate {
-        self.authority.issue(role, &[], VALIDITY, self.directory.path(), file).unwrap()
+        self.authority.issue(role, &[], CERTIFICATE_VALIDITY, self.directory.path(), file).unwrap()
     }
 
     fn issue_expired(&self, role: Role, file: &str) -> IssuedCertificate {
-        let yesterday = SystemTime::now() - VALIDITY;
-        self.authority.issue_until(role, &[], yesterday, self.directory.path(), file).unwrap()
+        let yesterday = SystemTime::now() - CERTIFICATE_VALIDITY;
+        self.authority.issue_with_expiry(role, &[], yesterday, self.directory.path(), file).unwrap()
     }
 
     fn anonymous_identity(&self) -> Identity {
@@ -74,7 +74,7 @@ async fn connect(connector: &Connector, host: &str, port: u16) -> Result<tls::Se
 }
 
 /// Reads the test server's greeting, which contains the role that the server found in the client's certificate.
-async fn read_peer(stream: &mut tls::SecuredStream) -> String {
+async fn read_client_role(stream: &mut tls::SecuredStream) -> String {
     assert_eq!(stream.read_u8().await.unwrap(), b'?');
     let mut name = vec![0; usize::from(stream.read_u8().await.unwrap())];
     stream.read_exact(&mut name).await.unwrap();
@@ -93,14 +93,14 @@ async fn both_sides_learn_the_others_role() {
     let server = Identity::serving(ca.issue(Role::Node(3), "node-3").files, Role::Node(3)).unwrap();
     let address = serve(server).await;
     let callers = [
-        (ca.anonymous_identity(), Peer::Unknown),
-        (Identity::calling(ca.issue(Role::Client, "client").files).unwrap(), Peer::Known(Role::Client)),
-        (Identity::calling(ca.issue(Role::Node(2), "node-2").files).unwrap(), Peer::Known(Role::Node(2))),
+        (ca.anonymous_identity(), Peer::WithoutCertificate),
+        (Identity::calling(ca.issue(Role::Client, "client").files).unwrap(), Peer::WithRole(Role::Client)),
+        (Identity::calling(ca.issue(Role::Node(2), "node-2").files).unwrap(), Peer::WithRole(Role::Node(2))),
     ];
     for (identity, expected) in callers {
         let connector = Connector::to_nodes(identity);
         let mut stream = connect(&connector, "localhost", address.port()).await.unwrap();
-        assert_eq!(read_peer(&mut stream).await, format!("{expected:?}"));
+        assert_eq!(read_client_role(&mut stream).await, format!("{expected:?}"));
         assert_eq!(connector.server_role(), Some(Role::Node(3)));
     }
 }
@@ -128,7 +128,14 @@ async fn a_server_sees_the_same_subject_after_a_renewal() {
         subject.map(|subject| subject.to_string())
     };
     let identity_for = |subject: &str, file: &str| {
-        let issued = ca.authority.issue_with_subject(subject, Role::Client, &[], VALIDITY, ca.directory.path(), file);
+        let issued = ca.authority.issue_with_subject(
+            subject,
+            Role::Client,
+            &[],
+            CERTIFICATE_VALIDITY,
+            ca.directory.path(),
+            file,
+        );
         Identity::calling(issued.unwrap().files).unwrap()
     };
     assert_eq!(subject_of(ca.anonymous_identity()).await, None);
@@ -165,7 +172,7 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
     let address = serve(Identity::calling(issued.files).unwrap()).await;
     for connector in [
         Connector::to_nodes(ca.anonymous_identity()),
-        Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Server),
+        Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::ClusterServer),
     ] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not accepted"), "{refused}");
@@ -214,7 +221,7 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
     };
     // certificates can also expire while they are in use
     let soon = SystemTime::now() + Duration::from_secs(8);
-    let files = ca.authority.issue_until(Role::Node(2), &[], soon, ca.directory.path(), "soon").unwrap().files;
+    let files = ca.authority.issue_with_expiry(Role::Node(2), &[], soon, ca.directory.path(), "soon").unwrap().files;
     let identity = Identity::serving(files, Role::Node(2)).unwrap();
     let expiring = serve(identity.clone()).await;
     let (expiring_client, anonymous_client) =
@@ -234,10 +241,11 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
 }
 
 #[tokio::test]
-async fn host_names_are_checked_by_clients_but_not_between_roles() {
+async fn host_names_are_checked_by_clients_but_not_within_the_cluster() {
     let ca = TestAuthority::new();
     let named = [String::from("a.example")];
-    let issued = ca.authority.issue(Role::Node(1), &named, VALIDITY, ca.directory.path(), "node-1").unwrap();
+    let issued =
+        ca.authority.issue(Role::Node(1), &named, CERTIFICATE_VALIDITY, ca.directory.path(), "node-1").unwrap();
     // all of 127.0.0.0/8 is loopback
     let address = serve_at("127.0.0.2:0", Identity::serving(issued.files, Role::Node(1)).unwrap()).await;
     for by_name in
@@ -251,7 +259,7 @@ async fn host_names_are_checked_by_clients_but_not_between_roles() {
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_reported_as_such() {
+async fn connecting_to_a_plaintext_server_reports_that_it_does_not_use_tls() {
     let ca = TestAuthority::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -303,7 +311,10 @@ fn an_authority_is_never_replaced_and_its_keys_are_private() {
     assert!(Authority::create(&directory).is_err());
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(directory.join("ca.key")), 0o600);
-    let issued = Authority::open(&directory).unwrap().issue(Role::Prover, &[], VALIDITY, &directory, "prover").unwrap();
+    let issued = Authority::open(&directory)
+        .unwrap()
+        .issue(Role::Prover, &[], CERTIFICATE_VALIDITY, &directory, "prover")
+        .unwrap();
     assert_eq!(mode(issued.files.own.clone().unwrap().key), 0o600);
     // A certificate issued after reopening the CA must verify against the original CA certificate.
     Identity::serving(issued.files, Role::Prover).unwrap();
@@ -323,10 +334,10 @@ impl MountedSecret {
         fs::copy(&own.certificate, data.join("tls.crt")).unwrap();
         fs::copy(&own.key, data.join("tls.key")).unwrap();
         fs::copy(&issued.files.authority, data.join("ca.crt")).unwrap();
-        self.swap(version);
+        self.switch_to_version(version);
     }
 
-    fn swap(&self, version: &str) {
+    fn switch_to_version(&self, version: &str) {
         symlink(version, self.directory.join("..data_tmp")).unwrap();
         fs::rename(self.directory.join("..data_tmp"), self.directory.join("..data")).unwrap();
     }
@@ -350,7 +361,7 @@ async fn server_certificate(connector: &Connector, port: u16) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
+async fn new_connections_use_reloaded_certificates_unless_they_are_invalid() {
     let ca = TestAuthority::new();
     let mounted = MountedSecret { directory: ca.directory.path().join("mounted") };
     mounted.publish("..1", &ca.issue(Role::Node(1), "first"));
@@ -360,7 +371,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
     let connector = Connector::to_nodes(ca.anonymous_identity());
     let first = server_certificate(&connector, port).await;
     let mut open = connect(&connector, "127.0.0.1", port).await.unwrap();
-    read_peer(&mut open).await;
+    read_client_role(&mut open).await;
 
     mounted.publish("..2", &ca.issue(Role::Node(1), "second"));
     while server_certificate(&connector, port).await == first {
@@ -385,7 +396,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
     assert!(identity.refresh().is_ok(), "unusable files are reported once");
     assert_eq!(server_certificate(&connector, port).await, second);
 
-    mounted.swap("..1");
+    mounted.switch_to_version("..1");
     while server_certificate(&connector, port).await != first {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tls::{Files, Identity, OwnFiles};
 
-fn parameters(name: &str, expiry_year: i32) -> CertificateParams {
+fn certificate_parameters(name: &str, expiry_year: i32) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.not_after = date_time_ymd(expiry_year, 1, 1);
@@ -15,7 +15,7 @@ fn parameters(name: &str, expiry_year: i32) -> CertificateParams {
 }
 
 #[test]
-fn a_chain_expires_with_the_first_certificate_of_its_longest_lived_path() {
+fn a_chain_expires_at_the_earliest_expiry_on_its_longest_lived_path() {
     // The leaf certificate always expires in 2200. A case with several roots models a root certificate renewed with the
     // same key.
     for (roots, intermediate, expected_year, expected_authority) in [
@@ -26,11 +26,14 @@ fn a_chain_expires_with_the_first_certificate_of_its_longest_lived_path() {
         (&[2001, 2300], 2300, 2200, None),
     ] {
         let [root_key, middle_key, leaf_key, unrelated_key] = [(); 4].map(|()| KeyPair::generate().unwrap());
-        let root = |name, year, key| parameters(name, year).self_signed(key).unwrap().pem();
+        let root = |name, year, key| certificate_parameters(name, year).self_signed(key).unwrap().pem();
         let mut bundle = [2002, 2120, 2400].map(|year| root("unrelated", year, &unrelated_key)).concat();
         bundle.extend(roots.iter().map(|year| root("root", *year, &root_key)));
         let issue = |name, year, key: &KeyPair, issuer, issuer_key: &KeyPair| {
-            parameters(name, year).signed_by(key, &Issuer::new(parameters(issuer, year), issuer_key)).unwrap().pem()
+            certificate_parameters(name, year)
+                .signed_by(key, &Issuer::new(certificate_parameters(issuer, year), issuer_key))
+                .unwrap()
+                .pem()
         };
         let chain = issue("leaf", 2200, &leaf_key, "intermediate", &middle_key)
             + &issue("intermediate", intermediate, &middle_key, "root", &root_key);

@@ -41,7 +41,7 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     fn exists(&self, path: &Path) -> bool;
 
     /// Returns a file's modification time.
-    fn modified(&self, path: &Path) -> io::Result<SystemTime>;
+    fn modified_at(&self, path: &Path) -> io::Result<SystemTime>;
 
     /// Renames a file. A database file can be renamed only while it is closed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -66,10 +66,10 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
 
     /// Creates a temporary database and runs the SQL in `setup`. The database is deleted when it is closed or the
     /// process crashes.
-    fn scratch_database(&self, path: &Path, setup: &str) -> io::Result<Connection>;
+    fn create_scratch_database(&self, path: &Path, setup: &str) -> io::Result<Connection>;
 
     /// Creates a temporary file that is deleted when its last handle is dropped or the process crashes.
-    fn scratch_file(&self, path: &Path) -> io::Result<Arc<dyn ScratchFile>>;
+    fn create_scratch_file(&self, path: &Path) -> io::Result<Arc<dyn ScratchFile>>;
 }
 
 /// Runs jobs sequentially. Dropping the worker waits for its queued jobs to finish.

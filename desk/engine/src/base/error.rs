@@ -8,14 +8,14 @@ use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, Rejection};
-use proto::problem::{Effect, Family, MESSAGE_BYTES_MAX, abridged, codes, explain};
+use proto::problem::{Effect, ErrorFamily, MESSAGE_BYTES_MAX, codes, find_catalogue_entry, shorten_message};
 use proto::{Problem, ProblemKind};
 
 /// The resource kind that an error response reports when an amount is refused because it needs approval.
 pub const APPROVAL_RESOURCE: &str = "approval";
 
-/// The reason why an instruction, a line or a file failed. The operation had no effect unless [`Self::is_unknown`]
-/// returns `true`. A `String` payload is the detail message.
+/// The reason why an instruction, a line or a file failed. The operation had no effect unless
+/// [`Self::is_outcome_unknown`] returns `true`. A `String` payload is the detail message.
 #[derive(Debug, Clone)]
 pub enum EngineError {
     /// A general error response: a field is invalid, the caller is not authorised, or a node or the disk has failed.
@@ -23,9 +23,9 @@ pub enum EngineError {
     /// The ledger rejected the transaction, or would reject it.
     Rejected(Box<Rejection>),
     /// An externally signed transaction has a longer validity period than the ledger currently allows.
-    ValidTooLong(String),
+    ValidityTooLong(String),
     /// The party has insufficient funds.
-    Insufficient(String),
+    InsufficientFunds(String),
     /// The SDK did not send the transaction, because it could not be funded, built or signed, or the contention
     /// strategy refused it.
     NotSent(Box<Unsettled>),
@@ -53,8 +53,8 @@ impl EngineError {
         match self {
             Self::Problem(problem) => problem.kind.code(),
             Self::Rejected(rejection) => rejection.code(),
-            Self::ValidTooLong(_) => Rejection::ValidityTooLong { latest: LogTime::ZERO }.code(),
-            Self::Insufficient(_) => codes::INSUFFICIENT,
+            Self::ValidityTooLong(_) => Rejection::ValidityTooLong { latest: LogTime::ZERO }.code(),
+            Self::InsufficientFunds(_) => codes::INSUFFICIENT_FUNDS,
             Self::NotSent(reason) => reason.code(),
             Self::NoKey(_) => codes::NO_KEY,
             Self::ReferenceTaken(_) => codes::REFERENCE_TAKEN,
@@ -69,7 +69,7 @@ impl EngineError {
 
     /// Returns the error's name in the error catalogue.
     pub fn name(&self) -> &'static str {
-        explain(self.code()).map_or("", |entry| entry.name)
+        find_catalogue_entry(self.code()).map_or("", |entry| entry.name)
     }
 
     /// Returns the detail message, with invisible characters escaped.
@@ -78,8 +78,8 @@ impl EngineError {
             Self::Problem(problem) => problem.message.clone(),
             Self::Rejected(rejection) => rejection.to_string(),
             Self::NotSent(reason) => reason.to_string(),
-            Self::Insufficient(detail)
-            | Self::ValidTooLong(detail)
+            Self::InsufficientFunds(detail)
+            | Self::ValidityTooLong(detail)
             | Self::NoKey(detail)
             | Self::ReferenceTaken(detail)
             | Self::NotProposed(detail)
@@ -89,11 +89,11 @@ impl EngineError {
             | Self::FileUnreadable(detail)
             | Self::TradeMismatch(detail) => detail.clone(),
         };
-        abridged(text.lines().map(visible_text).collect::<Vec<_>>().join("\n"), MESSAGE_BYTES_MAX)
+        shorten_message(text.lines().map(visible_text).collect::<Vec<_>>().join("\n"), MESSAGE_BYTES_MAX)
     }
 
     /// Whether the outcome is unknown, so that the instruction may have taken effect.
-    pub fn is_unknown(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Problem(problem) if problem.effect() == Effect::Unknown)
     }
 
@@ -112,14 +112,14 @@ impl EngineError {
                 matches!(**reason, Unsettled::Shortage(_) | Unsettled::Unfunded { .. } | Unsettled::NothingToFund)
                     || matches!(&**reason, Unsettled::Build(BuildFault::Rejected(rule)) if depends_on_state(&rule.0))
             }
-            Self::Insufficient(_)
+            Self::InsufficientFunds(_)
             | Self::ReferenceTaken(_)
             | Self::NotProposed(_)
             | Self::NameTaken(_)
             | Self::ProposalEnded(_)
             | Self::InstructionEnded(_)
             | Self::TradeMismatch(_) => true,
-            Self::Problem(_) | Self::ValidTooLong(_) | Self::NoKey(_) | Self::FileUnreadable(_) => false,
+            Self::Problem(_) | Self::ValidityTooLong(_) | Self::NoKey(_) | Self::FileUnreadable(_) => false,
         }
     }
 }
@@ -128,7 +128,7 @@ fn depends_on_state(rejection: &Rejection) -> bool {
     // Treat `ValidityTooLong` as state-dependent: it depends on log time, although it is the only such rule that is
     // checked before sequencing.
     matches!(rejection, Rejection::ValidityTooLong { .. })
-        || explain(rejection.code()).is_some_and(|entry| entry.family == Family::Stateful)
+        || find_catalogue_entry(rejection.code()).is_some_and(|entry| entry.family == ErrorFamily::StatefulRejection)
 }
 
 impl Display for EngineError {
@@ -168,11 +168,11 @@ impl From<Unsettled> for EngineError {
         match reason {
             Unsettled::Rejected(rejection) => rejection.into(),
             Unsettled::Refused(problem) => problem.into(),
-            Unsettled::Unknown { .. } if is_injected(InjectedBug::UnknownHasNoEffect) => {
+            Unsettled::Unknown { .. } if is_injected(InjectedBug::UnknownOutcomeReportedAsNoEffect) => {
                 Self::NotSent(Box::new(reason))
             }
             Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown(reason).into(),
-            Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::Insufficient(reason.to_string()),
+            Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::InsufficientFunds(reason.to_string()),
             Unsettled::Shortage(_)
             | Unsettled::Build(_)
             | Unsettled::Signature(_)
@@ -200,7 +200,7 @@ pub enum DeskFault {
     InUse(PathBuf),
     /// A desk setting is invalid or cannot be applied.
     #[error("{0}")]
-    Settings(String),
+    InvalidSettings(String),
     /// The ledger does not contain the history that the desk's journal has recorded.
     #[error(
         "the ledger does not contain batch {batch} as this desk has recorded it. It is either a different ledger, \
@@ -220,7 +220,7 @@ pub enum DeskFault {
          start once with --new-journal. If the ledger's operator confirms that nothing up to that batch was \
          rolled back, start once with --same-ledger instead"
     )]
-    UncheckedLedger {
+    LedgerUnverifiable {
         /// The last batch in the journal.
         batch: u64,
     },
@@ -230,10 +230,10 @@ pub enum DeskFault {
          settlements that the desk has reported",
         .0.message
     )]
-    OtherIncarnation(Problem),
+    IncarnationChanged(Problem),
     /// The ledger fails the check against the desk's trust file.
     #[error("the desk does not trust its ledger: {0}")]
-    Untrusted(String),
+    LedgerUntrusted(String),
     /// The journal cannot be read or written.
     #[error("{}", .0.message)]
     Journal(Problem),

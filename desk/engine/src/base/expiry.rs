@@ -9,7 +9,7 @@ const EXPIRES_IN_MAX: Duration = Duration::from_secs(1_000 * 31_557_600);
 ///
 /// # Errors
 /// Fails if the text is not a duration, is ambiguous, or is shorter than a millisecond or longer than a thousand years.
-pub fn expiry_duration(text: &str) -> Result<Duration, &'static str> {
+pub fn parse_expiry_duration(text: &str) -> Result<Duration, &'static str> {
     // Refuse ambiguous input, because `humantime` would parse `M` as months and `1 30m` as 130 minutes.
     if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
         return Err("has the unit M, which may mean minutes or months: write min or month");
@@ -31,10 +31,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_has_one_meaning_or_is_refused() {
+    fn an_ambiguous_or_invalid_duration_is_refused() {
         let times = [("1m", 60), (" 15 min ", 900), ("1h 30m", 5_400), ("1.5h", 5_400), ("1month", 2_630_016)];
         for (text, seconds) in times {
-            assert_eq!(expiry_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_expiry_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
         for text in [
             "1M",
@@ -51,7 +51,7 @@ mod tests {
             "1001y",
             "99999999999999999999s",
         ] {
-            assert!(expiry_duration(text).is_err(), "{text}");
+            assert!(parse_expiry_duration(text).is_err(), "{text}");
         }
     }
 }

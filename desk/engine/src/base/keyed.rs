@@ -21,7 +21,7 @@ pub(crate) struct EntryHandle<'a, T> {
 
 impl<T: Default> RefCountedMap<T> {
     pub(crate) fn acquire(&self, key: [u8; 32]) -> EntryHandle<'_, T> {
-        let mut values = self.values();
+        let mut values = self.lock_entries();
         let (value, handle_count) = values.entry(key).or_default();
         *handle_count += 1;
         EntryHandle { map: self, key, value: Arc::clone(value) }
@@ -30,10 +30,10 @@ impl<T: Default> RefCountedMap<T> {
 
 impl<T> RefCountedMap<T> {
     pub(crate) fn get_if_present(&self, key: &[u8; 32]) -> Option<Arc<T>> {
-        self.values().get(key).map(|(value, _)| Arc::clone(value))
+        self.lock_entries().get(key).map(|(value, _)| Arc::clone(value))
     }
 
-    fn values(&self) -> MutexGuard<'_, CountedEntries<T>> {
+    fn lock_entries(&self) -> MutexGuard<'_, CountedEntries<T>> {
         self.0.lock()
     }
 }
@@ -48,7 +48,7 @@ impl<T> Deref for EntryHandle<'_, T> {
 
 impl<T> Drop for EntryHandle<'_, T> {
     fn drop(&mut self) {
-        let mut values = self.map.values();
+        let mut values = self.map.lock_entries();
         match values.get_mut(&self.key) {
             Some((_, handle_count)) if *handle_count > 1 => *handle_count -= 1,
             Some(_) | None => drop(values.remove(&self.key)),

@@ -31,7 +31,7 @@ pub trait KeyService: Send + Sync + Debug + 'static {
     /// # Errors
     /// Fails if the key is unavailable. The desk retries later.
     fn open_key(&self, source: &KeySource, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, DeskFault> {
-        source.open_with_public_key(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
+        source.open_with_public_key(public).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))
     }
 
     /// Generates a new key and stores it durably under `name`.

@@ -24,7 +24,7 @@ struct ActivityWindow {
     head: Option<Head>,
     samples: BTreeMap<u64, ActivitySample>,
     /// The total number of settlements since the desk started.
-    settlements: u64,
+    settlement_count: u64,
     /// The last batch whose settlements were counted. This prevents double counting when the follower reads a batch
     /// again.
     last_counted_batch: u64,
@@ -34,11 +34,11 @@ struct ActivityWindow {
 #[derive(Debug, Clone, Default)]
 pub struct ActivitySample {
     /// The number of transactions on the whole ledger.
-    pub transactions: u64,
+    pub transaction_count: u64,
     /// The number of settlements in this second that involve a party that the desk follows.
-    pub settlements: u64,
+    pub settlement_count: u64,
     /// The number of instructions that this desk executed.
-    pub instructions: usize,
+    pub instruction_count: usize,
     /// The latencies of the most recent instructions in this second.
     pub latencies: Vec<Duration>,
 }
@@ -47,7 +47,7 @@ impl RecentActivity {
     pub(crate) fn record_head(&self, head: &Head) {
         let mut window = self.0.lock();
         let before = window.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
-        window.sample_at(head.log_time).transactions += head.size.get().saturating_sub(before);
+        window.sample_at(head.log_time).transaction_count += head.size.get().saturating_sub(before);
     }
 
     pub(crate) fn record_settlements(&self, batch: &BatchEvents, should_count: impl Fn(&SettlementEvent) -> bool) {
@@ -60,23 +60,23 @@ impl RecentActivity {
             kinds.filter(|kind| matches!(kind, EventKind::Paid | EventKind::Issued | EventKind::Settled)).count();
         let count = saturating::to_u64(count);
         window.last_counted_batch = batch.head.batch;
-        window.settlements += count;
-        window.sample_at(batch.head.log_time).settlements += count;
+        window.settlement_count += count;
+        window.sample_at(batch.head.log_time).settlement_count += count;
     }
 
     /// Returns the number of settlements that the desk has seen since startup for the parties that it follows.
-    pub fn settlements(&self) -> u64 {
-        self.0.lock().settlements
+    pub fn settlement_count(&self) -> u64 {
+        self.0.lock().settlement_count
     }
 
     pub(crate) fn record_instruction(&self, now: LogTime, latency: Duration) {
         let mut window = self.0.lock();
         let second = window.sample_at(now);
-        match second.latencies.get_mut(second.instructions % LATENCY_SAMPLES_MAX) {
+        match second.latencies.get_mut(second.instruction_count % LATENCY_SAMPLES_MAX) {
             Some(oldest) => *oldest = latency,
             None => second.latencies.push(latency),
         }
-        second.instructions += 1;
+        second.instruction_count += 1;
     }
 
     /// Returns the number of transactions in the ledger's log, according to the latest head that the desk has received.

@@ -25,7 +25,7 @@ pub(crate) struct Database {
 #[derive(Debug)]
 pub(crate) struct Schema {
     /// The name of the worker's thread.
-    pub(crate) name: &'static str,
+    pub(crate) worker_name: &'static str,
     /// The SQL migration scripts. The script at index `n` upgrades format version `n` to `n + 1`. Version 0 is an empty
     /// file.
     pub(crate) migrations: &'static [&'static str],
@@ -50,11 +50,11 @@ impl Database {
         schema: &Schema,
         prepare: impl FnOnce(&Connection, usize) -> Result<T>,
     ) -> Result<(Self, T), DeskFault> {
-        let unusable = |fault| DeskFault::file(path, (schema.describe_error)(&fault));
-        let shared = disk.open_database(path).map_err(unusable)?;
-        let connection = shared.lock();
+        let file_error = |fault| DeskFault::file(path, (schema.describe_error)(&fault));
+        let shared_connection = disk.open_database(path).map_err(file_error)?;
+        let connection = shared_connection.lock();
         connection.set_prepared_statement_cache_capacity(64);
-        let (found, newest) = (format_version(&connection).map_err(unusable)?, schema.migrations.len());
+        let (found, newest) = (format_version(&connection).map_err(file_error)?, schema.migrations.len());
         let Some(format) = usize::try_from(found).ok().filter(|format| *format <= newest) else {
             let reason = format!(
                 "the file has format {found}, but this binary supports formats up to {newest}: use the \
@@ -62,16 +62,16 @@ impl Database {
             );
             return Err(DeskFault::file(path, reason));
         };
-        let prepared = in_transaction(&connection, |connection| {
+        let prepare_output = in_transaction(&connection, |connection| {
             if format < newest {
                 schema.migrate(connection, format)?;
             }
             prepare(connection, format)
         });
-        let prepared = prepared.map_err(unusable)?;
+        let prepare_output = prepare_output.map_err(file_error)?;
         drop(connection);
-        let worker = disk.start_worker(schema.name).map_err(|fault| DeskFault::file(path, fault))?;
-        Ok((Self { worker, connection: shared }, prepared))
+        let worker = disk.start_worker(schema.worker_name).map_err(|fault| DeskFault::file(path, fault))?;
+        Ok((Self { worker, connection: shared_connection }, prepare_output))
     }
 
     /// Runs a job on the calling thread. Use it only during start-up.
@@ -127,6 +127,6 @@ pub(crate) fn decode_first_column<T: BorshDeserialize>(row: &Row<'_>) -> Result<
 }
 
 /// Converts to SQLite's signed integer type, saturating at `i64::MAX`. No log position or time reaches that limit.
-pub(crate) fn sql_integer(number: u64) -> i64 {
+pub(crate) fn to_sql_integer(number: u64) -> i64 {
     saturating::to_i64(number)
 }

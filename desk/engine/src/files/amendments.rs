@@ -8,7 +8,7 @@ use rusqlite::{OptionalExtension, params};
 
 use super::planned::PlannedLine;
 use super::repeats::FileIndex;
-use crate::instructions::StatedTerms;
+use crate::instructions::FileLineTerms;
 use crate::model::calendar::SettlementDate;
 
 pub(super) const SCHEMA_SQL: &str = "
@@ -21,36 +21,37 @@ pub(super) const SCHEMA_SQL: &str = "
 pub(super) struct RowOptions {
     common_reference: Option<SettlementReference>,
     date: Option<SettlementDate>,
-    last_day: Option<SettlementDate>,
+    last_settlement_date: Option<SettlementDate>,
     priority: Option<u8>,
 }
 
 /// The optional fields of all rows that share a reference, merged separately for original rows and amendments. The last
 /// amendment inherits its omitted fields from them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct AmendedRows {
+pub(super) struct MergedRowOptions {
     /// The fields of the rows that are not amendments, or `None` if there are no such rows.
-    pub(super) original: Option<RowOptions>,
-    pub(super) amendments: RowOptions,
+    pub(super) from_original_rows: Option<RowOptions>,
+    pub(super) from_amendments: RowOptions,
 }
 
 impl RowOptions {
-    pub(super) fn from_terms(terms: StatedTerms) -> Self {
-        let StatedTerms { common_reference, date, last_day, priority, .. } = terms;
-        Self { common_reference, date, last_day, priority }
+    pub(super) fn from_terms(terms: FileLineTerms) -> Self {
+        let FileLineTerms { common_reference, date, last_day, priority, .. } = terms;
+        Self { common_reference, date, last_settlement_date: last_day, priority }
     }
 
     /// Returns `terms` with its omitted fields filled in from `self`.
-    pub(super) fn fill_missing(&self, terms: StatedTerms) -> StatedTerms {
-        let Self { common_reference, date, last_day, priority } = Self::from_terms(terms.clone()).or(self.clone());
-        StatedTerms { common_reference, date, last_day, priority, ..terms }
+    pub(super) fn fill_missing(&self, terms: FileLineTerms) -> FileLineTerms {
+        let Self { common_reference, date, last_settlement_date: last_day, priority } =
+            Self::from_terms(terms.clone()).with_fallback(self.clone());
+        FileLineTerms { common_reference, date, last_day, priority, ..terms }
     }
 
-    fn or(self, earlier: Self) -> Self {
+    fn with_fallback(self, earlier: Self) -> Self {
         Self {
             common_reference: self.common_reference.or(earlier.common_reference),
             date: self.date.or(earlier.date),
-            last_day: self.last_day.or(earlier.last_day),
+            last_settlement_date: self.last_settlement_date.or(earlier.last_settlement_date),
             priority: self.priority.or(earlier.priority),
         }
     }
@@ -60,23 +61,27 @@ impl FileIndex {
     /// Merges a line's optional fields into the index. Lines must be recorded in file order.
     pub(super) fn record_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
         let is_amendment = line.queued_terms.is_amendment;
-        let merged = options.clone().or(self.options(line, is_amendment)?.unwrap_or_default());
+        let merged_fields = options.clone().with_fallback(self.load_options(line, is_amendment)?.unwrap_or_default());
         for (name, party) in line.affected_references() {
-            let row =
-                params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment, canonical_bytes(&merged)];
+            let row = params![
+                name,
+                party.as_ref().map(|party| party.as_bytes()),
+                is_amendment,
+                canonical_bytes(&merged_fields)
+            ];
             self.execute("INSERT OR REPLACE INTO options VALUES (?, ?, ?, ?)", row)?;
         }
         Ok(())
     }
 
-    pub(super) fn amended_rows(&self, line: &PlannedLine) -> rusqlite::Result<AmendedRows> {
-        Ok(AmendedRows {
-            original: self.options(line, false)?,
-            amendments: self.options(line, true)?.unwrap_or_default(),
+    pub(super) fn merged_options(&self, line: &PlannedLine) -> rusqlite::Result<MergedRowOptions> {
+        Ok(MergedRowOptions {
+            from_original_rows: self.load_options(line, false)?,
+            from_amendments: self.load_options(line, true)?.unwrap_or_default(),
         })
     }
 
-    fn options(&self, line: &PlannedLine, is_amendment: bool) -> rusqlite::Result<Option<RowOptions>> {
+    fn load_options(&self, line: &PlannedLine, is_amendment: bool) -> rusqlite::Result<Option<RowOptions>> {
         let mut query =
             self.0.prepare_cached("SELECT options FROM options WHERE name = ? AND party = ? AND is_amendment = ?")?;
         for (name, party) in line.affected_references() {

@@ -7,7 +7,7 @@ use client::plain_text;
 use ledger::{Leg, Party};
 use proto::Problem;
 use rusqlite::params;
-use trades::{CancelledInstruction, FileLine, LineOrder, MessageKeys, NameRole, WrittenAmount, is_currency_code};
+use trades::{CancellationTarget, FileLine, IsoMessageDetails, LineOperation, NameRole, TextAmount, is_currency_code};
 
 use super::immediate::line_state::LineIdentity;
 use super::lines::FileSession;
@@ -24,28 +24,30 @@ struct FileMessage {
     party: String,
     account: Option<String>,
     counterparty: String,
-    amounts: [Option<WrittenAmount>; 2],
+    amounts: [Option<TextAmount>; 2],
 }
 
 impl FileIndex {
     pub(super) fn record_message(&self, line: &FileLine) -> rusqlite::Result<()> {
-        let (Some(keys), Ok(order)) = (&line.message, &line.order) else { return Ok(()) };
+        let (Some(keys), Ok(order)) = (&line.iso_details, &line.operation) else { return Ok(()) };
         let (party, counterparty, amounts) = match order {
-            LineOrder::Instruction(it) => (&it.party, it.counterparty.as_ref(), [it.deliver.as_ref(), None]),
-            LineOrder::Trade(it) => (&it.party, Some(&it.counterparty), [Some(&it.deliver), Some(&it.receive)]),
-            LineOrder::Receipt { party, counterparty, receive } => (party, Some(counterparty), [None, Some(receive)]),
-            LineOrder::Cancellation { .. } => return Ok(()),
+            LineOperation::Instruction(it) => (&it.party, it.counterparty.as_ref(), [it.deliver.as_ref(), None]),
+            LineOperation::Trade(it) => (&it.party, Some(&it.counterparty), [Some(&it.deliver), Some(&it.receive)]),
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
+                (party, Some(counterparty), [None, Some(receive)])
+            }
+            LineOperation::Cancellation { .. } => return Ok(()),
         };
         let [given, received] = amounts.map(|amount| amount.map(ToString::to_string));
-        let row = params![plain_text(&keys.instruction), party, keys.account, counterparty, given, received];
+        let row = params![plain_text(&keys.instruction_id), party, keys.account, counterparty, given, received];
         self.execute("INSERT OR IGNORE INTO messages VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
     }
 
-    fn messages(&self, instruction: &str) -> rusqlite::Result<Vec<FileMessage>> {
+    fn messages_with_instruction_id(&self, instruction: &str) -> rusqlite::Result<Vec<FileMessage>> {
         let amount = |text: Option<String>| {
             text?
                 .split_once(' ')
-                .map(|(number, asset)| WrittenAmount { number: number.to_owned(), asset: asset.to_owned() })
+                .map(|(number, asset)| TextAmount { number: number.to_owned(), asset: asset.to_owned() })
         };
         let mut query = self.0.prepare_cached("SELECT * FROM messages WHERE instruction = ? LIMIT 1000")?;
         let rows = query.query_map([plain_text(instruction)], |row| {
@@ -66,20 +68,20 @@ impl FileSession {
     /// sender.
     pub(super) async fn cancelling_party(
         &self,
-        keys: &MessageKeys,
-        stated: &CancelledInstruction,
+        keys: &IsoMessageDetails,
+        stated: &CancellationTarget,
     ) -> Result<Party, Problem> {
         let names = self.planner.names();
         if let Some(owner) = &stated.party {
             return names.party("AcctOwnr", owner);
         }
         let mut accounts = keys.additional_names.iter().filter(|it| it.role == NameRole::Party);
-        if let Some(party) = accounts.find_map(|it| names.book().party(&it.name).ok()) {
+        if let Some(party) = accounts.find_map(|it| names.address_book().party(&it.name).ok()) {
             return Ok(party);
         }
-        let mut in_file = self.messages_of(keys).await?;
+        let mut in_file = self.messages_with_same_id(keys).await?;
         in_file.retain(|it| it.account.is_some() && it.account == keys.account);
-        match (in_file.as_slice(), self.owners.as_slice()) {
+        match (in_file.as_slice(), self.possible_senders.as_slice()) {
             ([instruction], _) => names.party("AcctOwnr", &instruction.party),
             (_, [sender]) => Ok(*sender),
             _ => Err(Problem::bad_request(
@@ -94,11 +96,11 @@ impl FileSession {
     pub(super) async fn check_cancellation_matches(
         &self,
         name: &LineIdentity,
-        keys: &MessageKeys,
+        keys: &IsoMessageDetails,
     ) -> Result<(), EngineError> {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
-        keys.additional_names.iter().try_for_each(|further| self.expect_consistent_name(&legs, party, further))?;
-        let Some(stated) = keys.cancelled.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
+        keys.additional_names.iter().try_for_each(|further| self.check_additional_name(&legs, party, further))?;
+        let Some(stated) = keys.cancellation_target.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
         let differs = |field| {
             Err(Problem::bad_request(field, "differs from the instruction with this TxId: correct the request").into())
         };
@@ -116,7 +118,7 @@ impl FileSession {
                 None => return differs(field),
             }
         }
-        match (securities.as_slice(), stated.delivers) {
+        match (securities.as_slice(), stated.is_delivery) {
             ([leg], Some(delivers)) if delivers != (leg.payer == party) => differs("SctiesMvmntTp"),
             _ => Ok(()),
         }
@@ -124,19 +126,26 @@ impl FileSession {
 
     /// Returns the instruction's legs from the queue, the ledger or this file. The result is empty if the instruction
     /// is not found.
-    async fn instructed_legs(&self, name: &LineIdentity, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
-        if let Some(legs) =
-            self.runner.instruction_service.file_changes().legs_of(name.party, name.own_reference().clone()).await?
+    async fn instructed_legs(&self, name: &LineIdentity, keys: &IsoMessageDetails) -> Result<Vec<Leg>, EngineError> {
+        if let Some(legs) = self
+            .runner
+            .instruction_service
+            .file_change_processor()
+            .instruction_legs(name.party, name.own_reference().clone())
+            .await?
         {
             return Ok(legs);
         }
-        if let Some(own) = self.runner.matcher.line_states().own_settlement(name, false).await? {
-            return Ok(own.record.legs);
+        if let Some(own_message) = self.runner.matcher.line_settlements().own_settlement(name, false).await? {
+            return Ok(own_message.record.legs);
         }
-        let (book, mut legs) = (self.planner.names().book(), Vec::new());
-        let own =
-            self.messages_of(keys).await?.into_iter().find(|it| book.party(&it.party).is_ok_and(|it| it == name.party));
-        if let Some(message) = own
+        let (book, mut legs) = (self.planner.names().address_book(), Vec::new());
+        let own_message = self
+            .messages_with_same_id(keys)
+            .await?
+            .into_iter()
+            .find(|it| book.party(&it.party).is_ok_and(|it| it == name.party));
+        if let Some(message) = own_message
             && let Ok(other) = book.party(&message.counterparty)
         {
             for (amount, (payer, receiver)) in message.amounts.iter().zip([(name.party, other), (other, name.party)]) {
@@ -148,8 +157,8 @@ impl FileSession {
         Ok(legs)
     }
 
-    async fn messages_of(&self, keys: &MessageKeys) -> Result<Vec<FileMessage>, Problem> {
-        let instruction = keys.instruction.clone();
-        self.with_index(move |index| index.messages(&instruction)).await
+    async fn messages_with_same_id(&self, keys: &IsoMessageDetails) -> Result<Vec<FileMessage>, Problem> {
+        let instruction = keys.instruction_id.clone();
+        self.with_index(move |index| index.messages_with_instruction_id(&instruction)).await
     }
 }

@@ -16,11 +16,11 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use trades::{FileLine, FileLines, FileReview, LineReason, LineStatus};
+use trades::{FileLine, FileLines, FileReview, LineStatus, UnsettledReason};
 
 use super::amendments::RowOptions;
 use super::immediate::matching::Matcher;
-use super::immediate::stops::LineStop;
+use super::immediate::stops::NotDueReason;
 use super::plan::{LinePlan, LineStage, Planner};
 use super::planned::PlannedLine;
 use super::queued::{QueueMode, QueuePhase};
@@ -38,7 +38,7 @@ use crate::settle::settler::Settler;
 
 /// The maximum number of lines in flight. The limit is high enough for every contention strategy to build full
 /// transactions.
-const IN_FLIGHT_MAX: u16 = 4_096;
+const LINES_IN_FLIGHT_MAX: u16 = 4_096;
 /// The number of lines read per call to the blocking thread.
 const LINES_PER_READ: usize = 256;
 /// The maximum number of recent settlements to search when checking whether a message's trade exists under a different
@@ -47,13 +47,13 @@ const COMPARED_SETTLEMENTS_MAX: usize = 10_000;
 
 /// A request to execute a trade file: the caller and the execution options.
 #[derive(Debug)]
-pub(super) struct FileSender {
+pub(super) struct FileRequest {
     pub(super) caller: Arc<dyn Caller>,
     /// The parties on whose behalf the file may have been sent.
-    pub(super) owners: Vec<Party>,
+    pub(super) possible_senders: Vec<Party>,
     pub(super) dry_run: bool,
-    pub(super) queue: bool,
-    pub(super) id: Option<u64>,
+    pub(super) should_queue: bool,
+    pub(super) file_id: Option<u64>,
     pub(super) started_at: LogTime,
 }
 
@@ -75,7 +75,7 @@ impl LineSource {
 pub(super) struct FileSession {
     pub(super) runner: Arc<LineRunner>,
     pub(super) caller: Arc<dyn Caller>,
-    pub(super) owners: Vec<Party>,
+    pub(super) possible_senders: Vec<Party>,
     pub(super) dry_run: bool,
     pub(super) queue_mode: QueueMode,
     pub(super) source_file: SourceFile,
@@ -84,7 +84,7 @@ pub(super) struct FileSession {
     pub(super) started_at: LogTime,
     pub(super) properties: FileProperties,
     /// The queued instructions that this file has held or cancelled.
-    stopped_instructions: seams::sync::Mutex<BTreeSet<u64>>,
+    held_or_cancelled_instructions: seams::sync::Mutex<BTreeSet<u64>>,
     index: Arc<seams::sync::Mutex<FileIndex>>,
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct LineRunner {
     pub(super) presenter: Arc<Presenter>,
     pub(super) settler: Arc<Settler>,
     pub(super) instruction_service: Arc<InstructionService>,
-    pub(super) stopping: CancellationToken,
+    pub(super) shutdown_token: CancellationToken,
     pub(super) trade_locks: RefCountedMap<Mutex<()>>,
 }
 
@@ -122,15 +122,15 @@ impl LineRunner {
             journal: Arc::clone(journal),
             instruction_service: Arc::clone(instruction_service),
             settler: Arc::clone(settler),
-            stopping: stopping.clone(),
+            shutdown_token: stopping.clone(),
             trade_locks: RefCountedMap::default(),
         })
     }
 
     /// Starts executing a file. Returns the stream of line reports, and whether the file needs an approval.
-    pub(super) async fn begin(
+    pub(super) async fn start_execution(
         self: &Arc<Self>,
-        FileSender { caller, owners, dry_run, queue, id, started_at }: FileSender,
+        FileRequest { caller, possible_senders: owners, dry_run, should_queue: queue, file_id: id, started_at }: FileRequest,
         source: LineSource,
     ) -> Result<(BoxStream<'static, Result<LineReport, Problem>>, bool), Problem> {
         let (disk, path, lines_to_count) = (Arc::clone(self.spool.disk()), self.spool.scratch_path(), source.lines()?);
@@ -148,14 +148,14 @@ impl LineRunner {
         let mut session = FileSession {
             runner: Arc::clone(self),
             caller,
-            owners,
+            possible_senders: owners,
             dry_run,
             queue_mode,
             source_file,
             planner,
             started_at,
             properties,
-            stopped_instructions: seams::sync::Mutex::default(),
+            held_or_cancelled_instructions: seams::sync::Mutex::default(),
             index,
         };
         let needs_approval = self.instruction_service.has_approval_thresholds()
@@ -165,10 +165,10 @@ impl LineRunner {
                 (if queue { QueueMode::Requested } else { QueueMode::ForApproval }, true);
         }
         let session = Arc::new(session);
-        if properties.has_repeats || properties.has_messages {
+        if properties.has_repeated_references || properties.has_messages {
             Box::pin(session.index_related_lines(source.lines()?)).await?;
         }
-        let (started, in_flight) = mpsc::channel(usize::from(IN_FLIGHT_MAX));
+        let (started, in_flight) = mpsc::channel(usize::from(LINES_IN_FLIGHT_MAX));
         let feeder_session = Arc::clone(&session);
         drop(seams::tasks::spawn(async move {
             let feed_lines = async {
@@ -182,7 +182,7 @@ impl LineRunner {
         }));
         let state = (ReceiverStream::new(in_flight), session, false);
         let reports = futures::stream::unfold(state, |(mut in_flight, session, has_settled)| async move {
-            let report = session.finish(in_flight.next().await?, has_settled).await;
+            let report = session.finish_line(in_flight.next().await?, has_settled).await;
             let has_settled = has_settled || report.as_ref().is_ok_and(|report| report.status == LineStatus::Settled);
             Some((report, (in_flight, session, has_settled)))
         });
@@ -191,8 +191,8 @@ impl LineRunner {
 }
 
 impl FileSession {
-    pub(super) fn stopped_instructions(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.stopped_instructions.lock()
+    pub(super) fn held_or_cancelled_instructions(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.held_or_cancelled_instructions.lock()
     }
 
     pub(super) async fn with_index<T: Send + 'static>(
@@ -209,12 +209,12 @@ impl FileSession {
         &self,
         mut lines: FileLines<SpoolReader>,
     ) -> Result<(Vec<(FileLine, bool)>, FileLines<SpoolReader>), Problem> {
-        let has_repeats = self.properties.has_repeats;
+        let has_repeats = self.properties.has_repeated_references;
         let read = move |index: &FileIndex| {
             let mut read = Vec::new();
             for line in lines.by_ref().take(LINES_PER_READ) {
                 let Ok(line) = line else { return Ok(line.map(|_| (read, lines))) };
-                let is_shared = line.message.is_some() || (has_repeats && index.is_repeated(&line)?);
+                let is_shared = line.iso_details.is_some() || (has_repeats && index.has_repeated_reference(&line)?);
                 read.push((line, is_shared));
             }
             Ok(Ok((read, lines)))
@@ -225,11 +225,11 @@ impl FileSession {
     /// Indexes the lines that may affect other lines. Runs before any line is executed.
     async fn index_related_lines(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
         let zone = self.runner.instruction_service.time_zone();
-        let compared = [
+        let statuses_to_index = [
             (SettlementStatus::Open, self.properties.has_messages),
             (SettlementStatus::Settled, self.properties.has_receipts),
         ];
-        for (status, _) in compared.into_iter().filter(|(_, is_needed)| *is_needed) {
+        for (status, _) in statuses_to_index.into_iter().filter(|(_, is_needed)| *is_needed) {
             let filter = SettlementFilter {
                 visibility: self.caller.visibility(),
                 status: Some(status),
@@ -265,43 +265,50 @@ impl FileSession {
 
     /// Plans a batch of lines and looks up their related lines in the file. Returns each line with the references that
     /// it may share with other lines, so that lines with the same reference can run in file order.
-    pub(super) async fn prepare(
+    pub(super) async fn prepare_lines(
         &self,
         read: Vec<(FileLine, bool)>,
     ) -> Result<Vec<(PlannedLine, Vec<String>)>, Problem> {
-        let (mut planned, may_be_stopped) = (Vec::new(), self.runner.journal.has_holds_or_cancellations().await?);
+        let (mut planned_lines, may_be_stopped) = (Vec::new(), self.runner.journal.has_holds_or_cancellations().await?);
         let may_be_delivered = self.runner.journal.has_deliveries().await?;
         for (line, is_shared) in read {
             let names = if is_shared { line_references(&line) } else { Vec::new() };
-            planned.push((PlannedLine { may_be_stopped, may_be_delivered, ..self.plan_line(line).await }, names));
+            planned_lines.push((
+                PlannedLine {
+                    may_be_held_or_cancelled: may_be_stopped,
+                    may_be_already_delivered: may_be_delivered,
+                    ..self.plan_line(line).await
+                },
+                names,
+            ));
         }
         let has_amendments = self.properties.has_amendments;
         let look_up = move |index: &FileIndex| {
-            for (line, names) in &mut planned {
+            for (line, names) in &mut planned_lines {
                 if !names.is_empty() {
                     line.related_lines = index.related_lines(line)?;
-                    line.amended_by = if has_amendments { index.last_amendment(line)? } else { None };
+                    line.last_amendment_line = if has_amendments { index.last_amendment(line)? } else { None };
                 }
-                if line.amended_by == Some(line.number) {
-                    line.amended_rows = index.amended_rows(line)?;
+                if line.last_amendment_line == Some(line.line_number) {
+                    line.merged_options = index.merged_options(line)?;
                 }
                 if let ([name], Some(_)) = (line.identities.as_slice(), &line.message) {
-                    line.counterpart = index.counterpart(name)?;
+                    line.counterpart = index.find_counterpart(name)?;
                 }
-                if line.plan.as_ref().is_ok_and(LinePlan::only_proposes) {
+                if line.plan.as_ref().is_ok_and(LinePlan::is_proposal) {
                     line.response_line = index.response_line(line.reference.as_deref().unwrap_or_default())?;
                 }
             }
-            Ok(planned)
+            Ok(planned_lines)
         };
-        let mut planned = self.with_index(look_up).await?;
-        Box::pin(self.find_queued(&mut planned)).await?;
-        if planned.iter().any(|(line, _)| LineStop::for_line(line).is_some()) {
+        let mut planned_lines = self.with_index(look_up).await?;
+        Box::pin(self.attach_queued_instructions(&mut planned_lines)).await?;
+        if planned_lines.iter().any(|(line, _)| NotDueReason::for_line(line).is_some()) {
             // Wait for the journal to catch up with the ledger before applying holds and cancellations, because another
             // desk may have proposed these trades while the file was being processed.
-            self.runner.matcher.follower().until_current().await?;
+            self.runner.matcher.follower().wait_until_caught_up().await?;
         }
-        Ok(planned)
+        Ok(planned_lines)
     }
 
     /// Applies a file's holds, cancellations, amendments and new instructions to the instruction queue, before any line
@@ -311,15 +318,16 @@ impl FileSession {
             return Ok(());
         }
         let is_receiver_dropped = || started.is_closed();
-        for (phase, is_needed) in
-            [(QueuePhase::Stop, self.properties.has_holds), (QueuePhase::Amend, self.properties.has_amendments)]
-        {
+        for (phase, is_needed) in [
+            (QueuePhase::HoldAndCancel, self.properties.has_holds_or_cancellations),
+            (QueuePhase::Amend, self.properties.has_amendments),
+        ] {
             if is_needed {
                 self.run_queue_phase(phase, source.lines()?, is_receiver_dropped).await?;
             }
         }
-        let numbers = self.run_queue_phase(QueuePhase::Begin, source.lines()?, is_receiver_dropped).await?;
-        self.runner.instruction_service.until_quiescent(numbers).await;
+        let numbers = self.run_queue_phase(QueuePhase::EnqueueAndRelease, source.lines()?, is_receiver_dropped).await?;
+        self.runner.instruction_service.wait_until_quiescent(numbers).await;
         Ok(())
     }
 
@@ -330,7 +338,7 @@ impl FileSession {
         mut lines: FileLines<SpoolReader>,
         started: &mpsc::Sender<StartedLine>,
     ) -> Result<(), Problem> {
-        let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(IN_FLIGHT_MAX))), LineStage::Move);
+        let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(LINES_IN_FLIGHT_MAX))), LineStage::Transfer);
         // For each shared reference, a token that is cancelled when the latest line with that reference finishes.
         let mut completions: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
@@ -340,25 +348,25 @@ impl FileSession {
                 return Ok(());
             }
             completions.retain(|_, completion| !completion.is_cancelled());
-            for (line, names) in self.prepare(read).await? {
+            for (line, names) in self.prepare_lines(read).await? {
                 let next = line.plan.as_ref().map_or(stage, LinePlan::stage);
                 if std::mem::replace(&mut stage, next) != next {
-                    drop(permits.acquire_many(u32::from(IN_FLIGHT_MAX)).await);
+                    drop(permits.acquire_many(u32::from(LINES_IN_FLIGHT_MAX)).await);
                 }
                 let permit = Arc::clone(&permits).acquire_owned().await;
                 let Ok(slot) = started.reserve().await else { return Ok(()) };
-                if self.runner.stopping.is_cancelled() {
+                if self.runner.shutdown_token.is_cancelled() {
                     return Err(Problem::new(
                         ProblemKind::ShuttingDown,
                         "the desk is shutting down: send the file again",
                     ));
                 }
-                let earlier: Vec<CancellationToken> =
+                let earlier_completions: Vec<CancellationToken> =
                     names.iter().filter_map(|name| completions.get(name).cloned()).collect();
                 // Do not make later lines wait for an acceptance, because the acceptance may itself be waiting for a
                 // proposal in a later line.
                 let completion =
-                    (!names.is_empty() && !line.plan.as_ref().is_ok_and(LinePlan::only_accepts)).then(|| {
+                    (!names.is_empty() && !line.plan.as_ref().is_ok_and(LinePlan::is_acceptance)).then(|| {
                         let completion = CancellationToken::new();
                         completions.extend(names.into_iter().map(|name| (name, completion.clone())));
                         completion.drop_guard()
@@ -366,8 +374,8 @@ impl FileSession {
                 let session = Arc::clone(self);
                 slot.send(Ok(seams::tasks::spawn(async move {
                     let _guards = (permit, completion);
-                    for earlier in earlier {
-                        earlier.cancelled_owned().await;
+                    for earlier_completions in earlier_completions {
+                        earlier_completions.cancelled_owned().await;
                     }
                     let report = session.execute_and_report(&line).await;
                     (line, report)
@@ -378,11 +386,11 @@ impl FileSession {
 
     /// Waits for a line's report. A line that had insufficient funds is retried, because all earlier lines have now
     /// finished and may have supplied the funds.
-    async fn finish(&self, started: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
+    async fn finish_line(&self, started: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
         let (line, report) =
             started?.await.map_err(|join_error| Problem::new(ProblemKind::Internal, join_error.to_string()))?;
-        let had_insufficient_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
-            || report.reason == Some(LineReason::CounterpartyInsufficientFunds);
+        let had_insufficient_funds = matches!(report.error, Some(EngineError::InsufficientFunds(_)))
+            || report.reason == Some(UnsettledReason::CounterpartyInsufficientFunds);
         // Do not retry a proposal if another line accepts, rejects or withdraws it, because the proposal may already
         // have been withdrawn.
         Ok(if had_insufficient_funds && has_settled && line.response_line.is_none() {

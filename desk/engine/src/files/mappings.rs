@@ -123,13 +123,13 @@ impl SavedMapping {
 
 /// The file of saved mappings. The methods block on disk I/O.
 #[derive(Debug)]
-pub struct Mappings {
+pub struct MappingStore {
     disk: Arc<dyn DeskDisk>,
     file: PathBuf,
     write_lock: Mutex<()>,
 }
 
-impl Mappings {
+impl MappingStore {
     /// Creates a handle to the mappings file, which need not exist yet.
     pub fn new(disk: &Arc<dyn DeskDisk>, file: PathBuf) -> Arc<Self> {
         Arc::new(Self { disk: Arc::clone(disk), file, write_lock: Mutex::default() })
@@ -139,7 +139,7 @@ impl Mappings {
     ///
     /// # Errors
     /// Fails if the mappings file cannot be read or is invalid.
-    pub fn all(&self) -> Result<Vec<SavedMapping>, Problem> {
+    pub fn list(&self) -> Result<Vec<SavedMapping>, Problem> {
         self.parse_file(&self.read_text()?)
     }
 
@@ -160,7 +160,7 @@ impl Mappings {
         }
         let entry = toml::to_string_pretty(&BTreeMap::from([(&new.name, SavedMapping::from_named("", &new))]));
         let entry = entry.map_err(|fault| self.file_error(fault))?;
-        let (others, comment) = self.text_without(&new.name)?;
+        let (others, comment) = self.text_without_mapping(&new.name)?;
         let text = format!("{}\n\n{}{entry}", others.trim_end(), comment.unwrap_or_default().trim_start());
         if text.len() > FILE_BYTES_MAX {
             return Err(Problem::bad_request("mapping", "all mappings together would exceed 1 MiB: remove some").into());
@@ -175,30 +175,32 @@ impl Mappings {
     /// Fails if no mapping has this name, or the file cannot be read or written.
     pub fn remove(&self, name: &str) -> Result<(), Problem> {
         let _write_guard = self.write_lock.lock();
-        let (others, Some(_)) = self.text_without(name)? else { return Err(Problem::not_found("mapping", name)) };
+        let (others, Some(_)) = self.text_without_mapping(name)? else {
+            return Err(Problem::not_found("mapping", name));
+        };
         self.disk.write_text(&self.file, &others).map_err(|fault| self.file_error(fault))
     }
 
     pub(super) fn named_mappings(&self) -> Result<Vec<NamedMapping>, Problem> {
-        self.all()?.iter().map(SavedMapping::parse).collect()
+        self.list()?.iter().map(SavedMapping::parse).collect()
     }
 
     fn parse_file(&self, text: &str) -> Result<Vec<SavedMapping>, Problem> {
         let tables: BTreeMap<String, SavedMapping> = toml::from_str(text).map_err(|fault| self.file_error(fault))?;
-        let mut all = BTreeMap::new();
+        let mut saved_by_name = BTreeMap::new();
         for (name, mapping) in tables {
             let parsed = SavedMapping { name: name.clone(), ..mapping }.parse();
             let parsed = parsed.map_err(|fault| self.file_error(format!("{name}: {}", fault.message)))?;
-            if all.insert(parsed.name.clone(), SavedMapping::from_named(&parsed.name, &parsed)).is_some() {
+            if saved_by_name.insert(parsed.name.clone(), SavedMapping::from_named(&parsed.name, &parsed)).is_some() {
                 return Err(self.file_error(format!("{name} is defined twice")));
             }
         }
-        Ok(all.into_values().collect())
+        Ok(saved_by_name.into_values().collect())
     }
 
     /// Returns the file's text, including comments, with the mapping `name` removed. If the mapping existed, also
     /// returns the comment above it.
-    fn text_without(&self, name: &str) -> Result<(String, Option<String>), Problem> {
+    fn text_without_mapping(&self, name: &str) -> Result<(String, Option<String>), Problem> {
         let mut document: DocumentMut = self.read_text()?.parse().map_err(|fault| self.file_error(fault))?;
         let key = document.iter().map(|(key, _)| key.to_owned()).find(|key| key.eq_ignore_ascii_case(name));
         let comment = key.and_then(|key| document.remove(&key)).map(|removed| {

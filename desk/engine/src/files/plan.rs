@@ -8,27 +8,27 @@ use ledger::{AssetType, EventKind, Leg, Party, SettlementReference};
 use proto::Problem;
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
-use trades::{LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTrade};
+use trades::{LineOperation, ParsedInstruction, ParsedTrade, TextAmount, TradeScope};
 
 use crate::base::error::EngineError;
-use crate::history::assets::Assets;
-use crate::history::names::Names;
+use crate::history::assets::AssetCache;
+use crate::history::names::NameRegistry;
 use crate::history::references::ReferenceResolver;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
-use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::model::reference_forms::parse_reference_forms;
-use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
 use crate::settle::swap::swap_signers;
 
 /// How long a trade waits for the counterparty's file by default. Firms send their files once a day.
-pub(super) const TRADE_EXPIRES_IN: &str = "24h";
+pub(super) const DEFAULT_TRADE_EXPIRY: &str = "24h";
 
 #[derive(Debug)]
 pub(super) struct LinePlan {
     pub(super) description: String,
-    pub(super) work: LineWork,
+    pub(super) action: LineAction,
     /// The payments that the line specifies, if any.
     pub(super) legs: Vec<Leg>,
     /// The references that the line consumes.
@@ -36,8 +36,8 @@ pub(super) struct LinePlan {
 }
 
 #[derive(Debug)]
-pub(super) enum LineWork {
-    Instruct(Instruction),
+pub(super) enum LineAction {
+    Execute(Instruction),
     /// Settles a trade. Contains the one or two sides for which the caller acts.
     Trade(Vec<TradeSide>),
     /// Checks whether the payer has delivered the leg under the given reference, without submitting a transaction.
@@ -49,8 +49,8 @@ pub(super) enum LineWork {
 /// A trade as one party sees it.
 #[derive(Debug)]
 pub(super) struct TradeSide {
-    pub(super) delivered: Leg,
-    pub(super) received: Leg,
+    pub(super) delivered_leg: Leg,
+    pub(super) received_leg: Leg,
     pub(super) reference: SettlementReference,
     pub(super) counterparty_reference: SettlementReference,
     /// The instruction that proposes the trade.
@@ -62,8 +62,8 @@ pub(super) struct TradeSide {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LineStage {
     Issue,
-    Move,
-    FollowUp,
+    Transfer,
+    AfterTransfer,
 }
 
 impl TradeSide {
@@ -71,8 +71,8 @@ impl TradeSide {
     pub(super) fn reversed(&self) -> Self {
         let proposal = self.proposal.clone();
         Self {
-            delivered: self.received,
-            received: self.delivered,
+            delivered_leg: self.received_leg,
+            received_leg: self.delivered_leg,
             reference: self.counterparty_reference.clone(),
             counterparty_reference: self.reference.clone(),
             proposal: Instruction {
@@ -87,31 +87,31 @@ impl TradeSide {
 }
 
 impl LinePlan {
-    pub(super) const fn only_accepts(&self) -> bool {
-        matches!(&self.work, LineWork::Instruct(Instruction { action: InstructionAction::Accept, .. }))
+    pub(super) const fn is_acceptance(&self) -> bool {
+        matches!(&self.action, LineAction::Execute(Instruction { action: InstructionAction::Accept, .. }))
     }
 
-    pub(super) const fn only_proposes(&self) -> bool {
-        matches!(&self.work, LineWork::Instruct(Instruction { action: InstructionAction::Propose, .. }))
+    pub(super) const fn is_proposal(&self) -> bool {
+        matches!(&self.action, LineAction::Execute(Instruction { action: InstructionAction::Propose, .. }))
     }
 
     pub(super) const fn stage(&self) -> LineStage {
-        match &self.work {
-            LineWork::Trade(_) | LineWork::Cancel(_) => LineStage::Move,
-            LineWork::AwaitDelivery(..) => LineStage::FollowUp,
-            LineWork::Instruct(instruction) => match instruction.action {
+        match &self.action {
+            LineAction::Trade(_) | LineAction::Cancel(_) => LineStage::Transfer,
+            LineAction::AwaitDelivery(..) => LineStage::AfterTransfer,
+            LineAction::Execute(instruction) => match instruction.action {
                 InstructionAction::Issue => LineStage::Issue,
                 InstructionAction::Pay
                 | InstructionAction::Swap
                 | InstructionAction::Propose
-                | InstructionAction::Accept => LineStage::Move,
-                InstructionAction::Reject | InstructionAction::Withdraw => LineStage::FollowUp,
+                | InstructionAction::Accept => LineStage::Transfer,
+                InstructionAction::Reject | InstructionAction::Withdraw => LineStage::AfterTransfer,
             },
         }
     }
 }
 
-pub(super) fn reference_taken(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
+pub(super) fn reference_taken_error(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
     let (reference, transaction) = (reference.as_str(), record.transaction);
     EngineError::ReferenceTaken(format!(
         "{reference:?} is already used for another instruction: see transaction {transaction}"
@@ -130,16 +130,16 @@ pub(crate) fn resolve_asset(book: &AddressBook, name: &str) -> Result<AssetType,
 /// Resolves the names and amounts in trade file lines, and builds a [`LinePlan`] for each line.
 #[derive(Debug, Clone)]
 pub(crate) struct Planner {
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     resolver: Arc<Resolver>,
     presenter: Arc<Presenter>,
 }
 
 impl Planner {
     pub(crate) fn new(
-        names: &Arc<Names>,
-        assets: &Arc<Assets>,
+        names: &Arc<NameRegistry>,
+        assets: &Arc<AssetCache>,
         resolver: &Arc<Resolver>,
         presenter: &Arc<Presenter>,
     ) -> Self {
@@ -161,33 +161,34 @@ impl Planner {
         caller: &dyn Caller,
         reference: Option<&str>,
         earlier_references: &[String],
-        order: LineOrder,
+        order: LineOperation,
     ) -> Result<LinePlan, EngineError> {
         let required_reference = || {
             parse_reference_forms("reference", reference.unwrap_or_default())
                 .map(|forms| forms.with_earlier(earlier_references))
         };
         match order {
-            LineOrder::Instruction(written) => {
+            LineOperation::Instruction(written) => {
                 Ok(self.plan_instruction(reference, earlier_references, written).await?)
             }
-            LineOrder::Trade(written) => self.plan_trade(caller, required_reference()?, written).await,
-            LineOrder::Cancellation { party } => {
+            LineOperation::Trade(written) => self.plan_trade(caller, required_reference()?, written).await,
+            LineOperation::Cancellation { party } => {
                 let party = self.names.party("party", &party.unwrap_or_default())?;
                 self.check_acts_for(caller, &party)?;
                 let description = format!("cancels the instruction {}", required_reference()?.plain());
-                Ok(LinePlan { description, work: LineWork::Cancel(party), legs: vec![], references: vec![] })
+                Ok(LinePlan { description, action: LineAction::Cancel(party), legs: vec![], references: vec![] })
             }
-            LineOrder::Receipt { party, counterparty, receive } => {
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
                 let (receiver, payer) = self.resolve_parties(&party, &counterparty)?;
                 self.check_acts_for(caller, &receiver)?;
                 let leg = self.resolve_leg(payer, receiver, &receive).await?;
                 let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
                 let description = format!("{receiver} expects {amount} from {payer}");
-                let reference = self.resolver.references().for_lookup(leg.payer, &required_reference()?).await?;
+                let reference =
+                    self.resolver.references().resolve_for_lookup(leg.payer, &required_reference()?).await?;
                 Ok(LinePlan {
                     description,
-                    work: LineWork::AwaitDelivery(leg, reference),
+                    action: LineAction::AwaitDelivery(leg, reference),
                     legs: vec![leg],
                     references: vec![],
                 })
@@ -199,10 +200,10 @@ impl Planner {
         &self,
         reference: Option<&str>,
         earlier_references: &[String],
-        written: WrittenInstruction,
+        written: ParsedInstruction,
     ) -> Result<LinePlan, Problem> {
         let action = InstructionAction::deserialize(written.action.into_deserializer());
-        let text = |amount: &Option<WrittenAmount>| amount.as_ref().map(|it| self.amount_text(it)).transpose();
+        let text = |amount: &Option<TextAmount>| amount.as_ref().map(|it| self.amount_text(it)).transpose();
         let instruction = Instruction {
             action: action
                 .map_err(|fault: serde::de::value::Error| Problem::bad_request("action", fault.to_string()))?,
@@ -215,18 +216,18 @@ impl Planner {
             counterparty_reference: written.counterparty_reference,
             terms: written.terms,
             earlier_references: earlier_references.to_vec(),
-            further: FurtherReferences::default(),
+            further: AdditionalReferences::default(),
         };
         let Resolution { party, operation } = self.resolver.resolve(&instruction).await?;
-        let book = self.names.book();
+        let book = self.names.address_book();
         let name = book.party_text(&party);
         let (reference, commitment) = match operation {
-            DeskOperation::Referenced(reference, commitment) => (reference, commitment),
+            DeskOperation::WithReference(reference, commitment) => (reference, commitment),
             DeskOperation::Cancel(kind, proposal) => {
                 let verb = if kind == EventKind::Rejected { "rejects" } else { "withdraws" };
                 let description = match proposal {
-                    ProposalName::Terms(terms) => format!("{name} {verb} the proposal with terms {terms}"),
-                    ProposalName::Reference(proposer, it) => {
+                    ProposalLocator::Terms(terms) => format!("{name} {verb} the proposal with terms {terms}"),
+                    ProposalLocator::Reference(proposer, it) => {
                         format!(
                             "{name} {verb} proposal {} of {}",
                             visible_text(it.as_str()),
@@ -236,66 +237,73 @@ impl Planner {
                 };
                 return Ok(LinePlan {
                     description,
-                    work: LineWork::Instruct(instruction),
+                    action: LineAction::Execute(instruction),
                     legs: vec![],
                     references: vec![],
                 });
             }
         };
         let (description, legs) = match (commitment, &instruction.counterparty, written.deliver.zip(written.receive)) {
-            (Commitment::Pay(leg) | Commitment::Issue(leg), ..) => {
+            (LedgerAction::Pay(leg) | LedgerAction::Issue(leg), ..) => {
                 let verb = if instruction.action == InstructionAction::Pay { "pays" } else { "issues" };
                 let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
                 (format!("{payer} {verb} {amount} to {receiver}"), vec![leg])
             }
             (commitment, Some(counterparty), Some((deliver, receive))) => {
-                let verb = if matches!(commitment, Commitment::Accept(_)) { "agrees" } else { "proposes" };
-                let other = self.names.party("counterparty", counterparty)?;
-                let legs =
-                    [self.resolve_leg(party, other, &deliver).await?, self.resolve_leg(other, party, &receive).await?];
+                let verb = if matches!(commitment, LedgerAction::Accept(_)) { "agrees" } else { "proposes" };
+                let other_party = self.names.party("counterparty", counterparty)?;
+                let legs = [
+                    self.resolve_leg(party, other_party, &deliver).await?,
+                    self.resolve_leg(other_party, party, &receive).await?,
+                ];
                 (self.describe_swap(&format!("{verb} to deliver"), &legs).await?, legs.to_vec())
             }
             _ => (format!("{name} accepts the terms {}", instruction.terms.as_deref().unwrap_or_default()), vec![]),
         };
-        Ok(LinePlan { description, work: LineWork::Instruct(instruction), legs, references: vec![(party, reference)] })
+        Ok(LinePlan {
+            description,
+            action: LineAction::Execute(instruction),
+            legs,
+            references: vec![(party, reference)],
+        })
     }
 
     async fn plan_trade(
         &self,
         caller: &dyn Caller,
         reference: ReferenceForms,
-        written: WrittenTrade,
+        written: ParsedTrade,
     ) -> Result<LinePlan, EngineError> {
         let (party, other) = self.resolve_parties(&written.party, &written.counterparty)?;
-        let delivered = self.resolve_leg(party, other, &written.deliver).await?;
-        let received = self.resolve_leg(other, party, &written.receive).await?;
+        let outgoing_leg = self.resolve_leg(party, other, &written.deliver).await?;
+        let incoming_leg = self.resolve_leg(other, party, &written.receive).await?;
         let their_reference =
             written.counterparty_reference.as_deref().map(|text| parse_reference_forms("counterparty_reference", text));
         let their_reference = their_reference.transpose()?.unwrap_or_else(|| reference.clone());
         let references = self.resolver.references();
-        let their_reference = references.for_response([other, party], &their_reference).await?;
-        let reference = references.for_response([party, other], &reference).await?;
-        let book = self.names.book();
+        let their_reference = references.resolve_for_response([other, party], &their_reference).await?;
+        let reference = references.resolve_for_response([party, other], &reference).await?;
+        let book = self.names.address_book();
         let (deliver, receive) = (self.amount_text(&written.deliver)?, self.amount_text(&written.receive)?);
-        let side = |[delivered, received]: [Leg; 2],
+        let side = |[outgoing_leg, incoming_leg]: [Leg; 2],
                     [deliver, receive]: [&String; 2],
                     [own_reference, their_reference]: [&SettlementReference; 2]| {
             let proposal = Instruction {
                 action: InstructionAction::Propose,
-                party: book.party_text(&delivered.payer),
+                party: book.party_text(&outgoing_leg.payer),
                 reference: Some(own_reference.to_string()),
-                counterparty: Some(book.party_text(&received.payer)),
+                counterparty: Some(book.party_text(&incoming_leg.payer)),
                 deliver: Some(deliver.clone()),
                 receive: Some(receive.clone()),
-                expires_in: Some(written.expires_in.clone().unwrap_or_else(|| TRADE_EXPIRES_IN.to_owned())),
+                expires_in: Some(written.expires_in.clone().unwrap_or_else(|| DEFAULT_TRADE_EXPIRY.to_owned())),
                 counterparty_reference: None,
                 terms: None,
                 earlier_references: Vec::new(),
-                further: FurtherReferences::default(),
+                further: AdditionalReferences::default(),
             };
             TradeSide {
-                delivered,
-                received,
+                delivered_leg: outgoing_leg,
+                received_leg: incoming_leg,
                 reference: own_reference.clone(),
                 counterparty_reference: their_reference.clone(),
                 proposal,
@@ -307,27 +315,27 @@ impl Planner {
         let mut sides = Vec::new();
         let own_side = self.check_acts_for(caller, &party);
         if own_side.is_ok() {
-            sides.push(side([delivered, received], [&deliver, &receive], [&reference, &their_reference]));
+            sides.push(side([outgoing_leg, incoming_leg], [&deliver, &receive], [&reference, &their_reference]));
         }
         if written.scope != TradeScope::OwnSide && self.check_acts_for(caller, &other).is_ok() {
-            sides.push(side([received, delivered], [&receive, &deliver], [&their_reference, &reference]));
+            sides.push(side([incoming_leg, outgoing_leg], [&receive, &deliver], [&their_reference, &reference]));
         }
         if sides.is_empty() {
             own_side?;
         }
         Ok(LinePlan {
-            description: self.describe_swap("delivers", &[delivered, received]).await?,
-            references: sides.iter().map(|side| (side.delivered.payer, side.reference.clone())).collect(),
-            work: LineWork::Trade(sides),
-            legs: vec![delivered, received],
+            description: self.describe_swap("delivers", &[outgoing_leg, incoming_leg]).await?,
+            references: sides.iter().map(|side| (side.delivered_leg.payer, side.reference.clone())).collect(),
+            action: LineAction::Trade(sides),
+            legs: vec![outgoing_leg, incoming_leg],
         })
     }
 
-    pub(super) const fn names(&self) -> &Arc<Names> {
+    pub(super) const fn names(&self) -> &Arc<NameRegistry> {
         &self.names
     }
 
-    pub(super) const fn assets(&self) -> &Arc<Assets> {
+    pub(super) const fn assets(&self) -> &Arc<AssetCache> {
         &self.assets
     }
 
@@ -335,12 +343,12 @@ impl Planner {
         &self.presenter
     }
 
-    pub(super) fn references(&self) -> &ReferenceResolver {
+    pub(super) fn reference_resolver(&self) -> &ReferenceResolver {
         self.resolver.references()
     }
 
     pub(super) fn check_acts_for(&self, caller: &dyn Caller, party: &Party) -> Result<(), EngineError> {
-        caller.may_act_for(party)?;
+        caller.check_may_act_for(party)?;
         self.names.signer(party).map(drop)
     }
 
@@ -354,19 +362,14 @@ impl Planner {
     }
 
     /// Formats an amount from a file in the syntax of an instruction.
-    fn amount_text(&self, amount: &WrittenAmount) -> Result<String, Problem> {
-        let book = self.names.book();
+    fn amount_text(&self, amount: &TextAmount) -> Result<String, Problem> {
+        let book = self.names.address_book();
         let asset = resolve_asset(&book, &amount.asset);
         let asset = asset.map_err(|fault| Problem::bad_request("asset", fault.to_string()))?;
         Ok(format!("{} {}", amount.number, book.asset_text(&asset)))
     }
 
-    pub(super) async fn resolve_leg(
-        &self,
-        payer: Party,
-        receiver: Party,
-        amount: &WrittenAmount,
-    ) -> Result<Leg, Problem> {
+    pub(super) async fn resolve_leg(&self, payer: Party, receiver: Party, amount: &TextAmount) -> Result<Leg, Problem> {
         let text = self.amount_text(amount)?;
         let (asset, quantity) = self.assets.parse_amount(&text, &text, self.resolver.is_dry_run).await?;
         Ok(Leg { payer, receiver, asset, quantity })

@@ -17,12 +17,12 @@ mod state;
 use futures::{StreamExt, stream};
 use ledger::{Party, SettlementReference};
 use proto::{Problem, ProblemKind};
-use trades::{FileLines, LineDue, LineReason, LineStatus, QueuedStatus};
+use trades::{DueStatus, FileLines, LineStatus, QueuedStatus, UnsettledReason};
 
 use super::lines::FileSession;
-use super::plan::LineWork;
+use super::plan::LineAction;
 use super::planned::PlannedLine;
-use super::repeats::ReferenceUse;
+use super::repeats::LineEffect;
 use super::report::LineReport;
 use super::spool::SpoolReader;
 use super::sums::movements_of;
@@ -51,54 +51,59 @@ pub(super) enum QueueMode {
 /// A phase of queueing a file's lines. Each phase scans the whole file, and all phases run before any line is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueuePhase {
-    Stop,
+    HoldAndCancel,
     Amend,
-    Begin,
+    EnqueueAndRelease,
 }
 
 impl QueuePhase {
     const fn for_change(change: &QueuedChange) -> Self {
         match change {
-            QueuedChange::Hold | QueuedChange::Cancel => Self::Stop,
+            QueuedChange::Hold | QueuedChange::Cancel => Self::HoldAndCancel,
             QueuedChange::Amend(_) => Self::Amend,
-            QueuedChange::Release | QueuedChange::Approve => Self::Begin,
+            QueuedChange::Release | QueuedChange::Approve => Self::EnqueueAndRelease,
         }
     }
 }
 
 impl PlannedLine {
     pub(super) fn is_cancelled(&self) -> bool {
-        self.due == LineDue::Cancelled || matches!(self.related_lines.stop, Some((_, ReferenceUse::Cancels)))
+        self.due_status == DueStatus::Cancelled
+            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::Cancels)))
     }
 
     /// Whether this line, or another line with the same reference, requests a hold. The line's own hold is ignored if
     /// the line is invalid, because the wrong cell may have been read as its reference.
     fn is_held(&self) -> bool {
-        (self.due == LineDue::Held && self.plan.is_ok())
-            || matches!(self.related_lines.stop, Some((_, ReferenceUse::Holds)))
+        (self.due_status == DueStatus::Held && self.plan.is_ok())
+            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::Holds)))
     }
 
     /// Returns the number of the other line that amends this line, if any.
     fn superseded_by(&self) -> Option<u64> {
-        self.amended_by.filter(|line| *line != self.number)
+        self.last_amendment_line.filter(|line| *line != self.line_number)
     }
 
     /// Whether the file has conflicting lines with this reference, and no amendment resolves the conflict.
     fn is_contradicted(&self) -> bool {
-        self.related_lines.conflicting.is_some() && self.amended_by.is_none()
+        self.related_lines.conflicting_line.is_some() && self.last_amendment_line.is_none()
     }
 }
 
 impl FileSession {
     /// Looks up the queued instructions that use each line's references, and stores them in the line.
-    pub(super) async fn find_queued(&self, lines: &mut [(PlannedLine, Vec<String>)]) -> Result<(), Problem> {
-        let can_be_queued =
-            |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::AwaitDelivery(..)));
+    pub(super) async fn attach_queued_instructions(
+        &self,
+        lines: &mut [(PlannedLine, Vec<String>)],
+    ) -> Result<(), Problem> {
+        let can_be_queued = |line: &PlannedLine| {
+            line.plan.as_ref().is_ok_and(|plan| !matches!(plan.action, LineAction::AwaitDelivery(..)))
+        };
         let names = lines.iter().filter(|(line, _)| can_be_queued(line)).flat_map(|(line, _)| &line.identities);
         let mut numbers = self
             .runner
             .instruction_service
-            .file_changes()
+            .file_change_processor()
             .effective_instruction_numbers(names.map(|name| (name.party, name.own_reference().clone())).collect())
             .await?
             .into_iter();
@@ -112,12 +117,12 @@ impl FileSession {
                     .collect();
                 // Remove the instructions of parties that the caller may not act for, so that the caller learns nothing
                 // about them.
-                line.queued_instructions.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
+                line.queued_instructions.retain(|(party, _)| self.caller.check_may_act_for(party).is_ok());
             }
             if line.identities.is_empty()
                 && !line.belongs_to_other_party()
                 && !line.is_cancellation_request()
-                && (line.plan.is_err() || line.due == LineDue::Cancelled)
+                && (line.plan.is_err() || line.due_status == DueStatus::Cancelled)
             {
                 line.queued_instructions = self.queued_by_reference(line).await?;
                 if line
@@ -129,8 +134,8 @@ impl FileSession {
                         "party",
                         "is required because several parties have queued this reference. Nothing was changed",
                     );
-                    (line.plan, line.due, line.queued_instructions) =
-                        (Err(ambiguous_party.into()), LineDue::Now, Vec::new());
+                    (line.plan, line.due_status, line.queued_instructions) =
+                        (Err(ambiguous_party.into()), DueStatus::Now, Vec::new());
                 }
             }
         }
@@ -143,13 +148,17 @@ impl FileSession {
         let Some(reference): Option<SettlementReference> = reference.map(|forms| forms.plain().clone()) else {
             return Ok(Vec::new());
         };
-        let stated =
+        let stated_party =
             line.written_terms.party.as_deref().and_then(|name| self.planner.names().party("party", name).ok());
-        let mut queued = self.runner.instruction_service.file_changes().queued_under(reference).await?;
-        queued.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
-        let is_stated = stated.is_some_and(|stated| queued.iter().any(|(party, _)| *party == stated));
-        queued.retain(|(party, _)| if is_stated { Some(*party) == stated } else { self.owners.contains(party) });
-        Ok(queued)
+        let mut queued_matches =
+            self.runner.instruction_service.file_change_processor().instructions_with_reference(reference).await?;
+        queued_matches.retain(|(party, _)| self.caller.check_may_act_for(party).is_ok());
+        let is_stated =
+            stated_party.is_some_and(|stated_party| queued_matches.iter().any(|(party, _)| *party == stated_party));
+        queued_matches.retain(|(party, _)| {
+            if is_stated { Some(*party) == stated_party } else { self.possible_senders.contains(party) }
+        });
+        Ok(queued_matches)
     }
 
     /// Runs one queueing phase over the whole file, and returns the numbers of the instructions that it found or
@@ -169,12 +178,12 @@ impl FileSession {
                 if read.is_empty() {
                     break;
                 }
-                batch.extend(self.prepare(read).await?.into_iter().map(|(line, _)| line));
+                batch.extend(self.prepare_lines(read).await?.into_iter().map(|(line, _)| line));
             }
             if batch.is_empty() || is_receiver_dropped() {
                 return Ok(numbers);
             }
-            if self.runner.stopping.is_cancelled() {
+            if self.runner.shutdown_token.is_cancelled() {
                 return Err(Problem::new(ProblemKind::ShuttingDown, "the desk is shutting down: send the file again"));
             }
             let steps: Vec<_> = batch.iter().map(|line| Box::pin(self.apply_phase(phase, line))).collect();
@@ -182,10 +191,11 @@ impl FileSession {
                 stream::iter(steps).buffered(CONCURRENT_LINES_MAX).collect().await;
             let requests: Vec<QueuedRequest> = requests.into_iter().flatten().collect();
             if !requests.is_empty() {
-                let admitted = Box::pin(self.runner.instruction_service.admit_all(&*self.caller, &requests)).await;
-                let held = requests.iter().zip(&admitted).filter(|(request, _)| request.hold);
-                self.stopped_instructions().extend(held.flat_map(|(_, number)| number));
-                numbers.extend(admitted.into_iter().flatten());
+                let admission_results =
+                    Box::pin(self.runner.instruction_service.admit_all(&*self.caller, &requests)).await;
+                let held_requests = requests.iter().zip(&admission_results).filter(|(request, _)| request.hold);
+                self.held_or_cancelled_instructions().extend(held_requests.flat_map(|(_, number)| number));
+                numbers.extend(admission_results.into_iter().flatten());
             }
             numbers.extend(batch.iter().flat_map(|line| &line.queued_instructions).map(|(_, number)| number));
         }
@@ -193,13 +203,13 @@ impl FileSession {
 
     /// Applies the line's changes for this phase, and returns the new instruction to queue, if any.
     async fn apply_phase(&self, phase: QueuePhase, line: &PlannedLine) -> Option<QueuedRequest> {
-        self.update_queued(line, Some(phase)).await.ok()?;
-        if phase == QueuePhase::Begin { self.new_request(line).await.ok()? } else { None }
+        self.update_queued_instructions(line, Some(phase)).await.ok()?;
+        if phase == QueuePhase::EnqueueAndRelease { self.new_request(line).await.ok()? } else { None }
     }
 
     /// Updates the line's queued instructions to match the line, and returns the changes. A dry run only validates the
     /// changes.
-    async fn update_queued(
+    async fn update_queued_instructions(
         &self,
         line: &PlannedLine,
         only_phase: Option<QueuePhase>,
@@ -209,38 +219,44 @@ impl FileSession {
         numbers.dedup();
         // A hold or cancellation applies regardless of the line's other fields.
         let stop = LineRequest {
-            file: self.source_file.id,
-            cancels: line.is_cancelled(),
-            holds: line.is_held(),
-            is_stop_recorded: false,
-            amends: false,
+            file_id: self.source_file.id,
+            is_cancellation: line.is_cancelled(),
+            is_hold: line.is_held(),
+            is_hold_or_cancel_recorded: false,
+            is_amendment: false,
             terms: None,
             terms_if_new: None,
         };
-        let has_terms = !stop.cancels
+        let has_terms = !stop.is_cancellation
             && line.superseded_by().is_none()
             && !line.is_contradicted()
-            && only_phase != Some(QueuePhase::Stop);
+            && only_phase != Some(QueuePhase::HoldAndCancel);
         for is_stop in [true, false].into_iter().filter(|is_stop| !numbers.is_empty() && (*is_stop || has_terms)) {
             let terms =
                 line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
             let as_new = line
-                .amended_rows
-                .original
+                .merged_options
+                .from_original_rows
                 .as_ref()
                 .zip(terms.clone())
                 .map(|(original, terms)| original.fill_missing(terms));
-            let mut line_request =
-                LineRequest { amends: line.queued_terms.is_amendment, terms, terms_if_new: as_new, ..stop.clone() };
+            let mut line_request = LineRequest {
+                is_amendment: line.queued_terms.is_amendment,
+                terms,
+                terms_if_new: as_new,
+                ..stop.clone()
+            };
             for number in &numbers {
-                line_request.is_stop_recorded = self.dry_run || self.stopped_instructions().contains(number);
-                let mut changes = service.file_changes().changes_for(&*self.caller, *number, &line_request).await?;
-                changes.retain(|change| (QueuePhase::for_change(change) == QueuePhase::Stop) == is_stop);
+                line_request.is_hold_or_cancel_recorded =
+                    self.dry_run || self.held_or_cancelled_instructions().contains(number);
+                let mut changes =
+                    service.file_change_processor().changes_for_line(&*self.caller, *number, &line_request).await?;
+                changes.retain(|change| (QueuePhase::for_change(change) == QueuePhase::HoldAndCancel) == is_stop);
                 for change in changes
                     .into_iter()
                     .filter(|change| only_phase.is_none_or(|phase| phase == QueuePhase::for_change(change)))
                 {
-                    match Box::pin(service.change_by_file(
+                    match Box::pin(service.change_from_file(
                         &self.caller,
                         *number,
                         &change,
@@ -251,10 +267,11 @@ impl FileSession {
                     {
                         // Ignore the error if the instruction has already finished, because the report shows its final
                         // state. Only a line that itself requests a cancellation fails in that case.
-                        Err(EngineError::InstructionEnded(_)) if is_stop && line.due != LineDue::Cancelled => {}
+                        Err(EngineError::InstructionEnded(_)) if is_stop && line.due_status != DueStatus::Cancelled => {
+                        }
                         result => result.map(|()| applied.push(change))?,
                     }
-                    self.stopped_instructions().extend(is_stop.then_some(*number));
+                    self.held_or_cancelled_instructions().extend(is_stop.then_some(*number));
                 }
             }
         }
@@ -262,18 +279,18 @@ impl FileSession {
     }
 
     /// Returns the report for a line that is or becomes a queued instruction, and `None` for any other line.
-    pub(super) async fn report_queued(&self, line: &PlannedLine) -> Option<LineReport> {
+    pub(super) async fn report_queued_line(&self, line: &PlannedLine) -> Option<LineReport> {
         if line.queued_instructions.is_empty() && self.queue_mode == QueueMode::Immediate {
             return None;
         }
-        let mut report = LineReport::new(line.number, line.reference.clone());
+        let mut report = LineReport::new(line.line_number, line.reference.clone());
         report.description = line.plan.as_ref().ok().map(|plan| plan.description.clone());
-        match Box::pin(self.execute_queued(line, &mut report)).await {
+        match Box::pin(self.execute_queued_line(line, &mut report)).await {
             Ok(true) => Some(report),
             Ok(false) => None,
             Err(error) => {
                 if let Some((party, number)) = line.queued_instructions.first() {
-                    drop(Box::pin(self.describe_unchanged(*party, *number, &mut report)).await);
+                    drop(Box::pin(self.describe_unchanged_instruction(*party, *number, &mut report)).await);
                 }
                 Some(report.with_error(error))
             }
@@ -282,10 +299,10 @@ impl FileSession {
 
     /// Executes the line through the queue and fills in `report`. Returns `false` if the line is not a queued
     /// instruction.
-    async fn execute_queued(&self, line: &PlannedLine, report: &mut LineReport) -> Result<bool, EngineError> {
-        let (service, changes) = (&self.runner.instruction_service, self.update_queued(line, None).await?);
+    async fn execute_queued_line(&self, line: &PlannedLine, report: &mut LineReport) -> Result<bool, EngineError> {
+        let (service, changes) = (&self.runner.instruction_service, self.update_queued_instructions(line, None).await?);
         let mut instruction = line.queued_instructions.first().copied();
-        match (&line.plan, line.related_lines.conflicting) {
+        match (&line.plan, line.related_lines.conflicting_line) {
             (Err(error), _) if instruction.is_some() && !line.is_cancelled() => return Err(error.clone()),
             (Ok(_), Some(other)) if instruction.is_some() && line.is_contradicted() && !line.is_cancelled() => {
                 return Err(conflicting_line_error(other));
@@ -305,10 +322,10 @@ impl FileSession {
             let party = self.planner.names().party("party", &request.party)?;
             let number =
                 service.admit_all(&*self.caller, &[request]).await.pop().expect("each instruction has a result")?;
-            service.until_quiescent(vec![number]).await;
+            service.wait_until_quiescent(vec![number]).await;
             instruction = instruction.or(Some((party, number)));
         } else if instruction.is_none() {
-            self.expect_no_approval_needed(line).await?;
+            self.check_no_approval_needed(line).await?;
             return Ok(false);
         }
         let is_final = match instruction {
@@ -320,11 +337,11 @@ impl FileSession {
             && !is_final
             && !line.is_cancelled()
             && line.superseded_by().is_none()
-            && line.related_lines.identical.is_none()
+            && line.related_lines.identical_line.is_none()
         {
             report.movements = movements_of(line, plan);
         }
-        if let Some(earlier) = line.related_lines.identical {
+        if let Some(earlier) = line.related_lines.identical_line {
             report.add_remark(&format!("repeats line {earlier}, and settles once"));
         }
         Ok(true)
@@ -334,7 +351,7 @@ impl FileSession {
     /// `cancelled`, and any other `not due` line gets the remark "not queued".
     pub(super) fn with_queued_status(&self, mut report: LineReport) -> LineReport {
         if self.queue_mode == QueueMode::Requested && report.status == LineStatus::NotDue {
-            match report.reason == Some(LineReason::Cancelled) {
+            match report.reason == Some(UnsettledReason::Cancelled) {
                 true => report.queued_outcome = Some(state::queued_outcome(QueuedStatus::Cancelled)),
                 false => report.add_remark("not queued"),
             }

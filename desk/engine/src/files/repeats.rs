@@ -11,7 +11,7 @@ use ledger::{Leg, Party};
 use proto::Problem;
 use rusqlite::{Connection, OptionalExtension, Params, params};
 use seams::saturating;
-use trades::{FileLine, FileLines, LineDue, LineOrder};
+use trades::{DueStatus, FileLine, FileLines, LineOperation};
 
 use super::amendments;
 use super::immediate::counterparts;
@@ -21,7 +21,7 @@ use crate::base::disk::DeskDisk;
 
 /// The schema of the index. It uses one transaction that never commits and no rollback journal, so pages are written to
 /// the file only when the 2 MiB cache is full.
-const TABLES: &str = "
+const SCHEMA_SQL: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2048; BEGIN;
     CREATE TABLE names (name TEXT PRIMARY KEY, lines INTEGER NOT NULL) WITHOUT ROWID;
     -- the first line that says each thing; `party` is empty if it is not known
@@ -34,10 +34,10 @@ const TABLES: &str = "
 
 /// The effect of a file line on the instruction that its reference identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReferenceUse {
+pub(super) enum LineEffect {
     Settles,
-    IsUnreadable,
-    Delays,
+    Unreadable,
+    Postpones,
     Holds,
     Cancels,
 }
@@ -47,23 +47,23 @@ pub(super) enum ReferenceUse {
 pub(super) struct RelatedLines {
     /// The number and effect of the line that prevents settlement. A cancellation takes precedence over a hold, and a
     /// hold over a postponement.
-    pub(super) stop: Option<(u64, ReferenceUse)>,
+    pub(super) blocking_line: Option<(u64, LineEffect)>,
     /// The number of a line that has the same reference, but has different content or is unreadable.
-    pub(super) conflicting: Option<u64>,
+    pub(super) conflicting_line: Option<u64>,
     /// The number of the first line that has the same reference and identical content.
-    pub(super) identical: Option<u64>,
+    pub(super) identical_line: Option<u64>,
 }
 
 /// Properties of a file that are found in the first scan.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FileProperties {
-    pub(super) has_repeats: bool,
+    pub(super) has_repeated_references: bool,
     pub(super) has_messages: bool,
     pub(super) has_receipts: bool,
     /// Whether any line is held, cancelled or due later.
-    pub(super) has_stops: bool,
+    pub(super) has_lines_not_due: bool,
     /// Whether any line is a hold or a cancellation.
-    pub(super) has_holds: bool,
+    pub(super) has_holds_or_cancellations: bool,
     pub(super) has_amendments: bool,
 }
 
@@ -74,9 +74,10 @@ pub(super) struct FileIndex(pub(super) Connection);
 impl FileIndex {
     pub(super) fn open(disk: &dyn DeskDisk, path: &Path) -> Result<Self, Problem> {
         let connection = disk
-            .scratch_database(
+            .create_scratch_database(
                 path,
-                &[TABLES, amendments::SCHEMA_SQL, super::cancellations::SCHEMA_SQL, counterparts::SCHEMA_SQL].concat(),
+                &[SCHEMA_SQL, amendments::SCHEMA_SQL, super::cancellations::SCHEMA_SQL, counterparts::SCHEMA_SQL]
+                    .concat(),
             )
             .map_err(spool_error)?;
         connection.set_prepared_statement_cache_capacity(32);
@@ -88,23 +89,23 @@ impl FileIndex {
         let mut properties = FileProperties::default();
         for line in lines {
             let line = line.map_err(spool_error)?;
-            properties.has_messages |= line.message.is_some();
-            properties.has_receipts |= matches!(line.order, Ok(LineOrder::Receipt { .. }));
-            properties.has_stops |= line.due != LineDue::Now;
-            properties.has_holds |= matches!(line.due, LineDue::Held | LineDue::Cancelled);
+            properties.has_messages |= line.iso_details.is_some();
+            properties.has_receipts |= matches!(line.operation, Ok(LineOperation::ReceiveFreeOfPayment { .. }));
+            properties.has_lines_not_due |= line.due_status != DueStatus::Now;
+            properties.has_holds_or_cancellations |= matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled);
             properties.has_amendments |= line.queued_terms.is_amendment;
             self.record_message(&line).map_err(spool_error)?;
             for name in line_references(&line) {
                 if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_error)? == 0 {
-                    properties.has_repeats = true;
+                    properties.has_repeated_references = true;
                     self.execute("UPDATE names SET lines = lines + 1 WHERE name = ?", [&name]).map_err(spool_error)?;
                 }
             }
-            if let (LineDue::Now, Ok(LineOrder::Instruction(it))) = (line.due, line.order)
+            if let (DueStatus::Now, Ok(LineOperation::Instruction(it))) = (line.due_status, line.operation)
                 && matches!(it.action, "accept" | "reject" | "withdraw")
                 && let Some(reference) = it.counterparty_reference.or(line.reference)
             {
-                let row = params![plain_text(&reference), sql_integer(line.number)];
+                let row = params![plain_text(&reference), to_sql_integer(line.number)];
                 self.execute("INSERT OR IGNORE INTO answered VALUES (?, ?)", row).map_err(spool_error)?;
             }
         }
@@ -112,21 +113,22 @@ impl FileIndex {
     }
 
     /// Whether another line of the file has one of `line`'s references.
-    pub(super) fn is_repeated(&self, line: &FileLine) -> rusqlite::Result<bool> {
+    pub(super) fn has_repeated_reference(&self, line: &FileLine) -> rusqlite::Result<bool> {
         let mut query = self.0.prepare_cached("SELECT 1 FROM names WHERE name = ? AND lines > 1")?;
         line_references(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
     }
 
     /// Records in the index the line's effect on each of its references, such as settling, holding or cancelling.
     pub(super) fn record_line(&self, line: &PlannedLine) -> rusqlite::Result<()> {
-        let Some(kind) = line.reference_use() else { return Ok(()) };
-        let content = if kind == ReferenceUse::Settles { content_hash(line) } else { [0; 32] };
+        let Some(kind) = line.effect() else { return Ok(()) };
+        let content = if kind == LineEffect::Settles { content_hash(line) } else { [0; 32] };
         for (name, party) in line.affected_references() {
             if line.queued_terms.is_amendment && party.is_some() {
-                let row = params![name, party_bytes(party.as_ref()), sql_integer(line.number)];
+                let row = params![name, party_bytes(party.as_ref()), to_sql_integer(line.line_number)];
                 self.execute("INSERT OR REPLACE INTO amended VALUES (?, ?, ?)", row)?;
             }
-            let row = params![name, party_bytes(party.as_ref()), kind.code(), content, sql_integer(line.number)];
+            let row =
+                params![name, party_bytes(party.as_ref()), kind.code(), content, to_sql_integer(line.line_number)];
             self.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?)", row)?;
         }
         Ok(())
@@ -136,10 +138,15 @@ impl FileIndex {
         let (mut found, content) = (RelatedLines::default(), content_hash(line));
         for (name, party) in line.affected_references() {
             let Some(party) = party else { continue };
-            let other = self.lines_with_reference(&name, &party, &content)?;
-            found.stop = found.stop.into_iter().chain(other.stop).max_by_key(|(_, kind)| kind.code());
-            found.conflicting = found.conflicting.or(other.conflicting);
-            found.identical = found.identical.or(other.identical.filter(|first| *first != line.number));
+            let lines_for_reference = self.lines_with_reference(&name, &party, &content)?;
+            found.blocking_line = found
+                .blocking_line
+                .into_iter()
+                .chain(lines_for_reference.blocking_line)
+                .max_by_key(|(_, kind)| kind.code());
+            found.conflicting_line = found.conflicting_line.or(lines_for_reference.conflicting_line);
+            found.identical_line =
+                found.identical_line.or(lines_for_reference.identical_line.filter(|first| *first != line.line_number));
         }
         Ok(found)
     }
@@ -158,13 +165,13 @@ impl FileIndex {
             let mut statement = self.0.prepare_cached(query)?;
             let mut rows = statement.query(params![name, party_bytes(party), content])?;
             while let Some(row) = rows.next()? {
-                let (kind, line) = (ReferenceUse::from_code(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
+                let (kind, line) = (LineEffect::from_code(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
                 match kind {
-                    ReferenceUse::Settles if row.get(1)? => found.identical = Some(line),
-                    ReferenceUse::Settles | ReferenceUse::IsUnreadable => found.conflicting = Some(line),
-                    _ if found.stop.is_some_and(|(_, other)| other.code() >= kind.code()) => {}
-                    ReferenceUse::Delays | ReferenceUse::Holds | ReferenceUse::Cancels => {
-                        found.stop = Some((line, kind))
+                    LineEffect::Settles if row.get(1)? => found.identical_line = Some(line),
+                    LineEffect::Settles | LineEffect::Unreadable => found.conflicting_line = Some(line),
+                    _ if found.blocking_line.is_some_and(|(_, other)| other.code() >= kind.code()) => {}
+                    LineEffect::Postpones | LineEffect::Holds | LineEffect::Cancels => {
+                        found.blocking_line = Some((line, kind))
                     }
                 }
             }
@@ -193,8 +200,8 @@ impl FileIndex {
     }
 }
 
-impl ReferenceUse {
-    const ALL: [Self; 5] = [Self::Settles, Self::IsUnreadable, Self::Delays, Self::Holds, Self::Cancels];
+impl LineEffect {
+    const ALL: [Self; 5] = [Self::Settles, Self::Unreadable, Self::Postpones, Self::Holds, Self::Cancels];
 
     fn code(self) -> u8 {
         (0..).zip(Self::ALL).find(|(_, kind)| *kind == self).map_or(0, |(code, _)| code)
@@ -207,12 +214,13 @@ impl ReferenceUse {
 
 /// Returns the normalised text of each reference that a line may consume on the ledger.
 pub(super) fn line_references(line: &FileLine) -> Vec<String> {
-    let other = match (&line.message, &line.order) {
-        (Some(message), _) => Some(&message.instruction),
-        (None, Ok(LineOrder::Trade(trade))) => trade.counterparty_reference.as_ref(),
+    let secondary_reference = match (&line.iso_details, &line.operation) {
+        (Some(message), _) => Some(&message.instruction_id),
+        (None, Ok(LineOperation::Trade(trade))) => trade.counterparty_reference.as_ref(),
         (None, _) => None,
     };
-    let mut names: Vec<String> = line.reference.iter().chain(other).map(|it| plain_text(it).into_owned()).collect();
+    let mut names: Vec<String> =
+        line.reference.iter().chain(secondary_reference).map(|it| plain_text(it).into_owned()).collect();
     names.dedup();
     names
 }
@@ -241,6 +249,6 @@ fn party_bytes(party: Option<&Party>) -> &[u8] {
     party.map_or(&[], |party| party.as_bytes())
 }
 
-pub(super) fn sql_integer(line: u64) -> i64 {
+pub(super) fn to_sql_integer(line: u64) -> i64 {
     saturating::to_i64(line)
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use client::strategy::Unsettled;
 use proto::Problem;
 use trades::{
-    FileReview, LineOutcome, LineReason, LineStatus, QueuedOutcome, ReadingReport, ResponseWriter, SettledAmounts,
-    UnreadableFile, WrittenAmount,
+    FileReview, InterpretationReport, LineOutcome, LineStatus, QueuedOutcome, ResponseWriter, SettledAmounts,
+    TextAmount, UnreadableFile, UnsettledReason,
 };
 
 use super::spool::{SpoolReader, SpooledFile, spool_error};
@@ -46,9 +46,9 @@ pub struct LineReport {
     /// The error, if the line failed.
     pub error: Option<EngineError>,
     /// Why the line has not settled. Determines the ISO 20022 reason code.
-    pub reason: Option<LineReason>,
+    pub reason: Option<UnsettledReason>,
     /// How the file's columns or XML elements were interpreted. Set only in the report on the file's first line.
-    pub reading: Option<Box<ReadingReport>>,
+    pub interpretation_report: Option<Box<InterpretationReport>>,
     /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
     pub sums: Option<Vec<FileSumView>>,
     /// The party that sent the line's message.
@@ -87,32 +87,35 @@ impl LineReport {
     fn settled_amounts(&self) -> Option<SettledAmounts> {
         let event = self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.party);
         let from_queued = || {
-            let queued = self.instruction.as_ref()?;
-            Some([Some(queued.settlement.as_ref()?.delivered.as_str()), queued.receive.as_deref()])
+            let queued_instruction = self.instruction.as_ref()?;
+            Some([
+                Some(queued_instruction.settlement.as_ref()?.delivered.as_str()),
+                queued_instruction.receive.as_deref(),
+            ])
         };
         let [delivered, received] =
-            event.map(|(event, party)| event.amounts_of(&party)).or_else(from_queued)?.map(|text| {
+            event.map(|(event, party)| event.delivered_and_received(&party)).or_else(from_queued)?.map(|text| {
                 let (number, symbol) = text?.split('@').next()?.split_once(' ')?;
-                Some(WrittenAmount { number: number.to_owned(), asset: symbol.to_owned() })
+                Some(TextAmount { number: number.to_owned(), asset: symbol.to_owned() })
             });
         Some(SettledAmounts { delivered, received })
     }
 
     fn outcome(&self, zone: DeskTimeZone) -> LineOutcome {
         LineOutcome {
-            settled: self.settled_amounts(),
+            settled_amounts: self.settled_amounts(),
             status: self.status,
-            queued: self.queued_outcome,
+            queued_outcome: self.queued_outcome,
             detail: self
-                .reading
+                .interpretation_report
                 .iter()
-                .filter(|it| !it.lists_elements)
+                .filter(|it| !it.lists_xml_elements)
                 .fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
             code: self.error.as_ref().map(EngineError::code),
             reason: self.reason,
             may_be_duplicate: !self.warnings.is_empty(),
-            is_outcome_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
-            transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), zone.offset_text(it.log_time))),
+            is_outcome_unknown: self.error.as_ref().is_some_and(EngineError::is_outcome_unknown),
+            transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), zone.format_rfc3339(it.log_time))),
         }
     }
 
@@ -121,7 +124,7 @@ impl LineReport {
             line,
             reference,
             description: None,
-            status: LineStatus::Understood,
+            status: LineStatus::DryRunPassed,
             queued_outcome: None,
             instruction: None,
             local_only: false,
@@ -130,7 +133,7 @@ impl LineReport {
             warnings: Vec::new(),
             error: None,
             reason: None,
-            reading: None,
+            interpretation_report: None,
             sums: None,
             party: None,
             movements: Vec::new(),
@@ -147,7 +150,7 @@ impl LineReport {
     pub(super) fn mark_if_local(&mut self) {
         match &self.instruction {
             Some(queued) => self.local_only |= queued.local_only,
-            None if self.status == LineStatus::NotDue && self.reason == Some(LineReason::Held) => {
+            None if self.status == LineStatus::NotDue && self.reason == Some(UnsettledReason::Held) => {
                 self.local_only = true;
                 self.add_remark("local_only: this hold applies only to files at this desk");
             }
@@ -160,7 +163,7 @@ impl LineReport {
         self.settlement = Some(settlement);
     }
 
-    pub(super) fn set_stopped(&mut self, reason: LineReason, remark: &str) {
+    pub(super) fn set_not_due(&mut self, reason: UnsettledReason, remark: &str) {
         self.add_remark(remark);
         (self.status, self.reason) = (LineStatus::NotDue, Some(reason));
     }
@@ -171,12 +174,12 @@ impl LineReport {
         if self.status == LineStatus::Open {
             self.add_remark("its proposal stays open");
         }
-        let has_shortfall = matches!(&error, EngineError::Insufficient(_))
+        let has_shortfall = matches!(&error, EngineError::InsufficientFunds(_))
             || matches!(&error, EngineError::NotSent(cause) if matches!(**cause, Unsettled::Shortage(_)));
         let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
         let reason = has_shortfall
-            .then_some(LineReason::PartyInsufficientFunds)
-            .or(is_taken.then_some(LineReason::Reference))
+            .then_some(UnsettledReason::PartyInsufficientFunds)
+            .or(is_taken.then_some(UnsettledReason::InvalidReference))
             .or(self.reason);
         Self { status: LineStatus::Failed, queued_outcome: None, error: Some(error), reason, ..self }
     }
@@ -213,7 +216,7 @@ impl ResponseFile {
     }
 
     /// Formats `reports` and returns the next bytes of the response. Every report must be passed, in line order.
-    pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
+    pub async fn format_reports(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
         let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
         let mut writer =
             self.writer.take().ok_or_else(|| spool_error("an earlier part of the response could not be written"))?;
@@ -235,10 +238,10 @@ impl ResponseFile {
     /// Returns the last bytes of the response.
     pub async fn finish(self) -> Result<Bytes, Problem> {
         let writer = self.writer.ok_or_else(|| spool_error("an earlier part of the response could not be written"))?;
-        let written = self.disk.run(move || {
+        let final_bytes = self.disk.run(move || {
             let mut bytes = Vec::new();
             writer.finish(&mut bytes).map(|()| bytes.into())
         });
-        written.await?.map_err(spool_error)
+        final_bytes.await?.map_err(spool_error)
     }
 }

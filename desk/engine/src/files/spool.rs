@@ -30,13 +30,13 @@ const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct SpooledFile {
     disk: Arc<dyn DeskDisk>,
     file: Arc<dyn ScratchFile>,
-    bytes: u64,
+    size_bytes: u64,
 }
 
 impl SpooledFile {
     /// Returns the file's length in bytes.
-    pub const fn bytes(&self) -> u64 {
-        self.bytes
+    pub const fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     /// Streams the file's contents, which are read on a blocking thread.
@@ -79,7 +79,7 @@ impl Spool {
         chunks: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<SpooledFile, Problem> {
         let (chunks, mut bytes) = (tokio_stream::StreamExt::timeout(chunks, UPLOAD_IDLE_TIMEOUT), 0_u64);
-        let checked = chunks.map(|chunk| {
+        let validated_chunks = chunks.map(|chunk| {
             let chunk = chunk.map_err(|_elapsed| Problem::bad_request("file", "the upload stalled for a minute"))?;
             let chunk = chunk.map_err(|fault| Problem::bad_request("file", fault.to_string()))?;
             bytes = bytes.saturating_add(saturating::to_u64(chunk.len()));
@@ -88,20 +88,20 @@ impl Spool {
             }
             Ok(chunk)
         });
-        self.store(checked).await
+        self.store(validated_chunks).await
     }
 
     /// Stores a stream without size or time limits. Used for content that the desk generates itself.
     pub async fn store(&self, chunks: impl Stream<Item = Result<Bytes, Problem>>) -> Result<SpooledFile, Problem> {
         let (disk, path) = (Arc::clone(&self.disk), self.scratch_path());
-        let file = self.disk.run(move || disk.scratch_file(&path)).await?.map_err(spool_error)?;
+        let file = self.disk.run(move || disk.create_scratch_file(&path)).await?.map_err(spool_error)?;
         let (mut chunks, mut bytes) = (std::pin::pin!(chunks), 0_u64);
         while let Some(chunk) = chunks.next().await {
             let (chunk, file) = (chunk?, Arc::clone(&file));
             bytes = bytes.saturating_add(saturating::to_u64(chunk.len()));
             self.disk.run(move || file.append(&chunk)).await?.map_err(spool_error)?;
         }
-        Ok(SpooledFile { disk: Arc::clone(&self.disk), file, bytes })
+        Ok(SpooledFile { disk: Arc::clone(&self.disk), file, size_bytes: bytes })
     }
 
     /// Creates a temporary file from the output of `write`. Blocks on disk I/O.
@@ -110,7 +110,8 @@ impl Spool {
         path: &Path,
         write: impl FnOnce(&mut dyn Write) -> Result<T, E>,
     ) -> Result<(T, SpooledFile), E> {
-        let file = SpooledFile { disk: Arc::clone(&self.disk), file: self.disk.scratch_file(path)?, bytes: 0 };
+        let file =
+            SpooledFile { disk: Arc::clone(&self.disk), file: self.disk.create_scratch_file(path)?, size_bytes: 0 };
         let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, SpoolWriter(file));
         let result = write(&mut output)?;
         Ok((result, output.into_inner().map_err(io::IntoInnerError::into_error)?.0))
@@ -136,7 +137,7 @@ struct SpoolWriter(SpooledFile);
 impl Write for SpoolWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.file.append(bytes)?;
-        self.0.bytes += u64::try_from(bytes.len()).map_err(io::Error::other)?;
+        self.0.size_bytes += u64::try_from(bytes.len()).map_err(io::Error::other)?;
         Ok(bytes.len())
     }
 
@@ -164,7 +165,7 @@ impl Seek for SpoolReader {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let offset = match to {
             SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(distance) => self.spooled.bytes.checked_add_signed(distance),
+            SeekFrom::End(distance) => self.spooled.size_bytes.checked_add_signed(distance),
             SeekFrom::Current(distance) => self.offset.checked_add_signed(distance),
         };
         self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;

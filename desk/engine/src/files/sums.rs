@@ -7,11 +7,11 @@ use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::plan::{LinePlan, LineWork};
+use super::plan::{LineAction, LinePlan};
 use super::planned::PlannedLine;
-use crate::history::assets::Assets;
-use crate::history::holdings::{HeldAssets, Holdings};
-use crate::history::names::Names;
+use crate::history::assets::AssetCache;
+use crate::history::holdings::{HoldingBalances, Holdings};
+use crate::history::names::NameRegistry;
 use crate::model::instruction::InstructionAction;
 use crate::model::visibility::Visibility;
 
@@ -63,13 +63,13 @@ pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovem
     use LineMovement::{Delivers, Receives};
     let acts_for = |party: Party| line.identities.iter().any(|name| name.party == party);
     let legs = plan.legs.iter().copied();
-    match &plan.work {
-        LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
-        LineWork::Instruct(it) if it.action == InstructionAction::Issue => legs.map(Receives).collect(),
-        LineWork::Instruct(it) if it.action == InstructionAction::Pay => {
+    match &plan.action {
+        LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => Vec::new(),
+        LineAction::Execute(it) if it.action == InstructionAction::Issue => legs.map(Receives).collect(),
+        LineAction::Execute(it) if it.action == InstructionAction::Pay => {
             legs.flat_map(|leg| [Delivers(leg), Receives(leg)]).collect()
         }
-        LineWork::Instruct(_) | LineWork::Trade(_) => {
+        LineAction::Execute(_) | LineAction::Trade(_) => {
             legs.flat_map(|leg| [Delivers(leg), Receives(leg)]).filter(|it| acts_for(it.party())).collect()
         }
     }
@@ -93,22 +93,26 @@ impl FileSums {
     }
 
     /// Returns the totals with the currently available funds, sorted by party and asset name.
-    pub(super) async fn views(
+    pub(super) async fn into_views(
         self,
-        names: &Names,
-        assets: &Assets,
+        names: &NameRegistry,
+        assets: &AssetCache,
         holdings: &Holdings,
     ) -> Result<Vec<FileSumView>, Problem> {
-        let (book, mut views) = (names.book(), Vec::new());
-        let mut held: Option<(Party, Option<HeldAssets>)> = None;
+        let (book, mut views) = (names.address_book(), Vec::new());
+        let mut current_party_balances: Option<(Party, Option<HoldingBalances>)> = None;
         for ((party, asset), [delivers, receives]) in self.0 {
-            if held.as_ref().is_none_or(|(holder, _)| *holder != party) {
-                held = Some((party, holdings.balances(&party).await.ok()));
+            if current_party_balances.as_ref().is_none_or(|(holder, _)| *holder != party) {
+                current_party_balances = Some((party, holdings.balances(&party).await.ok()));
             }
-            let free = held
+            let free = current_party_balances
                 .as_ref()
-                .and_then(|(_, held)| held.as_ref())
-                .map(|held| held.get(&asset).map_or(0, |held| held.free.to_string().parse().unwrap_or(i128::MAX)));
+                .and_then(|(_, current_party_balances)| current_party_balances.as_ref())
+                .map(|current_party_balances| {
+                    current_party_balances.get(&asset).map_or(0, |current_party_balances| {
+                        current_party_balances.free.to_string().parse().unwrap_or(i128::MAX)
+                    })
+                });
             let shortfall = free
                 .map(|free| delivers.saturating_sub(receives).saturating_sub(free))
                 .filter(|shortfall| *shortfall > 0);
@@ -136,6 +140,6 @@ impl FileSums {
 }
 
 /// Whether the desk holds the party's key and the caller may see the party's totals and funds.
-pub(super) fn may_see_totals(names: &Names, visibility: &Visibility, party: &Party) -> bool {
-    visibility.includes(party) && names.is_own(party)
+pub(super) fn may_see_totals(names: &NameRegistry, visibility: &Visibility, party: &Party) -> bool {
+    visibility.includes_party(party) && names.is_own_party(party)
 }

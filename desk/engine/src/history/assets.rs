@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use injected_bugs::{InjectedBug, is_injected};
@@ -22,11 +22,11 @@ use tokio::time::Instant;
 use crate::base::keyed::RefCountedMap;
 use crate::base::shared_read::SharedRead;
 use crate::history::journal::Journal;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::record::SettlementRecord;
 
 /// How long the absence of an asset description is cached, unless a caller expires it sooner.
-const UNDESCRIBED_TTL: Duration = Duration::from_secs(1);
+const MISSING_DESCRIPTION_TTL: Duration = Duration::from_secs(1);
 /// The number of entries at which the asset cache is cleared. The cache needs a limit, because anybody can send new
 /// assets to the desk's parties.
 const CACHED_ASSETS_MAX: usize = 100_000;
@@ -40,7 +40,7 @@ struct CachedAsset {
     fetched_at: Instant,
     /// The cache's invalidation count when this entry was fetched. An entry without an asset description is stale once
     /// the count changes.
-    generation: u64,
+    invalidation_count: u64,
 }
 
 impl CachedAsset {
@@ -49,7 +49,7 @@ impl CachedAsset {
     }
 
     fn needs_decimal_point(&self) -> bool {
-        (self.status.needs_decimal_point() && !is_injected(InjectedBug::DecimalsRescale))
+        (self.status.needs_decimal_point() && !is_injected(InjectedBug::MinorUnitsReadAsWholeUnits))
             || (self.was_counted_in_minor_units && self.decimals().is_some_and(|decimals| decimals > 0))
     }
 
@@ -94,33 +94,34 @@ impl AssetDecimals {
 
 /// A cache of asset descriptions from the ledger, used to parse and format amounts.
 #[derive(Debug)]
-pub struct Assets {
+pub struct AssetCache {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     cache: Mutex<HashMap<AssetType, CachedAsset>>,
-    /// The number of times that [`Self::expire`] has invalidated the cache entries of assets without a description.
-    generation: AtomicU64,
-    queries: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
+    /// The number of times that [`Self::invalidate_missing_descriptions`] has invalidated the cache entries of assets
+    /// without a description.
+    invalidation_count: AtomicU64,
+    status_queries: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
 }
 
-impl Assets {
-    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, names: &Arc<Names>) -> Arc<Self> {
+impl AssetCache {
+    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, names: &Arc<NameRegistry>) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             cache: Mutex::default(),
-            generation: AtomicU64::new(0),
-            queries: RefCountedMap::default(),
+            invalidation_count: AtomicU64::new(0),
+            status_queries: RefCountedMap::default(),
         })
     }
 
     /// Invalidates the cache entries of assets that have no asset description. Call this before a request that parses
     /// or formats amounts, so that the request sees every description committed earlier. A single instruction does not
     /// need this, because it refreshes its own assets.
-    pub fn expire(&self) {
-        self.generation.fetch_add(1, Ordering::Relaxed);
+    pub fn invalidate_missing_descriptions(&self) {
+        self.invalidation_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Clears the whole asset cache. Called after an outage, because a disk rollback on the nodes may have removed an
@@ -130,7 +131,7 @@ impl Assets {
     }
 
     /// Returns the issuer's description of an asset. A result of `None` may be up to a second old, but never predates
-    /// the last call to [`Self::expire`].
+    /// the last call to [`Self::invalidate_missing_descriptions`].
     pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
         Ok(self.get_or_fetch(asset).await?.status.description)
     }
@@ -141,11 +142,17 @@ impl Assets {
         let look_up = |asset: AssetType| async move {
             self.get_or_fetch(&asset).await.map(|cached| (asset, cached.decimals().unwrap_or_default()))
         };
-        stream::iter(assets).map(look_up).buffered(LOOKUPS_MAX).try_collect().boxed().await.map(AssetDecimals)
+        stream::iter(assets)
+            .map(look_up)
+            .buffered(CONCURRENT_LOOKUPS_MAX)
+            .try_collect()
+            .boxed()
+            .await
+            .map(AssetDecimals)
     }
 
     /// Looks up the decimals of all assets in these settlements, as [`Self::decimals`] does.
-    pub async fn decimals_in(&self, records: &[SettlementRecord]) -> Result<AssetDecimals, Problem> {
+    pub async fn decimals_for_settlements(&self, records: &[SettlementRecord]) -> Result<AssetDecimals, Problem> {
         let assets = records.iter().flat_map(|record| &record.legs).map(|leg| leg.asset).collect();
         self.decimals(assets).await
     }
@@ -177,31 +184,31 @@ impl Assets {
         is_dry_run: bool,
     ) -> Result<(AssetType, Quantity), Problem> {
         let (number, asset) = self.parse_number_and_asset(field, text)?;
-        let mut cached = self.get_or_fetch(&asset).await?;
-        let may_be_outdated = match cached.decimals() {
+        let mut cached_asset = self.get_or_fetch(&asset).await?;
+        let may_be_outdated = match cached_asset.decimals() {
             // Fetch the asset again, because the sender may rely on decimals that were only just published. Skip this
             // if the amount is still written in minor units, as earlier amounts were.
-            None => !cached.was_counted_in_minor_units || number.has_point(),
+            None => !cached_asset.was_counted_in_minor_units || number.has_point(),
             // Fetch a stale status again before refusing the amount, because an upgraded node may now know whether the
             // asset was ever counted in minor units.
             Some(_) => {
-                cached.status.undescribed_use == UndescribedUse::Unknown
-                    && cached.needs_decimal_point()
+                cached_asset.status.undescribed_use == UndescribedUse::Unknown
+                    && cached_asset.needs_decimal_point()
                     && !number.has_point()
-                    && !self.is_recent(&cached)
+                    && !self.is_recent(&cached_asset)
             }
         };
         if may_be_outdated {
-            cached = Box::pin(self.fetch(&asset)).await?;
+            cached_asset = Box::pin(self.fetch(&asset)).await?;
         }
-        if cached.needs_decimal_point() && !number.has_point() {
-            return Err(Problem::bad_request(field, cached.ambiguity_message(&asset, &number)));
+        if cached_asset.needs_decimal_point() && !number.has_point() {
+            return Err(Problem::bad_request(field, cached_asset.ambiguity_message(&asset, &number)));
         }
         let quantity =
-            number.quantity(cached.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
-        if cached.decimals().is_none() && !cached.was_counted_in_minor_units && !is_dry_run {
+            number.quantity(cached_asset.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
+        if cached_asset.decimals().is_none() && !cached_asset.was_counted_in_minor_units && !is_dry_run {
             self.journal.set_counted_in_minor_units(asset).await?;
-            self.cache.lock().entry(asset).and_modify(|cached| cached.was_counted_in_minor_units = true);
+            self.cache.lock().entry(asset).and_modify(|cached_asset| cached_asset.was_counted_in_minor_units = true);
         }
         Ok((asset, quantity))
     }
@@ -209,17 +216,17 @@ impl Assets {
     /// Formats a quantity of minor units as text, such as `1000.50 USD`, that [`Self::amount`] can parse.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
         let decimals = self.get_or_fetch(asset).await?.decimals().unwrap_or_default();
-        Ok(self.amount_text_with(decimals, asset, minor_units))
+        Ok(self.amount_text_with_decimals(decimals, asset, minor_units))
     }
 
     /// Formats a quantity of minor units as text, such as `1000.50 USD`, with the given number of decimal places.
-    pub fn amount_text_with(&self, decimals: u8, asset: &AssetType, minor_units: impl Display) -> String {
-        format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset))
+    pub fn amount_text_with_decimals(&self, decimals: u8, asset: &AssetType, minor_units: impl Display) -> String {
+        format!("{} {}", with_decimals(&minor_units, decimals), self.names.address_book().asset_text(asset))
     }
 
     /// Refreshes the description of the asset in an amount. Returns the asset if it has no description and has never
     /// been used. Invalid text is left for [`Self::amount`] to report.
-    pub(crate) async fn refresh(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
+    pub(crate) async fn refresh_asset_in_amount(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
         let Some((_, asset)) = text.and_then(|text| self.parse_number_and_asset("amount", text).ok()) else {
             return Ok(None);
         };
@@ -228,9 +235,9 @@ impl Assets {
 
     /// Returns the status of an asset as of some time after this call started.
     pub(crate) async fn current_status(&self, asset: &AssetType) -> Result<AssetStatus, Problem> {
-        let described =
+        let cached_status =
             self.cache.lock().get(asset).filter(|cached| cached.decimals().is_some()).map(|it| it.status.clone());
-        match described {
+        match cached_status {
             Some(status) => Ok(status),
             None => Ok(Box::pin(self.fetch(asset)).await?.status),
         }
@@ -247,21 +254,24 @@ impl Assets {
     /// The result is the amount rewritten with a decimal point, and the log position up to which that interpretation
     /// applied, if known. The number meant minor units if the asset is known to have been used before it had decimals,
     /// and otherwise whole units, as in older desk versions.
-    pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
+    pub(crate) fn previous_interpretation(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parse_number_and_asset("amount", text).ok()?;
-        let cached = self.cache.lock().get(&asset).filter(|cached| cached.needs_decimal_point()).cloned()?;
+        let cached_asset =
+            self.cache.lock().get(&asset).filter(|cached_asset| cached_asset.needs_decimal_point()).cloned()?;
         let meant_whole_units =
-            cached.status.undescribed_use == UndescribedUse::Unknown && !cached.was_counted_in_minor_units;
-        let written =
-            with_decimals(&number.quantity(cached.decimals().filter(|_| meant_whole_units)).ok()?, cached.decimals()?);
+            cached_asset.status.undescribed_use == UndescribedUse::Unknown && !cached_asset.was_counted_in_minor_units;
+        let decimal_text = with_decimals(
+            &number.quantity(cached_asset.decimals().filter(|_| meant_whole_units)).ok()?,
+            cached_asset.decimals()?,
+        );
         Some((
-            format!("{written} {asset}"),
-            if meant_whole_units { Some(Sequence::new(u64::MAX)) } else { cached.status.described_at },
+            format!("{decimal_text} {asset}"),
+            if meant_whole_units { Some(Sequence::new(u64::MAX)) } else { cached_asset.status.described_at },
         ))
     }
 
     /// Returns the asset if `text` is a zero amount such as `0.00 USD`, which [`Self::amount`] refuses to parse.
-    pub(crate) fn asset_of_zero(&self, text: &str) -> Option<AssetType> {
+    pub(crate) fn asset_of_zero_amount(&self, text: &str) -> Option<AssetType> {
         let (number, asset) = self.names.split_amount("amount", text).ok()?;
         let is_zero = number.starts_with('0') && number.replacen('.', "", 1).bytes().all(|digit| digit == b'0');
         self.names.asset("amount", asset).ok().filter(|_| is_zero)
@@ -275,18 +285,19 @@ impl Assets {
     }
 
     fn is_recent(&self, cached: &CachedAsset) -> bool {
-        cached.generation == self.generation.load(Ordering::Relaxed) && cached.fetched_at.elapsed() < UNDESCRIBED_TTL
+        cached.invalidation_count == self.invalidation_count.load(Ordering::Relaxed)
+            && cached.fetched_at.elapsed() < MISSING_DESCRIPTION_TTL
     }
 
     async fn get_or_fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let cached = self
+        let cached_asset = self
             .cache
             .lock()
             .get(asset)
-            .filter(|cached| cached.decimals().is_some() || self.is_recent(cached))
+            .filter(|cached_asset| cached_asset.decimals().is_some() || self.is_recent(cached_asset))
             .cloned();
-        match cached {
-            Some(cached) => Ok(cached),
+        match cached_asset {
+            Some(cached_asset) => Ok(cached_asset),
             // Box this rarely needed future, so that it does not enlarge the task of every instruction.
             None => Box::pin(self.fetch(asset)).await,
         }
@@ -295,32 +306,34 @@ impl Assets {
     /// Fetches the asset's status with a ledger query that starts after this call. Concurrent callers share queries, so
     /// at most one query per asset is in flight.
     async fn fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let queries = self.queries.acquire(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
+        let queries =
+            self.status_queries.acquire(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
         queries.fetch(self.query(asset)).await
     }
 
     async fn query(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let (fetched_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
+        let (fetched_at, generation) = (Instant::now(), self.invalidation_count.load(Ordering::Relaxed));
         let previous = self.cache.lock().get(asset).cloned();
-        let status = self.status(asset, previous.as_ref().map(|cached| &cached.status)).await?;
+        let status = self.fetch_status(asset, previous.as_ref().map(|cached_asset| &cached_asset.status)).await?;
         let was_counted_in_minor_units = match previous {
-            Some(cached) => cached.was_counted_in_minor_units,
+            Some(cached_asset) => cached_asset.was_counted_in_minor_units,
             None => self.journal.was_counted_in_minor_units(*asset).await?,
         };
         let mut cache = self.cache.lock();
-        let was_counted_in_minor_units =
-            was_counted_in_minor_units || cache.get(asset).is_some_and(|cached| cached.was_counted_in_minor_units);
+        let was_counted_in_minor_units = was_counted_in_minor_units
+            || cache.get(asset).is_some_and(|cached_asset| cached_asset.was_counted_in_minor_units);
         if cache.len() >= CACHED_ASSETS_MAX {
             cache.clear();
         }
-        let cached = CachedAsset { status, was_counted_in_minor_units, fetched_at, generation };
-        cache.insert(*asset, cached.clone());
-        Ok(cached)
+        let cached_asset =
+            CachedAsset { status, was_counted_in_minor_units, fetched_at, invalidation_count: generation };
+        cache.insert(*asset, cached_asset.clone());
+        Ok(cached_asset)
     }
 
     /// Fetches an asset's status, or only its asset description if the nodes are too old to report a status. Detecting
     /// old nodes is slow, so the detection is not repeated while the asset has no description.
-    async fn status(&self, asset: &AssetType, previous: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
+    async fn fetch_status(&self, asset: &AssetType, previous: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
         let mut status = AssetStatus::new(None, None);
         if previous == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {
             return Ok(status);

@@ -88,7 +88,7 @@ impl Calendar {
 
     /// The latest time that the ledger is known to have reached. It never runs backwards.
     pub(crate) fn ledger_time(&self) -> LogTime {
-        self.observe(self.recent_activity.head().map_or(LogTime::ZERO, |head| head.log_time))
+        self.observe_log_time(self.recent_activity.head().map_or(LogTime::ZERO, |head| head.log_time))
     }
 
     /// Returns the current date in the desk's time zone, according to the ledger's log time.
@@ -102,13 +102,13 @@ impl Calendar {
 
     /// The first day on which an instruction with this settlement date can still settle.
     pub(crate) fn first_business_day(&self, date: Option<SettlementDate>) -> SettlementDate {
-        self.business_days().on_or_after(date.unwrap_or_default().max(self.today()))
+        self.business_days().first_on_or_after(date.unwrap_or_default().max(self.today()))
     }
 
     /// Brings [`Self::today`] up to date on an idle ledger. Usually needs no request.
     pub(crate) async fn refresh(&self) -> Result<(), Problem> {
         let expected = self.zone().date_at(self.estimated_time());
-        if expected > self.today() { self.advance_to(self.zone().start_of(expected)).await } else { Ok(()) }
+        if expected > self.today() { self.advance_to(self.zone().start_of_day(expected)).await } else { Ok(()) }
     }
 
     /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
@@ -124,19 +124,19 @@ impl Calendar {
     /// Tries to advance the ledger's log time to `time`, if the nodes' clocks are estimated to have passed it. Callers
     /// must check [`Self::ledger_time`] afterwards.
     pub(crate) async fn advance_to(&self, time: LogTime) -> Result<(), Problem> {
-        self.advance_if(|| self.ledger_time() < time && time <= self.estimated_time()).await
+        self.advance_log_time_if(|| self.ledger_time() < time && time <= self.estimated_time()).await
     }
 
     /// Compares the local clock with the ledger's after startup or a clock jump. Otherwise a desk with a slow clock
     /// would never advance the ledger to the next day.
     pub(crate) async fn calibrate(&self) -> Result<(), Problem> {
-        self.advance_if(|| self.offset_ms().is_none()).await
+        self.advance_log_time_if(|| self.offset_ms().is_none()).await
     }
 
     /// Estimates the current time on the nodes' clocks.
     pub(crate) fn estimated_time(&self) -> LogTime {
-        let corrected = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
-        LogTime::from_unix_millis(corrected).max(self.ledger_time())
+        let corrected_ms = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
+        LogTime::from_unix_millis(corrected_ms).max(self.ledger_time())
     }
 
     /// Returns the ledger's clock offset, or `None` if the local clock has not been calibrated or has jumped since.
@@ -157,18 +157,18 @@ impl Calendar {
         calibration.map(|it| it.offset_ms)
     }
 
-    fn observe(&self, time: LogTime) -> LogTime {
+    fn observe_log_time(&self, time: LogTime) -> LogTime {
         LogTime::from_unix_millis(self.latest_log_time_ms.fetch_max(time.unix_millis(), Ordering::Relaxed)).max(time)
     }
 
-    async fn advance_if(&self, is_needed: impl Fn() -> bool + Sync) -> Result<(), Problem> {
+    async fn advance_log_time_if(&self, is_needed: impl Fn() -> bool + Sync) -> Result<(), Problem> {
         if !is_needed() {
             return Ok(());
         }
         let advance = async {
             let _guard = self.advance_lock.lock().await;
             if is_needed() {
-                self.observe(self.client.position(Consistency::Linearizable).await?.log_time);
+                self.observe_log_time(self.client.position(Consistency::Linearizable).await?.log_time);
             }
             if is_needed() { self.force_new_batch().await } else { Ok(()) }
         };
@@ -188,7 +188,7 @@ impl Calendar {
             Outcome::Rejected { rejection, .. } => return Err(rejection.into()),
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => return Err(problem.into()),
         };
-        self.observe(time);
+        self.observe_log_time(time);
         // Overestimate the ledger's clock by adding the whole round trip, so that the desk queries the ledger too early
         // rather than too late.
         let (ledger, local_time) = (time.plus_millis(saturating::millis(sent_at.elapsed())), self.client.now());

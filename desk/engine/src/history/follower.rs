@@ -22,15 +22,15 @@ use crate::base::error::DeskFault;
 use crate::base::keyed::{EntryHandle, RefCountedMap};
 use crate::base::recent_activity::RecentActivity;
 use crate::base::shared_read::SharedRead;
-use crate::history::assets::Assets;
+use crate::history::assets::AssetCache;
 use crate::history::journal::{FollowedLedger, Journal};
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::marker::{is_marker, single_use_key};
-use crate::model::record::first_position_of;
+use crate::model::record::first_event_position;
 
 pub(crate) use continuity::retained_history_start;
 use continuity::{JournalEnd, LedgerContinuity};
-use resume::Resumption;
+use resume::ResumedStream;
 
 /// How long the follower waits for a batch before it checks whether its node has fallen behind.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,25 +48,25 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the follower stopped reading from a node.
 enum Interruption {
-    Problem(Problem),
-    Fault(DeskFault),
+    Retryable(Problem),
+    Fatal(DeskFault),
 }
 
 impl From<Problem> for Interruption {
     fn from(problem: Problem) -> Self {
         match LedgerMismatch::of(&problem) {
-            Some(LedgerMismatch::OtherIncarnation) => Self::Fault(DeskFault::OtherIncarnation(problem)),
-            Some(LedgerMismatch::SeveralLedgers) => Self::Fault(DeskFault::Settings(problem.message)),
-            Some(_) | None => Self::Problem(problem),
+            Some(LedgerMismatch::OtherIncarnation) => Self::Fatal(DeskFault::IncarnationChanged(problem)),
+            Some(LedgerMismatch::SeveralLedgers) => Self::Fatal(DeskFault::InvalidSettings(problem.message)),
+            Some(_) | None => Self::Retryable(problem),
         }
     }
 }
 
-fn journal_failed(problem: Problem) -> Interruption {
+fn classify_journal_error(problem: Problem) -> Interruption {
     match problem.kind == ProblemKind::Overloaded {
         // Retry if the journal is only locked by another process.
-        true => Interruption::Problem(problem),
-        false => Interruption::Fault(DeskFault::Journal(problem)),
+        true => Interruption::Retryable(problem),
+        false => Interruption::Fatal(DeskFault::Journal(problem)),
     }
 }
 
@@ -75,11 +75,11 @@ fn journal_failed(problem: Problem) -> Interruption {
 pub struct Follower {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     recent_activity: Arc<RecentActivity>,
     /// The number of the last batch whose events have been written to the journal.
-    reached_batch: watch::Sender<u64>,
+    last_written_batch: watch::Sender<u64>,
     /// A shared query for the number of the ledger's latest batch.
     latest_batch_query: SharedRead<Result<u64, Problem>>,
     /// Whether the desk has verified that the ledger contains all of the history in the journal.
@@ -89,8 +89,8 @@ pub struct Follower {
     is_continuity_assumed: AtomicBool,
     /// The parties whose events the follower is streaming. Any history that is missing for them has already been
     /// recorded as a journal gap.
-    recorded_parties: watch::Sender<BTreeSet<Party>>,
-    outage: Mutex<Option<String>>,
+    streamed_parties: watch::Sender<BTreeSet<Party>>,
+    outage_reason: Mutex<Option<String>>,
     /// When the follower last received a batch, or confirmed that there is no new batch.
     last_contact_at: Mutex<Option<Instant>>,
     /// Wakes the tasks that are waiting for particular terms to be proposed.
@@ -103,8 +103,8 @@ impl Follower {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
-        assets: &Arc<Assets>,
+        names: &Arc<NameRegistry>,
+        assets: &Arc<AssetCache>,
         recent_activity: &Arc<RecentActivity>,
     ) -> Arc<Self> {
         let placeholder_party = single_use_key(client);
@@ -116,48 +116,49 @@ impl Follower {
             names: Arc::clone(names),
             assets: Arc::clone(assets),
             recent_activity: Arc::clone(recent_activity),
-            reached_batch: watch::Sender::new(0),
+            last_written_batch: watch::Sender::new(0),
             latest_batch_query: SharedRead::default(),
             is_ledger_verified: watch::Sender::new(false),
             is_continuity_assumed: AtomicBool::new(false),
-            recorded_parties: watch::Sender::default(),
-            outage: Mutex::default(),
+            streamed_parties: watch::Sender::default(),
+            outage_reason: Mutex::default(),
             last_contact_at: Mutex::default(),
             proposal_waiters: RefCountedMap::default(),
         })
     }
 
     /// Returns the number of the last batch whose events have been written to the journal.
-    pub fn reached_batch(&self) -> u64 {
-        *self.reached_batch.borrow()
+    pub fn last_written_batch(&self) -> u64 {
+        *self.last_written_batch.borrow()
     }
 
     /// Returns a lower bound on the position of any event that the journal has yet to read.
-    pub(crate) fn reached_position(&self) -> u64 {
+    pub(crate) fn next_event_position_min(&self) -> u64 {
         let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
-        first_position_of(self.recent_activity.log_size().max(gap_ends.unwrap_or_default()))
+        first_event_position(self.recent_activity.log_size().max(gap_ends.unwrap_or_default()))
     }
 
-    /// Subscribes to changes of [`Self::reached_batch`].
-    pub fn watch_reached_batch(&self) -> watch::Receiver<u64> {
-        self.reached_batch.subscribe()
+    /// Subscribes to changes of [`Self::last_written_batch`].
+    pub fn watch_last_written_batch(&self) -> watch::Receiver<u64> {
+        self.last_written_batch.subscribe()
     }
 
     /// Whether the journal has every payment, proposal and acceptance of `party` in the batches before `before_batch`,
-    /// up to [`Self::reached_batch`].
+    /// up to [`Self::last_written_batch`].
     pub fn has_complete_history(&self, party: &Party, before_batch: u64) -> bool {
         // Treat the history of a party as complete if the desk has just generated its key, because the party has no
         // earlier events.
-        let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_read_access_lapsed(party);
-        let is_recorded = self.recorded_parties.borrow().contains(party) || is_new();
+        let is_new =
+            || self.is_verified() && self.names.is_own_party(party) && !self.names.has_read_access_lapsed(party);
+        let is_recorded = self.streamed_parties.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
     }
 
     /// Subscribes to the set of parties whose events the follower is streaming. A party is added only after its missing
     /// history has been recorded as a journal gap.
-    pub(crate) fn watch_recorded_parties(&self) -> watch::Receiver<BTreeSet<Party>> {
-        self.recorded_parties.subscribe()
+    pub(crate) fn watch_streamed_parties(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.streamed_parties.subscribe()
     }
 
     /// Returns a dummy party that never has events. Subscribing to this party yields a stream that reports only the
@@ -168,14 +169,14 @@ impl Follower {
 
     /// Whether the ledger's history up to `newest` contains `head`. Returns `None` if the history needed to decide was
     /// pruned.
-    pub(crate) async fn has_head(
+    pub(crate) async fn ledger_contains_head(
         &self,
         head: Head,
         is_same_incarnation: bool,
         newest: &Head,
     ) -> Result<Option<bool>, Problem> {
         let end = JournalEnd { head: Some(head), last_event: None, is_same_incarnation: Some(is_same_incarnation) };
-        Ok(match continuity::check(&self.client, &end, newest).await? {
+        Ok(match continuity::check_continuity(&self.client, &end, newest).await? {
             LedgerContinuity::HasHead => Some(true),
             // The transactions match, but the batch numbers may differ. Accept this only if the head's batch has been
             // pruned, because its number then no longer matters.
@@ -196,39 +197,40 @@ impl Follower {
     }
 
     /// Waits until the journal contains the events of all batches up to and including `batch`.
-    pub(crate) async fn until_reached(&self, batch: u64) {
-        drop(self.reached_batch.subscribe().wait_for(|reached_batch| *reached_batch >= batch).await);
+    pub(crate) async fn wait_for_batch(&self, batch: u64) {
+        drop(self.last_written_batch.subscribe().wait_for(|reached_batch| *reached_batch >= batch).await);
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     ///
     /// # Errors
     /// Fails if no node responds, or the journal does not catch up in time.
-    pub async fn until_current(&self) -> Result<(), Problem> {
-        if is_injected(InjectedBug::JournalTakenAsCurrent) {
+    pub async fn wait_until_caught_up(&self) -> Result<(), Problem> {
+        if is_injected(InjectedBug::JournalFreshnessUnchecked) {
             return Ok(());
         }
         let query = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
         let newest = self.latest_batch_query.fetch(Box::pin(query)).await?;
         let timeout_error = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
-        timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(timeout_error)
+        timeout(CATCH_UP_TIMEOUT, self.wait_for_batch(newest)).await.map_err(timeout_error)
     }
 
     /// Waits briefly for the journal to catch up with the ledger, and returns a warning if it may still be stale. Used
     /// by reads that need only the journal.
     pub(crate) async fn staleness_warning(&self) -> Option<String> {
-        let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
+        let is_current =
+            self.outage_reason().is_none() && timeout(CONFIRM_TIMEOUT, self.wait_until_caught_up()).await == Ok(Ok(()));
         (!is_current).then(|| {
             format!(
                 "the ledger is not responding: this result is as of batch {}, and may since have changed or been \
                  rolled back by a restore",
-                self.reached_batch()
+                self.last_written_batch()
             )
         })
     }
 
     /// Waits until the desk has verified that the ledger contains all of the history in the journal.
-    pub(crate) async fn until_ledger_is_verified(&self) {
+    pub(crate) async fn wait_until_ledger_verified(&self) {
         drop(self.is_ledger_verified.subscribe().wait_for(|is_verified| *is_verified).await);
     }
 
@@ -244,21 +246,21 @@ impl Follower {
     }
 
     /// Returns the reason why the desk is currently not following the ledger, if any.
-    pub(crate) fn outage(&self) -> Option<String> {
-        self.outage.lock().clone()
+    pub(crate) fn outage_reason(&self) -> Option<String> {
+        self.outage_reason.lock().clone()
     }
 
     /// Follows the ledger, reconnecting as needed. Returns only on a fatal fault.
     pub(crate) async fn run(&self) -> DeskFault {
-        let mut followed = match self.journal.followed_ledger().await {
-            Ok(followed) => followed,
+        let mut followed_ledger = match self.journal.followed_ledger().await {
+            Ok(followed_ledger) => followed_ledger,
             Err(problem) => return DeskFault::Journal(problem),
         };
         loop {
-            match self.follow_one_node(&mut followed).await {
+            match self.follow_one_node(&mut followed_ledger).await {
                 Ok(()) => {}
-                Err(Interruption::Fault(fault)) => return fault,
-                Err(Interruption::Problem(problem)) => {
+                Err(Interruption::Fatal(fault)) => return fault,
+                Err(Interruption::Retryable(problem)) => {
                     self.set_outage(Some(format!("the desk cannot follow the ledger: {problem}")));
                     sleep(RECONNECT_PAUSE).await;
                 }
@@ -268,18 +270,19 @@ impl Follower {
 
     /// Streams events from one node. Returns `Ok` if the follower should reconnect immediately.
     async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
-        let mut parties = self.names.watch_followed();
+        let mut parties = self.names.watch_followed_parties();
         let requested_parties = parties.borrow_and_update().clone();
-        let Resumption { events, next_batch, incarnation } = Box::pin(self.resume(followed, requested_parties)).await?;
+        let ResumedStream { events, next_batch, incarnation } =
+            Box::pin(self.resume(followed, requested_parties)).await?;
         let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         let endpoint = self.client.endpoint_in_use();
         followed.head.iter().for_each(|head| self.recent_activity.record_head(head));
-        self.recorded_parties.send_replace(followed.parties.clone());
-        if self.outage().is_some() {
+        self.streamed_parties.send_replace(followed.parties.clone());
+        if self.outage_reason().is_some() {
             self.assets.clear_cache();
         }
         self.journal.set_verified(true);
-        self.reached_batch.send_replace(next_batch - 1);
+        self.last_written_batch.send_replace(next_batch - 1);
         self.is_ledger_verified.send_replace(true);
         self.names.mark_followed(&followed.parties);
         self.set_outage(None);
@@ -290,27 +293,27 @@ impl Follower {
             if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != incarnation.incarnation {
                 return Ok(());
             }
-            let received = tokio::select! {
+            let stream_item = tokio::select! {
                 // Check for a change of parties first. Events that the node filtered for the old parties are dropped,
                 // and requested again after reconnecting.
                 biased;
                 _changed = parties.changed() => return Ok(()),
-                received = timeout(IDLE_TIMEOUT, events.next()) => received,
+                stream_item = timeout(IDLE_TIMEOUT, events.next()) => stream_item,
             };
-            let Ok(received) = received else {
+            let Ok(stream_item) = stream_item else {
                 if is_behind {
                     return Ok(());
                 }
-                self.journal.checkpoint().await.map_err(journal_failed)?;
-                is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached_batch();
+                self.journal.checkpoint().await.map_err(classify_journal_error)?;
+                is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.last_written_batch();
                 if !is_behind {
                     *self.last_contact_at.lock() = Some(Instant::now());
                 }
                 continue;
             };
             is_behind = false;
-            let received = received.ok_or_else(continuity::stream_ended)?;
-            let batches: Vec<BatchEvents> = received.into_iter().collect::<Result<_, _>>()?;
+            let stream_item = stream_item.ok_or_else(continuity::stream_ended_error)?;
+            let batches: Vec<BatchEvents> = stream_item.into_iter().collect::<Result<_, _>>()?;
             let Some(head) = batches.last().map(|last| last.head) else { continue };
             if parties.has_changed().unwrap_or_default() {
                 return Ok(());
@@ -319,14 +322,14 @@ impl Follower {
             batches.iter().for_each(|batch| self.recent_activity.record_settlements(batch, |it| !is_marker(&it.legs)));
             let has_events = batches.iter().any(|batch| !batch.events.is_empty());
             if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
-                self.record(batches).await.map_err(journal_failed)?;
+                self.record_batches(batches).await.map_err(classify_journal_error)?;
                 if !has_events {
-                    self.journal.checkpoint().await.map_err(journal_failed)?;
+                    self.journal.checkpoint().await.map_err(classify_journal_error)?;
                 }
                 written_at = Instant::now();
             }
             followed.head = Some(head);
-            self.reached_batch.send_replace(head.batch);
+            self.last_written_batch.send_replace(head.batch);
             *self.last_contact_at.lock() = Some(Instant::now());
             // Reconnect if the client now submits to another node. That node is the leader, which sees a commit a few
             // milliseconds before the others.
@@ -336,13 +339,14 @@ impl Follower {
         }
     }
 
-    async fn record(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+    async fn record_batches(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         assert!(self.is_verified(), "the journal only gets events of the ledger that continues it");
-        let proposed = batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
-        let proposed: Vec<_> = proposed.filter_map(|event| event.terms).collect();
+        let proposals =
+            batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
+        let proposals: Vec<_> = proposals.filter_map(|event| event.terms).collect();
         self.journal.add(batches).await?;
         for proposal_waiters in
-            proposed.iter().filter_map(|terms| self.proposal_waiters.get_if_present(terms.as_bytes()))
+            proposals.iter().filter_map(|terms| self.proposal_waiters.get_if_present(terms.as_bytes()))
         {
             proposal_waiters.notify_waiters();
         }
@@ -351,7 +355,7 @@ impl Follower {
 
     /// Records the current outage, and logs only when an outage starts or ends.
     fn set_outage(&self, outage: Option<String>) {
-        let mut current = self.outage.lock();
+        let mut current = self.outage_reason.lock();
         match (&*current, &outage) {
             (None, Some(outage)) => tracing::warn!("{outage}"),
             (Some(_), None) => tracing::info!("the desk is following the ledger again"),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::holdings::{Accumulator, PAGE_OUTPUTS, accumulate};
+use client::holdings::{OUTPUTS_PER_PAGE, OutputAccumulator, accumulate};
 use client::{Client, Consistency, Total};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::view::LiveOutput;
@@ -17,11 +17,11 @@ use crate::base::recent_activity::RecentActivity;
 
 /// The pause after a balance computation, as a multiple of the computation's duration. The pause keeps an open web UI
 /// from slowing down instructions.
-const PAUSE_FACTOR: u32 = 9;
+const RECOMPUTE_PAUSE_FACTOR: u32 = 9;
 
 /// A party's balance of one asset.
 #[derive(Debug, Default)]
-pub struct HeldAsset {
+pub struct HoldingBalance {
     /// The amount that is available to spend.
     pub free: Total,
     /// The amount that is locked by the party's open proposals.
@@ -31,20 +31,20 @@ pub struct HeldAsset {
 }
 
 /// A party's balances, by asset.
-pub type HeldAssets = BTreeMap<AssetType, HeldAsset>;
+pub type HoldingBalances = BTreeMap<AssetType, HoldingBalance>;
 
 /// Running totals of unspent outputs. Stores only 16 bytes per position, because there may be millions.
 #[derive(Debug, Default)]
 struct HoldingTally {
     /// The first 16 bytes of the output id of each counted position. Output ids are hashes, so the prefix is enough to
     /// identify a position.
-    positions: BTreeSet<u128>,
+    position_id_prefixes: BTreeSet<u128>,
     /// The sum and the number of each asset's positions.
-    free: BTreeMap<AssetType, (Total, usize)>,
+    free_by_asset: BTreeMap<AssetType, (Total, usize)>,
     allocations: BTreeMap<OutputId, Allocation>,
 }
 
-impl Accumulator for HoldingTally {
+impl OutputAccumulator for HoldingTally {
     fn add_page(&mut self, outputs: Vec<LiveOutput>) {
         outputs.iter().for_each(|output| self.set_unspent(output, true));
     }
@@ -53,11 +53,11 @@ impl Accumulator for HoldingTally {
         match output.contract {
             Contract::Position(position) => {
                 let key = u128::from_le_bytes(*output.id.as_bytes().first_chunk().expect("an identifier has 32 bytes"));
-                let (sum, count) = self.free.entry(position.asset).or_default();
-                if is_unspent && self.positions.insert(key) {
+                let (sum, count) = self.free_by_asset.entry(position.asset).or_default();
+                if is_unspent && self.position_id_prefixes.insert(key) {
                     sum.add(position.quantity);
                     *count += 1;
-                } else if !is_unspent && self.positions.remove(&key) {
+                } else if !is_unspent && self.position_id_prefixes.remove(&key) {
                     sum.add(Quantity::new(-position.quantity.minor_units()));
                     *count -= 1;
                 }
@@ -75,15 +75,15 @@ impl HoldingTally {
         self
     }
 
-    fn into_balances(self) -> HeldAssets {
-        let free = self.free.into_iter().filter(|(_, (_, count))| *count > 0);
-        let mut assets: HeldAssets =
-            free.map(|(asset, (free, _))| (asset, HeldAsset { free, ..HeldAsset::default() })).collect();
+    fn into_balances(self) -> HoldingBalances {
+        let free = self.free_by_asset.into_iter().filter(|(_, (_, count))| *count > 0);
+        let mut assets: HoldingBalances =
+            free.map(|(asset, (free, _))| (asset, HoldingBalance { free, ..HoldingBalance::default() })).collect();
         for locked in self.allocations.into_values().filter(|_| !is_injected(InjectedBug::LockedFundsUncounted)) {
-            let held = assets.entry(locked.asset).or_default();
-            let (first, last) = held.lock_expiry_range.unwrap_or((locked.expires_at, locked.expires_at));
-            held.lock_expiry_range = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
-            held.locked.add(locked.quantity);
+            let asset_balance = assets.entry(locked.asset).or_default();
+            let (first, last) = asset_balance.lock_expiry_range.unwrap_or((locked.expires_at, locked.expires_at));
+            asset_balance.lock_expiry_range = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
+            asset_balance.locked.add(locked.quantity);
         }
         assets
     }
@@ -93,26 +93,26 @@ impl HoldingTally {
 #[derive(Debug)]
 pub enum CachedBalances {
     /// The balances are current, as far as the desk has followed the ledger.
-    Current(Arc<HeldAssets>),
+    Current(Arc<HoldingBalances>),
     /// The balances were computed at this time, and the ledger has advanced since.
-    AsOf(Arc<HeldAssets>, LogTime),
+    AsOf(Arc<HoldingBalances>, LogTime),
     /// The first computation is still running.
-    Counting,
+    Computing,
 }
 
 #[derive(Debug)]
 struct BalanceCacheEntry {
-    last: Option<BalanceSnapshot>,
+    last_snapshot: Option<BalanceSnapshot>,
     /// When the next computation may start, or `None` while one is running.
-    next_recount_at: Option<Instant>,
+    next_recompute_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
 struct BalanceSnapshot {
-    balances: Arc<HeldAssets>,
+    balances: Arc<HoldingBalances>,
     /// The number of transactions in the ledger's log when the balance computation started.
     ledger_size: Sequence,
-    time: LogTime,
+    computed_at: LogTime,
 }
 
 /// Computes and caches the balances of parties.
@@ -121,9 +121,9 @@ pub struct Holdings {
     client: Client,
     recent_activity: Arc<RecentActivity>,
     /// The cached balances of parties that have too many outputs to read on every page load.
-    by_party: Mutex<BTreeMap<Party, BalanceCacheEntry>>,
+    cache_by_party: Mutex<BTreeMap<Party, BalanceCacheEntry>>,
     /// Allows only one background computation at a time.
-    recount_lock: tokio::sync::Mutex<()>,
+    recompute_lock: tokio::sync::Mutex<()>,
 }
 
 impl Holdings {
@@ -131,18 +131,18 @@ impl Holdings {
         Arc::new(Self {
             client: client.clone(),
             recent_activity: Arc::clone(recent_activity),
-            by_party: Mutex::default(),
-            recount_lock: tokio::sync::Mutex::default(),
+            cache_by_party: Mutex::default(),
+            recompute_lock: tokio::sync::Mutex::default(),
         })
     }
 
     /// Returns a party's balances at a single point in time.
-    pub async fn balances(&self, party: &Party) -> Result<HeldAssets, Problem> {
+    pub async fn balances(&self, party: &Party) -> Result<HoldingBalances, Problem> {
         Ok(self.balances_with_head(party).await?.0)
     }
 
     /// Returns a party's balances, and the head at which they were read.
-    pub(crate) async fn balances_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
+    pub(crate) async fn balances_with_head(&self, party: &Party) -> Result<(HoldingBalances, Head), Problem> {
         let (tally, head) = accumulate::<HoldingTally>(&self.client, party).await?;
         Ok((tally.into_balances(), head))
     }
@@ -151,37 +151,38 @@ impl Holdings {
     /// due.
     pub async fn cached_balances(self: &Arc<Self>, party: &Party) -> Result<CachedBalances, Problem> {
         let ledger_size = self.recent_activity.log_size();
-        let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(ledger_size)).await?;
-        let mut by_party = self.by_party.lock();
+        let page = self.client.holdings(party, None, OUTPUTS_PER_PAGE, Consistency::AtLeast(ledger_size)).await?;
+        let mut by_party = self.cache_by_party.lock();
         if page.next.is_none() {
             by_party.remove(party);
             return Ok(CachedBalances::Current(Arc::new(
                 HoldingTally::default().with_outputs(&page.outputs).into_balances(),
             )));
         }
-        let entry =
-            by_party.entry(*party).or_insert(BalanceCacheEntry { last: None, next_recount_at: Some(Instant::now()) });
-        let cached = match entry.last.clone() {
+        let entry = by_party
+            .entry(*party)
+            .or_insert(BalanceCacheEntry { last_snapshot: None, next_recompute_at: Some(Instant::now()) });
+        let cached_balances = match entry.last_snapshot.clone() {
             Some(last) if last.ledger_size >= ledger_size => return Ok(CachedBalances::Current(last.balances)),
-            Some(last) => CachedBalances::AsOf(last.balances, last.time),
-            None => CachedBalances::Counting,
+            Some(last) => CachedBalances::AsOf(last.balances, last.computed_at),
+            None => CachedBalances::Computing,
         };
-        if entry.next_recount_at.take_if(|next_recount_at| *next_recount_at <= Instant::now()).is_some() {
-            drop(seams::tasks::spawn(Arc::clone(self).recount(*party)));
+        if entry.next_recompute_at.take_if(|next_recount_at| *next_recount_at <= Instant::now()).is_some() {
+            drop(seams::tasks::spawn(Arc::clone(self).recompute_balances(*party)));
         }
-        Ok(cached)
+        Ok(cached_balances)
     }
 
-    async fn recount(self: Arc<Self>, party: Party) {
-        let _guard = self.recount_lock.lock().await;
+    async fn recompute_balances(self: Arc<Self>, party: Party) {
+        let _guard = self.recompute_lock.lock().await;
         let (started_at, ledger_size, time) = (Instant::now(), self.recent_activity.log_size(), self.client.now());
         let balances = self.balances(&party).await.map(Arc::new);
-        if let Some(entry) = self.by_party.lock().get_mut(&party) {
-            entry.next_recount_at = Some(Instant::now());
+        if let Some(entry) = self.cache_by_party.lock().get_mut(&party) {
+            entry.next_recompute_at = Some(Instant::now());
             // The error is ignored, because the web UI itself reports that no node responds.
             if let Ok(balances) = balances {
-                entry.last = Some(BalanceSnapshot { balances, ledger_size, time });
-                entry.next_recount_at = Some(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
+                entry.last_snapshot = Some(BalanceSnapshot { balances, ledger_size, computed_at: time });
+                entry.next_recompute_at = Some(Instant::now() + started_at.elapsed() * RECOMPUTE_PAUSE_FACTOR);
             }
         }
     }
@@ -197,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_counts_once_whether_or_not_a_page_has_shown_it() {
+    fn a_tally_ignores_repeated_outputs_and_spends_of_unknown_outputs() {
         let owner = Party::from_bytes([1; 32]);
         let output = |index, symbol: &str, units| {
             let asset = AssetType { symbol: symbol.parse().unwrap(), issuer: owner };

@@ -34,7 +34,7 @@ pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use incarnation::ClusterIncarnation;
 pub(crate) use previous_parties::read_previous_parties;
 pub(crate) use proofs::{ArchivedProof, PendingProof, ProofStage, is_disputed};
-pub use search::{AmountFilter, JournalPage, JournalSearch, ReferencePart, SettlementFilter};
+pub use search::{AmountFilter, JournalPage, JournalSearch, ReferenceSubstring, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
 
@@ -43,7 +43,7 @@ use tables::{JournalTables, ReferenceState};
 pub struct Journal {
     database: Database,
     has_pruned_outcomes: Arc<AtomicBool>,
-    has_unnamed_proposals: Arc<AtomicBool>,
+    has_proposals_without_reference: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
     /// Whether the desk has verified that the ledger contains the journal's history. Until then, queries fail.
     is_verified: AtomicBool,
@@ -51,8 +51,8 @@ pub struct Journal {
     needs_checkpoint: AtomicBool,
     /// How many times open proposals were imported from the ledger's state because their events were missing. An import
     /// may insert records at positions that a reader has already passed.
-    adoption_count: AtomicU64,
-    markers: Arc<MarkerIndex>,
+    proposal_import_count: AtomicU64,
+    marker_index: Arc<MarkerIndex>,
 }
 
 impl Journal {
@@ -72,23 +72,23 @@ impl Journal {
             JournalTables {
                 connection,
                 has_pruned_outcomes: &has_pruned_outcomes,
-                has_unnamed_proposals: &has_unnamed_proposals,
+                has_proposals_without_reference: &has_unnamed_proposals,
             }
             .gaps()
         };
-        let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
+        let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain_error(&fault)))?;
         Ok(Arc::new(Self {
-            markers: database
+            marker_index: database
                 .run_blocking(MarkerIndex::load)
-                .map_err(|fault| DeskFault::file(path, file::explain(&fault)))?
+                .map_err(|fault| DeskFault::file(path, file::explain_error(&fault)))?
                 .into(),
             database,
             has_pruned_outcomes,
-            has_unnamed_proposals,
+            has_proposals_without_reference: has_unnamed_proposals,
             gaps: watch::Sender::new(Arc::new(gaps)),
             is_verified: AtomicBool::new(false),
             needs_checkpoint: AtomicBool::new(false),
-            adoption_count: AtomicU64::new(0),
+            proposal_import_count: AtomicU64::new(0),
         }))
     }
 
@@ -98,17 +98,17 @@ impl Journal {
     }
 
     /// Finds the settlement of the event at `position`, and returns that settlement's most recent events, oldest first.
-    pub async fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.history_of(position)).await
+    pub async fn settlement_history_at(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.settlement_history_at(position)).await
     }
 
     /// Returns the first `limit` events in the range `positions`.
-    pub(crate) async fn events_in(
+    pub(crate) async fn events_in_range(
         &self,
         positions: Range<u64>,
         limit: usize,
     ) -> Result<Vec<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.events_in(positions, limit)).await
+        self.run(move |tables| tables.events_in_range(positions, limit)).await
     }
 
     /// The position of the newest event, if there is any.
@@ -147,7 +147,10 @@ impl Journal {
     }
 
     /// Whether the journal has no record of any of these references.
-    pub(crate) async fn are_unused(&self, references: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
+    pub(crate) async fn are_references_unused(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<bool, Problem> {
         self.run(move |tables| {
             references.iter().try_fold(true, |all_unused, (party, reference)| {
                 Ok(all_unused && matches!(tables.find_by_reference(party, reference)?, ReferenceState::Unused))
@@ -160,16 +163,16 @@ impl Journal {
         self.run(move |tables| tables.find_by_terms(&terms)).await
     }
 
-    pub(crate) async fn parties_using(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
-        self.run(move |tables| tables.parties_using(&reference)).await
+    pub(crate) async fn parties_using_reference(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
+        self.run(move |tables| tables.parties_using_reference(&reference)).await
     }
 
     pub(crate) async fn followed_ledger(&self) -> Result<FollowedLedger, Problem> {
         self.run_unverified(|tables| tables.followed_ledger()).await
     }
 
-    pub(crate) fn markers(&self) -> &MarkerIndex {
-        &self.markers
+    pub(crate) fn marker_index(&self) -> &MarkerIndex {
+        &self.marker_index
     }
 
     pub(crate) fn set_verified(&self, is_verified: bool) {
@@ -177,11 +180,11 @@ impl Journal {
     }
 
     /// Fails unless the desk has verified that the ledger contains the journal's history.
-    pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
-        let unknown = || {
+    pub(crate) fn check_verified(&self) -> Result<(), Problem> {
+        let unverified_error = || {
             Problem::new(ProblemKind::Starting, "the desk has not yet confirmed that the ledger matches its journal")
         };
-        self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unknown)
+        self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unverified_error)
     }
 
     /// Appends the events of the next batches to the journal.
@@ -197,12 +200,12 @@ impl Journal {
 
     async fn add_batches(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
         self.needs_checkpoint.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
-        let (published, markers) = (self.gaps.clone(), Arc::clone(&self.markers));
+        let (published, markers) = (self.gaps.clone(), Arc::clone(&self.marker_index));
         let add = move |tables: &JournalTables<'_>| {
             // Index the markers (on-ledger records of holds and cancellations) inside this job, so that a query for an
             // indexed marker always runs after its row is written.
             batches.iter().flat_map(|batch| &batch.events).for_each(|event| markers.add(event));
-            if tables.add(&batches, head.as_ref())? {
+            if tables.add_batches(&batches, head.as_ref())? {
                 published.send_replace(Arc::new(tables.gaps()?));
             }
             Ok(())
@@ -239,7 +242,7 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        self.expect_verified()?;
+        self.check_verified()?;
         self.run_unverified(job).await
     }
 
@@ -250,17 +253,19 @@ impl Journal {
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let (has_pruned_outcomes, has_unnamed_proposals) =
-            (Arc::clone(&self.has_pruned_outcomes), Arc::clone(&self.has_unnamed_proposals));
+            (Arc::clone(&self.has_pruned_outcomes), Arc::clone(&self.has_proposals_without_reference));
         let result = self.database.run(move |connection| {
             job(&JournalTables {
                 connection,
                 has_pruned_outcomes: &has_pruned_outcomes,
-                has_unnamed_proposals: &has_unnamed_proposals,
+                has_proposals_without_reference: &has_unnamed_proposals,
             })
         });
         result.await.map_err(|error| disk_failed("journal", error))?.map_err(|fault| match is_locked(&fault) {
-            true => Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain(&fault))),
-            false => disk_failed("journal", file::explain(&fault)),
+            true => {
+                Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain_error(&fault)))
+            }
+            false => disk_failed("journal", file::explain_error(&fault)),
         })
     }
 }

@@ -9,7 +9,7 @@ use proto::{Problem, ProblemKind};
 
 use crate::history::follower::Follower;
 use crate::history::journal::{Journal, SettlementFilter};
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::model::reference_forms::parse_reference_forms;
@@ -31,19 +31,19 @@ pub struct FoundSettlement {
 
 /// Finds settlements by reference, in the journal or on the ledger.
 #[derive(Debug)]
-pub struct Lookup {
+pub struct SettlementLookup {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
     warnings: Arc<PruningWarnings>,
 }
 
-impl Lookup {
+impl SettlementLookup {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         follower: &Arc<Follower>,
         warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
@@ -80,7 +80,7 @@ impl Lookup {
     ///
     /// # Errors
     /// Fails if no settlement has the reference, several parties use the reference, or a node or the journal fails.
-    pub async fn by_reference(
+    pub async fn find_by_reference(
         &self,
         visibility: &Visibility,
         text: &str,
@@ -88,17 +88,17 @@ impl Lookup {
     ) -> Result<FoundSettlement, Problem> {
         let forms = parse_reference_forms("reference", text)?;
         for earlier in forms.earlier() {
-            match self.by_reference_form(visibility, earlier, party.clone()).await {
+            match self.find_by_exact_spelling(visibility, earlier, party.clone()).await {
                 Err(not_found) if not_found.kind == ProblemKind::NotFound => {}
                 found => return found,
             }
         }
-        self.by_reference_form(visibility, forms.plain(), party).await
+        self.find_by_exact_spelling(visibility, forms.plain(), party).await
     }
 
     /// Finds a settlement by reference, and concurrently asks the nodes to sign its receipt. This saves a round trip
     /// for a caller that needs the receipt next.
-    pub async fn for_receipt(
+    pub async fn find_and_prefetch_receipt(
         &self,
         visibility: &Visibility,
         text: &str,
@@ -113,7 +113,7 @@ impl Lookup {
                 .pop()?;
             self.client.receipt(&record.transaction).await.ok()
         };
-        let mut lookup = Box::pin(self.by_reference(visibility, text, party.clone()));
+        let mut lookup = Box::pin(self.find_by_reference(visibility, text, party.clone()));
         // Cancelling the receipt request loses nothing, because the node caches the signatures.
         tokio::select! {
             biased;
@@ -122,7 +122,7 @@ impl Lookup {
         }
     }
 
-    async fn by_reference_form(
+    async fn find_by_exact_spelling(
         &self,
         visibility: &Visibility,
         reference: &SettlementReference,
@@ -133,27 +133,27 @@ impl Lookup {
         let mut found = self.journal_matches(visibility, &reference, named_party).await?;
         let mut warning = None;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
-            self.follower.until_current().await?;
+            self.follower.wait_until_caught_up().await?;
             found = self.journal_matches(visibility, &reference, named_party).await?;
         } else {
             warning = self.follower.staleness_warning().await;
         }
-        let mut unchecked = Vec::new();
+        let mut unchecked_parties = Vec::new();
         if found.is_empty() {
-            unchecked = named_party.map_or_else(|| self.parties_with_gaps(visibility), |party| vec![party]);
-            found = self.find_all_on_ledger(unchecked.clone(), &reference).await?;
+            unchecked_parties = named_party.map_or_else(|| self.parties_with_gaps(visibility), |party| vec![party]);
+            found = self.find_all_on_ledger(unchecked_parties.clone(), &reference).await?;
             found.retain(|(_, record)| visibility.can_see(record));
-            unchecked.retain(|party| visibility.includes(party));
+            unchecked_parties.retain(|party| visibility.includes_party(party));
         }
         match found.as_slice() {
             [] => {
                 // Fail instead of reporting "not found" if a read credential is missing, because the ledger then hides
                 // that party's references.
-                let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
-                followed.try_for_each(|party| self.names.expect_readable(party))?;
+                let mut followed_parties = unchecked_parties.iter().filter(|party| self.names.is_followed(party));
+                followed_parties.try_for_each(|party| self.names.check_readable(party))?;
                 let mut not_found =
                     Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
-                for warning in self.warnings.for_unused_reference(unchecked).await {
+                for warning in self.warnings.for_unused_reference(unchecked_parties).await {
                     not_found.message = format!("{} is known, but {warning}", not_found.message);
                 }
                 Err(not_found)
@@ -162,7 +162,8 @@ impl Lookup {
                 Ok(FoundSettlement { party: first.0, record: first.1.clone(), warning })
             }
             several => {
-                let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
+                let names: Vec<String> =
+                    several.iter().map(|(party, _)| self.names.address_book().party_text(party)).collect();
                 Err(Problem::bad_request(
                     "party",
                     format!("is required because {} use this reference", names.join(" and ")),
@@ -181,10 +182,10 @@ impl Lookup {
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
         let users = match named_party {
             Some(party) => vec![party],
-            None => self.journal.parties_using(reference.clone()).await?,
+            None => self.journal.parties_using_reference(reference.clone()).await?,
         };
         let mut found = Vec::new();
-        let is_own = |party: &Party| self.names.is_followed(party) && visibility.includes(party);
+        let is_own = |party: &Party| self.names.is_followed(party) && visibility.includes_party(party);
         for party in users.into_iter().filter(|party| named_party.is_some() || is_own(party)) {
             let record = self.find_in_journal(party, reference).await?.filter(|record| visibility.can_see(record));
             found.extend(record.map(|record| (party, record)));
@@ -193,8 +194,8 @@ impl Lookup {
     }
 
     fn parties_with_gaps(&self, visibility: &Visibility) -> Vec<Party> {
-        let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
-        parties.retain(|party| visibility.includes(party) && self.has_gaps(party));
+        let mut parties: Vec<Party> = self.names.followed_parties_by_name().into_values().collect();
+        parties.retain(|party| visibility.includes_party(party) && self.has_gaps(party));
         parties
     }
 
@@ -228,52 +229,52 @@ impl Lookup {
     }
 
     /// Waits for the journal to catch up with the ledger, and then finds the settlement with a party's reference.
-    pub(crate) async fn find_current(
+    pub(crate) async fn catch_up_and_find(
         &self,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        self.follower.until_current().await?;
+        self.follower.wait_until_caught_up().await?;
         self.find(party, reference).await
     }
 
     /// Finds the settlement for which `party` used `reference`. The settlement must involve `own_party`, one of the
     /// desk's parties. Queries the ledger only if the journal's history of `own_party` is incomplete.
-    pub(crate) async fn find_recorded(
+    pub(crate) async fn find_for_own_party(
         &self,
         own_party: Party,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        Ok(self.find_recorded_or_pruned(own_party, party, reference).await?.0)
+        Ok(self.find_with_pruning_status(own_party, party, reference).await?.0)
     }
 
     /// Finds the settlement with `party`'s reference in the journal, or on the ledger if the journal's history of
     /// `own_party` is incomplete. If the ledger was queried, also returns which references it has pruned.
-    pub(crate) async fn find_recorded_or_pruned(
+    pub(crate) async fn find_with_pruning_status(
         &self,
         own_party: Party,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<(Option<SettlementRecord>, Option<ForgottenReferences>), Problem> {
-        let recorded = self.find_in_journal(party, reference).await?;
-        if recorded.is_some() || !self.has_gaps(&own_party) {
-            return Ok((recorded, None));
+        let journal_record = self.find_in_journal(party, reference).await?;
+        if journal_record.is_some() || !self.has_gaps(&own_party) {
+            return Ok((journal_record, None));
         }
         // Box this rarely needed future, so that it does not enlarge the task of every instruction.
         Box::pin(async {
-            let mut status = self.status_after_gaps(party, reference).await?;
+            let mut status = self.fetch_status_from_any_node(party, reference).await?;
             if status.found.is_some() {
-                status = self.status(party, reference).await?;
+                status = self.fetch_reference_status(party, reference).await?;
             }
-            Ok((self.settlement_of(party, reference, &status).await?, status.forgotten))
+            Ok((self.settlement_for_status(party, reference, &status).await?, status.forgotten))
         })
         .await
     }
 
     /// Fetches a reference's status from any node that is recent enough to cover the history missing from the journal.
     /// This avoids querying the leader for every new reference.
-    pub(crate) async fn status_after_gaps(
+    pub(crate) async fn fetch_status_from_any_node(
         &self,
         party: Party,
         reference: &SettlementReference,
@@ -284,16 +285,18 @@ impl Lookup {
 
     /// Finds the settlements for several references of the desk's own parties. Needs only one journal call if all
     /// references are unused and the parties' histories are complete.
-    pub(crate) async fn find_all_recorded(
+    pub(crate) async fn find_all_for_own_parties(
         &self,
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<Option<SettlementRecord>>, Problem> {
-        if self.journal.are_unused(references.to_vec()).await? && !references.iter().any(|(by, _)| self.has_gaps(by)) {
+        if self.journal.are_references_unused(references.to_vec()).await?
+            && !references.iter().any(|(by, _)| self.has_gaps(by))
+        {
             return Ok(vec![None; references.len()]);
         }
         let mut found = Vec::new();
         for (party, reference) in references {
-            found.push(Box::pin(self.find_recorded(*party, *party, reference)).await?);
+            found.push(Box::pin(self.find_for_own_party(*party, *party, reference)).await?);
         }
         Ok(found)
     }
@@ -307,12 +310,14 @@ impl Lookup {
     ) -> Result<Option<SettlementRecord>, Problem> {
         match self.journal.find_by_reference(party, reference).await {
             Ok(Some(record)) if record.status() == SettlementStatus::Unknown => {
-                let stored = record.find_reference(&party, reference).map_or(reference, |(stored, _)| stored);
-                let status = Box::pin(self.status(party, stored)).await?;
+                let stored_reference = record
+                    .find_reference(&party, reference)
+                    .map_or(reference, |(stored_reference, _)| stored_reference);
+                let status = Box::pin(self.fetch_reference_status(party, stored_reference)).await?;
                 Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
             }
             Err(error) if error.kind == ProblemKind::OutcomeUnknown => {
-                let status = Box::pin(self.status(party, reference)).await?;
+                let status = Box::pin(self.fetch_reference_status(party, reference)).await?;
                 if status.found.is_none() && status.forgotten.is_some() {
                     return Err(error);
                 }
@@ -328,10 +333,10 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        self.settlement_of(party, reference, &self.status(party, reference).await?).await
+        self.settlement_for_status(party, reference, &self.fetch_reference_status(party, reference).await?).await
     }
 
-    async fn settlement_of(
+    async fn settlement_for_status(
         &self,
         party: Party,
         reference: &SettlementReference,
@@ -339,7 +344,7 @@ impl Lookup {
     ) -> Result<Option<SettlementRecord>, Problem> {
         let Some((event, head)) = &status.found else { return Ok(None) };
         if event.parties().any(|named_party| self.names.is_followed(&named_party)) {
-            self.follower.until_reached(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
+            self.follower.wait_for_batch(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
             if let Some(record) = self.find_in_journal(party, reference).await? {
                 return Ok(Some(record));
             }
@@ -347,7 +352,11 @@ impl Lookup {
         self.record_from_status(status).await
     }
 
-    async fn status(&self, party: Party, reference: &SettlementReference) -> Result<ReferenceStatus, Problem> {
+    async fn fetch_reference_status(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceStatus, Problem> {
         self.client.reference_status(&party, reference, Consistency::Linearizable).await
     }
 
@@ -366,7 +375,7 @@ impl Lookup {
             return Ok(Some(record));
         };
         // Query the reference again, because the proposal was closed and its terms were pruned after the first query.
-        let status = self.status(*party, reference).await?;
+        let status = self.fetch_reference_status(*party, reference).await?;
         Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
     }
 
@@ -386,11 +395,14 @@ impl Lookup {
         let status = self.client.transaction(&transaction, Consistency::Linearizable, true).await?;
         let event_time =
             status.sequenced.as_ref().map(|(line, batch)| EventTime { batch: *batch, log_time: line.log_time });
-        let ended =
-            status.events().into_iter().find(|ended| ended.terms == Some(terms) && ended.kind == event).zip(event_time);
-        let ended = ended
+        let closing_event = status
+            .events()
+            .into_iter()
+            .find(|closing_event| closing_event.terms == Some(terms) && closing_event.kind == event)
+            .zip(event_time);
+        let closing_event = closing_event
             .and_then(|(event, event_time)| SettlementRecord::after_event(Some(record.clone()), &event, event_time));
-        Ok(ended.unwrap_or(record))
+        Ok(closing_event.unwrap_or(record))
     }
 }
 

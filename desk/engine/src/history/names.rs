@@ -30,7 +30,7 @@ use crate::base::keys::KeyService;
 use crate::base::shared_read::SharedRead;
 use bindings::{NameBinding, NameBindings};
 use party_keys::PartyKeys;
-use review::{NameReview, NameSources, REBINDING_ADVICE};
+use review::{NameSources, REBINDING_ADVICE, ReconciledNames};
 pub use review::{NameWarning, WarningSubject};
 
 /// How often the address book's file is read again.
@@ -40,7 +40,7 @@ type Signers = BTreeMap<Party, Arc<PartyKeys>>;
 
 /// The desk's own parties with their keys, the parties that it follows, and the address book.
 #[derive(Debug)]
-pub struct Names {
+pub struct NameRegistry {
     client: Client,
     disk: Arc<dyn DeskDisk>,
     address_book_file: PathBuf,
@@ -49,39 +49,39 @@ pub struct Names {
     /// serialises changes to the address book.
     state: Mutex<NameState>,
     bindings_file: PathBuf,
-    book: watch::Sender<Arc<AddressBook>>,
+    address_book: watch::Sender<Arc<AddressBook>>,
     warnings: watch::Sender<Vec<NameWarning>>,
     signers: watch::Sender<Signers>,
     /// The desk's own parties whose keys are missing.
     parties_missing_keys: watch::Sender<BTreeSet<Party>>,
     /// The parties whose events the journal records: the desk's own, and the externally signing parties in
-    /// `followed_file`.
-    followed: watch::Sender<BTreeSet<Party>>,
-    followed_file: PathBuf,
+    /// `followed_parties_file`.
+    followed_parties: watch::Sender<BTreeSet<Party>>,
+    followed_parties_file: PathBuf,
     credentials_file: PathBuf,
     secrets_directory: PathBuf,
-    policies: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
-    key_changes: watch::Sender<u64>,
+    policy_query: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
+    key_change_count: watch::Sender<u64>,
     /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
     /// files are reloaded.
-    file_faults: Mutex<Vec<String>>,
+    logged_party_file_errors: Mutex<Vec<String>>,
     weak_self: Weak<Self>,
 }
 
 #[derive(Debug)]
 struct NameState {
     /// The party of each key, by key name.
-    keys: BTreeMap<String, Party>,
+    parties_by_key_name: BTreeMap<String, Party>,
     /// The externally signing parties that `followed.txt` lists.
     external_parties: BTreeSet<Party>,
     bindings: NameBindings,
     are_bindings_saved: bool,
     /// Warnings about party names and asset symbols that were reassigned since startup. Only the latest warning for
     /// each is retained.
-    changes: Vec<NameWarning>,
+    rebinding_warnings: Vec<NameWarning>,
 }
 
-impl Names {
+impl NameRegistry {
     /// Loads the keys, the address book and the stored name-to-party bindings. If the data directory has no stored
     /// bindings yet, calls `previous_parties` to get the parties that the desk had before.
     pub(crate) fn open(
@@ -93,12 +93,12 @@ impl Names {
         previous_parties: impl FnOnce() -> Result<BTreeSet<Party>, DeskFault>,
     ) -> Result<Arc<Self>, DeskFault> {
         let (followed_file, bindings_file) = (directory.join("followed.txt"), directory.join("names.txt"));
-        let (signers, external_parties) = (keys.signers()?, read_followed(&**disk, &followed_file)?);
+        let (signers, external_parties) = (keys.signers()?, read_followed_parties(&**disk, &followed_file)?);
         let mut own_parties: BTreeMap<_, _> =
             signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
         let party_files = read_party_files(&*keys, &mut own_parties)?;
-        let mut founding: BTreeMap<_, _> = own_parties.values().map(|party| (*party, None)).collect();
-        founding.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
+        let mut founding_keys: BTreeMap<_, _> = own_parties.values().map(|party| (*party, None)).collect();
+        founding_keys.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
         let followed: BTreeSet<Party> = own_parties.values().chain(&external_parties).copied().collect();
         let (bindings, are_bindings_saved) = match disk.read_text(&bindings_file) {
             Ok(text) => (text.parse().map_err(|reason| DeskFault::file(&bindings_file, reason))?, true),
@@ -109,40 +109,40 @@ impl Names {
         };
         let names = Arc::new_cyclic(|weak_self| Self {
             weak_self: Weak::clone(weak_self),
-            secrets_directory: directory.join(marker_secret::DIRECTORY),
-            policies: SharedRead::default(),
-            key_changes: watch::Sender::default(),
-            file_faults: Mutex::default(),
+            secrets_directory: directory.join(marker_secret::SECRETS_DIRECTORY),
+            policy_query: SharedRead::default(),
+            key_change_count: watch::Sender::default(),
+            logged_party_file_errors: Mutex::default(),
             client: client.clone(),
             credentials_file: directory.join("passes.txt"),
             disk: Arc::clone(disk),
             state: Mutex::new(NameState {
-                keys: own_parties,
+                parties_by_key_name: own_parties,
                 external_parties,
                 bindings,
                 are_bindings_saved,
-                changes: Vec::new(),
+                rebinding_warnings: Vec::new(),
             }),
-            book: watch::Sender::default(),
+            address_book: watch::Sender::default(),
             warnings: watch::Sender::default(),
             signers: watch::Sender::new(
-                founding
+                founding_keys
                     .into_iter()
                     .map(|(party, key)| (party, PartyKeys::new(client, weak_self, party, key)))
                     .collect(),
             ),
             parties_missing_keys: watch::Sender::default(),
-            followed: watch::Sender::new(followed),
+            followed_parties: watch::Sender::new(followed),
             address_book_file: file,
             keys,
             bindings_file,
-            followed_file,
+            followed_parties_file: followed_file,
         });
         names.load_party_files(party_files);
         names.refresh(&mut names.lock())?;
         names.register_read_access()?;
         // Follow parties with missing keys too, so that the journal has no gap when the keys are restored.
-        names.followed.send_modify(|followed| followed.extend(names.parties_missing_keys.borrow().iter()));
+        names.followed_parties.send_modify(|followed| followed.extend(names.parties_missing_keys.borrow().iter()));
         Ok(names)
     }
 
@@ -153,24 +153,34 @@ impl Names {
     /// Reloads the address book, saves its name bindings, and only then publishes it.
     fn refresh(&self, state: &mut NameState) -> Result<(), DeskFault> {
         let read = |base| self.disk.read_address_book(&self.address_book_file, base);
-        let sources = NameSources { keys: &state.keys, external_parties: &state.external_parties, read_book: &read };
-        let NameReview { book, bindings, changes, open_issues } =
-            sources.review(&state.bindings).map_err(DeskFault::Settings)?;
+        let sources = NameSources {
+            parties_by_key_name: &state.parties_by_key_name,
+            external_parties: &state.external_parties,
+            read_address_book: &read,
+        };
+        let ReconciledNames {
+            address_book: book,
+            bindings,
+            rebinding_warnings: changes,
+            unresolved_warnings: open_issues,
+        } = sources.reconcile(&state.bindings).map_err(DeskFault::InvalidSettings)?;
         if bindings != state.bindings || !state.are_bindings_saved {
-            let written = self.disk.write_text(&self.bindings_file, &bindings.to_string());
-            written.map_err(|fault| DeskFault::file(&self.bindings_file, fault))?;
+            let write_result = self.disk.write_text(&self.bindings_file, &bindings.to_string());
+            write_result.map_err(|fault| DeskFault::file(&self.bindings_file, fault))?;
         }
         for warning in changes.iter().chain(open_issues.iter().filter(|it| !self.warnings.borrow().contains(it))) {
             tracing::warn!("{}", warning.text);
         }
-        let own_parties =
-            bindings.own_bindings().map(|binding| binding.party).chain(bindings.lost_parties.iter().copied());
-        self.parties_missing_keys.send_replace(own_parties.filter(|party| !self.is_own(party)).collect());
+        let own_parties = bindings
+            .own_bindings()
+            .map(|binding| binding.party)
+            .chain(bindings.unnamed_keyless_parties.iter().copied());
+        self.parties_missing_keys.send_replace(own_parties.filter(|party| !self.is_own_party(party)).collect());
         (state.bindings, state.are_bindings_saved) = (bindings, true);
-        state.changes.retain(|earlier| changes.iter().all(|change| change.subject != earlier.subject));
-        state.changes.extend(changes);
-        self.warnings.send_replace([open_issues, state.changes.clone()].concat());
-        self.book.send_replace(Arc::new(book));
+        state.rebinding_warnings.retain(|earlier| changes.iter().all(|change| change.subject != earlier.subject));
+        state.rebinding_warnings.extend(changes);
+        self.warnings.send_replace([open_issues, state.rebinding_warnings.clone()].concat());
+        self.address_book.send_replace(Arc::new(book));
         Ok(())
     }
 
@@ -186,8 +196,8 @@ impl Names {
     }
 
     /// Returns the current address book, including the names of the desk's own parties.
-    pub fn book(&self) -> Arc<AddressBook> {
-        Arc::clone(&self.book.borrow())
+    pub fn address_book(&self) -> Arc<AddressBook> {
+        Arc::clone(&self.address_book.borrow())
     }
 
     /// Resolves a name, an address or a public key to a party.
@@ -196,12 +206,12 @@ impl Names {
     /// Fails if the text identifies no party. The error names `field`.
     pub fn party(&self, field: &str, text: &str) -> Result<Party, Problem> {
         let reason = |fault: NameFault| self.warning_for(text).unwrap_or_else(|| fault.to_string());
-        self.book().party(text).map_err(|fault| Problem::bad_request(field, reason(fault)))
+        self.address_book().party(text).map_err(|fault| Problem::bad_request(field, reason(fault)))
     }
 
     /// Splits an amount such as `1000.50 USD` into its number and its asset.
     pub(crate) fn split_amount<'a>(&self, field: &str, text: &'a str) -> Result<(&'a str, &'a str), Problem> {
-        amount::split(&self.book(), text).map_err(|reason| Problem::bad_request(field, reason))
+        amount::split(&self.address_book(), text).map_err(|reason| Problem::bad_request(field, reason))
     }
 
     /// Resolves `SYMBOL@ISSUER`, or a symbol from the address book, to an asset type.
@@ -209,11 +219,11 @@ impl Names {
     /// # Errors
     /// Fails if the text identifies no asset. The error names `field`.
     pub fn asset(&self, field: &str, text: &str) -> Result<AssetType, Problem> {
-        self.book().asset(text).map_err(|fault| Problem::bad_request(field, fault.to_string()))
+        self.address_book().asset(text).map_err(|fault| Problem::bad_request(field, fault.to_string()))
     }
 
     /// Whether the desk holds the party's key.
-    pub fn is_own(&self, party: &Party) -> bool {
+    pub fn is_own_party(&self, party: &Party) -> bool {
         self.signers.borrow().contains_key(party)
     }
 
@@ -230,37 +240,38 @@ impl Names {
 
     /// Whether the journal records the party's events.
     pub fn is_followed(&self, party: &Party) -> bool {
-        self.followed.borrow().contains(party)
+        self.followed_parties.borrow().contains(party)
     }
 
-    pub(crate) fn watch_followed(&self) -> watch::Receiver<BTreeSet<Party>> {
-        self.followed.subscribe()
+    pub(crate) fn watch_followed_parties(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.followed_parties.subscribe()
     }
 
     /// Returns the parties whose events the journal records, keyed by display name.
-    pub fn followed_by_name(&self) -> BTreeMap<String, Party> {
-        let book = self.book();
-        self.followed.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
+    pub fn followed_parties_by_name(&self) -> BTreeMap<String, Party> {
+        let book = self.address_book();
+        self.followed_parties.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
     }
 
     /// Starts recording the events of an externally signing party in the journal. Blocks on disk I/O.
     pub fn follow(&self, party: Party) -> Result<(), Problem> {
         let mut state = self.lock();
-        let failed = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
-        let mut listed = read_followed(&*self.disk, &self.followed_file).map_err(|fault| failed(&fault))?;
-        listed.insert(party);
-        let lines: Vec<String> = listed.iter().map(|party| party.address() + "\n").collect();
-        self.disk.write_text(&self.followed_file, &lines.concat()).map_err(|fault| failed(&fault))?;
-        self.followed.send_if_modified(|followed| followed.insert(party));
-        state.external_parties = listed;
+        let disk_error = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
+        let mut listed_parties =
+            read_followed_parties(&*self.disk, &self.followed_parties_file).map_err(|fault| disk_error(&fault))?;
+        listed_parties.insert(party);
+        let lines: Vec<String> = listed_parties.iter().map(|party| party.address() + "\n").collect();
+        self.disk.write_text(&self.followed_parties_file, &lines.concat()).map_err(|fault| disk_error(&fault))?;
+        self.followed_parties.send_if_modified(|followed| followed.insert(party));
+        state.external_parties = listed_parties;
         self.refresh(&mut state).map_err(address_book_error)
     }
 
     pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, EngineError> {
-        self.expect_unblocked(party)?;
+        self.check_unblocked(party)?;
         let signer = self.keys_of(party).map(|keys| -> Arc<dyn Signer> { keys });
         signer.ok_or_else(|| {
-            let name = self.book().party_text(party);
+            let name = self.address_book().party_text(party);
             EngineError::NoKey(self.warning_for(&name).unwrap_or_else(|| format!("the desk holds no key for {name}")))
         })
     }
@@ -272,13 +283,16 @@ impl Names {
     pub fn create_party(&self, name: &str) -> Result<Party, EngineError> {
         let name = AddressBook::valid_name(name).map_err(name_error)?;
         let mut state = self.lock();
-        if let Ok(party) = self.book().party(&name)
-            && state.keys.iter().any(|(key, key_party)| *key_party == party && AddressBook::is_same_name(key, &name))
+        if let Ok(party) = self.address_book().party(&name)
+            && state
+                .parties_by_key_name
+                .iter()
+                .any(|(key, key_party)| *key_party == party && AddressBook::is_same_name(key, &name))
         {
             return Ok(party);
         }
         self.refresh(&mut state).map_err(address_book_error)?;
-        if let Some(reason) = self.key_creation_obstacle(&state.bindings, &name) {
+        if let Some(reason) = self.key_creation_refusal_reason(&state.bindings, &name) {
             return Err(EngineError::NameTaken(reason));
         }
         let signer = self.keys.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
@@ -295,37 +309,37 @@ impl Names {
         // Publish the key before following the party, so that the follower knows that the party has no history. Do both
         // before the name becomes visible.
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
-        self.followed.send_if_modified(|followed| followed.insert(party));
-        state.keys.insert(name, party);
+        self.followed_parties.send_if_modified(|followed| followed.insert(party));
+        state.parties_by_key_name.insert(name, party);
         self.refresh(&mut state).map_err(address_book_error)?;
         Ok(party)
     }
 
-    fn key_creation_obstacle(&self, bindings: &NameBindings, name: &str) -> Option<String> {
-        let taken = |binding: &NameBinding| {
+    fn key_creation_refusal_reason(&self, bindings: &NameBindings, name: &str) -> Option<String> {
+        let name_taken_message = |binding: &NameBinding| {
             let (name, address) = (quoted_text(&binding.name), binding.party.address());
-            match self.book().entry(&binding.name) {
+            match self.address_book().entry(&binding.name) {
                 Some(_) => {
                     format!("{name} already refers to {address}. If another desk created its key, restart this desk")
                 }
                 None => format!("{name} previously referred to {address}. {REBINDING_ADVICE}"),
             }
         };
-        let lost = || {
+        let missing_key_message = || {
             let warning = self.warnings().into_iter().find(|it| matches!(it.subject, WarningSubject::Party(_)))?;
             Some(format!("cannot create a key while {}", warning.text))
         };
-        self.warning_for(name).or_else(|| bindings.get(name).map(taken)).or_else(lost)
+        self.warning_for(name).or_else(|| bindings.get(name).map(name_taken_message)).or_else(missing_key_message)
     }
 
     /// Applies `change` to the address book and saves its file. Blocks on disk I/O.
-    pub fn update_book(
+    pub fn update_address_book(
         &self,
         change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>,
     ) -> Result<(), EngineError> {
         let mut state = self.lock();
         self.refresh(&mut state).map_err(address_book_error)?;
-        let before = self.book();
+        let before = self.address_book();
         let mut book = AddressBook::clone(&before);
         change(&mut book).map_err(name_error)?;
         if book != *before {
@@ -342,7 +356,7 @@ impl Names {
         loop {
             ticks.tick().await;
             let (disk, file) = (Arc::clone(&self.disk), self.address_book_file.clone());
-            let now = self.disk.run(move || disk.modified(&file).ok()).await.ok().flatten();
+            let now = self.disk.run(move || disk.modified_at(&file).ok()).await.ok().flatten();
             if now == modified {
                 continue;
             }
@@ -365,7 +379,7 @@ fn read_party_files(
     for (name, file) in keys.party_files()? {
         let file = file?;
         if *own_parties.entry(name.clone()).or_insert(file.party) != file.party {
-            return Err(DeskFault::Settings(format!(
+            return Err(DeskFault::InvalidSettings(format!(
                 "{name}.key and {name}.party belong to different parties: rename one of the files"
             )));
         }
@@ -385,7 +399,7 @@ fn initial_bindings(
     for (name, party) in keys.iter().filter(|(_, party)| previous_parties.contains(party)) {
         bindings.insert(NameBinding { name: name.clone(), party: *party, is_own: true });
     }
-    bindings.lost_parties = previous_parties - present;
+    bindings.unnamed_keyless_parties = previous_parties - present;
     bindings
 }
 
@@ -394,7 +408,7 @@ fn address_book_error(fault: impl std::fmt::Display) -> Problem {
 }
 
 /// Reads the list of followed parties, which has one address per line.
-fn read_followed(disk: &dyn DeskDisk, file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
+fn read_followed_parties(disk: &dyn DeskDisk, file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
     let text = match disk.read_text(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text.map_err(|fault| DeskFault::file(file, fault))?,

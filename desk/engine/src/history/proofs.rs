@@ -22,7 +22,7 @@ use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, 
 use crate::model::record::SettlementRecord;
 
 /// The maximum number of transactions whose proofs are fetched and then stored in one journal commit.
-const ROUND_TRANSACTIONS_MAX: usize = 128;
+const PROOFS_PER_COMMIT_MAX: usize = 128;
 /// The maximum number of proofs that are fetched concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 8;
 /// The archiver's pause once it has fetched all available proofs. The pause is far below the shortest retention period
@@ -52,7 +52,7 @@ pub struct ProofArchiver {
     client: Client,
     journal: Arc<Journal>,
     follower: Arc<Follower>,
-    dispute: Mutex<Option<DisputedProof>>,
+    first_disputed_proof: Mutex<Option<DisputedProof>>,
 }
 
 /// The earliest archived proof with a REFUTED or INCONCLUSIVE verdict. The archiver's saved position does not move past
@@ -63,7 +63,7 @@ struct DisputedProof {
     transaction: TransactionId,
     sequence: Sequence,
     /// The log position from which attestations for later transactions are fetched next.
-    next: Sequence,
+    resume_position: Sequence,
 }
 
 /// The work that remains after one iteration of the proof archiver.
@@ -72,7 +72,7 @@ enum Backlog {
     None,
     /// Some attestations do not exist yet.
     AwaitingAttestations,
-    More,
+    MoreToFetch,
 }
 
 impl ProofArchiver {
@@ -81,7 +81,7 @@ impl ProofArchiver {
             client: client.clone(),
             journal: Arc::clone(journal),
             follower: Arc::clone(follower),
-            dispute: Mutex::default(),
+            first_disputed_proof: Mutex::default(),
         }
     }
 
@@ -91,18 +91,19 @@ impl ProofArchiver {
     /// # Errors
     /// Fails with error 308 if the proof was pruned before the desk archived it. Also fails if no node responds and the
     /// proof is not archived.
-    pub async fn for_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
+    pub async fn proof_for_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
         Ok(self.event_proof(record, true).await?.proof)
     }
 
     async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<ArchivedProof, Problem> {
-        let archived = self.journal.proof_at(record.sequence()).await?;
-        let archived = archived.filter(|archived| archived.proof.receipt.record.transaction == record.transaction);
-        if let Some(archived) = archived.as_ref().filter(|_| self.follower.outage().is_some()) {
-            return Ok(archived.clone());
+        let archived_proof = self.journal.proof_at(record.sequence()).await?;
+        let archived_proof = archived_proof
+            .filter(|archived_proof| archived_proof.proof.receipt.record.transaction == record.transaction);
+        if let Some(archived_proof) = archived_proof.as_ref().filter(|_| self.follower.outage_reason().is_some()) {
+            return Ok(archived_proof.clone());
         }
-        self.proof_from_ledger(&record.transaction, is_attested).await.or_else(|problem| match archived {
-            Some(archived) => Ok(archived),
+        self.proof_from_ledger(&record.transaction, is_attested).await.or_else(|problem| match archived_proof {
+            Some(archived_proof) => Ok(archived_proof),
             None if is_pruned(&problem) => Err(Problem {
                 message: format!(
                     "the proof of transaction {} is unavailable: the ledger pruned it before this desk had fetched \
@@ -127,7 +128,7 @@ impl ProofArchiver {
     /// # Errors
     /// Fails if the last event's proof was pruned before the desk archived it, or if no node responds and a proof is
     /// not archived.
-    pub async fn for_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+    pub async fn proofs_for_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, true).await
     }
 
@@ -164,19 +165,23 @@ impl ProofArchiver {
     /// Builds the proof file of a settlement, given its events from oldest to newest.
     pub async fn proof_file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
         let absent = || Problem::new(ProblemKind::NotFound, "the settlement has no event");
-        let last = events.last().ok_or_else(absent)?;
-        let payment =
-            last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
-        let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).unwrap_or(*last.transaction.as_bytes());
-        let (proofs, descriptions) = futures::join!(self.for_settlement(events), self.descriptions(last));
+        let last_event = events.last().ok_or_else(absent)?;
+        let payment = last_event
+            .references
+            .first()
+            .map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
+        let subject =
+            last_event.terms.map(|terms| *terms.as_bytes()).or(payment).unwrap_or(*last_event.transaction.as_bytes());
+        let (proofs, descriptions) =
+            futures::join!(self.proofs_for_settlement(events), self.asset_descriptions(last_event));
         let SettlementProofs { transactions, statements, .. } = proofs?;
         Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))
     }
 
     /// Returns the signed descriptions of a settlement's assets, or none if no node responds. An archived proof is
     /// valid without them.
-    pub async fn descriptions(&self, record: &SettlementRecord) -> Vec<SignedDescription> {
-        if self.follower.outage().is_some() {
+    pub async fn asset_descriptions(&self, record: &SettlementRecord) -> Vec<SignedDescription> {
+        if self.follower.outage_reason().is_some() {
             return Vec::new();
         }
         let found = self.client.signed_descriptions(record.legs.iter().map(|leg| leg.asset).collect()).await;
@@ -187,25 +192,27 @@ impl ProofArchiver {
 
     /// Archives all outstanding proofs without pausing. Used when the desk is about to stop.
     pub async fn archive_all(&self) -> Result<(), Problem> {
-        while self.archive_round().await? == Backlog::More {}
+        while self.archive_next_proofs().await? == Backlog::MoreToFetch {}
         Ok(())
     }
 
     pub(crate) async fn run(&self) -> ! {
-        let mut reached = self.follower.watch_reached_batch();
+        let mut last_written_batch = self.follower.watch_last_written_batch();
         loop {
-            reached.mark_unchanged();
+            last_written_batch.mark_unchanged();
             let started_at = Instant::now();
-            match self.archive_round().await {
-                Ok(Backlog::More) => {
+            match self.archive_next_proofs().await {
+                Ok(Backlog::MoreToFetch) => {
                     let pause = (started_at.elapsed() * THROTTLE_FACTOR).min(THROTTLE_PAUSE_MAX);
                     if !self.is_retention_short().await {
                         sleep(pause).await;
                     }
                     continue;
                 }
-                Ok(Backlog::None) => drop(reached.changed().await),
-                Ok(Backlog::AwaitingAttestations) => drop(timeout(ATTESTATION_INTERVAL, reached.changed()).await),
+                Ok(Backlog::None) => drop(last_written_batch.changed().await),
+                Ok(Backlog::AwaitingAttestations) => {
+                    drop(timeout(ATTESTATION_INTERVAL, last_written_batch.changed()).await)
+                }
                 Err(problem) => tracing::debug!(%problem, "proofs cannot be fetched at the moment"),
             }
             sleep(IDLE_PAUSE).await;
@@ -219,24 +226,25 @@ impl ProofArchiver {
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
     }
 
-    async fn archive_round(&self) -> Result<Backlog, Problem> {
-        let pending = self.journal.pending_proofs(ProofStage::Receipts, None, ROUND_TRANSACTIONS_MAX).await?;
-        let is_needed = |next: &PendingProof| next.attestations.is_none() && next.batch > 0;
-        if let Some((proofs, next)) = self.fetch(ProofStage::Receipts, &pending, is_needed).await? {
+    async fn archive_next_proofs(&self) -> Result<Backlog, Problem> {
+        let pending = self.journal.pending_proofs(ProofStage::Receipts, None, PROOFS_PER_COMMIT_MAX).await?;
+        let is_needed = |next: &PendingProof| next.attestation_count.is_none() && next.batch > 0;
+        if let Some((proofs, next)) = self.fetch_pending_proofs(ProofStage::Receipts, &pending, is_needed).await? {
             self.journal.store_proofs(ProofStage::Receipts, proofs, next).await?;
         }
-        let receipts = if pending.len() == ROUND_TRANSACTIONS_MAX { Backlog::More } else { Backlog::None };
-        let attestations = self.attestation_round().await?;
-        let disputes = if self.dispute.lock().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
+        let receipts = if pending.len() == PROOFS_PER_COMMIT_MAX { Backlog::MoreToFetch } else { Backlog::None };
+        let attestations = self.archive_next_attestations().await?;
+        let disputes =
+            if self.first_disputed_proof.lock().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
         Ok(receipts.max(attestations).max(disputes))
     }
 
     /// Fetches the earliest proof with a REFUTED or INCONCLUSIVE verdict again. Returns `None` if there is no such
     /// proof, or if the ledger has since superseded the verdict or pruned the proof.
-    async fn open_dispute(&self) -> Result<Option<DisputedProof>, Problem> {
-        let Some(dispute) = *self.dispute.lock() else { return Ok(None) };
+    async fn recheck_disputed_proof(&self) -> Result<Option<DisputedProof>, Problem> {
+        let Some(dispute) = *self.first_disputed_proof.lock() else { return Ok(None) };
         let open = self.retained_proof(&dispute.transaction).await?.filter(is_disputed).map(|_| dispute);
-        *self.dispute.lock() = open;
+        *self.first_disputed_proof.lock() = open;
         Ok(open)
     }
 
@@ -247,11 +255,10 @@ impl ProofArchiver {
         }
     }
 
-    async fn attestation_round(&self) -> Result<Backlog, Problem> {
-        let dispute = self.open_dispute().await?;
-        let skip_to = dispute.map(|dispute| dispute.next);
-        let mut pending =
-            self.journal.pending_proofs(ProofStage::Attestations, skip_to, ROUND_TRANSACTIONS_MAX).await?;
+    async fn archive_next_attestations(&self) -> Result<Backlog, Problem> {
+        let dispute = self.recheck_disputed_proof().await?;
+        let skip_to = dispute.map(|dispute| dispute.resume_position);
+        let mut pending = self.journal.pending_proofs(ProofStage::Attestations, skip_to, PROOFS_PER_COMMIT_MAX).await?;
         if pending.is_empty() {
             return Ok(Backlog::None);
         }
@@ -262,17 +269,21 @@ impl ProofArchiver {
         };
         let found = pending.len();
         pending.retain(|next| next.batch <= attested_batch);
-        let is_needed = |next: &PendingProof| next.attestations.is_some_and(|archived| archived < required);
-        if let Some((proofs, next)) = self.fetch(ProofStage::Attestations, &pending, is_needed).await? {
-            let dispute = dispute.map(|earlier| DisputedProof { next, ..earlier }).or_else(|| {
+        let is_needed = |next: &PendingProof| next.attestation_count.is_some_and(|archived| archived < required);
+        if let Some((proofs, next)) = self.fetch_pending_proofs(ProofStage::Attestations, &pending, is_needed).await? {
+            let dispute = dispute.map(|earlier| DisputedProof { resume_position: next, ..earlier }).or_else(|| {
                 let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
-                Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
+                Some(DisputedProof {
+                    transaction: record.transaction,
+                    sequence: record.sequence,
+                    resume_position: next,
+                })
             });
             self.journal.store_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
-            *self.dispute.lock() = dispute;
+            *self.first_disputed_proof.lock() = dispute;
         }
         Ok(match pending.len() {
-            ROUND_TRANSACTIONS_MAX => Backlog::More,
+            PROOFS_PER_COMMIT_MAX => Backlog::MoreToFetch,
             done if done < found => Backlog::AwaitingAttestations,
             _ => Backlog::None,
         })
@@ -280,15 +291,16 @@ impl ProofArchiver {
 
     /// Fetches the pending proofs that the ledger has not pruned, and returns them with the log position at which
     /// fetching resumes. Returns `None` if no proof is pending.
-    async fn fetch(
+    async fn fetch_pending_proofs(
         &self,
         stage: ProofStage,
         pending: &[PendingProof],
         is_needed: impl Fn(&PendingProof) -> bool,
     ) -> Result<Option<(Vec<ArchivedProof>, Sequence)>, Problem> {
         let Some(last) = pending.last() else { return Ok(None) };
-        let needed: Vec<PendingProof> = pending.iter().copied().filter(is_needed).collect();
-        let fetches = stream::iter(needed).map(|next| async move { self.retained_proof(&next.transaction).await });
+        let needed_proofs: Vec<PendingProof> = pending.iter().copied().filter(is_needed).collect();
+        let fetches =
+            stream::iter(needed_proofs).map(|next| async move { self.retained_proof(&next.transaction).await });
         let found: Vec<Option<ArchivedProof>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {

@@ -32,16 +32,16 @@ use super::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
-use crate::history::names::Names;
-use crate::model::record::time_text;
+use crate::history::names::NameRegistry;
+use crate::model::record::format_rfc3339;
 use crate::model::visibility::Visibility;
 
 pub use ledger::books::{AssetBalance, AssetBalances, MinorUnits};
 pub use movement::{Movement, MovementKind, Posting};
-use recorder::{Recorder, RecordingStart};
+use recorder::{MovementRecorder, RecordingStart};
 pub use store::MovementGap;
 pub(crate) use store::MovementStore;
-use store::{HistoryCut, MovementTables};
+use store::{HistoryBoundary, MovementTables};
 
 /// The maximum number of balance movements in one statement, which is built in memory. A statement may exceed the limit
 /// to keep the movements of one millisecond together.
@@ -50,8 +50,8 @@ const MOVEMENTS_MAX: usize = 100_000;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times a statement request polls for a ledger head that a majority of voters has signed. Nodes sign each
 /// other's heads five times a second.
-const SIGNATURE_ATTEMPTS: u32 = 10;
-const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
+const SIGNED_HEAD_POLLS_MAX: u32 = 10;
+const SIGNED_HEAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A request for a statement. If `from` equals `to`, the statement has only the balances at that time.
 #[derive(Debug, Clone)]
@@ -72,13 +72,13 @@ pub struct StatementRequest {
 
 impl StatementRequest {
     /// Requests all movements of a party in a period.
-    pub const fn between(party: Party, from: Option<LogTime>, to: Option<LogTime>) -> Self {
+    pub const fn for_period(party: Party, from: Option<LogTime>, to: Option<LogTime>) -> Self {
         Self { party, from, to, limit: None, skip_gaps: false }
     }
 
     /// Requests a party's balances at `time`, or now if `time` is `None`.
-    pub fn at(party: Party, time: Option<LogTime>) -> Self {
-        Self::between(party, Some(time.unwrap_or(LogTime::from_unix_millis(u64::MAX))), time)
+    pub fn balances_at(party: Party, time: Option<LogTime>) -> Self {
+        Self::for_period(party, Some(time.unwrap_or(LogTime::from_unix_millis(u64::MAX))), time)
     }
 }
 
@@ -96,11 +96,11 @@ pub struct Statement {
     /// The signed head as of which the statement is valid. It covers everything acknowledged before the request.
     pub head: SignedHead,
     /// The party's balances at `from`.
-    pub opening: AssetBalances,
+    pub opening_balances: AssetBalances,
     /// The period's postings, in log order.
     pub postings: Vec<Posting>,
     /// The party's balances at `to`.
-    pub closing: AssetBalances,
+    pub closing_balances: AssetBalances,
     /// The parts of the requested period that the ledger pruned before the desk had recorded their movements.
     pub gaps: Vec<MovementGap>,
     /// Whether the statement was cut short by its limit. The next part starts at `to`.
@@ -118,16 +118,16 @@ impl Statement {
         self.postings.iter().flat_map(|posting| posting.movements.iter().map(move |movement| (posting, movement)))
     }
 
-    fn adds_up(&self) -> bool {
-        let mut balances = self.opening.clone();
+    fn is_balanced(&self) -> bool {
+        let mut balances = self.opening_balances.clone();
         self.movements()
             .for_each(|(_, movement)| ledger::books::add_to_balance(&mut balances, movement.asset, movement.change));
-        balances == self.closing
+        balances == self.closing_balances
     }
 
     /// Converts a log time to a position in the ledger's history, no later than the statement's ledger head.
-    fn cut_at(&self, time: LogTime) -> HistoryCut {
-        HistoryCut::at(time).min(HistoryCut(self.head.head.log_time, self.head.head.size))
+    fn boundary_at(&self, time: LogTime) -> HistoryBoundary {
+        HistoryBoundary::from_time(time).min(HistoryBoundary(self.head.head.log_time, self.head.head.size))
     }
 
     /// Shortens the period so that neither end is inside a gap in the recorded history. Without `skip_gaps`, refuses
@@ -148,14 +148,14 @@ impl Statement {
             return Ok(());
         }
         let earlier = (blocking_gap.from.time > LogTime::ZERO)
-            .then(|| format!("up to {}, or ", time_text(blocking_gap.from.time)));
+            .then(|| format!("up to {}, or ", format_rfc3339(blocking_gap.from.time)));
         let reason = format!(
             "the balances at that time are not known: the ledger pruned batches {} to {} before this desk had read \
              them. Specify times {}from {} onwards, or query a desk that has them",
             blocking_gap.from.batch,
             blocking_gap.until.batch - 1,
             earlier.unwrap_or_default(),
-            time_text(blocking_gap.until.time.plus_millis(1)),
+            format_rfc3339(blocking_gap.until.time.plus_millis(1)),
         );
         Err(Problem {
             resource: Some(("moment".to_owned(), "gap".to_owned())),
@@ -168,7 +168,7 @@ impl Statement {
     /// the remainder can be requested by its start time.
     fn load(&mut self, tables: &MovementTables<'_>, limit: usize) -> rusqlite::Result<()> {
         let (mut postings, mut count, mut end) = (Vec::<Posting>::new(), 0, None);
-        tables.visit_postings(&self.party, (self.cut_at(self.from), self.cut_at(self.to)), |posting| {
+        tables.visit_postings(&self.party, (self.boundary_at(self.from), self.boundary_at(self.to)), |posting| {
             let is_later = postings.last().is_some_and(|last| last.time < posting.time);
             if count >= limit && is_later && !self.gaps.iter().any(|gap| gap.covers(posting.time)) {
                 end = Some(posting.time);
@@ -180,13 +180,11 @@ impl Statement {
         })?;
         (self.to, self.has_more) = (end.unwrap_or(self.to), end.is_some());
         self.gaps.retain(|gap| end.is_none_or(|end| gap.from.time < end));
-        let (from, to) = (self.cut_at(self.from), self.cut_at(self.to));
-        for gap in self
-            .gaps
-            .iter()
-            .filter(|gap| from < HistoryCut::from_point(&gap.until) && HistoryCut::from_point(&gap.until) <= to)
-        {
-            let sums = gap.change.iter().flatten();
+        let (from, to) = (self.boundary_at(self.from), self.boundary_at(self.to));
+        for gap in self.gaps.iter().filter(|gap| {
+            from < HistoryBoundary::from_point(&gap.until) && HistoryBoundary::from_point(&gap.until) <= to
+        }) {
+            let sums = gap.net_change.iter().flatten();
             let movements: Vec<Movement> =
                 sums.map(|(asset, change)| Movement::without_event(MovementKind::Gap, *asset, *change)).collect();
             if !movements.is_empty() {
@@ -195,7 +193,8 @@ impl Statement {
                 postings.insert(index, Posting { time, sequence, batch, transaction: None, movements });
             }
         }
-        (self.opening, self.closing) = (tables.balances(&self.party, from)?, tables.balances(&self.party, to)?);
+        (self.opening_balances, self.closing_balances) =
+            (tables.balances(&self.party, from)?, tables.balances(&self.party, to)?);
         self.postings = postings;
         Ok(())
     }
@@ -203,20 +202,20 @@ impl Statement {
 
 /// Records the movements of the desk's parties, and generates statements from them.
 #[derive(Debug)]
-pub struct Statements {
+pub struct StatementService {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
     calendar: Arc<Calendar>,
-    recorder: Recorder,
+    recorder: MovementRecorder,
 }
 
-impl Statements {
+impl StatementService {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         follower: &Arc<Follower>,
         holdings: &Arc<Holdings>,
         calendar: &Arc<Calendar>,
@@ -228,7 +227,7 @@ impl Statements {
             names: Arc::clone(names),
             follower: Arc::clone(follower),
             calendar: Arc::clone(calendar),
-            recorder: Recorder::new(client, journal, names, follower, holdings, store),
+            recorder: MovementRecorder::new(client, journal, names, follower, holdings, store),
         }
     }
 
@@ -237,9 +236,9 @@ impl Statements {
     /// # Errors
     /// Fails if the caller may not see the party, the desk does not follow the party, the period is too long, no node
     /// responds, or the desk is behind the ledger. Fails with error 308 if the period starts or ends in a gap.
-    pub async fn statement(&self, visibility: &Visibility, request: StatementRequest) -> Result<Statement, Problem> {
+    pub async fn generate(&self, visibility: &Visibility, request: StatementRequest) -> Result<Statement, Problem> {
         let StatementRequest { party, from, to, limit, skip_gaps } = request;
-        self.expect_followed(visibility, &party)?;
+        self.check_party_readable(visibility, &party)?;
         if from.zip(to).is_some_and(|(from, to)| to < from) {
             return Err(Problem::bad_request("to", "is before `from`"));
         }
@@ -251,13 +250,23 @@ impl Statements {
         }
         drop(self.calendar.refresh().await);
         let head = self.signed_head().await?;
-        self.until_recorded(head.head.batch, &party).await?;
+        self.wait_until_recorded(head.head.batch, &party).await?;
         let now = self.calendar.timestamp().max(head.head.log_time.plus_millis(1));
         let to = to.map_or(now, |to| to.min(now));
         let from = from.unwrap_or(LogTime::ZERO).min(to);
         let (opening, postings, closing, gaps) = Default::default();
-        let mut statement =
-            Statement { party, from, to, period_end: to, head, opening, postings, closing, gaps, has_more: false };
+        let mut statement = Statement {
+            party,
+            from,
+            to,
+            period_end: to,
+            head,
+            opening_balances: opening,
+            postings,
+            closing_balances: closing,
+            gaps,
+            has_more: false,
+        };
         let read = self.recorder.store.run(move |tables| {
             let batch = statement.head.head.batch;
             if !tables.has_balances_after(&party, batch)? {
@@ -273,54 +282,57 @@ impl Statements {
             statement.load(tables, limit.unwrap_or(MOVEMENTS_MAX).min(MOVEMENTS_MAX)).map(|()| Ok(statement))
         });
         let mut statement = read.await??;
-        self.journal.expect_verified()?;
+        self.journal.check_verified()?;
         if statement.has_more && limit.is_none() {
             let reason = format!(
                 "the statement would have more than {MOVEMENTS_MAX} movements: end it at {}, and begin the next \
                  statement there",
-                time_text(statement.to)
+                format_rfc3339(statement.to)
             );
             return Err(Problem::bad_request("to", reason));
         }
-        if !statement.adds_up() {
+        if !statement.is_balanced() {
             let reason =
                 "the movements do not add up to the balances, so movements.sqlite is corrupt: restore it from a backup";
             return Err(Problem::new(ProblemKind::Internal, reason));
         }
         if is_injected(InjectedBug::StatementOmitsMovements) {
-            statement.postings.iter_mut().for_each(|posting| posting.movements.retain(|moved| moved.event.is_some()));
+            statement
+                .postings
+                .iter_mut()
+                .for_each(|posting| posting.movements.retain(|moved| moved.event_position.is_some()));
         }
         Ok(statement)
     }
 
     /// Waits until the movements of all batches in the journal are recorded. Used when the desk is about to stop.
-    pub async fn record_all(&self) {
-        self.recorder.until_recorded(self.follower.reached_batch(), None).await;
+    pub async fn wait_until_all_recorded(&self) {
+        self.recorder.wait_until_recorded(self.follower.last_written_batch(), None).await;
     }
 
     /// Captures the ledger head and the parties from which the recording of movements starts. Call this before the desk
     /// accepts instructions.
-    pub(crate) async fn start(&self) -> RecordingStart {
-        self.recorder.start().await
+    pub(crate) async fn capture_recording_start(&self) -> RecordingStart {
+        self.recorder.capture_recording_start().await
     }
 
     pub(crate) async fn run_recorder(&self, start: RecordingStart) -> ! {
         self.recorder.run(start).await
     }
 
-    fn expect_followed(&self, visibility: &Visibility, party: &Party) -> Result<(), Problem> {
-        if !visibility.includes(party) {
+    fn check_party_readable(&self, visibility: &Visibility, party: &Party) -> Result<(), Problem> {
+        if !visibility.includes_party(party) {
             return Err(Problem::new(ProblemKind::Forbidden, "the caller sees only its own parties"));
         }
         if !self.names.is_followed(party) {
             let reason = format!(
                 "the desk does not record movements for {}. It records them only for its own parties, and for \
                  parties added through POST /v1/parties with \"follow\": true",
-                self.names.book().party_text(party)
+                self.names.address_book().party_text(party)
             );
             return Err(Problem::new(ProblemKind::NotFound, reason));
         }
-        self.names.expect_readable(party)
+        self.names.check_readable(party)
     }
 
     /// Returns a head that covers everything acknowledged before the call. Waits briefly for a majority's signatures,
@@ -329,8 +341,8 @@ impl Statements {
         let newest = self.client.head(Consistency::Linearizable).await?;
         let voters = self.client.cluster().await?.members.iter().filter(|member| member.voter).count();
         let has_majority = |signed: &SignedHead| signed.signatures.len() > voters / 2;
-        for _ in (0..SIGNATURE_ATTEMPTS).filter(|_| !has_majority(&newest) && newest.head.batch > 0) {
-            sleep(SIGNATURE_PAUSE).await;
+        for _ in (0..SIGNED_HEAD_POLLS_MAX).filter(|_| !has_majority(&newest) && newest.head.batch > 0) {
+            sleep(SIGNED_HEAD_POLL_INTERVAL).await;
             let signed = self.client.head(Consistency::Local).await?;
             if signed.head.batch >= newest.head.batch && has_majority(&signed) {
                 return Ok(signed);
@@ -339,11 +351,11 @@ impl Statements {
         Ok(newest)
     }
 
-    async fn until_recorded(&self, batch: u64, party: &Party) -> Result<(), Problem> {
-        self.journal.expect_verified()?;
-        timeout(CATCH_UP_TIMEOUT, self.recorder.until_recorded(batch, Some(party))).await.map_err(|_elapsed| {
+    async fn wait_until_recorded(&self, batch: u64, party: &Party) -> Result<(), Problem> {
+        self.journal.check_verified()?;
+        timeout(CATCH_UP_TIMEOUT, self.recorder.wait_until_recorded(batch, Some(party))).await.map_err(|_elapsed| {
             let cause =
-                self.recorder.recorded.borrow().problem.as_ref().map(|problem| format!(" ({})", problem.message));
+                self.recorder.status.borrow().last_error.as_ref().map(|problem| format!(" ({})", problem.message));
             let reason =
                 format!("the desk is still reading the party's movements{}: retry later", cause.unwrap_or_default());
             Problem::new(ProblemKind::StaleRead, reason)

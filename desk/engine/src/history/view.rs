@@ -10,12 +10,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::base::error::EngineError;
-use crate::history::assets::{AssetDecimals, Assets};
+use crate::history::assets::{AssetCache, AssetDecimals};
 use crate::history::lookup::FoundSettlement;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
-use crate::model::position::ReaderPosition;
-use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, time_text};
+use crate::model::position::JournalCursor;
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, format_rfc3339};
 
 /// A payment, an issue or a swap, as of its last event.
 #[derive(Debug, Serialize, ToSchema)]
@@ -62,7 +62,7 @@ pub struct SettlementView {
 
 impl SettlementView {
     /// Returns the amount that `party` delivers, followed by the amount that it receives.
-    pub(crate) fn amounts_of(&self, party: &Party) -> [Option<&str>; 2] {
+    pub(crate) fn delivered_and_received(&self, party: &Party) -> [Option<&str>; 2] {
         [true, false]
             .map(|pays| self.legs.iter().find(|leg| (leg.payer_key == *party) == pays).map(|leg| leg.amount.as_str()))
     }
@@ -97,16 +97,16 @@ struct GivenReferenceView {
 #[derive(Debug)]
 pub struct Presenter {
     client: Client,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     warnings: Arc<PruningWarnings>,
 }
 
 impl Presenter {
     pub(crate) fn new(
         client: &Client,
-        names: &Arc<Names>,
-        assets: &Arc<Assets>,
+        names: &Arc<NameRegistry>,
+        assets: &Arc<AssetCache>,
         warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
         let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
@@ -120,22 +120,22 @@ impl Presenter {
 
     /// Builds the view of a settlement, showing the viewer's reference if the viewer has one.
     pub async fn view(&self, record: &SettlementRecord, viewer: Option<Party>) -> Result<SettlementView, Problem> {
-        let decimals = self.assets.decimals_in(std::slice::from_ref(record)).await?;
-        Ok(self.view_with(&decimals, record, viewer).await)
+        let decimals = self.assets.decimals_for_settlements(std::slice::from_ref(record)).await?;
+        Ok(self.view_with_decimals(&decimals, record, viewer).await)
     }
 
-    async fn view_with(
+    async fn view_with_decimals(
         &self,
         decimals: &AssetDecimals,
         record: &SettlementRecord,
         viewer: Option<Party>,
     ) -> SettlementView {
-        let (book, mut legs) = (self.names.book(), Vec::with_capacity(record.legs.len()));
+        let (book, mut legs) = (self.names.address_book(), Vec::with_capacity(record.legs.len()));
         for leg in &record.legs {
             legs.push(SettlementLegView {
                 payer: book.party_text(&leg.payer),
                 receiver: book.party_text(&leg.receiver),
-                amount: self.assets.amount_text_with(decimals.for_asset(&leg.asset), &leg.asset, leg.quantity),
+                amount: self.assets.amount_text_with_decimals(decimals.for_asset(&leg.asset), &leg.asset, leg.quantity),
                 asset: leg.asset.to_string(),
                 payer_key: leg.payer,
                 minor_units: leg.quantity.to_string(),
@@ -157,14 +157,14 @@ impl Presenter {
             legs,
             references: references.collect(),
             terms: record.terms.map(|terms| terms.to_string()),
-            expires_at: record.allocations.iter().map(|(_, locked)| locked.expires_at).min().map(time_text),
+            expires_at: record.allocations.iter().map(|(_, locked)| locked.expires_at).min().map(format_rfc3339),
             transaction: record.transaction.to_string(),
             batch: record.batch,
-            time: time_text(record.time),
-            position: ReaderPosition::from_record(record).to_string(),
+            time: format_rfc3339(record.time),
+            position: JournalCursor::from_record(record).to_string(),
             warnings,
             log_time: record.time,
-            from_state: record.is_from_state(),
+            from_state: record.is_from_ledger_state(),
         }
     }
 
@@ -178,9 +178,11 @@ impl Presenter {
     /// Chooses the reference to display: the viewer's, otherwise that of one of the desk's parties, otherwise any.
     pub fn display_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
         let distance = |party: &Party| (Some(*party) != viewer, !self.names.is_followed(party));
-        let own = OfferReference::from_record(record).filter(|_| record.status() == SettlementStatus::Settled);
-        let given = record.references.iter().map(|(party, reference, _)| (*party, reference.as_str()));
-        let nearest = own.map(|(seller, offer)| (seller, offer.seller_reference)).into_iter().chain(given);
+        let settled_offer =
+            OfferReference::from_record(record).filter(|_| record.status() == SettlementStatus::Settled);
+        let used_references = record.references.iter().map(|(party, reference, _)| (*party, reference.as_str()));
+        let nearest =
+            settled_offer.map(|(seller, offer)| (seller, offer.seller_reference)).into_iter().chain(used_references);
         nearest.min_by_key(|(party, _)| distance(party)).map(|(_, reference)| reference)
     }
 
@@ -190,17 +192,17 @@ impl Presenter {
         records: &[SettlementRecord],
         viewer: Option<Party>,
     ) -> Result<Vec<SettlementView>, Problem> {
-        let decimals = self.assets.decimals_in(records).await?;
+        let decimals = self.assets.decimals_for_settlements(records).await?;
         let mut views = Vec::with_capacity(records.len());
         for record in records {
-            views.push(self.view_with(&decimals, record, viewer).await);
+            views.push(self.view_with_decimals(&decimals, record, viewer).await);
         }
         Ok(views)
     }
 
     /// Formats a leg's payer, amount and receiver.
     pub(crate) async fn format_leg_parts(&self, leg: &Leg) -> Result<[String; 3], Problem> {
-        let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.book());
+        let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.address_book());
         Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
     }
 
@@ -217,14 +219,16 @@ impl Presenter {
             && let (Ok(required), Ok(free)) =
                 (self.assets.amount_text(asset, required).await, self.assets.amount_text(asset, free).await)
         {
-            return EngineError::Insufficient(format!("{payer} must deliver {required}, but has {free} available"));
+            return EngineError::InsufficientFunds(format!(
+                "{payer} must deliver {required}, but has {free} available"
+            ));
         }
         reason.into()
     }
 
     /// Describes legs in words, such as `alice pays 10.00 USD to bob, and bob pays 1 BOND to alice`.
     pub(crate) async fn legs_text(&self, legs: &[Leg], kind: EventKind) -> Result<String, Problem> {
-        let (book, mut texts) = (self.names.book(), Vec::new());
+        let (book, mut texts) = (self.names.address_book(), Vec::new());
         let verb = if kind == EventKind::Issued { "issues" } else { "pays" };
         for Leg { payer, receiver, asset, quantity } in legs {
             let (payer, receiver) = (book.party_text(payer), book.party_text(receiver));
@@ -242,7 +246,7 @@ impl Presenter {
     /// Describes a transaction in sentences for the person who signs it. The sentences are derived from the
     /// transaction, not from the request.
     pub async fn describe_transaction(&self, body: &Body) -> Result<Vec<String>, Problem> {
-        let (book, mut sentences) = (self.names.book(), Vec::new());
+        let (book, mut sentences) = (self.names.address_book(), Vec::new());
         for event in SettlementEvent::of(body.id(), Sequence::default(), body) {
             let legs = self.legs_text(&event.legs, event.kind).await?;
             match event.kind {
@@ -258,7 +262,7 @@ impl Presenter {
                     book.party_text(&locked.return_to),
                 );
                 sentences.push(match event.kind == EventKind::Proposed {
-                    true => format!("{amount} of {owner} are locked until {}.", time_text(locked.expires_at)),
+                    true => format!("{amount} of {owner} are locked until {}.", format_rfc3339(locked.expires_at)),
                     false => format!("{amount} return to {owner}."),
                 });
             }
@@ -280,7 +284,7 @@ impl Presenter {
             }
         }
         let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
-        if let Some((held, count)) = merged_positions(body) {
+        if let Some((held, count)) = detect_merge_or_split(body) {
             let (asset, owner) = (book.asset_text(&held.asset), book.party_text(&held.owner));
             sentences.push(match count {
                 1 => format!("A position of {asset} is split. All funds stay with {owner}."),
@@ -290,14 +294,14 @@ impl Presenter {
             sentences.push("The remainder of the spent positions is returned as change.".to_owned());
         }
         let ledger = quoted_text(&self.client.cluster().await?.name);
-        sentences.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
+        sentences.push(format!("Valid on the ledger {ledger} until {}.", format_rfc3339(body.valid_until)));
         Ok(sentences)
     }
 }
 
 /// Detects a transaction that only merges or splits one owner's positions in one asset. Returns the first input and the
 /// number of inputs, or `None` for any other transaction.
-fn merged_positions(body: &Body) -> Option<(Position, usize)> {
+fn detect_merge_or_split(body: &Body) -> Option<(Position, usize)> {
     let Intent::Movements(movements) = &body.intent else { return None };
     let Contract::Position(first) = movements.inputs.first()?.contract else { return None };
     let mut contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);

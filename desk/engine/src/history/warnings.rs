@@ -12,8 +12,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::history::follower::Follower;
-use crate::history::names::Names;
-use crate::model::record::{SettlementRecord, time_text};
+use crate::history::names::NameRegistry;
+use crate::model::record::{SettlementRecord, format_rfc3339};
 
 /// How long to wait for the ledger's response, and how long to back off after a failure.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct PruningWarnings {
     client: Client,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
     /// The cached result of asking the ledger which references it has pruned. The lock is held during the query, so
     /// that all waiting callers share one response.
@@ -33,12 +33,12 @@ pub struct PruningWarnings {
 struct ReferenceRetention {
     /// The ledger's latest batch at the time of the last successful query, or `None` before the first.
     batch: Option<u64>,
-    pruned: Option<ForgottenReferences>,
+    pruned_references: Option<ForgottenReferences>,
     backoff_until: Option<Instant>,
 }
 
 impl PruningWarnings {
-    pub(crate) fn new(client: &Client, names: &Arc<Names>, follower: &Arc<Follower>) -> Arc<Self> {
+    pub(crate) fn new(client: &Client, names: &Arc<NameRegistry>, follower: &Arc<Follower>) -> Arc<Self> {
         let (names, follower) = (Arc::clone(names), Arc::clone(follower));
         Arc::new(Self { client: client.clone(), names, follower, retention: Mutex::default() })
     }
@@ -47,7 +47,7 @@ impl PruningWarnings {
     /// references of `viewer` and the desk's parties are checked.
     pub async fn for_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
         let parties = record.references.iter().map(|(party, ..)| *party);
-        self.for_batches_before(
+        self.warnings_before_batch(
             parties.filter(|party| Some(*party) == viewer || self.names.is_followed(party)),
             record.batch,
         )
@@ -57,12 +57,12 @@ impl PruningWarnings {
     /// Returns a warning if a reference of `parties` that appears unused may have been used in pruned history. The
     /// check covers all batches up to the end of the journal.
     pub async fn for_unused_reference(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
-        self.for_batches_before(parties, self.follower.reached_batch() + 1).await
+        self.warnings_before_batch(parties, self.follower.last_written_batch() + 1).await
     }
 
     /// Returns at most one warning, if references that `parties` used before `batch` may be missing from both the
     /// journal and the ledger.
-    async fn for_batches_before(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
+    async fn warnings_before_batch(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
         let mut parties: Vec<Party> =
             parties.into_iter().filter(|it| !self.follower.has_complete_history(it, batch)).collect();
         if parties.is_empty() {
@@ -74,12 +74,12 @@ impl PruningWarnings {
             Some(None) => return Vec::new(),
             Some(Some(pruned)) => {
                 parties.retain(|party| !self.follower.has_complete_history(party, pruned.before_batch.min(batch)));
-                format!("the ledger has pruned references from before {}", time_text(pruned.until))
+                format!("the ledger has pruned references from before {}", format_rfc3339(pruned.until))
             }
             None => "the ledger does not report whether it has pruned references".to_owned(),
         };
         parties.dedup();
-        let names: Vec<String> = parties.iter().map(|party| self.names.book().party_text(party)).collect();
+        let names: Vec<String> = parties.iter().map(|party| self.names.address_book().party_text(party)).collect();
         let warning = format!(
             "{cause}, and this desk's journal does not cover all of that period for {}, so the reference may have \
              settled before. Check your own records",
@@ -92,7 +92,7 @@ impl PruningWarnings {
     async fn pruned_references(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
         let mut retention = self.retention.lock().await;
         if retention.batch >= Some(batch) {
-            return Some(retention.pruned);
+            return Some(retention.pruned_references);
         }
         if retention.backoff_until.is_none_or(|until| until <= Instant::now()) {
             if let Ok(Ok(status)) =
@@ -100,7 +100,7 @@ impl PruningWarnings {
             {
                 *retention = ReferenceRetention {
                     batch: Some(status.head.batch),
-                    pruned: status.forgotten,
+                    pruned_references: status.forgotten,
                     backoff_until: None,
                 };
                 return Some(status.forgotten);

@@ -10,41 +10,41 @@ use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-use super::book::{Attempt, AttemptWork};
+use super::book::{Attempt, AttemptOperation};
 use super::dependencies::InstructionDependencies;
 use super::entry::QueuedInstruction;
-use super::offer::is_locked_by;
+use super::offer::has_funds_locked_by;
 use super::reconcile::Reconciler;
-use super::state::{BookStore, RETRY_PAUSE};
+use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use crate::base::error::EngineError;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::visibility::Visibility;
-use crate::settle::resolver::{Commitment, ProposalName};
+use crate::settle::resolver::{LedgerAction, ProposalLocator};
 
 /// How long a settlement attempt waits for the journal to catch up with the ledger before submitting. Requests to hold
 /// or cancel the instruction are delayed during this wait.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before retrying a settlement attempt that failed because another transaction consumed its funds or its
 /// offer.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Submits settlement attempts for queued instructions, and resolves their outcomes.
 #[derive(Debug)]
-pub(super) struct Executor {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
+pub(super) struct AttemptExecutor {
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
-impl Executor {
-    pub(super) async fn run_attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
+impl AttemptExecutor {
+    pub(super) async fn run_attempt(self: Arc<Self>, attempt: Attempt, work: AttemptOperation) {
         let result = Box::pin(self.execute(&attempt, &work)).await;
-        if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
-            && let Ok(Some(record)) = self.engine.journal.find_by_terms(offer.terms.id()).await
+        if let (Err(_), AttemptOperation::Accept(_, _, offer)) = (&result, &work)
+            && let Ok(Some(record)) = self.dependencies.journal.find_by_terms(offer.terms.id()).await
         {
             // Apply the offer's journal record again to detect whether the offer has expired, because expiry produces
             // no event.
-            self.state.with_book(|book| book.apply(&record));
+            self.state.with_book(|book| book.apply_event(&record));
         }
         Box::pin(self.finish_attempt(attempt, result.map(|record| record.into_iter().collect()))).await;
     }
@@ -55,20 +55,20 @@ impl Executor {
         let error = match result {
             Ok(records) => {
                 return self.state.with_book(|book| {
-                    records.iter().for_each(|record| book.apply(record));
+                    records.iter().for_each(|record| book.apply_event(record));
                     // Apply the records directly to any of the attempt's instructions that are still open.
                     // `apply_event` may have missed them if an older desk version stored a look-alike spelling of the
                     // reference.
                     for entry in attempt
                         .entries
                         .iter()
-                        .filter(|entry| book.entries.contains_key(&entry.number))
+                        .filter(|entry| book.open_instructions.contains_key(&entry.number))
                         .collect::<Vec<_>>()
                     {
-                        let used = records
+                        let matching_record = records
                             .iter()
                             .find(|record| record.event_with_reference(&entry.party(), &entry.reference).is_some());
-                        used.iter().for_each(|record| book.apply_reference_use(entry.number, record));
+                        matching_record.iter().for_each(|record| book.apply_reference_use(entry.number, record));
                     }
                     book.end_attempt(attempt, None);
                 });
@@ -76,11 +76,13 @@ impl Executor {
             Err(error) => error,
         };
         let mut is_outcome_pruned = false;
-        if error.is_unknown() {
+        if error.is_outcome_unknown() {
             is_outcome_pruned = loop {
                 match self
                     .reconciler
-                    .resolve_submitted(attempt.entries.iter().flat_map(QueuedInstruction::references).collect())
+                    .resolve_outbox_transactions(
+                        attempt.entries.iter().flat_map(QueuedInstruction::references).collect(),
+                    )
                     .await
                 {
                     Ok(is_outcome_pruned) => break is_outcome_pruned,
@@ -97,8 +99,9 @@ impl Executor {
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
         // Detect a failure caused by key rotation. The instruction then waits for the party's new keys instead of being
         // suspended.
-        let is_own =
-            |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.engine.names.is_own(party));
+        let is_own = |entry: &QueuedInstruction| {
+            entry.details.signers().iter().all(|party| self.dependencies.names.is_own_party(party))
+        };
         let is_rotation =
             error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
         let suspension = match is_outcome_pruned {
@@ -107,7 +110,7 @@ impl Executor {
                 the counterparty"
                     .to_owned(),
             ),
-            false => (is_permanent(&error) && !is_rotation && comparison == Ok(false))
+            false => (is_permanent_failure(&error) && !is_rotation && comparison == Ok(false))
                 .then(|| format!("the settlement attempt failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
@@ -117,7 +120,7 @@ impl Executor {
             }
             book.end_attempt(
                 attempt,
-                Some(failure.as_str()).filter(|_| !matches!(error, EngineError::Insufficient(_))),
+                Some(failure.as_str()).filter(|_| !matches!(error, EngineError::InsufficientFunds(_))),
             );
         });
     }
@@ -129,81 +132,106 @@ impl Executor {
         // the transaction is based.
         self.state.store.sync().await?;
         let read = async {
-            self.engine.controls.catch_up().await?;
-            self.engine.calendar.calibrate().await?;
-            self.engine.calendar.refresh().await?;
-            self.reconciler.read_controls(&attempt.entries).await
+            self.dependencies.control_log.catch_up().await?;
+            self.dependencies.calendar.calibrate().await?;
+            self.dependencies.calendar.refresh().await?;
+            self.reconciler.refresh_controls(&attempt.entries).await
         };
         let timeout_error = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
-        timeout(CONFIRM_TIMEOUT, Box::pin(read)).await.map_err(timeout_error)??;
+        timeout(CATCH_UP_TIMEOUT, Box::pin(read)).await.map_err(timeout_error)??;
         let may_submit = self.state.with_book(|book| {
-            attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
+            attempt
+                .entries
+                .iter()
+                .all(|it| book.open_instructions.get(&it.number).is_some_and(|open| book.may_submit(open)))
         });
-        // Report a blocked instruction as `Insufficient`, because that error returns the instruction to waiting without
-        // recording a failure.
-        if may_submit { Ok(()) } else { Err(EngineError::Insufficient("the instruction was stopped".to_owned())) }
+        // Report a blocked instruction as `InsufficientFunds`, because that error returns the instruction to waiting
+        // without recording a failure.
+        if may_submit { Ok(()) } else { Err(EngineError::InsufficientFunds("the instruction was stopped".to_owned())) }
     }
 
-    async fn execute(&self, attempt: &Attempt, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
-        match matches!(work, AttemptWork::Retract(_)) {
+    async fn execute(
+        &self,
+        attempt: &Attempt,
+        work: &AttemptOperation,
+    ) -> Result<Option<SettlementRecord>, EngineError> {
+        match matches!(work, AttemptOperation::WithdrawOffer(_)) {
             true => self.state.store.sync().await?,
             false => self.confirm_submittable(attempt).await?,
         }
         match work {
-            AttemptWork::Commit(party, reference, commitment) => {
-                self.engine.settler.commit_queued(party, reference, commitment).await.map(Some)
+            AttemptOperation::PayOrIssue(party, reference, commitment) => {
+                self.dependencies.settler.commit_queued_instruction(party, reference, commitment).await.map(Some)
             }
-            AttemptWork::Swap(swap) => self.engine.settler.swap_queued(swap).await.map(Some),
-            AttemptWork::Accept(party, reference, offer) => {
-                self.engine.settler.accept_queued(party, reference, &offer.terms, &offer.locked).await.map(Some)
-            }
-            AttemptWork::Offer(entry) => self.submit_offer(entry).await.map(Some),
-            AttemptWork::Retract((party, terms)) => {
-                let (signer, name) = (self.engine.names.signer(party)?, ProposalName::Terms(*terms));
-                self.engine.proposals.cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
+            AttemptOperation::Swap(swap) => self.dependencies.settler.settle_queued_swap(swap).await.map(Some),
+            AttemptOperation::Accept(party, reference, offer) => self
+                .dependencies
+                .settler
+                .accept_offer(party, reference, &offer.terms, &offer.allocation)
+                .await
+                .map(Some),
+            AttemptOperation::Offer(entry) => self.submit_offer(entry).await.map(Some),
+            AttemptOperation::WithdrawOffer((party, terms)) => {
+                let (signer, name) = (self.dependencies.names.signer(party)?, ProposalLocator::Terms(*terms));
+                self.dependencies
+                    .proposals
+                    .cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name)
+                    .await
+                    .map(Some)
             }
         }
     }
 
     async fn submit_offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
         let (party, mut terms) = (entry.party(), entry.terms());
-        assert!(entry.makes_offers(), "only a seller offers, so that both sides use the same terms");
+        assert!(entry.needs_offer(), "only a seller offers, so that both sides use the same terms");
         let (used, offered) = self.reconciler.recorded_settlements(entry).await?;
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
-        if let Some(open) = offered.as_ref().filter(|record| is_locked_by(record, &party)) {
+        if let Some(open) = offered.as_ref().filter(|record| has_funds_locked_by(record, &party)) {
             return Ok(open.clone());
         }
-        if self.engine.lookup.has_gaps(&party)
-            && let Some(winner) = self.engine.client.settled_by(&terms.id(), Consistency::Linearizable).await?
+        if self.dependencies.settlement_lookup.has_gaps(&party)
+            && let Some(winner) = self.dependencies.client.settled_by(&terms.id(), Consistency::Linearizable).await?
         {
             return Err(Rejection::TermsSettled { terms: terms.id(), winner }.into());
         }
-        let first = entry.base_offer_reference();
-        let last = offered.as_ref().and_then(OfferReference::from_record).map(|(_, last)| last);
-        let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
+        let base_reference = entry.base_offer_reference();
+        let last_offer_reference = offered
+            .as_ref()
+            .and_then(OfferReference::from_record)
+            .map(|(_, last_offer_reference)| last_offer_reference);
+        let mut offer = last_offer_reference
+            .filter(|last_offer_reference| {
+                OfferReference { offer_number: 0, ..*last_offer_reference } == base_reference
+            })
+            .unwrap_or(base_reference);
         let reference = loop {
-            let reference = offer.advance()?;
-            match self.engine.lookup.find_recorded(party, party, &reference).await? {
+            let reference = offer.next_reference()?;
+            match self.dependencies.settlement_lookup.find_for_own_party(party, party, &reference).await? {
                 None => break reference,
                 // Reuse the open offer, which another desk has just submitted under this reference.
-                Some(existing) if is_locked_by(&existing, &party) => return Ok(existing),
+                Some(existing) if has_funds_locked_by(&existing, &party) => return Ok(existing),
                 Some(_ended) => {}
             }
         };
-        if is_injected(InjectedBug::OfferHasOwnTerms) {
+        if is_injected(InjectedBug::RepeatedOfferChangesTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
-        let end = self.engine.calendar.zone().start_of(entry.last_day.plus(1));
-        let open_for =
-            Duration::from_millis(end.unix_millis().saturating_sub(self.engine.client.now().unix_millis()).max(1));
-        self.engine.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
+        let end = self.dependencies.calendar.zone().start_of_day(entry.last_day.plus_days(1));
+        let open_for = Duration::from_millis(
+            end.unix_millis().saturating_sub(self.dependencies.client.now().unix_millis()).max(1),
+        );
+        self.dependencies
+            .settler
+            .commit_queued_instruction(&party, &reference, &LedgerAction::Propose(terms, open_for))
+            .await
     }
 }
 
 /// Whether a retry would fail in the same way, regardless of incoming funds or events.
-fn is_permanent(error: &EngineError) -> bool {
+fn is_permanent_failure(error: &EngineError) -> bool {
     match error {
         EngineError::Rejected(rejection) => {
             !error.is_conflict() || matches!(**rejection, Rejection::TermsSettled { .. })
@@ -211,8 +239,8 @@ fn is_permanent(error: &EngineError) -> bool {
         EngineError::NotSent(reason) => !error.is_conflict() && !matches!(**reason, Unsettled::TooManyOpen),
         EngineError::NoKey(_) | EngineError::ReferenceTaken(_) => true,
         EngineError::Problem(_)
-        | EngineError::ValidTooLong(_)
-        | EngineError::Insufficient(_)
+        | EngineError::ValidityTooLong(_)
+        | EngineError::InsufficientFunds(_)
         | EngineError::NotProposed(_)
         | EngineError::NameTaken(_)
         | EngineError::ProposalEnded(_)

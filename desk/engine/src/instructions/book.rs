@@ -1,7 +1,7 @@
 //! The instruction book, which tracks all open instructions and their states in memory.
 //!
-//! Any change to an entry marks it as stale. [`Book::refresh`] then recomputes the entry's match, queue position and
-//! state. Nothing in this module blocks.
+//! Any change to an entry marks it as stale. [`InstructionBook::refresh`] then recomputes the entry's match, queue
+//! position and state. Nothing in this module blocks.
 
 mod attempts;
 mod controls;
@@ -15,37 +15,37 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Leg, LogTime, NoteId, Party, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
-use super::entry::{DESK_ACTOR, InstructionEnd, QueuedInstruction, QueuedState};
+use super::entry::{DESK_ACTOR, QueuedInstruction, QueuedOutcome, QueuedState};
 use super::funds::FundingNeed;
 use super::hold::HoldReason;
 use super::matching::{SideId, UnmatchedSides};
 use super::offer::Offer;
-use super::queues::{Queues, Rank};
+use super::queues::{FundingQueues, QueueRank};
 use super::steps::HistoryEvent;
 use super::sums::{InstructionTotals, TotalsContribution};
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::calendar::SettlementDate;
-use crate::model::control::{Approval, StopReason};
+use crate::model::control::{ApprovalStatus, BlockingReason};
 use crate::settle::gate::{Cancellation, SettlementGate};
 
-pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
+pub(super) use attempts::{Attempt, AttemptKind, AttemptOperation};
 
 /// An open instruction, together with its in-memory state.
 #[derive(Debug)]
-pub(super) struct OpenEntry {
+pub(super) struct OpenInstruction {
     pub(super) entry: QueuedInstruction,
     /// The amounts that this instruction adds to today's totals, and the instruction state under which they are
     /// counted.
     pub(super) contribution: TotalsContribution,
     /// The instruction's position in the funding queues. Both sides of a matched trade share one position if both are
     /// queued at this desk.
-    pub(super) rank: Option<Rank>,
+    pub(super) rank: Option<QueueRank>,
     pub(super) attempt: Option<AttemptKind>,
     /// Why the last attempt failed, unless the reason was insufficient funds.
-    pub(super) failure: Option<String>,
+    pub(super) last_failure: Option<String>,
     /// The number of holds, amendments and cancellations that are waiting for the instruction's settlement attempt or
     /// offer to end. No new attempt starts while any is waiting.
-    pub(super) pending_stops: usize,
+    pub(super) pending_change_count: usize,
     /// Whether the instruction is in the pool of trades that are waiting for a matching counterparty instruction.
     is_in_unmatched_pool: bool,
     /// The date on which the instruction's state must be recomputed.
@@ -58,12 +58,12 @@ pub(super) struct OpenEntry {
     proposed_terms: Option<TermsId>,
     /// The settled outcome of the instruction, if it cannot be applied yet because an offer with different terms must
     /// be withdrawn first.
-    deferred_end: Option<InstructionEnd>,
+    deferred_outcome: Option<QueuedOutcome>,
     /// The tasks to notify when the instruction's state is recomputed or becomes final.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
-impl OpenEntry {
+impl OpenInstruction {
     /// Whether the instruction could settle at any time, because it has a settlement attempt in flight or an open
     /// offer.
     pub(super) const fn may_settle(&self) -> bool {
@@ -76,9 +76,9 @@ impl OpenEntry {
 }
 
 #[derive(Debug)]
-pub(super) struct Book {
-    names: Arc<Names>,
-    gate: Arc<SettlementGate>,
+pub(super) struct InstructionBook {
+    names: Arc<NameRegistry>,
+    settlement_gate: Arc<SettlementGate>,
     pub(super) now: LogTime,
     pub(super) today: SettlementDate,
     /// Today, or the next business day if the desk is closed.
@@ -86,82 +86,83 @@ pub(super) struct Book {
     /// Whether the open instructions have been reconciled with the journal since startup. Their states are not
     /// recomputed until then.
     pub(super) is_started: bool,
-    pub(super) entries: BTreeMap<u64, OpenEntry>,
-    pub(super) by_reference_id: BTreeMap<NoteId, u64>,
-    pub(super) by_state: BTreeSet<(QueuedState, u64)>,
-    by_date: BTreeSet<(SettlementDate, u64)>,
-    pub(super) unmatched: UnmatchedSides,
+    pub(super) open_instructions: BTreeMap<u64, OpenInstruction>,
+    pub(super) numbers_by_reference_id: BTreeMap<NoteId, u64>,
+    pub(super) numbers_by_state: BTreeSet<(QueuedState, u64)>,
+    numbers_by_recheck_date: BTreeSet<(SettlementDate, u64)>,
+    pub(super) unmatched_sides: UnmatchedSides,
     /// The open offers to the desk's parties, keyed by journal position. Each offer is paired with the number of its
     /// matched instruction, if any.
     offers: BTreeMap<u64, (Offer, Option<u64>)>,
-    offers_by_terms: BTreeMap<TermsId, u64>,
-    pub(super) queues: Queues,
+    offer_positions_by_terms: BTreeMap<TermsId, u64>,
+    pub(super) queues: FundingQueues,
     /// The instructions whose offers have to be withdrawn.
-    to_retract: BTreeSet<u64>,
+    pending_withdrawals: BTreeSet<u64>,
     /// The instructions whose holds, approvals or amendments must be compared with the ledger, or written to it.
-    pub(super) to_publish: BTreeSet<u64>,
+    pub(super) pending_publications: BTreeSet<u64>,
     /// Whether to wake the task that publishes holds, approvals and cancellations on the ledger, because it has new
     /// work.
     pub(super) must_wake_publisher: bool,
     pub(super) attempts_in_flight: usize,
-    pub(super) sums: InstructionTotals,
+    pub(super) totals: InstructionTotals,
     /// The highest journal position among the events applied so far.
     newest_position: u64,
-    stale: BTreeSet<u64>,
+    stale_entries: BTreeSet<u64>,
     /// The open instructions with changes that are not stored yet.
-    unsaved: BTreeSet<u64>,
-    ended: Vec<QueuedInstruction>,
+    unsaved_entries: BTreeSet<u64>,
+    ended_entries: Vec<QueuedInstruction>,
 }
 
-impl Book {
-    pub(super) fn new(names: &Arc<Names>, gate: &Arc<SettlementGate>) -> Self {
+impl InstructionBook {
+    pub(super) fn new(names: &Arc<NameRegistry>, gate: &Arc<SettlementGate>) -> Self {
         Self {
             names: Arc::clone(names),
-            gate: Arc::clone(gate),
+            settlement_gate: Arc::clone(gate),
             now: LogTime::ZERO,
             today: SettlementDate::default(),
             business_day: SettlementDate::default(),
             is_started: false,
-            entries: BTreeMap::new(),
-            by_reference_id: BTreeMap::new(),
-            by_state: BTreeSet::new(),
-            by_date: BTreeSet::new(),
-            unmatched: UnmatchedSides::default(),
+            open_instructions: BTreeMap::new(),
+            numbers_by_reference_id: BTreeMap::new(),
+            numbers_by_state: BTreeSet::new(),
+            numbers_by_recheck_date: BTreeSet::new(),
+            unmatched_sides: UnmatchedSides::default(),
             offers: BTreeMap::new(),
-            offers_by_terms: BTreeMap::new(),
-            queues: Queues::default(),
-            to_retract: BTreeSet::new(),
-            to_publish: BTreeSet::new(),
+            offer_positions_by_terms: BTreeMap::new(),
+            queues: FundingQueues::default(),
+            pending_withdrawals: BTreeSet::new(),
+            pending_publications: BTreeSet::new(),
             must_wake_publisher: false,
             attempts_in_flight: 0,
             newest_position: 0,
-            sums: InstructionTotals::default(),
-            stale: BTreeSet::new(),
-            unsaved: BTreeSet::new(),
-            ended: Vec::new(),
+            totals: InstructionTotals::default(),
+            stale_entries: BTreeSet::new(),
+            unsaved_entries: BTreeSet::new(),
+            ended_entries: Vec::new(),
         }
     }
 
     pub(super) fn set_time(&mut self, now: LogTime, today: SettlementDate, business_day: SettlementDate) {
-        if today < self.today || (business_day > today) != self.is_closed() {
-            self.stale.extend(self.entries.keys());
+        if today < self.today || (business_day > today) != self.is_closed_today() {
+            self.stale_entries.extend(self.open_instructions.keys());
         } else if today > self.today {
-            self.stale.extend(self.by_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
+            self.stale_entries
+                .extend(self.numbers_by_recheck_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
         }
         if today != self.today {
-            self.sums.clear_ended();
+            self.totals.clear_ended_instructions();
         }
         (self.now, self.today, self.business_day) = (now, today, business_day);
     }
 
-    fn is_closed(&self) -> bool {
+    fn is_closed_today(&self) -> bool {
         self.business_day > self.today
     }
 
     /// The next date on which an open instruction falls due or expires.
-    pub(super) fn next_date(&self) -> Option<SettlementDate> {
-        let dated = self.by_date.range((self.today.plus(1), 0)..).next()?.0;
-        Some(if self.is_closed() { dated.min(self.business_day) } else { dated })
+    pub(super) fn next_recheck_date(&self) -> Option<SettlementDate> {
+        let earliest_recheck_date = self.numbers_by_recheck_date.range((self.today.plus_days(1), 0)..).next()?.0;
+        Some(if self.is_closed_today() { earliest_recheck_date.min(self.business_day) } else { earliest_recheck_date })
     }
 
     /// Adds an open instruction to the in-memory book without storing it. The instruction must already be stored, or be
@@ -169,34 +170,37 @@ impl Book {
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, contribution, recheck_on) =
             (entry.number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
-        self.gate.references().queued.extend(entry.reference_ids());
+        self.settlement_gate.lock_reference_states().queued_references.extend(entry.reference_ids());
         assert!(
-            entry.end.is_none() && !self.entries.contains_key(&number),
+            entry.outcome.is_none() && !self.open_instructions.contains_key(&number),
             "an instruction enters the book once, while it is open"
         );
         for note in entry.reference_ids() {
-            assert!(self.by_reference_id.insert(note, number).is_none(), "a reference has one open instruction");
+            assert!(
+                self.numbers_by_reference_id.insert(note, number).is_none(),
+                "a reference has one open instruction"
+            );
         }
-        self.sums.add(&contribution, 1);
-        self.stale.insert(number);
+        self.totals.add(&contribution, 1);
+        self.stale_entries.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
         let (pending_stops, is_in_unmatched_pool, offered_terms, proposed_terms, deferred_end) =
             (0, false, BTreeMap::new(), None, None);
-        let open = OpenEntry {
+        let open = OpenInstruction {
             entry,
             contribution,
             rank,
             attempt,
-            failure,
-            pending_stops,
+            last_failure: failure,
+            pending_change_count: pending_stops,
             is_in_unmatched_pool,
             recheck_on,
             offered_terms,
             proposed_terms,
-            deferred_end,
+            deferred_outcome: deferred_end,
             waiters,
         };
-        self.entries.insert(number, open);
+        self.open_instructions.insert(number, open);
     }
 
     /// Changes the persistent fields of an open instruction, and records the actor and the event in its history.
@@ -208,17 +212,17 @@ impl Book {
         edit: impl FnOnce(&mut QueuedInstruction),
     ) {
         let now = self.now;
-        let Some(OpenEntry { entry, .. }) = self.mark_stale(number) else { return };
+        let Some(OpenInstruction { entry, .. }) = self.mark_stale(number) else { return };
         edit(entry);
         entry.add_history_step(now, actor, event);
-        self.unsaved.insert(number);
+        self.unsaved_entries.insert(number);
     }
 
     /// Marks an open instruction for recomputation, and returns it. The caller may change only its in-memory state,
     /// because the change is not stored.
-    pub(super) fn mark_stale(&mut self, number: u64) -> Option<&mut OpenEntry> {
-        self.stale.insert(number);
-        self.entries.get_mut(&number)
+    pub(super) fn mark_stale(&mut self, number: u64) -> Option<&mut OpenInstruction> {
+        self.stale_entries.insert(number);
+        self.open_instructions.get_mut(&number)
     }
 
     /// Puts an instruction on hold until an operator has reviewed it.
@@ -228,29 +232,32 @@ impl Book {
 
     /// Puts an instruction on hold automatically, without a caller's request, unless it already has a hold.
     pub(super) fn place_desk_hold(&mut self, number: u64, reason: HoldReason) {
-        if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
-            self.edit(number, DESK_ACTOR, format!("put it on hold: {reason}"), |entry| entry.hold = Some(reason));
+        if self.open_instructions.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
+            self.edit(number, DESK_ACTOR, format!("put it on hold: {reason}"), |entry| entry.desk_hold = Some(reason));
         }
     }
 
-    pub(super) fn end(&mut self, number: u64, actor: &str, end: InstructionEnd) {
-        let is_settled = matches!(end, InstructionEnd::Settled { .. });
-        let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone()).filter(|_| is_settled);
+    pub(super) fn end_instruction(&mut self, number: u64, actor: &str, end: QueuedOutcome) {
+        let is_settled = matches!(end, QueuedOutcome::Settled { .. });
+        let partner =
+            self.open_instructions.get(&number).and_then(|open| open.entry.matched_side.clone()).filter(|_| is_settled);
         self.unmatch(number);
-        let Some(OpenEntry { mut entry, contribution, recheck_on, attempt, .. }) = self.entries.remove(&number) else {
+        let Some(OpenInstruction { mut entry, contribution, recheck_on, attempt, .. }) =
+            self.open_instructions.remove(&number)
+        else {
             return;
         };
         let is_in_flight = matches!(attempt, Some(AttemptKind::Gross | AttemptKind::Netted));
         assert!(
-            is_settled || !is_in_flight || is_injected(InjectedBug::StopAcknowledgedEarly),
+            is_settled || !is_in_flight || is_injected(InjectedBug::HoldOrCancelAcknowledgedEarly),
             "an instruction in flight is never cancelled or expired"
         );
         let event;
         (entry.state, event) = match &end {
-            InstructionEnd::Settled { is_netted: false, .. } => (QueuedState::Settled, "settled it"),
-            InstructionEnd::Settled { is_netted: true, .. } => (QueuedState::Settled, "settled it by netting"),
-            InstructionEnd::Cancelled(_) => (QueuedState::Cancelled, "cancelled it"),
-            InstructionEnd::Expired(_) => (QueuedState::Expired, "let it expire"),
+            QueuedOutcome::Settled { is_netted: false, .. } => (QueuedState::Settled, "settled it"),
+            QueuedOutcome::Settled { is_netted: true, .. } => (QueuedState::Settled, "settled it by netting"),
+            QueuedOutcome::Cancelled(_) => (QueuedState::Cancelled, "cancelled it"),
+            QueuedOutcome::Expired(_) => (QueuedState::Expired, "let it expire"),
         };
         if entry.state == QueuedState::Cancelled {
             // Record the cancellation before removing the references from the set of queued references, so that an
@@ -264,32 +271,32 @@ impl Book {
                 });
             }
         }
-        self.to_publish.remove(&number);
+        self.pending_publications.remove(&number);
         entry.add_history_step(self.now, actor, event);
-        (entry.end, entry.partner, entry.is_offered) = (Some((end, self.now)), partner, false);
+        (entry.outcome, entry.matched_side, entry.is_offered) = (Some((end, self.now)), partner, false);
         for note in entry.reference_ids() {
-            self.by_reference_id.remove(&note);
-            self.gate.totals.release(note, false);
-            self.gate.references().queued.remove(&note);
+            self.numbers_by_reference_id.remove(&note);
+            self.settlement_gate.daily_totals.release(note, false);
+            self.settlement_gate.lock_reference_states().queued_references.remove(&note);
         }
-        self.by_state.remove(&(contribution.state, number));
-        self.by_date.remove(&(recheck_on, number));
-        self.to_retract.remove(&number);
-        self.sums.add(&contribution, -1);
-        self.sums.add_ended(&entry);
-        self.ended.push(entry);
+        self.numbers_by_state.remove(&(contribution.state, number));
+        self.numbers_by_recheck_date.remove(&(recheck_on, number));
+        self.pending_withdrawals.remove(&number);
+        self.totals.add(&contribution, -1);
+        self.totals.add_ended_instruction(&entry);
+        self.ended_entries.push(entry);
     }
 
     /// Removes an instruction from the funding queues and the pool of unmatched trades, and dissolves its match. The
     /// matched instruction, if any, is updated on its next refresh.
     pub(super) fn unmatch(&mut self, number: u64) {
         self.dequeue(number);
-        self.unmatched.remove(SideId::Queued(number));
+        self.unmatched_sides.remove(SideId::Queued(number));
         let Some(open) = self.mark_stale(number) else { return };
         open.is_in_unmatched_pool = false;
-        match open.entry.partner.take() {
-            Some((SideId::Queued(partner), _)) => _ = self.stale.insert(partner),
-            Some((SideId::Offer(position), _)) if self.is_match(number, SideId::Offer(position)) => {
+        match open.entry.matched_side.take() {
+            Some((SideId::Queued(partner), _)) => _ = self.stale_entries.insert(partner),
+            Some((SideId::Offer(position), _)) if self.is_matched_with(number, SideId::Offer(position)) => {
                 self.match_or_pool_offer(position);
             }
             Some(_) | None => {}
@@ -299,7 +306,7 @@ impl Book {
     /// Returns a receiver that is notified when the instruction may have changed, or `None` if the instruction has
     /// reached a final state.
     pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
-        let (waiters, (waiter, receiver)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
+        let (waiters, (waiter, receiver)) = (&mut self.open_instructions.get_mut(&number)?.waiters, oneshot::channel());
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(waiter);
         Some(receiver)
@@ -309,24 +316,29 @@ impl Book {
     /// written to the store.
     pub(super) fn refresh(&mut self) -> Vec<QueuedInstruction> {
         while self.is_started
-            && let Some(number) = self.stale.pop_first()
+            && let Some(number) = self.stale_entries.pop_first()
         {
             self.end_if_finished(number);
-            self.find_match(number);
+            self.update_match(number);
             let members = self.settlement_group(number);
-            self.enqueue(number, &members);
-            members.into_iter().for_each(|member| self.set_state(member));
+            self.update_queue_entry(number, &members);
+            members.into_iter().for_each(|member| self.update_state(member));
         }
-        let unsaved = std::mem::take(&mut self.unsaved);
-        let unsaved = unsaved.iter().filter_map(|number| self.entries.get(number)).map(|open| open.entry.clone());
-        unsaved.chain(std::mem::take(&mut self.ended)).collect()
+        let changed_instructions = std::mem::take(&mut self.unsaved_entries);
+        let changed_instructions = changed_instructions
+            .iter()
+            .filter_map(|number| self.open_instructions.get(number))
+            .map(|open| open.entry.clone());
+        changed_instructions.chain(std::mem::take(&mut self.ended_entries)).collect()
     }
 
     /// Returns the numbers of the open instructions that settle together: `number`, followed by its matched
     /// instruction, if any.
     pub(super) fn settlement_group(&self, number: u64) -> Vec<u64> {
-        match self.entries.get(&number).map(|open| &open.entry.partner) {
-            Some(Some((id @ SideId::Queued(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
+        match self.open_instructions.get(&number).map(|open| &open.entry.matched_side) {
+            Some(Some((id @ SideId::Queued(partner), _))) if self.is_matched_with(number, *id) => {
+                vec![number, *partner]
+            }
             Some(_) => vec![number],
             None => Vec::new(),
         }
@@ -336,22 +348,22 @@ impl Book {
     /// not due.
     pub(super) fn blocking_state(&self, entry: &QueuedInstruction) -> Option<QueuedState> {
         let is_early = entry.details.date > Some(self.today) && !is_injected(InjectedBug::SettledBeforeDate);
-        let stop = entry.stop_reason();
+        let stop = entry.blocking_reason();
         let obstacles = [
             (
-                entry.approval == Approval::Awaited && stop != Some(StopReason::OtherTerms),
+                entry.approval == ApprovalStatus::Pending && stop != Some(BlockingReason::TermsConflict),
                 QueuedState::AwaitingApproval,
             ),
-            (entry.hold.is_some() || stop.is_some(), QueuedState::OnHold),
-            (is_early || self.is_closed(), QueuedState::NotDue),
+            (entry.desk_hold.is_some() || stop.is_some(), QueuedState::OnHold),
+            (is_early || self.is_closed_today(), QueuedState::NotDue),
         ];
         obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
     }
 
     /// Returns the reference of the queued instruction or offer that `id` identifies.
-    pub(super) fn reference_of(&self, id: SideId) -> Option<SettlementReference> {
+    pub(super) fn side_reference(&self, id: SideId) -> Option<SettlementReference> {
         match id {
-            SideId::Queued(number) => self.entries.get(&number).map(|open| open.entry.reference.clone()),
+            SideId::Queued(number) => self.open_instructions.get(&number).map(|open| open.entry.reference.clone()),
             SideId::Offer(position) => self.offers.get(&position).map(|(offer, _)| offer.reference.clone()),
         }
     }
@@ -359,172 +371,185 @@ impl Book {
     /// Returns a party that must sign for these instructions but cannot, because the desk is missing its current keys
     /// or the secret that encrypts its on-ledger holds.
     pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
-        let entries = members.iter().filter_map(|member| self.entries.get(member));
+        let entries = members.iter().filter_map(|member| self.open_instructions.get(member));
         entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.blocked_reason(party).is_some())
     }
 
-    fn may_proceed(&self, open: &OpenEntry) -> bool {
+    fn may_proceed(&self, open: &OpenInstruction) -> bool {
         self.blocking_state(&open.entry).is_none()
-            && open.pending_stops == 0
+            && open.pending_change_count == 0
             && open.entry.last_day >= self.today
-            && open.deferred_end.is_none()
+            && open.deferred_outcome.is_none()
     }
 
     /// Whether the instruction may be submitted. A hold release or an approval takes effect only once it is on the
     /// ledger, because another desk may have held or cancelled the instruction first.
-    pub(super) fn may_submit(&self, open: &OpenEntry) -> bool {
+    pub(super) fn may_submit(&self, open: &OpenInstruction) -> bool {
         self.may_proceed(open) && !open.entry.has_unpublished_controls()
     }
 
     /// Whether the instruction's offer may stay open. The offer must be withdrawn if the instruction is blocked from
     /// settling, the terms differ, or the buyer has proposed the trade itself.
-    fn may_stay_offered(&self, open: &OpenEntry) -> bool {
+    fn may_keep_offer_open(&self, open: &OpenInstruction) -> bool {
         let terms = open.entry.terms().id();
         let is_expected = |offered_terms| offered_terms == open.proposed_terms.unwrap_or(terms);
-        let is_needed = open.entry.partner.is_none() || open.proposed_terms.is_some();
+        let is_needed = open.entry.matched_side.is_none() || open.proposed_terms.is_some();
         self.may_proceed(open) && is_needed && open.open_offers().all(is_expected)
     }
 
     fn end_if_finished(&mut self, number: u64) {
-        let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
-        if let Some(deferred_end) = unoffered.and_then(|open| open.deferred_end.take()) {
-            return self.end(number, DESK_ACTOR, deferred_end);
+        let instruction_without_offer = self.open_instructions.get_mut(&number).filter(|open| !open.entry.is_offered);
+        if let Some(deferred_end) = instruction_without_offer.and_then(|open| open.deferred_outcome.take()) {
+            return self.end_instruction(number, DESK_ACTOR, deferred_end);
         }
-        let idle = self.entries.get(&number).filter(|open| !open.may_settle());
-        if let Some(by) = idle.and_then(|open| open.entry.merged_control().cancelled_by) {
-            return self.end(number, &by, InstructionEnd::Cancelled(by.clone()));
+        let idle = self.open_instructions.get(&number).filter(|open| !open.may_settle());
+        if let Some(by) = idle.and_then(|open| open.entry.merged_control_state().cancelled_by) {
+            return self.end_instruction(number, &by, QueuedOutcome::Cancelled(by.clone()));
         }
-        let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
-        if let Some(state) = self.entries.get(&number).filter(is_late).map(|open| open.entry.state) {
-            self.end(number, DESK_ACTOR, InstructionEnd::Expired(state));
+        let is_late = |open: &&OpenInstruction| open.entry.last_day < self.today && !open.may_settle();
+        if let Some(state) = self.open_instructions.get(&number).filter(is_late).map(|open| open.entry.state) {
+            self.end_instruction(number, DESK_ACTOR, QueuedOutcome::Expired(state));
         }
     }
 
     /// Whether the trade side `other` is currently matched with instruction `number`.
-    fn is_match(&self, number: u64, other: SideId) -> bool {
+    fn is_matched_with(&self, number: u64, other: SideId) -> bool {
         match other {
             SideId::Queued(other) => {
-                let partner = self.entries.get(&other).and_then(|open| open.entry.partner.as_ref());
+                let partner = self.open_instructions.get(&other).and_then(|open| open.entry.matched_side.as_ref());
                 partner.is_some_and(|(id, _)| *id == SideId::Queued(number))
             }
             SideId::Offer(position) => self.offers.get(&position).is_some_and(|(_, by)| *by == Some(number)),
         }
     }
 
-    fn find_match(&mut self, number: u64) {
-        let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone());
-        if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_match(number, *other)) {
+    fn update_match(&mut self, number: u64) {
+        let partner = self.open_instructions.get(&number).and_then(|open| open.entry.matched_side.clone());
+        if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_matched_with(number, *other)) {
             self.dequeue(number);
             let event = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
-            self.edit(number, DESK_ACTOR, event, |entry| entry.partner = None);
+            self.edit(number, DESK_ACTOR, event, |entry| entry.matched_side = None);
         }
-        let Some(open) = self.entries.get_mut(&number) else { return };
+        let Some(open) = self.open_instructions.get_mut(&number) else { return };
         let entry = &open.entry;
-        if open.is_in_unmatched_pool || entry.partner.is_some() || entry.approval == Approval::Awaited {
+        if open.is_in_unmatched_pool || entry.matched_side.is_some() || entry.approval == ApprovalStatus::Pending {
             return;
         }
-        let Some(side) = entry.side() else { return };
-        match self.unmatched.match_or_insert(SideId::Queued(number), side) {
-            Some(other) => self.pair(number, other),
+        let Some(side) = entry.trade_side() else { return };
+        match self.unmatched_sides.match_or_insert(SideId::Queued(number), side) {
+            Some(other) => self.record_match(number, other),
             None => open.is_in_unmatched_pool = true,
         }
     }
 
-    fn pair(&mut self, number: u64, other: SideId) {
-        self.set_partner(number, other);
+    fn record_match(&mut self, number: u64, other: SideId) {
+        self.set_matched_side(number, other);
         match other {
-            SideId::Queued(other) => self.set_partner(other, SideId::Queued(number)),
+            SideId::Queued(other) => self.set_matched_side(other, SideId::Queued(number)),
             SideId::Offer(position) => _ = self.offers.entry(position).and_modify(|(_, by)| *by = Some(number)),
         }
     }
 
-    fn set_partner(&mut self, number: u64, other: SideId) {
-        let Some(reference) = self.reference_of(other) else { return };
-        self.entries.entry(number).and_modify(|open| open.is_in_unmatched_pool = false);
+    fn set_matched_side(&mut self, number: u64, other: SideId) {
+        let Some(reference) = self.side_reference(other) else { return };
+        self.open_instructions.entry(number).and_modify(|open| open.is_in_unmatched_pool = false);
         let event = format!("matched it with {:?}", reference.as_str());
-        self.edit(number, DESK_ACTOR, event, |entry| entry.partner = Some((other, reference)));
+        self.edit(number, DESK_ACTOR, event, |entry| entry.matched_side = Some((other, reference)));
     }
 
     fn match_or_pool_offer(&mut self, position: u64) {
         let Some((offer, by)) = self.offers.get_mut(&position) else { return };
         *by = None;
-        if let Some(SideId::Queued(number)) = self.unmatched.match_or_insert(SideId::Offer(position), offer.side) {
-            self.pair(number, SideId::Offer(position));
+        if let Some(SideId::Queued(number)) = self.unmatched_sides.match_or_insert(SideId::Offer(position), offer.side)
+        {
+            self.record_match(number, SideId::Offer(position));
         }
     }
 
     /// Adds an instruction or matched pair (`members`) to the funding queues if it is waiting only for funds, and
     /// removes it otherwise.
-    fn enqueue(&mut self, number: u64, members: &[u64]) {
-        let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
+    fn update_queue_entry(&mut self, number: u64, members: &[u64]) {
+        let open: Vec<&OpenInstruction> =
+            members.iter().filter_map(|member| self.open_instructions.get(member)).collect();
         let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())
             && self.blocked_signer(members).is_none();
         let priority = open.iter().map(|open| open.entry.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
         let queue_entry = rank.and_then(|rank| Some((rank, self.legs_to_fund(number)?)));
-        let need = |leg: &Leg| FundingNeed { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
-        let queue_entry = queue_entry.map(|(rank, legs)| (rank, legs.iter().map(need).collect::<Vec<_>>()));
+        let funding_need_of =
+            |leg: &Leg| FundingNeed { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
+        let queue_entry = queue_entry.map(|(rank, legs)| (rank, legs.iter().map(funding_need_of).collect::<Vec<_>>()));
         if let Some((rank, needs)) = &queue_entry
-            && self.queues.needs(*rank) == Some(needs)
+            && self.queues.funding_needs(*rank) == Some(needs)
         {
             return;
         }
         members.iter().for_each(|member| self.dequeue(*member));
         if let Some((rank, needs)) = queue_entry {
             self.queues.insert(rank, needs);
-            members.iter().for_each(|member| _ = self.entries.entry(*member).and_modify(|open| open.rank = Some(rank)));
+            members
+                .iter()
+                .for_each(|member| _ = self.open_instructions.entry(*member).and_modify(|open| open.rank = Some(rank)));
         }
     }
 
     fn dequeue(&mut self, number: u64) {
-        let Some(rank) = self.entries.get(&number).and_then(|open| open.rank) else { return };
+        let Some(rank) = self.open_instructions.get(&number).and_then(|open| open.rank) else { return };
         self.queues.remove(rank);
         for member in self.settlement_group(number) {
-            self.entries.entry(member).and_modify(|open| open.rank = None);
+            self.open_instructions.entry(member).and_modify(|open| open.rank = None);
         }
     }
 
-    fn state_of(&self, open: &OpenEntry) -> QueuedState {
+    fn compute_state(&self, open: &OpenInstruction) -> QueuedState {
         let entry = &open.entry;
         let members = self.settlement_group(entry.number);
-        let blocking_state = members.iter().find_map(|member| self.blocking_state(&self.entries.get(member)?.entry));
+        let blocking_state =
+            members.iter().find_map(|member| self.blocking_state(&self.open_instructions.get(member)?.entry));
         match (blocking_state, open.rank) {
             _ if open.attempt.is_some() => QueuedState::Settling,
-            _ if entry.is_offered && self.may_stay_offered(open) => QueuedState::Unmatched,
+            _ if entry.is_offered && self.may_keep_offer_open(open) => QueuedState::Unmatched,
             _ if entry.is_offered => QueuedState::Settling,
             (Some(blocking_state), _) => blocking_state,
             (None, _) if self.blocked_signer(&members).is_some() => QueuedState::OnHold,
-            (None, _) if open.is_in_unmatched_pool && !entry.makes_offers() => QueuedState::Unmatched,
+            (None, _) if open.is_in_unmatched_pool && !entry.needs_offer() => QueuedState::Unmatched,
             (None, Some(rank)) if self.queues.is_unfunded(rank) => QueuedState::LackingFunds,
             (None, _) => QueuedState::Settling,
         }
     }
 
-    fn set_state(&mut self, number: u64) {
-        let Some((state, must_retract)) = self.entries.get(&number).map(|open| {
-            (self.state_of(open), open.entry.is_offered && open.attempt.is_none() && !self.may_stay_offered(open))
+    fn update_state(&mut self, number: u64) {
+        let Some((state, must_retract)) = self.open_instructions.get(&number).map(|open| {
+            (
+                self.compute_state(open),
+                open.entry.is_offered && open.attempt.is_none() && !self.may_keep_offer_open(open),
+            )
         }) else {
             return;
         };
-        let Some(open) = self.entries.get_mut(&number) else { return };
+        let Some(open) = self.open_instructions.get_mut(&number) else { return };
         if state != QueuedState::Settling && state != open.entry.state {
             open.entry.state = state;
             if !matches!(state, QueuedState::AwaitingApproval | QueuedState::OnHold) {
                 open.entry.add_history_step(self.now, DESK_ACTOR, format!("found it {}", state.display_name()));
             }
-            self.unsaved.insert(number);
+            self.unsaved_entries.insert(number);
         }
         let before = std::mem::replace(&mut open.contribution, TotalsContribution::new(&open.entry, state));
-        self.sums.add(&before, -1);
-        self.sums.add(&open.contribution, 1);
-        self.by_state.remove(&(before.state, number));
-        self.by_state.insert((state, number));
-        self.by_date.remove(&(open.recheck_on, number));
+        self.totals.add(&before, -1);
+        self.totals.add(&open.contribution, 1);
+        self.numbers_by_state.remove(&(before.state, number));
+        self.numbers_by_state.insert((state, number));
+        self.numbers_by_recheck_date.remove(&(open.recheck_on, number));
         open.recheck_on =
-            open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus(1));
-        self.by_date.insert((open.recheck_on, number));
-        _ = if must_retract { self.to_retract.insert(number) } else { self.to_retract.remove(&number) };
-        self.must_wake_publisher |= open.entry.has_unpublished_controls() && self.to_publish.insert(number);
+            open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus_days(1));
+        self.numbers_by_recheck_date.insert((open.recheck_on, number));
+        _ = if must_retract {
+            self.pending_withdrawals.insert(number)
+        } else {
+            self.pending_withdrawals.remove(&number)
+        };
+        self.must_wake_publisher |= open.entry.has_unpublished_controls() && self.pending_publications.insert(number);
         open.waiters.clear();
     }
 }

@@ -6,13 +6,13 @@ use client::NettedTrade;
 use ledger::{Leg, LogTime};
 
 use super::funds::{Account, FundingNeed};
-use super::queues::Rank;
+use super::queues::QueueRank;
 
 /// A settlement that could be netted: an instruction, or a matched pair of instructions, that is waiting only for
 /// funds.
 #[derive(Debug, Clone)]
 pub(super) struct NettingCandidate {
-    pub(super) rank: Rank,
+    pub(super) rank: QueueRank,
     /// When the instruction was queued.
     pub(super) queued_at: LogTime,
     pub(super) legs: Vec<Leg>,
@@ -21,22 +21,22 @@ pub(super) struct NettingCandidate {
 }
 
 #[derive(Debug)]
-pub(super) struct NettingAccount {
-    pub(super) free: i128,
+pub(super) struct AccountFunds {
+    pub(super) free_balance: i128,
     /// The settlement for which incoming funds are reserved, and the amount left for other settlements.
     pub(super) reservation: Option<(NettingCandidate, i128)>,
 }
 
 #[derive(Debug)]
-pub(super) struct NettingWindow {
+pub(super) struct NettingInput {
     /// The settlements that could be netted, sorted by priority and then by age.
     pub(super) candidates: Vec<NettingCandidate>,
     /// The available funds of every account that the netting candidates debit.
-    pub(super) accounts: BTreeMap<Account, NettingAccount>,
+    pub(super) accounts: BTreeMap<Account, AccountFunds>,
     pub(super) now: LogTime,
     /// Whether gross settlement is paused for this netting run. If so, some candidates may have enough funds to settle
     /// on their own.
-    pub(super) is_before_gross: bool,
+    pub(super) is_gross_paused: bool,
 }
 
 /// Returns the net debit of each account that pays more than it receives in these settlements.

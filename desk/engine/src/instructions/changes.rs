@@ -11,23 +11,23 @@ use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::book::Book;
+use super::book::InstructionBook;
 use super::dependencies::InstructionDependencies;
-use super::entry::{InstructionDetails, InstructionEnd, QueuedInstruction, QueuedState};
+use super::entry::{InstructionDetails, QueuedInstruction, QueuedOutcome, QueuedState};
 use super::hold::HoldReason;
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
-use super::search::Queries;
-use super::state::BookStore;
-use super::view::{OTHER_TERMS_MESSAGE, QueuedPreview, QueuedView, Renderer};
+use super::search::InstructionQueries;
+use super::state::SharedInstructionBook;
+use super::view::{InstructionRenderer, QueuedPreview, QueuedView, TERMS_CONFLICT_MESSAGE};
 use crate::base::keyed::RefCountedMap;
 use crate::instructions::entry::Actor;
-use crate::model::control::{Approval, HoldLevel, HoldSource, StopReason};
+use crate::model::control::{ApprovalStatus, BlockingReason, HoldPrivilege, HoldSource};
 
 use super::steps::HistoryEvent;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::caller::Caller;
-use crate::model::request::{QueuedChange, QueuedName};
+use crate::model::request::{InstructionSelector, QueuedChange};
 
 /// Identifies the trade file that requests a change.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,11 +46,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Changes queued instructions.
 #[derive(Debug)]
 pub(super) struct ChangeProcessor {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
-    pub(super) renderer: Arc<Renderer>,
-    pub(super) queries: Arc<Queries>,
+    pub(super) renderer: Arc<InstructionRenderer>,
+    pub(super) queries: Arc<InstructionQueries>,
     pub(super) parser: Arc<RequestParser>,
     /// Per-instruction locks, which serialise the changes to each instruction.
     pub(super) locks: RefCountedMap<tokio::sync::Mutex<()>>,
@@ -60,18 +60,23 @@ impl ChangeProcessor {
     pub(super) async fn change(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
-        name: QueuedName,
+        name: InstructionSelector,
         change: QueuedChange,
     ) -> Result<QueuedView, EngineError> {
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.check_still_valid()?;
         let number = self.queries.instruction_number(&caller.visibility(), &name).await?;
         self.commit_change(caller, number, name.version, change, None).await?;
-        self.state.until_not_settling(vec![number]).await;
-        Ok(self.queries.acknowledge(&caller.visibility(), vec![number]).await.map_err(outcome_unknown)?.swap_remove(0))
+        self.state.wait_while_settling(vec![number]).await;
+        Ok(self
+            .queries
+            .views_after_publication(&caller.visibility(), vec![number])
+            .await
+            .map_err(outcome_unknown)?
+            .swap_remove(0))
     }
 
-    pub(super) async fn change_by_file(
+    pub(super) async fn change_from_file(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         number: u64,
@@ -79,12 +84,12 @@ impl ChangeProcessor {
         file: SourceFile,
         is_dry_run: bool,
     ) -> Result<(), EngineError> {
-        let entry = self.state.entry(number).await?;
+        let entry = self.state.get_instruction(number).await?;
         if is_dry_run {
             return self.validate_change(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
         }
-        let party = Some(self.engine.names.book().party_text(&entry.party()));
-        let name = QueuedName { reference: entry.reference.to_string(), party, version: None };
+        let party = Some(self.dependencies.names.address_book().party_text(&entry.party()));
+        let name = InstructionSelector { reference: entry.reference.to_string(), party, version: None };
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.check_still_valid()?;
         self.commit_change(caller, number, None, change.clone(), Some(file)).await
@@ -105,39 +110,42 @@ impl ChangeProcessor {
         });
         let timeout_error =
             || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
-        let changed = timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(timeout_error)?;
+        let change_result =
+            timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(timeout_error)?;
         // Sync the store even if the change was refused, because the error may also reveal state that is not durable
         // yet.
         self.state.store.sync().await.map_err(outcome_unknown)?;
-        changed
+        change_result
     }
 
     pub(super) async fn preview_change(
         &self,
         caller: &dyn Caller,
-        name: &QueuedName,
+        name: &InstructionSelector,
         change: &QueuedChange,
     ) -> Result<QueuedPreview, EngineError> {
-        let entry = self.state.entry(self.queries.instruction_number(&caller.visibility(), name).await?).await?;
-        let changed = self.validate_change(caller, &entry, name.version, change, HoldSource::Request, true).await?;
-        self.renderer.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
+        let entry =
+            self.state.get_instruction(self.queries.instruction_number(&caller.visibility(), name).await?).await?;
+        let changed_entry =
+            self.validate_change(caller, &entry, name.version, change, HoldSource::Request, true).await?;
+        self.renderer.render_preview(changed_entry.as_ref().unwrap_or(&entry), changed_entry.is_none()).await
     }
 
     pub(super) async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
         caller.record_change("release after a restore", json!(null))?;
-        let released = self.state.with_book(|book| {
+        let released_count = self.state.with_book(|book| {
             let is_releasable = |entry: &&QueuedInstruction| {
-                matches!(entry.hold, Some(HoldReason::Backup | HoldReason::NewJournal))
-                    && may_submit(caller, entry).is_ok()
+                matches!(entry.desk_hold, Some(HoldReason::RestoredFromBackup | HoldReason::NewJournal))
+                    && check_may_submit(caller, entry).is_ok()
             };
             let numbers: Vec<u64> =
-                book.entries.values().map(|it| &it.entry).filter(is_releasable).map(|it| it.number).collect();
+                book.open_instructions.values().map(|it| &it.entry).filter(is_releasable).map(|it| it.number).collect();
             numbers
                 .iter()
-                .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.hold = None));
+                .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.desk_hold = None));
             numbers.len()
         });
-        self.state.store.sync().await.map(|()| released)
+        self.state.store.sync().await.map(|()| released_count)
     }
 
     async fn change_under_lock(
@@ -150,28 +158,29 @@ impl ChangeProcessor {
     ) -> Result<(), EngineError> {
         let lock = self.locks.acquire(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
-        let mut before = self.state.entry(number).await?;
-        if before.end.is_none() && self.reconciler.may_have_missed_acceptance(&before) {
+        let mut before = self.state.get_instruction(number).await?;
+        if before.outcome.is_none() && self.reconciler.may_have_missed_acceptance(&before) {
             Box::pin(self.reconciler.reconcile_entries(&[before])).await?;
-            before = self.state.entry(number).await?;
+            before = self.state.get_instruction(number).await?;
         }
         let actor = Actor::from_caller(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
         let stops = usize::from(!matches!(change, QueuedChange::Release | QueuedChange::Approve));
         // Catch up with the ledger first, unless this change holds, amends or cancels an instruction that could still
         // settle. Such a change must block new settlement attempts first, so that none starts during the catch-up.
-        let catches_up_first = before.end.is_none() && (stops == 0 || before.stop_reason().is_some());
+        let catches_up_first = before.outcome.is_none() && (stops == 0 || before.blocking_reason().is_some());
         if catches_up_first {
             self.catch_up(before).await;
-            before = self.state.entry(number).await?;
+            before = self.state.get_instruction(number).await?;
         }
-        let changed = self.validate_change(caller, &before, version, change, actor.source, false).await?;
-        let Some(mut after) = changed else { return Ok(()) };
-        if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
-            after.file = file.id;
-            after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
+        let changed_entry = self.validate_change(caller, &before, version, change, actor.source, false).await?;
+        let Some(mut after) = changed_entry else { return Ok(()) };
+        if let Some(file) = file.filter(|_| has_changes_other_than_priority(&before.details, &after.details)) {
+            after.file_id = file.id;
+            after.approval = if file.needs_approval { ApprovalStatus::Pending } else { after.approval };
         }
-        self.state.with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_stops += stops));
-        if stops > 0 && before.end.is_none() && !is_injected(InjectedBug::StopAcknowledgedEarly) {
+        self.state
+            .with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_change_count += stops));
+        if stops > 0 && before.outcome.is_none() && !is_injected(InjectedBug::HoldOrCancelAcknowledgedEarly) {
             // Catch up with the ledger, because another desk may have settled the instruction or made an offer for it.
             // The change takes effect even if the ledger is unreachable.
             if !catches_up_first {
@@ -180,7 +189,7 @@ impl ChangeProcessor {
             self.state.wait_until(number, |open| !open.may_settle()).await;
         }
         let is_applied = self.state.with_book(|book| {
-            book.mark_stale(number).map(|open| open.pending_stops -= stops).is_some_and(|()| {
+            book.mark_stale(number).map(|open| open.pending_change_count -= stops).is_some_and(|()| {
                 self.apply(book, actor, change, &before.details, after);
                 true
             })
@@ -188,7 +197,7 @@ impl ChangeProcessor {
         if is_applied {
             return Ok(());
         }
-        match self.state.entry(number).await? {
+        match self.state.get_instruction(number).await? {
             ended if ended.state == QueuedState::Cancelled && *change == QueuedChange::Cancel => {
                 self.state.with_book(|book| book.request_cancellation(ended.references(), actor.name));
                 Ok(())
@@ -200,9 +209,9 @@ impl ChangeProcessor {
     /// Reads the changes that other desks have made to an instruction. If the ledger does not respond, the last known
     /// state is used.
     async fn catch_up(&self, entry: QueuedInstruction) {
-        drop(self.engine.follower.staleness_warning().await);
+        drop(self.dependencies.follower.staleness_warning().await);
         let read = async {
-            self.reconciler.read_events().await?;
+            self.reconciler.apply_new_events().await?;
             self.reconciler.reconcile_entries(&[entry]).await
         };
         drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
@@ -212,7 +221,7 @@ impl ChangeProcessor {
     /// changed other fields in the meantime.
     fn apply(
         &self,
-        book: &mut Book,
+        book: &mut InstructionBook,
         actor: Actor<'_>,
         change: &QueuedChange,
         before: &InstructionDetails,
@@ -220,29 +229,30 @@ impl ChangeProcessor {
     ) {
         let (number, actor_name, now) = (after.number, actor.name, book.now);
         match change {
-            QueuedChange::Hold => book.hold(number, actor, QueuedInstruction::place_hold),
+            QueuedChange::Hold => book.apply_hold(number, actor, QueuedInstruction::place_hold),
             QueuedChange::Release => book.edit(number, actor_name, "released it", |entry| entry.release(actor, now)),
             QueuedChange::Approve => book.edit(number, actor_name, "approved it", |entry| entry.approve(now)),
             QueuedChange::Cancel => {
-                book.end(number, actor_name, InstructionEnd::Cancelled(actor_name.to_owned()));
+                book.end_instruction(number, actor_name, QueuedOutcome::Cancelled(actor_name.to_owned()));
                 book.request_cancellation(after.references(), actor_name);
             }
             QueuedChange::Amend(amendment) => {
-                let has_new_terms = is_amended_beyond_priority(before, &after.details);
+                let has_new_terms = has_changes_other_than_priority(before, &after.details);
                 if has_new_terms {
                     book.unmatch(number);
                 }
                 book.edit(number, actor_name, HistoryEvent::amended(amendment), |entry| {
                     (entry.details, entry.version) = (after.details, after.version);
                     if has_new_terms {
-                        (entry.tolerance, entry.is_remote, entry.last_day) =
-                            (after.tolerance, after.is_remote, after.last_day);
-                        (entry.approval, entry.file) = (after.approval, after.file);
+                        (entry.tolerance, entry.is_counterparty_remote, entry.last_day) =
+                            (after.tolerance, after.is_counterparty_remote, after.last_day);
+                        (entry.approval, entry.file_id) = (after.approval, after.file_id);
                         entry.authors.extend(
                             (!entry.authors.iter().any(|author| author == actor_name)).then(|| actor_name.to_owned()),
                         );
                         self.parser.apply_daily_threshold(entry, false);
-                        entry.bind_amended_terms(after.file.filter(|_| actor.source == HoldSource::File), now);
+                        entry
+                            .restrict_to_amended_terms(after.file_id.filter(|_| actor.source == HoldSource::File), now);
                     }
                 });
             }
@@ -262,24 +272,24 @@ impl ChangeProcessor {
         let (signers, mut after) = (before.details.signers(), before.clone());
         if matches!(change, QueuedChange::Hold | QueuedChange::Cancel) {
             // Require permission for only one signer, because either party of a swap may hold or cancel it.
-            signers.iter().map(|party| caller.may_act_for(party)).reduce(Result::or).transpose()?;
+            signers.iter().map(|party| caller.check_may_act_for(party)).reduce(Result::or).transpose()?;
         } else {
-            signers.iter().try_for_each(|party| caller.may_act_for(party))?;
+            signers.iter().try_for_each(|party| caller.check_may_act_for(party))?;
         }
-        match (&before.end, change) {
+        match (&before.outcome, change) {
             (None, _) => {}
-            (Some((InstructionEnd::Cancelled(_), _)), QueuedChange::Cancel) => {
+            (Some((QueuedOutcome::Cancelled(_), _)), QueuedChange::Cancel) => {
                 return Ok((!is_dry_run).then_some(after));
             }
-            (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Release) => return Ok(None),
-            (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Approve)
-                if before.approval == Approval::Given => {}
+            (Some((QueuedOutcome::Settled { .. }, _)), QueuedChange::Release) => return Ok(None),
+            (Some((QueuedOutcome::Settled { .. }, _)), QueuedChange::Approve)
+                if before.approval == ApprovalStatus::Granted => {}
             (Some(_), _) => return Err(already_ended_error(before, change)),
         }
         if let QueuedChange::Amend(amendment) = change {
             // If the ledger is unreachable, its last known date is used.
-            drop(self.engine.calendar.refresh().await);
-            self.engine.gate.totals.refresh(&self.engine.gate.rules()).await?;
+            drop(self.dependencies.calendar.refresh().await);
+            self.dependencies.settlement_gate.daily_totals.refresh(&self.dependencies.settlement_gate.rules()).await?;
 
             after.details = self.parser.parse_amendment(before.details.clone(), amendment, is_dry_run).await?;
             if after.details == before.details {
@@ -290,10 +300,12 @@ impl ChangeProcessor {
             let reason = format!("is outdated: the instruction has version {}. Review it again", before.version);
             return Err(Problem::bad_request("version", reason).into());
         }
-        let (actor, now) = (Actor::from_caller(caller, source), self.engine.calendar.timestamp());
+        let (actor, now) = (Actor::from_caller(caller, source), self.dependencies.calendar.timestamp());
         match change {
-            QueuedChange::Release | QueuedChange::Approve if before.stop_reason() == Some(StopReason::OtherTerms) => {
-                return Err(EngineError::ReferenceTaken(OTHER_TERMS_MESSAGE.to_owned()));
+            QueuedChange::Release | QueuedChange::Approve
+                if before.blocking_reason() == Some(BlockingReason::TermsConflict) =>
+            {
+                return Err(EngineError::ReferenceTaken(TERMS_CONFLICT_MESSAGE.to_owned()));
             }
             QueuedChange::Hold => {
                 after.place_hold(actor, now);
@@ -303,23 +315,23 @@ impl ChangeProcessor {
                 }
             }
             QueuedChange::Release => {
-                may_submit(caller, before).and_then(|()| may_release(actor, before))?;
+                check_may_submit(caller, before).and_then(|()| check_may_release(actor, before))?;
                 after.release(actor, now);
             }
-            QueuedChange::Approve if before.approval == Approval::NotNeeded => {}
+            QueuedChange::Approve if before.approval == ApprovalStatus::NotNeeded => {}
             QueuedChange::Approve => {
-                may_approve(caller, before)?;
+                check_may_approve(caller, before)?;
                 if version.is_none() && before.has_unseen_amendment(actor.name, None) {
                     return Err(unseen_amendment_error("version", before).into());
                 }
-                if before.approval == Approval::Awaited {
+                if before.approval == ApprovalStatus::Pending {
                     after.approve(now);
                 }
             }
-            QueuedChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
+            QueuedChange::Cancel => after.outcome = Some((QueuedOutcome::Cancelled(caller.name().to_owned()), now)),
             QueuedChange::Amend(_) => {
-                if is_amended_beyond_priority(&before.details, &after.details) {
-                    self.parser.complete_entry(caller, &mut after, self.engine.calendar.today())?;
+                if has_changes_other_than_priority(&before.details, &after.details) {
+                    self.parser.derive_fields_and_validate(caller, &mut after, self.dependencies.calendar.today())?;
                 }
                 after.version += 1;
             }
@@ -328,27 +340,29 @@ impl ChangeProcessor {
     }
 }
 
-fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDetails) -> bool {
+fn has_changes_other_than_priority(before: &InstructionDetails, after: &InstructionDetails) -> bool {
     *before != InstructionDetails { priority: before.priority, ..after.clone() }
 }
 
 /// Checks that the caller could submit the instruction, which is also required for releasing or approving it.
-fn may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
-    let check_party =
-        |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_with_tolerance()));
+fn check_may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
+    let check_party = |party| {
+        caller.check_may_act_for(party).and_then(|()| caller.check_may_deliver(party, &entry.legs_with_tolerance()))
+    };
     entry.details.signers().iter().try_for_each(check_party)
 }
 
-fn may_release(actor: Actor<'_>, entry: &QueuedInstruction) -> Result<(), Problem> {
+fn check_may_release(actor: Actor<'_>, entry: &QueuedInstruction) -> Result<(), Problem> {
     let Some((level, hold)) =
-        entry.merged_control().holds.pop_first().filter(|_| entry.releasable_holds(actor).is_empty())
+        entry.merged_control_state().holds.pop_first().filter(|_| entry.releasable_holds(actor).is_empty())
     else {
         return Ok(());
     };
-    let needed = if level == HoldLevel::Administrator { "the right `administer`" } else { "access to all parties" };
+    let required_permission =
+        if level == HoldPrivilege::Administrator { "the right `administer`" } else { "access to all parties" };
     Err(Problem::new(
         ProblemKind::Forbidden,
-        format!("{} has placed this hold: only a token with {needed} can release it", hold.placed_by),
+        format!("{} has placed this hold: only a token with {required_permission} can release it", hold.placed_by),
     ))
 }
 
@@ -362,20 +376,20 @@ pub(super) fn unseen_amendment_error(field: &str, entry: &QueuedInstruction) -> 
     )
 }
 
-pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
+pub(super) fn check_may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let name = caller.name();
-    if entry.authors.iter().any(|author| author == name) && !is_injected(InjectedBug::AuthorApproves) {
+    if entry.authors.iter().any(|author| author == name) && !is_injected(InjectedBug::SelfApprovalAllowed) {
         let reason = format!("token {name} submitted or amended this instruction: another token must approve it");
         return Err(Problem::new(ProblemKind::Forbidden, reason));
     }
-    may_submit(caller, entry)
+    check_may_submit(caller, entry)
 }
 
 fn already_ended_error(entry: &QueuedInstruction, change: &QueuedChange) -> EngineError {
-    let outcome = match &entry.end {
-        Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
-        Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),
-        Some((InstructionEnd::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
+    let outcome = match &entry.outcome {
+        Some((QueuedOutcome::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
+        Some((QueuedOutcome::Cancelled(by), _)) => format!("was cancelled by {by}"),
+        Some((QueuedOutcome::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
     };
     EngineError::InstructionEnded(format!(
         "{:?} {outcome}, so it cannot be {}",

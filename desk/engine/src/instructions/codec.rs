@@ -22,7 +22,7 @@ const CALLER_HOLD_TEMPLATES: [(HoldSource, &str, &str); 3] = [
     (HoldSource::Request, "", " has put it on hold"),
     (HoldSource::Submission, "", " has kept it on hold"),
 ];
-const CHOSEN_FOR_NETTING: &str = "chose it for netting";
+const CHOSEN_FOR_NETTING_TEXT: &str = "chose it for netting";
 const AMENDMENT_PREFIX: &str = "amended it: ";
 
 impl BorshSerialize for HoldReason {
@@ -35,7 +35,7 @@ impl BorshSerialize for HoldReason {
                     .expect("every source is listed");
                 format!("{prefix}{by}{suffix}").serialize(writer)
             }
-            Self::Backup => BACKUP_HOLD_TEXT.serialize(writer),
+            Self::RestoredFromBackup => BACKUP_HOLD_TEXT.serialize(writer),
             Self::NewJournal => NEW_JOURNAL_HOLD_TEXT.serialize(writer),
             Self::Suspended(reason) => reason.serialize(writer),
         }
@@ -49,7 +49,7 @@ impl BorshDeserialize for HoldReason {
             Some(Self::Caller(text.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned(), source))
         });
         Ok(match text.as_str() {
-            BACKUP_HOLD_TEXT => Self::Backup,
+            BACKUP_HOLD_TEXT => Self::RestoredFromBackup,
             NEW_JOURNAL_HOLD_TEXT => Self::NewJournal,
             _ => caller_hold.unwrap_or(Self::Suspended(text)),
         })
@@ -59,7 +59,7 @@ impl BorshDeserialize for HoldReason {
 impl BorshSerialize for HistoryEvent {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match self {
-            Self::ChosenForNetting => CHOSEN_FOR_NETTING.serialize(writer),
+            Self::ChosenForNetting => CHOSEN_FOR_NETTING_TEXT.serialize(writer),
             Self::Amended(fields) => format!("{AMENDMENT_PREFIX}{fields}").serialize(writer),
             Self::Remark(text) => text.serialize(writer),
         }
@@ -71,7 +71,7 @@ impl BorshDeserialize for HistoryEvent {
         let text = String::deserialize_reader(reader)?;
         Ok(match text.strip_prefix(AMENDMENT_PREFIX) {
             Some(fields) => Self::Amended(fields.to_owned()),
-            None if text == CHOSEN_FOR_NETTING => Self::ChosenForNetting,
+            None if text == CHOSEN_FOR_NETTING_TEXT => Self::ChosenForNetting,
             None => Self::Remark(text),
         })
     }

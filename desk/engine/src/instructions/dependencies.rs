@@ -6,13 +6,13 @@ use client::Client;
 use client::strategy::Outbox;
 
 use crate::base::disk::DeskDisk;
-use crate::history::assets::Assets;
+use crate::history::assets::AssetCache;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::view::Presenter;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
@@ -25,14 +25,14 @@ pub(crate) struct InstructionDependencies {
     pub(crate) client: Client,
     pub(crate) disk: Arc<dyn DeskDisk>,
     pub(crate) outbox: Outbox,
-    pub(crate) controls: Arc<ControlLog>,
+    pub(crate) control_log: Arc<ControlLog>,
     pub(crate) calendar: Arc<Calendar>,
-    pub(crate) gate: Arc<SettlementGate>,
+    pub(crate) settlement_gate: Arc<SettlementGate>,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) names: Arc<Names>,
-    pub(crate) assets: Arc<Assets>,
+    pub(crate) names: Arc<NameRegistry>,
+    pub(crate) assets: Arc<AssetCache>,
     pub(crate) follower: Arc<Follower>,
-    pub(crate) lookup: Arc<Lookup>,
+    pub(crate) settlement_lookup: Arc<SettlementLookup>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) settler: Arc<Settler>,
     pub(crate) holdings: Arc<Holdings>,

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::hold::HoldReason;
-use super::matching::{Side, SideId, reference_hash, security_and_cash};
+use super::matching::{SideId, TradeSide, reference_hash, security_and_cash};
 use super::steps::{HistoryEvent, HistoryStep};
 use crate::model::calendar::SettlementDate;
-use crate::model::control::Approval;
+use crate::model::control::ApprovalStatus;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 use crate::model::request::QueuedAction;
 use crate::settle::daily_totals::Delivery;
@@ -99,9 +99,9 @@ impl QueuedState {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct InstructionDetails {
     pub(super) action: QueuedAction,
-    pub(super) deliver: Leg,
+    pub(super) delivered_leg: Leg,
     /// The leg that the party receives in a trade or a swap.
-    pub(super) receive: Option<Leg>,
+    pub(super) received_leg: Option<Leg>,
     /// The counterparty's reference, for a swap.
     pub(super) counterparty_reference: Option<SettlementReference>,
     pub(super) common_reference: Option<SettlementReference>,
@@ -113,15 +113,15 @@ pub(super) struct InstructionDetails {
 
 impl InstructionDetails {
     pub(super) const fn party(&self) -> Party {
-        self.deliver.payer
+        self.delivered_leg.payer
     }
 
     pub(super) const fn counterparty(&self) -> Party {
-        self.deliver.receiver
+        self.delivered_leg.receiver
     }
 
     pub(super) fn legs(&self) -> Vec<Leg> {
-        [self.deliver].into_iter().chain(self.receive).collect()
+        [self.delivered_leg].into_iter().chain(self.received_leg).collect()
     }
 
     /// Returns the parties that must sign for the instruction.
@@ -131,8 +131,8 @@ impl InstructionDetails {
 
     /// Whether the instruction is the side of a trade that pays the cash.
     pub(super) fn is_purchase(&self) -> bool {
-        let cash = self.receive.map(|receive| security_and_cash([self.deliver, receive])[1]);
-        self.action == QueuedAction::Trade && cash == Some(self.deliver)
+        let cash = self.received_leg.map(|receive| security_and_cash([self.delivered_leg, receive])[1]);
+        self.action == QueuedAction::Trade && cash == Some(self.delivered_leg)
     }
 
     pub(super) fn digest(&self) -> [u8; 32] {
@@ -142,7 +142,7 @@ impl InstructionDetails {
 
 /// The final outcome of a queued instruction: settled, cancelled or expired.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) enum InstructionEnd {
+pub(super) enum QueuedOutcome {
     Settled {
         transaction: TransactionId,
         /// The journal cursor of the settlement event.
@@ -170,23 +170,23 @@ pub(super) struct QueuedInstruction {
     pub(super) last_day: SettlementDate,
     pub(super) tolerance: Quantity,
     /// Whether the counterparty submits its side of the trade at another desk.
-    pub(super) is_remote: bool,
+    pub(super) is_counterparty_remote: bool,
     /// The id of the file that the instruction came from.
-    pub(super) file: Option<u64>,
-    pub(super) approval: Approval,
+    pub(super) file_id: Option<u64>,
+    pub(super) approval: ApprovalStatus,
     /// The names of the access tokens that submitted or amended the instruction.
     pub(super) authors: Vec<String>,
     /// The hold that the desk itself placed, if any. Holds that callers requested are stored in `controls`.
-    pub(super) hold: Option<HoldReason>,
+    pub(super) desk_hold: Option<HoldReason>,
     /// The matched side of the trade, with the counterparty's reference.
-    pub(super) partner: Option<(SideId, SettlementReference)>,
+    pub(super) matched_side: Option<(SideId, SettlementReference)>,
     /// Whether the instruction's offer is open on the ledger.
     pub(super) is_offered: bool,
     /// The instruction's last stored state. The transient state `settling` is stored only as the initial value.
     pub(super) state: QueuedState,
     /// The instruction's final outcome and the time at which the desk learned of it, or `None` while the instruction is
     /// open.
-    pub(super) end: Option<(InstructionEnd, LogTime)>,
+    pub(super) outcome: Option<(QueuedOutcome, LogTime)>,
     pub(super) history: Vec<HistoryStep>,
     /// The holds, approvals and cancellations shared between desks. Version 2 of the storage format appends them after
     /// the other fields.
@@ -201,8 +201,12 @@ impl QueuedInstruction {
 
     /// Returns the references that the instruction consumes, starting with its own party's.
     pub(super) fn references(&self) -> Vec<(Party, SettlementReference)> {
-        let theirs = self.details.counterparty_reference.clone().map(|theirs| (self.details.counterparty(), theirs));
-        [(self.party(), self.reference.clone())].into_iter().chain(theirs).collect()
+        let counterparty_entry = self
+            .details
+            .counterparty_reference
+            .clone()
+            .map(|counterparty_entry| (self.details.counterparty(), counterparty_entry));
+        [(self.party(), self.reference.clone())].into_iter().chain(counterparty_entry).collect()
     }
 
     pub(super) fn reference_ids(&self) -> Vec<NoteId> {
@@ -216,25 +220,25 @@ impl QueuedInstruction {
 
     /// Whether the instruction settles through an offer on the ledger, because it sells to a counterparty at another
     /// desk.
-    pub(super) fn makes_offers(&self) -> bool {
-        self.is_remote && self.details.action == QueuedAction::Trade && !self.details.is_purchase()
+    pub(super) fn needs_offer(&self) -> bool {
+        self.is_counterparty_remote && self.details.action == QueuedAction::Trade && !self.details.is_purchase()
     }
 
     /// Whether `record` is an unsettled offer for this instruction. The record must have been found under the
     /// instruction's reference.
     ///
     /// A direct proposal, or an offer imported from the ledger's state, is recognised by its terms id.
-    pub(super) fn is_offered_by(&self, record: &SettlementRecord) -> bool {
+    pub(super) fn matches_offer(&self, record: &SettlementRecord) -> bool {
         let is_derived = record.event_with_reference(&self.party(), &self.reference).is_none()
             && OfferReference::from_record(record).is_some();
-        self.makes_offers()
+        self.needs_offer()
             && record.status() != SettlementStatus::Settled
             && (is_derived || record.terms == Some(self.terms().id()))
     }
 
     /// Whether `record` is a direct (not queued) proposal with this instruction's party, reference and legs. The nonce
     /// is ignored, because it may be derived from another reference.
-    pub(super) fn is_proposed_by(&self, record: &SettlementRecord) -> bool {
+    pub(super) fn matches_direct_proposal(&self, record: &SettlementRecord) -> bool {
         record.event_with_reference(&self.party(), &self.reference) == Some(EventKind::Proposed)
             && record.has_legs(&self.details.legs())
     }
@@ -243,15 +247,20 @@ impl QueuedInstruction {
     /// common reference are numbered consecutively from 1, so that all can be looked up on the ledger.
     pub(super) fn base_offer_reference(&self) -> OfferReference<'_> {
         let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(reference_hash));
-        OfferReference { seller_reference: self.reference.as_str(), number: 0, date, common_reference_hash: common }
+        OfferReference {
+            seller_reference: self.reference.as_str(),
+            offer_number: 0,
+            date,
+            common_reference_hash: common,
+        }
     }
 
     /// Returns this instruction as one side of a trade, for matching with the counterparty's side. Returns `None` if
     /// the instruction is not a trade.
-    pub(super) fn side(&self) -> Option<Side> {
-        let receive = self.details.receive.filter(|_| self.details.action == QueuedAction::Trade)?;
-        let [security, cash] = security_and_cash([self.details.deliver, receive]);
-        Some(Side {
+    pub(super) fn trade_side(&self) -> Option<TradeSide> {
+        let receive = self.details.received_leg.filter(|_| self.details.action == QueuedAction::Trade)?;
+        let [security, cash] = security_and_cash([self.details.delivered_leg, receive]);
+        Some(TradeSide {
             is_buyer: self.details.is_purchase(),
             security,
             cash,
@@ -264,14 +273,14 @@ impl QueuedInstruction {
 
     /// Returns the legs with the cash increased by the full tolerance.
     pub(super) fn legs_with_tolerance(&self) -> Vec<Leg> {
-        let Leg { quantity, .. } = self.details.deliver;
+        let Leg { quantity, .. } = self.details.delivered_leg;
         let deliver =
-            Leg { quantity: quantity.checked_add(self.tolerance).unwrap_or(quantity), ..self.details.deliver };
-        [deliver].into_iter().chain(self.details.receive).collect()
+            Leg { quantity: quantity.checked_add(self.tolerance).unwrap_or(quantity), ..self.details.delivered_leg };
+        [deliver].into_iter().chain(self.details.received_leg).collect()
     }
 
     /// Returns the most that each of the instruction's signers may have to deliver, including the cash tolerance.
-    pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery> {
+    pub(super) fn maximum_deliveries(&self) -> impl Iterator<Item = Delivery> {
         self.reference_ids().into_iter().zip(self.legs_with_tolerance()).map(|(note, leg)| Delivery {
             reference: Some(note),
             leg,
@@ -280,18 +289,18 @@ impl QueuedInstruction {
     }
 
     /// Whether `record` has settled the instruction's legs, within the tolerance.
-    pub(super) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
+    pub(super) fn is_settled_by(&self, record: &SettlementRecord) -> bool {
         let is_tolerated = |leg: &Leg| {
-            let own = self.details.deliver;
-            let difference = leg.quantity.minor_units().abs_diff(own.quantity.minor_units());
-            Leg { quantity: own.quantity, ..*leg } == own
+            let own_leg = self.details.delivered_leg;
+            let difference = leg.quantity.minor_units().abs_diff(own_leg.quantity.minor_units());
+            Leg { quantity: own_leg.quantity, ..*leg } == own_leg
                 && (difference <= self.tolerance.minor_units().unsigned_abs()
                     || is_injected(InjectedBug::ToleranceUnlimited))
         };
         record.status() == SettlementStatus::Settled
             && record.legs.len() == self.details.legs().len()
             && record.legs.iter().any(is_tolerated)
-            && self.details.receive.is_none_or(|receive| record.legs.contains(&receive))
+            && self.details.received_leg.is_none_or(|receive| record.legs.contains(&receive))
     }
 
     pub(super) fn add_history_step(&mut self, time: LogTime, actor: &str, event: impl Into<HistoryEvent>) {

@@ -11,33 +11,33 @@ use serde_json::json;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::book::Book;
-use super::changes::{may_approve, unseen_amendment_error};
+use super::book::InstructionBook;
+use super::changes::{check_may_approve, unseen_amendment_error};
 use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionDetails, QueuedInstruction, QueuedState};
-use super::publisher::Publisher;
+use super::publisher::ControlPublisher;
 use super::reconcile::Reconciler;
 use super::request::DEFAULT_PRIORITY;
-use super::search::Queries;
-use super::state::{BookStore, SETTLING_TIMEOUT};
+use super::search::InstructionQueries;
+use super::state::{SETTLING_TIMEOUT, SharedInstructionBook};
 use super::steps::HistoryEvent;
-use super::store::StoreScan;
+use super::store::InstructionScanFilter;
 use super::view::QueuedView;
 use crate::base::error::EngineError;
 use crate::instructions::entry::Actor;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
-use crate::model::control::{Approval, HoldSource};
+use crate::model::control::{ApprovalStatus, HoldSource};
 use crate::model::request::{Amendment, QueuedAction, QueuedChange};
 use crate::model::visibility::Visibility;
 use crate::settle::gate::ReferenceGuard;
 
 /// The number of instructions per read from the store.
-const PAGE_ENTRIES: usize = 1_000;
+const ENTRIES_PER_READ: usize = 1_000;
 
 /// The terms that a file line states. Omitted fields keep the instruction's current values.
 #[derive(Debug, Clone)]
-pub(crate) struct StatedTerms {
+pub(crate) struct FileLineTerms {
     pub(crate) legs: Vec<Leg>,
     pub(crate) is_issue: bool,
     pub(crate) common_reference: Option<SettlementReference>,
@@ -49,18 +49,18 @@ pub(crate) struct StatedTerms {
 /// The changes that a file line requests for the queued instruction with the same reference.
 #[derive(Debug, Clone)]
 pub(crate) struct LineRequest {
-    pub(crate) file: Option<u64>,
-    pub(crate) cancels: bool,
-    pub(crate) holds: bool,
+    pub(crate) file_id: Option<u64>,
+    pub(crate) is_cancellation: bool,
+    pub(crate) is_hold: bool,
     /// Whether to skip recording the line's hold or cancellation on the ledger. Set in a dry run, and if an earlier
     /// phase of processing the file has already recorded it.
-    pub(crate) is_stop_recorded: bool,
-    pub(crate) amends: bool,
+    pub(crate) is_hold_or_cancel_recorded: bool,
+    pub(crate) is_amendment: bool,
     /// The line's terms, or `None` if they are to be ignored.
-    pub(crate) terms: Option<StatedTerms>,
+    pub(crate) terms: Option<FileLineTerms>,
     /// The terms with which the file would queue the instruction if it were new. They are set only if the file contains
     /// both an amendment and the original row.
-    pub(crate) terms_if_new: Option<StatedTerms>,
+    pub(crate) terms_if_new: Option<FileLineTerms>,
 }
 
 /// The current state of the queued instructions that a file created or amended.
@@ -95,17 +95,17 @@ pub struct PartyAmount {
     pub amount: String,
 }
 
-impl StatedTerms {
+impl FileLineTerms {
     /// Overlays these terms on `details`. Returns `None` if they are for a different kind of instruction or a different
     /// party.
     fn overlay_on(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
         let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
-        let is_same_kind =
-            self.is_issue == (details.action == QueuedAction::Issue) && other.len() == details.receive.iter().len();
+        let is_same_kind = self.is_issue == (details.action == QueuedAction::Issue)
+            && other.len() == details.received_leg.iter().len();
         let common_reference = self.common_reference.clone().filter(|_| details.action == QueuedAction::Trade);
         Some(InstructionDetails {
-            deliver: *own.first().filter(|_| is_same_kind)?,
-            receive: other.first().copied(),
+            delivered_leg: *own.first().filter(|_| is_same_kind)?,
+            received_leg: other.first().copied(),
             common_reference: common_reference.or_else(|| details.common_reference.clone()),
             date: self.date.or(details.date),
             last_day: self.last_day.or(details.last_day),
@@ -131,15 +131,15 @@ impl StatedTerms {
 
 /// Looks up, changes and approves queued instructions on behalf of trade files.
 #[derive(Debug)]
-pub(crate) struct FileChanges {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
+pub(crate) struct FileChangeProcessor {
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
-    pub(super) publisher: Arc<Publisher>,
-    pub(super) queries: Arc<Queries>,
+    pub(super) publisher: Arc<ControlPublisher>,
+    pub(super) queries: Arc<InstructionQueries>,
 }
 
-impl FileChanges {
+impl FileChangeProcessor {
     /// Returns the serial number of the queued instruction for each reference, if any. A cancelled or expired
     /// instruction is included until its reference is used on the ledger.
     pub(crate) async fn effective_instruction_numbers(
@@ -147,9 +147,10 @@ impl FileChanges {
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
         let mut numbers = Vec::with_capacity(references.len());
-        for (reference, found) in references.iter().zip(self.state.store.states_of(references.clone()).await?) {
+        for (reference, found) in references.iter().zip(self.state.store.look_up_references(references.clone()).await?)
+        {
             numbers.push(match found {
-                Some((_, true)) if self.reconciler.settlement_using(reference).await?.is_some() => None,
+                Some((_, true)) if self.reconciler.settlement_with_reference(reference).await?.is_some() => None,
                 found => found.map(|(number, _)| number),
             });
         }
@@ -157,7 +158,7 @@ impl FileChanges {
     }
 
     /// Returns the legs of the instruction that `party` has queued under `reference`, if any.
-    pub(crate) async fn legs_of(
+    pub(crate) async fn instruction_legs(
         &self,
         party: Party,
         reference: SettlementReference,
@@ -165,12 +166,15 @@ impl FileChanges {
         let Some(number) = self.effective_instruction_numbers(vec![(party, reference)]).await?.pop().flatten() else {
             return Ok(None);
         };
-        Ok(Some(self.state.entry(number).await?.details.legs()))
+        Ok(Some(self.state.get_instruction(number).await?.details.legs()))
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
-    pub(crate) async fn queued_under(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
-        let users = self.state.store.parties_using(reference.clone()).await?;
+    pub(crate) async fn instructions_with_reference(
+        &self,
+        reference: SettlementReference,
+    ) -> Result<Vec<(Party, u64)>, Problem> {
+        let users = self.state.store.parties_using_reference(reference.clone()).await?;
         let numbers = self
             .effective_instruction_numbers(users.iter().map(|(party, _)| (*party, reference.clone())).collect())
             .await?;
@@ -178,7 +182,7 @@ impl FileChanges {
     }
 
     /// Whether a user has queued or changed the instruction with a party's reference at or after `time`.
-    pub(crate) async fn was_instructed_since(
+    pub(crate) async fn was_changed_by_user_since(
         &self,
         party: Party,
         reference: SettlementReference,
@@ -189,7 +193,7 @@ impl FileChanges {
         };
         Ok(self
             .state
-            .entry(number)
+            .get_instruction(number)
             .await?
             .history
             .iter()
@@ -197,30 +201,33 @@ impl FileChanges {
     }
 
     /// Returns the changes, in order, that bring an instruction into the state that a line requests.
-    pub(crate) async fn changes_for(
+    pub(crate) async fn changes_for_line(
         &self,
         caller: &dyn Caller,
         number: u64,
         request: &LineRequest,
     ) -> Result<Vec<QueuedChange>, EngineError> {
-        let entry = self.state.entry(number).await?;
-        if request.cancels {
+        let entry = self.state.get_instruction(number).await?;
+        if request.is_cancellation {
             let is_over = entry.state == QueuedState::Expired
-                || (entry.state == QueuedState::Cancelled && request.is_stop_recorded);
+                || (entry.state == QueuedState::Cancelled && request.is_hold_or_cancel_recorded);
             return Ok(if is_over { Vec::new() } else { vec![QueuedChange::Cancel] });
         }
         // Treat the instruction as already held only if it has a hold at the caller's own privilege level. An automatic
         // hold after a restore is not enough, because those holds are released in bulk.
-        let is_held = request.is_stop_recorded && entry.merged_control().holds.contains_key(&caller.hold_level());
-        let mut changes: Vec<_> =
-            (request.holds && !is_held && entry.end.is_none()).then_some(QueuedChange::Hold).into_iter().collect();
+        let is_held = request.is_hold_or_cancel_recorded
+            && entry.merged_control_state().holds.contains_key(&caller.hold_privilege());
+        let mut changes: Vec<_> = (request.is_hold && !is_held && entry.outcome.is_none())
+            .then_some(QueuedChange::Hold)
+            .into_iter()
+            .collect();
         let Some(terms) = &request.terms else { return Ok(changes) };
         let reference_taken =
             |reason: &str| EngineError::ReferenceTaken(format!("{:?} {reason}", entry.reference.as_str()));
         match terms.overlay_on(&entry.details) {
             Some(stated) if stated == entry.details => {}
             _ if request.terms_if_new.as_ref().is_some_and(|new| new.are_original_terms(&entry)) => {}
-            Some(stated) if request.amends => {
+            Some(stated) if request.is_amendment => {
                 let amendment = self.build_amendment(terms, &stated).await?;
                 if entry.history.iter().any(|step| step.event == HistoryEvent::amended(&amendment)) {
                     return Err(reference_taken(
@@ -231,7 +238,7 @@ impl FileChanges {
                 changes.push(QueuedChange::Amend(Box::new(amendment)));
             }
             _ if terms.are_original_terms(&entry) => {}
-            _ if entry.end.is_some() => {
+            _ if entry.outcome.is_some() => {
                 return Err(reference_taken("is already used for another queued instruction: use a new reference"));
             }
             _ => {
@@ -242,12 +249,12 @@ impl FileChanges {
         }
         // Do not let the file that queued the instruction release a hold, because it may be a resubmitted file that
         // predates another desk's hold.
-        let is_first_file = request.file.is_some() && request.file == entry.file;
+        let is_first_file = request.file_id.is_some() && request.file_id == entry.file_id;
         let is_held_by_file =
             !is_first_file && !entry.releasable_holds(Actor::from_caller(caller, HoldSource::File)).is_empty();
-        let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
+        let may_release = entry.details.signers().iter().all(|party| caller.check_may_act_for(party).is_ok());
         changes.extend(
-            (is_held_by_file && may_release && !request.holds && !request.amends && entry.end.is_none())
+            (is_held_by_file && may_release && !request.is_hold && !request.is_amendment && entry.outcome.is_none())
                 .then_some(QueuedChange::Release),
         );
         Ok(changes)
@@ -255,14 +262,14 @@ impl FileChanges {
 
     /// Builds the amendment for a line. The same line always gives the same amendment, regardless of the instruction's
     /// current state.
-    async fn build_amendment(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
+    async fn build_amendment(&self, terms: &FileLineTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
         let mut amounts = Vec::new();
         for leg in stated.legs() {
-            amounts.push(self.engine.assets.amount_text(&leg.asset, leg.quantity).await?);
+            amounts.push(self.dependencies.assets.amount_text(&leg.asset, leg.quantity).await?);
         }
         let mut amounts = amounts.into_iter();
         Ok(Amendment {
-            counterparty: Some(self.engine.names.book().party_text(&stated.counterparty())),
+            counterparty: Some(self.dependencies.names.address_book().party_text(&stated.counterparty())),
             deliver: amounts.next(),
             receive: amounts.next(),
             common_reference: terms
@@ -284,8 +291,8 @@ impl FileChanges {
         number: u64,
     ) -> Result<(QueuedView, bool), Problem> {
         Ok((
-            self.queries.acknowledge(visibility, vec![number]).await?.swap_remove(0),
-            self.state.entry(number).await?.details.is_purchase(),
+            self.queries.views_after_publication(visibility, vec![number]).await?.swap_remove(0),
+            self.state.get_instruction(number).await?.details.is_purchase(),
         ))
     }
 
@@ -296,21 +303,21 @@ impl FileChanges {
     ) -> Result<FileInstructions, Problem> {
         let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
         loop {
-            let page = self.state.store.scan(StoreScan::FromFile(file), before, PAGE_ENTRIES).await?;
+            let page = self.state.store.scan(InstructionScanFilter::FromFile(file), before, ENTRIES_PER_READ).await?;
             let Some(last) = page.last() else { break };
             before = last.number;
             for entry in page.iter().filter(|entry| is_visible(visibility, entry)) {
                 *states.entry(entry.state.name().to_owned()).or_default() += 1;
             }
         }
-        Ok(FileInstructions { states, approval: self.approval_of(visibility, file).await? })
+        Ok(FileInstructions { states, approval: self.pending_approval_summary(visibility, file).await? })
     }
 
     pub(super) fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
         self.state.with_book(|book| {
             let mut files = BTreeMap::new();
-            awaiting_approval(book, visibility)
-                .filter_map(|entry| entry.file)
+            instructions_awaiting_approval(book, visibility)
+                .filter_map(|entry| entry.file_id)
                 .for_each(|file| *files.entry(file).or_default() += 1);
             files
         })
@@ -327,14 +334,14 @@ impl FileChanges {
         let visibility = caller.visibility();
         let numbers = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting_approval(book, &visibility).filter(|entry| entry.file == Some(file)).collect();
-            if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
+                instructions_awaiting_approval(book, &visibility).filter(|entry| entry.file_id == Some(file)).collect();
+            if !entries.is_empty() && digest.is_some_and(|digest| digest != instructions_digest(&entries)) {
                 return Err(Problem::bad_request(
                     "digest",
                     "is outdated: the file's instructions have changed. Review them again",
                 ));
             }
-            entries.iter().try_for_each(|entry| may_approve(caller, entry)).map_err(|refusal| {
+            entries.iter().try_for_each(|entry| check_may_approve(caller, entry)).map_err(|refusal| {
                 Problem::new(ProblemKind::Forbidden, format!("{}. Nothing in the file was approved", refusal.message))
             })?;
             if let Some(unseen) =
@@ -351,7 +358,7 @@ impl FileChanges {
         })?;
         self.state.store.sync().await?;
         let count = numbers.len();
-        drop(timeout(SETTLING_TIMEOUT, self.reconciler.until_quiescent(numbers)).await);
+        drop(timeout(SETTLING_TIMEOUT, self.reconciler.wait_until_quiescent(numbers)).await);
         Ok(count)
     }
 
@@ -359,22 +366,24 @@ impl FileChanges {
         let visibility = caller.visibility();
         self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting_approval(book, &visibility).filter(|entry| entry.file == Some(file)).collect();
-            if digest == digest_of(&entries) {
-                let seen: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
-                seen.into_iter().for_each(|(number, version)| book.record_seen(caller.name(), number, version));
+                instructions_awaiting_approval(book, &visibility).filter(|entry| entry.file_id == Some(file)).collect();
+            if digest == instructions_digest(&entries) {
+                let seen_versions: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
+                seen_versions
+                    .into_iter()
+                    .for_each(|(number, version)| book.record_version_seen(caller.name(), number, version));
             }
         });
     }
 
     /// Blocks immediate instructions with this reference until the returned guard is dropped. See
-    /// [`Reconciler::claim`].
-    pub(crate) async fn claim_reference(
+    /// [`Reconciler::lock_references`].
+    pub(crate) async fn lock_reference(
         &self,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<ReferenceGuard, Problem> {
-        self.reconciler.claim(vec![(party, reference.clone())]).await
+        self.reconciler.lock_references(vec![(party, reference.clone())]).await
     }
 
     /// Cancels, at all desks, a reference that has no queued instruction at this desk. Returns once the cancellation is
@@ -385,21 +394,25 @@ impl FileChanges {
         reference: &SettlementReference,
         actor: &str,
     ) -> Result<(), Problem> {
-        let stored = self.state.store.add_cancellation(party, reference.clone(), actor.to_owned());
+        let store_write = self.state.store.add_cancellation(party, reference.clone(), actor.to_owned());
         self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], actor));
-        stored.await
+        store_write.await
     }
 
-    /// Waits until the cancellations apply at all desks. See [`Publisher::until_published`].
-    pub(crate) async fn until_cancelled_everywhere(&self, references: &[NoteId]) -> bool {
-        self.publisher.until_published(references).await
+    /// Waits until the cancellations apply at all desks. See [`ControlPublisher::wait_until_published`].
+    pub(crate) async fn wait_until_cancellations_published(&self, references: &[NoteId]) -> bool {
+        self.publisher.wait_until_published(references).await
     }
 
-    async fn approval_of(&self, visibility: &Visibility, file: u64) -> Result<Option<FileApproval>, Problem> {
+    async fn pending_approval_summary(
+        &self,
+        visibility: &Visibility,
+        file: u64,
+    ) -> Result<Option<FileApproval>, Problem> {
         let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
         let mut approval = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting_approval(book, visibility).filter(|entry| entry.file == Some(file)).collect();
+                instructions_awaiting_approval(book, visibility).filter(|entry| entry.file_id == Some(file)).collect();
             for entry in &entries {
                 for leg in entry.legs_with_tolerance().iter().filter(|leg| entry.details.signers().contains(&leg.payer))
                 {
@@ -413,12 +426,14 @@ impl FileChanges {
                 instructions: saturating::to_u64(entries.len()),
                 delivers: Vec::new(),
                 authors: authors.into_iter().cloned().collect(),
-                digest: digest_of(&entries),
+                digest: instructions_digest(&entries),
             }
         });
         for ((party, asset), sum) in sums {
-            let (party, amount) =
-                (self.engine.names.book().party_text(&party), self.engine.assets.amount_text(&asset, sum).await?);
+            let (party, amount) = (
+                self.dependencies.names.address_book().party_text(&party),
+                self.dependencies.assets.amount_text(&asset, sum).await?,
+            );
             approval.delivers.push(PartyAmount { party, amount });
         }
         approval.delivers.sort_by(|one, other| one.party.cmp(&other.party));
@@ -427,16 +442,20 @@ impl FileChanges {
 }
 
 fn is_visible(visibility: &Visibility, entry: &QueuedInstruction) -> bool {
-    entry.details.signers().iter().any(|party| visibility.includes(party))
+    entry.details.signers().iter().any(|party| visibility.includes_party(party))
 }
 
-fn awaiting_approval<'a>(book: &'a Book, visibility: &'a Visibility) -> impl Iterator<Item = &'a QueuedInstruction> {
-    let numbers = book.by_state.range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
-    let entries = numbers.filter_map(|(_, number)| Some(&book.entries.get(number)?.entry));
-    entries.filter(|entry| entry.approval == Approval::Awaited && is_visible(visibility, entry))
+fn instructions_awaiting_approval<'a>(
+    book: &'a InstructionBook,
+    visibility: &'a Visibility,
+) -> impl Iterator<Item = &'a QueuedInstruction> {
+    let numbers =
+        book.numbers_by_state.range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
+    let entries = numbers.filter_map(|(_, number)| Some(&book.open_instructions.get(number)?.entry));
+    entries.filter(|entry| entry.approval == ApprovalStatus::Pending && is_visible(visibility, entry))
 }
 
-fn digest_of(entries: &[&QueuedInstruction]) -> String {
+fn instructions_digest(entries: &[&QueuedInstruction]) -> String {
     let mut hasher = blake3::Hasher::new();
     for entry in entries {
         hasher.update(entry.reference.as_str().as_bytes()).update(&[0]).update(&entry.details.digest());

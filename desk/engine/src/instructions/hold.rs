@@ -11,7 +11,7 @@ pub(crate) enum HoldReason {
     /// format 2, these holds are stored in `InstructionControls`.
     Caller(String, HoldSource),
     /// The desk placed the hold because it started from a backup, which may be missing later holds and cancellations.
-    Backup,
+    RestoredFromBackup,
     /// The desk placed the hold because it started with a new journal, so the ledger may have been restored or
     /// replaced.
     NewJournal,
@@ -25,7 +25,7 @@ impl fmt::Display for HoldReason {
             Self::Caller(by, HoldSource::Request) => write!(out, "{by} has put it on hold"),
             Self::Caller(by, HoldSource::Submission) => write!(out, "{by} submitted it on hold"),
             Self::Caller(by, HoldSource::File) => write!(out, "a file from {by} has put it on hold"),
-            Self::Backup => out.write_str(
+            Self::RestoredFromBackup => out.write_str(
                 "the desk has started from a backup, which may be missing stops that never reached the ledger. \
                  Reapply them, then release this instruction, or release all with POST /v1/day/release",
             ),

@@ -54,7 +54,7 @@ pub(super) enum SideId {
 
 /// One party's version of a trade, as used for matching.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Side {
+pub(super) struct TradeSide {
     pub(super) is_buyer: bool,
     pub(super) security: Leg,
     pub(super) cash: Leg,
@@ -81,29 +81,29 @@ pub(super) enum SideField {
 /// The instructing party and its counterparty.
 type PartyPair = (Party, Party);
 /// The fields that must match exactly: parties, direction, security, quantity and cash asset.
-type MatchBucket = (PartyPair, bool, AssetType, Quantity, AssetType);
+type ExactMatchKey = (PartyPair, bool, AssetType, Quantity, AssetType);
 /// The fields of a trade side that need not match exactly: cash amount, tolerance, date and whether it has a common
 /// reference.
 ///
-/// Sides that are equal in these fields and in their `MatchBucket` match the same counterparts, unless their common
+/// Sides that are equal in these fields and in their `ExactMatchKey` match the same counterparts, unless their common
 /// references differ.
-type MatchVariant = (Quantity, Quantity, Option<SettlementDate>, bool);
+type InexactMatchKey = (Quantity, Quantity, Option<SettlementDate>, bool);
 
-impl Side {
-    const fn pair(&self) -> PartyPair {
+impl TradeSide {
+    const fn party_pair(&self) -> PartyPair {
         let paid = if self.is_buyer { self.cash } else { self.security };
         (paid.payer, paid.receiver)
     }
 
-    const fn reversed_pair(&self) -> PartyPair {
-        (self.pair().1, self.pair().0)
+    const fn reversed_party_pair(&self) -> PartyPair {
+        (self.party_pair().1, self.party_pair().0)
     }
 
-    const fn bucket(&self) -> MatchBucket {
-        (self.pair(), self.is_buyer, self.security.asset, self.security.quantity, self.cash.asset)
+    const fn exact_match_key(&self) -> ExactMatchKey {
+        (self.party_pair(), self.is_buyer, self.security.asset, self.security.quantity, self.cash.asset)
     }
 
-    const fn variant(&self) -> MatchVariant {
+    const fn inexact_match_key(&self) -> InexactMatchKey {
         (self.cash.quantity, self.tolerance, self.date, self.common_reference_hash.is_some())
     }
 
@@ -112,14 +112,15 @@ impl Side {
         self.common_reference_hash.into_iter().chain([self.own_reference_hash])
     }
 
-    fn tolerates(&self, cash: Quantity, tolerance: Quantity) -> bool {
+    fn is_within_tolerance(&self, cash: Quantity, tolerance: Quantity) -> bool {
         let tolerance_max = self.tolerance.max(tolerance).minor_units().unsigned_abs();
         self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= tolerance_max
             || is_injected(InjectedBug::ToleranceUnlimited)
     }
 
     fn differences(&self, other: &Self) -> impl Iterator<Item = SideField> + use<> {
-        let is_cash_equal = self.cash.asset == other.cash.asset && self.tolerates(other.cash.quantity, other.tolerance);
+        let is_cash_equal =
+            self.cash.asset == other.cash.asset && self.is_within_tolerance(other.cash.quantity, other.tolerance);
         let fields = [
             (SideField::Direction, self.is_buyer == other.is_buyer),
             (SideField::Security, self.security.asset != other.security.asset),
@@ -142,10 +143,10 @@ fn both_set_and_differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 /// The buy and sell sides of trades that are waiting for a matching counterparty side, indexed for matching.
 #[derive(Debug, Default)]
 pub(super) struct UnmatchedSides {
-    sides: BTreeMap<SideId, Side>,
-    buckets: BTreeMap<MatchBucket, BTreeMap<MatchVariant, BTreeSet<SideId>>>,
+    sides: BTreeMap<SideId, TradeSide>,
+    buckets: BTreeMap<ExactMatchKey, BTreeMap<InexactMatchKey, BTreeSet<SideId>>>,
     by_reference_hash: BTreeSet<(PartyPair, u64, SideId)>,
-    by_pair: BTreeSet<(PartyPair, SideId)>,
+    by_party_pair: BTreeSet<(PartyPair, SideId)>,
 }
 
 const SIDE_ID_MIN: SideId = SideId::Queued(0);
@@ -154,68 +155,78 @@ const SIDE_ID_MAX: SideId = SideId::Offer(u64::MAX);
 impl UnmatchedSides {
     /// Removes and returns the counterparty's trade side that matches `side`. If there is none, adds `side` to the
     /// unmatched sides.
-    pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
+    pub(super) fn match_or_insert(&mut self, id: SideId, side: TradeSide) -> Option<SideId> {
         // Match an offer only with queued instructions. Two offers never match each other here, because their senders
         // must settle them.
         let newest = if matches!(id, SideId::Offer(_)) { SideId::Queued(u64::MAX) } else { SIDE_ID_MAX };
-        let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
-        let sharing_reference = self.sharing_reference(&side).find(is_match).map(|(other, _)| other);
+        let is_match = |(id, other): &(SideId, &TradeSide)| *id <= newest && side.differences(other).next().is_none();
+        let sharing_reference = self.sides_sharing_reference(&side).find(is_match).map(|(other, _)| other);
         if let Some(found) = sharing_reference.or_else(|| self.oldest_match(&side, newest)) {
             self.remove(found);
             return Some(found);
         }
-        self.buckets.entry(side.bucket()).or_default().entry(side.variant()).or_default().insert(id);
-        self.by_reference_hash.extend(side.reference_hashes().map(|hash| (side.pair(), hash, id)));
-        self.by_pair.insert((side.pair(), id));
+        self.buckets.entry(side.exact_match_key()).or_default().entry(side.inexact_match_key()).or_default().insert(id);
+        self.by_reference_hash.extend(side.reference_hashes().map(|hash| (side.party_pair(), hash, id)));
+        self.by_party_pair.insert((side.party_pair(), id));
         self.sides.insert(id, side);
         None
     }
 
     pub(super) fn remove(&mut self, id: SideId) {
         let Some(side) = self.sides.remove(&id) else { return };
-        side.reference_hashes().for_each(|hash| _ = self.by_reference_hash.remove(&(side.pair(), hash, id)));
-        self.by_pair.remove(&(side.pair(), id));
-        let variants = self.buckets.entry(side.bucket()).or_default();
-        let equal = variants.entry(side.variant()).or_default();
+        side.reference_hashes().for_each(|hash| _ = self.by_reference_hash.remove(&(side.party_pair(), hash, id)));
+        self.by_party_pair.remove(&(side.party_pair(), id));
+        let variants = self.buckets.entry(side.exact_match_key()).or_default();
+        let equal = variants.entry(side.inexact_match_key()).or_default();
         equal.remove(&id);
         if equal.is_empty() {
-            variants.remove(&side.variant());
+            variants.remove(&side.inexact_match_key());
         }
         if variants.is_empty() {
-            self.buckets.remove(&side.bucket());
+            self.buckets.remove(&side.exact_match_key());
         }
     }
 
     /// Returns the counterparty's unmatched trades that share a reference with `side`, or differ from it in exactly one
     /// field.
-    pub(super) fn near_matches(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
-        let pair = side.reversed_pair();
-        let newest = self.by_pair.range((pair, SIDE_ID_MIN)..=(pair, SIDE_ID_MAX)).rev().take(NEAR_MATCH_SCAN_MAX);
+    pub(super) fn near_matches(&self, side: &TradeSide) -> Vec<(SideId, TradeSide, Vec<SideField>)> {
+        let pair = side.reversed_party_pair();
+        let newest =
+            self.by_party_pair.range((pair, SIDE_ID_MIN)..=(pair, SIDE_ID_MAX)).rev().take(NEAR_MATCH_SCAN_MAX);
         let newest = newest.filter_map(|(_, id)| Some((*id, self.sides.get(id)?)));
         let similar = newest.filter(|(_, other)| side.differences(other).count() == 1);
-        let mut seen = BTreeSet::new();
-        let found =
-            self.sharing_reference(side).chain(similar).filter(|(id, _)| seen.insert(*id)).take(NEAR_MATCHES_MAX);
+        let mut seen_ids = BTreeSet::new();
+        let found = self
+            .sides_sharing_reference(side)
+            .chain(similar)
+            .filter(|(id, _)| seen_ids.insert(*id))
+            .take(NEAR_MATCHES_MAX);
         found.map(|(id, other)| (id, *other, side.differences(other).collect())).collect()
     }
 
-    fn sharing_reference(&self, side: &Side) -> impl Iterator<Item = (SideId, &Side)> {
-        let pair = side.reversed_pair();
+    fn sides_sharing_reference(&self, side: &TradeSide) -> impl Iterator<Item = (SideId, &TradeSide)> {
+        let pair = side.reversed_party_pair();
         let ids = side
             .reference_hashes()
             .flat_map(move |hash| self.by_reference_hash.range((pair, hash, SIDE_ID_MIN)..=(pair, hash, SIDE_ID_MAX)));
         ids.filter_map(|(_, _, id)| Some((*id, self.sides.get(id)?)))
     }
 
-    fn oldest_match(&self, side: &Side, newest: SideId) -> Option<SideId> {
-        let bucket =
-            (side.reversed_pair(), !side.is_buyer, side.security.asset, side.security.quantity, side.cash.asset);
-        let compatible = self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
-            side.tolerates(*cash, *tolerance)
-                && !both_set_and_differ(side.date, *date)
-                && !(*has_common && side.common_reference_hash.is_some())
-        });
-        let oldest = compatible
+    fn oldest_match(&self, side: &TradeSide, newest: SideId) -> Option<SideId> {
+        let bucket = (
+            side.reversed_party_pair(),
+            !side.is_buyer,
+            side.security.asset,
+            side.security.quantity,
+            side.cash.asset,
+        );
+        let compatible_buckets =
+            self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
+                side.is_within_tolerance(*cash, *tolerance)
+                    && !both_set_and_differ(side.date, *date)
+                    && !(*has_common && side.common_reference_hash.is_some())
+            });
+        let oldest = compatible_buckets
             .filter_map(|((cash, ..), ids)| Some((*cash != side.cash.quantity, *ids.range(..=newest).next()?)))
             .min();
         oldest.map(|(_, id)| id)

@@ -20,137 +20,146 @@ use proto::Problem;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weights::UnitValue;
 
-use super::attempt::Executor;
-use super::book::{Attempt, Book};
-use super::candidates::{NettingCandidate, NettingWindow};
+use super::attempt::AttemptExecutor;
+use super::book::{Attempt, InstructionBook};
+use super::candidates::{NettingCandidate, NettingInput};
 use super::dependencies::InstructionDependencies;
-use super::netting_state::TRADES_MAX;
-use super::state::BookStore;
+use super::netting_state::NETTING_TRADES_MAX;
+use super::state::SharedInstructionBook;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::settle::settler::NettingFailure;
 
 use choice::NettingRules;
 
 /// The time limit for choosing netting sets, even if the solver's work budget is not exhausted.
-const CHOICE_TIMEOUT: Duration = Duration::from_secs(4);
+const SOLVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay before a netting run, which lets related changes accumulate.
-const GATHER_PAUSE: Duration = Duration::from_millis(10);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(10);
 /// How long gross settlement stays paused while balances are being read.
-const FUNDS_TIMEOUT: Duration = Duration::from_secs(1);
+const BALANCE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long netting waits after the last incoming payment before it assumes that no related payments follow. The first
 /// value applies to an idle desk, and the second to a busy desk.
 const FUNDING_QUIET_PERIODS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
 /// The polling interval while netting waits for balances to be read.
 const FUNDS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a netting run that found nothing to net, as a multiple of the run's duration.
-const PAUSE_FACTOR: u32 = 3;
+const EMPTY_RUN_PAUSE_FACTOR: u32 = 3;
 /// Chooses and submits netting sets.
 #[derive(Debug)]
-pub(super) struct Netter {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
-    pub(super) executor: Arc<Executor>,
+pub(super) struct NettingTask {
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) executor: Arc<AttemptExecutor>,
 }
 
-impl Netter {
+impl NettingTask {
     pub(super) async fn run(self: &Arc<Self>) -> ! {
         let (mut next_run_at, mut was_stale) = (Instant::now(), false);
         loop {
-            self.until_netting_is_due(next_run_at).await;
+            self.wait_until_netting_is_due(next_run_at).await;
             if was_stale {
-                self.state.with_book(|book| book.queues.pause_gross());
+                self.state.with_book(|book| book.queues.pause_gross_settlement());
             }
             let started_at = Instant::now();
-            self.state.netting.is_choosing.store(true, Ordering::Relaxed);
-            let (is_gross_paused, sets) = self.choose_sets().await;
+            self.state.netting.is_solver_running.store(true, Ordering::Relaxed);
+            let (is_gross_paused, sets) = self.choose_netting_sets().await;
             let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
                 // Resume gross settlement only if it was paused before this netting run began. A later pause must stay
                 // in effect, because it is for settlements that this run has not examined.
                 if is_gross_paused {
                     if sets.is_empty() && book.queues.funded_at().is_some() {
-                        book.queues.ignore_funding_until(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
+                        book.queues
+                            .ignore_funding_until(Instant::now() + started_at.elapsed() * EMPTY_RUN_PAUSE_FACTOR);
                     }
-                    book.queues.resume_gross();
+                    book.queues.resume_gross_settlement();
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
             });
-            self.state.netting.is_choosing.store(false, Ordering::Relaxed);
+            self.state.netting.is_solver_running.store(false, Ordering::Relaxed);
             was_stale = attempts.iter().any(Option::is_none);
-            next_run_at = Instant::now() + started_at.elapsed() * if sets.is_empty() { PAUSE_FACTOR } else { 0 };
+            next_run_at =
+                Instant::now() + started_at.elapsed() * if sets.is_empty() { EMPTY_RUN_PAUSE_FACTOR } else { 0 };
             for (attempt, set) in attempts.into_iter().zip(sets).filter_map(|(attempt, set)| Some((attempt?, set))) {
-                drop(seams::tasks::spawn(Arc::clone(self).attempt_netted(attempt, set)));
+                drop(seams::tasks::spawn(Arc::clone(self).run_netting_attempt(attempt, set)));
             }
         }
     }
 
     /// Waits until the next netting run is due, or until gross settlement is paused for netting. During the backoff
     /// after a failure, gross settlement is resumed instead, and the wait continues.
-    async fn until_netting_is_due(&self, next_run_at: Instant) {
-        let mut due = None;
+    async fn wait_until_netting_is_due(&self, next_run_at: Instant) {
+        let mut due_at = None;
         loop {
-            let (now, backoff_until) = (Instant::now(), self.state.netting.backoff().map(|backoff| backoff.until));
+            let (now, backoff_until) = (Instant::now(), self.state.netting.backoff().map(|backoff| backoff.retry_at));
             let (may_net, is_gross_paused) = self.state.with_book(|book| {
                 if backoff_until > Some(now) {
-                    book.queues.resume_gross();
+                    book.queues.resume_gross_settlement();
                 }
                 (book.queues.has_netting_work(), book.queues.is_gross_paused())
             });
             if !may_net {
-                self.state.netting.wake.notified().await;
+                self.state.netting.work_available.notified().await;
                 continue;
             }
-            let due = *due.get_or_insert(next_run_at.max(now + GATHER_PAUSE));
-            let due = backoff_until.map_or(due, |until| until.max(due));
-            if is_gross_paused || now >= due {
+            let due_at = *due_at.get_or_insert(next_run_at.max(now + DEBOUNCE_DELAY));
+            let due_at = backoff_until.map_or(due_at, |until| until.max(due_at));
+            if is_gross_paused || now >= due_at {
                 return;
             }
-            drop(timeout_at(due, self.state.netting.gross_paused.notified()).await);
+            drop(timeout_at(due_at, self.state.netting.gross_paused.notified()).await);
         }
     }
 
     /// Chooses the sets of settlements to net. Also returns whether gross settlement was paused for this run.
-    async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
+    async fn choose_netting_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
             while self.state.with_book(|book| book.queues.is_gross_paused() && !self.are_funds_known(book)) {
                 sleep(FUNDS_POLL_INTERVAL).await;
             }
         };
-        drop(timeout(FUNDS_TIMEOUT, funds_are_read).await);
-        let can_reserve = |leg: &Leg| self.engine.settler.can_swap([leg.asset; 2]);
-        let window = self.state.with_book(|book| book.netting_window(can_reserve));
+        drop(timeout(BALANCE_READ_TIMEOUT, funds_are_read).await);
+        let can_reserve = |leg: &Leg| self.dependencies.settler.can_swap([leg.asset; 2]);
+        let window = self.state.with_book(|book| book.collect_netting_input(can_reserve));
         let Ok(units) = self.unit_values(&window).await else {
-            self.state.with_book(|book| book.queues.reseed(window.candidates.iter().map(|it| it.rank)));
-            return (window.is_before_gross, Vec::new());
+            self.state.with_book(|book| book.queues.mark_for_netting(window.candidates.iter().map(|it| it.rank)));
+            return (window.is_gross_paused, Vec::new());
         };
         let rules = NettingRules {
-            units,
-            groups: self
-                .engine
+            unit_values: units,
+            party_groups: self
+                .dependencies
                 .client
                 .separates_counterparties()
-                .then(|| self.engine.gate.rules().netting_groups.clone()),
-            trades_max: self.state.netting.backoff().map_or(TRADES_MAX, |backoff| backoff.trades_max),
-            deadline: Instant::now() + CHOICE_TIMEOUT,
+                .then(|| self.dependencies.settlement_gate.rules().netting_groups.clone()),
+            trades_max: self.state.netting.backoff().map_or(NETTING_TRADES_MAX, |backoff| backoff.trades_max),
+            deadline: Instant::now() + SOLVER_TIMEOUT,
         };
         (
-            window.is_before_gross,
-            self.engine.disk.run(move || choice::choose(&window, &rules)).await.unwrap_or_default(),
+            window.is_gross_paused,
+            self.dependencies.disk.run(move || choice::choose_netting_sets(&window, &rules)).await.unwrap_or_default(),
         )
     }
 
-    fn are_funds_known(&self, book: &Book) -> bool {
-        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.engine.settler.is_busy())];
-        book.queues.are_arrivals_examined()
-            && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.are_current())
+    fn are_funds_known(&self, book: &InstructionBook) -> bool {
+        let quiet =
+            FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.dependencies.settler.is_busy())];
+        book.queues.has_balances_for_new_settlements()
+            && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.is_up_to_date())
     }
 
-    async fn unit_values(&self, window: &NettingWindow) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
-        let reservation_holders = window.accounts.values().filter_map(|account| Some(&account.reservation.as_ref()?.0));
-        let assets: BTreeSet<AssetType> =
-            window.candidates.iter().chain(reservation_holders).flat_map(|it| &it.legs).map(|leg| leg.asset).collect();
-        let (rules, mut units) = (self.engine.gate.rules(), BTreeMap::new());
+    async fn unit_values(&self, netting_input: &NettingInput) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
+        let reservation_holders =
+            netting_input.accounts.values().filter_map(|account| Some(&account.reservation.as_ref()?.0));
+        let assets: BTreeSet<AssetType> = netting_input
+            .candidates
+            .iter()
+            .chain(reservation_holders)
+            .flat_map(|it| &it.legs)
+            .map(|leg| leg.asset)
+            .collect();
+        let (rules, mut units) = (self.dependencies.settlement_gate.rules(), BTreeMap::new());
         for asset in assets {
-            let decimals = self.engine.assets.description(&asset).await?.map_or(0, |it| it.decimals);
+            let decimals = self.dependencies.assets.description(&asset).await?.map_or(0, |it| it.decimals);
             units.insert(
                 asset,
                 UnitValue { decimals, rate: rules.netting_rates.get(&asset).and_then(|it| it.parse().ok()) },
@@ -159,12 +168,12 @@ impl Netter {
         Ok(units)
     }
 
-    async fn attempt_netted(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {
+    async fn run_netting_attempt(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {
         let trades = set.iter().filter_map(|candidate| candidate.trade.clone()).collect();
         if let Err(error) = self.executor.confirm_submittable(&attempt).await {
             return Box::pin(self.executor.finish_attempt(attempt, Err(error))).await;
         }
-        let result = Box::pin(self.engine.settler.net_queued(trades)).await;
+        let result = Box::pin(self.dependencies.settler.net_queued_trades(trades)).await;
         match &result {
             Ok(_) => *self.state.netting.backoff() = None,
             Err(failure) => {
@@ -172,18 +181,18 @@ impl Netter {
                 self.state.netting.record_failure(set.len(), failure);
             }
         }
-        let result = result.map_err(|failure| self.handle_set_failure(&set, failure));
+        let result = result.map_err(|failure| self.handle_netting_failure(&set, failure));
         Box::pin(self.executor.finish_attempt(attempt, result)).await;
     }
 
     /// Handles a failed netting transaction, and returns an error that is safe to show for all its instructions. The
     /// instruction that caused the failure is put on hold, and the others return to waiting for funds.
-    fn handle_set_failure(
+    fn handle_netting_failure(
         &self,
         set: &[NettingCandidate],
         NettingFailure { trade_index: trade, error }: NettingFailure,
     ) -> EngineError {
-        if error.is_unknown() {
+        if error.is_outcome_unknown() {
             return outcome_unknown("the netting transaction has no outcome yet").into();
         }
         // Do not suspend an instruction whose reference is already used, because reconciliation with the journal
@@ -196,6 +205,6 @@ impl Netter {
                 book.settlement_group(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &reason))
             });
         }
-        EngineError::Insufficient("the netting transaction failed".to_owned())
+        EngineError::InsufficientFunds("the netting transaction failed".to_owned())
     }
 }

@@ -9,42 +9,42 @@ use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::queues::Queues;
+use super::queues::FundingQueues;
 use crate::base::error::EngineError;
 use crate::settle::settler::NettingFailure;
 
 /// The pause after the first failed netting attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
-const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of trades in one netting set.
-pub(super) const TRADES_MAX: usize = Limits::V1.terms_max;
+pub(super) const NETTING_TRADES_MAX: usize = Limits::V1.terms_max;
 
 /// The netting task's wake-up signals and backoff, shared with the code that updates instructions and submits netting
 /// transactions.
 #[derive(Debug, Default)]
 pub(super) struct NettingState {
     /// Notified when the queues have work for the netting task.
-    pub(super) wake: Notify,
+    pub(super) work_available: Notify,
     /// Notified when gross settlement is paused for netting.
     pub(super) gross_paused: Notify,
     backoff: Mutex<Option<Backoff>>,
     /// Whether the netting task is currently choosing which settlements to net.
-    pub(super) is_choosing: AtomicBool,
+    pub(super) is_solver_running: AtomicBool,
 }
 
 /// The backoff after consecutive failed netting attempts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backoff {
     pause: Duration,
-    pub(super) until: Instant,
+    pub(super) retry_at: Instant,
     /// The maximum number of trades per netting set. It is lowered after a transaction exceeds a ledger limit.
     pub(super) trades_max: usize,
 }
 
 impl NettingState {
-    pub(super) fn wake_if_needed(&self, queues: &Queues) {
+    pub(super) fn wake_if_needed(&self, queues: &FundingQueues) {
         if queues.has_netting_work() {
-            self.wake.notify_one();
+            self.work_available.notify_one();
         }
         if queues.is_gross_paused() {
             self.gross_paused.notify_one();
@@ -52,8 +52,8 @@ impl NettingState {
     }
 
     /// Whether netting is running or has work, and so may be about to settle something.
-    pub(super) fn is_pending(&self, queues: &Queues) -> bool {
-        queues.has_netting_work() || self.is_choosing.load(Ordering::Relaxed)
+    pub(super) fn is_pending(&self, queues: &FundingQueues) -> bool {
+        queues.has_netting_work() || self.is_solver_running.load(Ordering::Relaxed)
     }
 
     pub(super) fn backoff(&self) -> MutexGuard<'_, Option<Backoff>> {
@@ -62,12 +62,12 @@ impl NettingState {
 
     pub(super) fn record_failure(&self, trades: usize, NettingFailure { trade_index: trade, error }: &NettingFailure) {
         let mut backoff = self.backoff();
-        let pause = backoff.map_or(BACKOFF_FIRST, |previous| (previous.pause * 2).min(BACKOFF_MAX));
+        let pause = backoff.map_or(INITIAL_BACKOFF, |previous| (previous.pause * 2).min(BACKOFF_MAX));
         let is_too_large = trade.is_none()
             && !error.is_conflict()
             && matches!(error, EngineError::NotSent(_) | EngineError::Rejected(_));
-        let previous = backoff.map_or(TRADES_MAX, |previous| previous.trades_max);
+        let previous = backoff.map_or(NETTING_TRADES_MAX, |previous| previous.trades_max);
         let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { previous };
-        *backoff = Some(Backoff { pause, until: Instant::now() + pause, trades_max });
+        *backoff = Some(Backoff { pause, retry_at: Instant::now() + pause, trades_max });
     }
 }

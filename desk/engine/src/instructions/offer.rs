@@ -2,39 +2,39 @@
 
 use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
 
-use super::matching::{Side, reference_hash, security_and_cash};
+use super::matching::{TradeSide, reference_hash, security_and_cash};
 use crate::model::record::{OfferReference, SettlementRecord};
 
 /// An open proposal in which one side of a trade has locked its leg: the offer of a queued trade, or a plain proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Offer {
     pub(super) terms: Terms,
-    pub(super) locked: (Origin, Allocation),
+    pub(super) allocation: (Origin, Allocation),
     /// The proposer's own reference.
     pub(super) reference: SettlementReference,
-    pub(super) side: Side,
+    pub(super) side: TradeSide,
 }
 
 impl Offer {
     pub(super) fn from_record(record: &SettlementRecord, now: LogTime) -> Option<Self> {
         let [security, cash] = security_and_cash(record.legs.as_slice().try_into().ok()?);
         let locked_for = |leg: Leg| {
-            let is_locked_by_payer = |locked: &Allocation| {
-                [locked.payer, locked.return_to] == [leg.payer; 2]
-                    && record.legs.get(usize::from(locked.leg)) == Some(&leg)
-                    && locked.expires_at > now
+            let is_locked_by_payer = |locked_allocation: &Allocation| {
+                [locked_allocation.payer, locked_allocation.return_to] == [leg.payer; 2]
+                    && record.legs.get(usize::from(locked_allocation.leg)) == Some(&leg)
+                    && locked_allocation.expires_at > now
             };
-            record.allocations.iter().rfind(|(_, locked)| is_locked_by_payer(locked)).copied()
+            record.allocations.iter().rfind(|(_, locked_allocation)| is_locked_by_payer(locked_allocation)).copied()
         };
-        let locked = locked_for(security).or_else(|| locked_for(cash))?;
-        let proposer = locked.1.payer;
+        let locked_allocation = locked_for(security).or_else(|| locked_for(cash))?;
+        let proposer = locked_allocation.1.payer;
         let (reference, date, common_reference_hash) =
             match OfferReference::from_record(record).filter(|(party, _)| *party == proposer) {
                 Some((_, offer)) => (offer.seller_reference.parse().ok()?, offer.date, offer.common_reference_hash),
                 None => (record.references.iter().find(|(party, ..)| *party == proposer)?.1.clone(), None, None),
             };
         let (own_reference_hash, is_buyer) = (reference_hash(&reference), proposer != security.payer);
-        let side = Side {
+        let side = TradeSide {
             is_buyer,
             security,
             cash,
@@ -45,7 +45,7 @@ impl Offer {
         };
         let terms = Terms { legs: record.legs.clone(), nonce: record.nonce };
         let is_trade = [cash.payer, cash.receiver] == [security.receiver, security.payer];
-        is_trade.then_some(Self { terms, locked, reference, side })
+        is_trade.then_some(Self { terms, allocation: locked_allocation, reference, side })
     }
 
     /// Returns the leg that the accepting party pays.
@@ -55,6 +55,6 @@ impl Offer {
 }
 
 /// Whether `party` has funds in escrow for the settlement in `record`.
-pub(super) fn is_locked_by(record: &SettlementRecord, party: &Party) -> bool {
+pub(super) fn has_funds_locked_by(record: &SettlementRecord, party: &Party) -> bool {
     record.allocations.iter().any(|(_, locked)| locked.payer == *party)
 }

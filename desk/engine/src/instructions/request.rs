@@ -11,7 +11,7 @@ use crate::base::error::{EngineError, parse_field};
 use crate::history::references::ReferenceResolver;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
-use crate::model::control::Approval;
+use crate::model::control::ApprovalStatus;
 use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
 use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::{Amendment, QUANTITY_MAX, QueuedAction, QueuedRequest};
@@ -29,7 +29,7 @@ pub(super) const DEFAULT_PRIORITY: u8 = 5;
 /// Parses and validates requests to queue or amend an instruction.
 #[derive(Debug)]
 pub(super) struct RequestParser {
-    pub(super) engine: Arc<InstructionDependencies>,
+    pub(super) dependencies: Arc<InstructionDependencies>,
     pub(super) references: ReferenceResolver,
 }
 
@@ -41,26 +41,30 @@ impl RequestParser {
         request: &QueuedRequest,
         is_dry_run: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
-        let (action, party) = (request.action, self.engine.names.party("party", &request.party)?);
-        caller.may_act_for(&party)?;
-        self.engine.names.signer(&party)?;
+        let (action, party) = (request.action, self.dependencies.names.party("party", &request.party)?);
+        caller.check_may_act_for(&party)?;
+        self.dependencies.names.signer(&party)?;
         let counterparty = match (&request.counterparty, action) {
-            (Some(text), _) => self.engine.names.party("counterparty", text)?,
+            (Some(text), _) => self.dependencies.names.party("counterparty", text)?,
             (None, QueuedAction::Issue) => party,
             (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
         };
-        let reference =
-            self.references.for_submission(party, &parse_reference_forms("reference", &request.reference)?).await?;
+        let reference = self
+            .references
+            .resolve_for_submission(party, &parse_reference_forms("reference", &request.reference)?)
+            .await?;
         if action == QueuedAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
             let reason = format!("must be at most {TRADE_REFERENCE_BYTES_MAX} bytes for a queued trade");
             return Err(Problem::bad_request("reference", reason).into());
         }
         let counterparty_reference = match (&request.counterparty_reference, action) {
-            (theirs, QueuedAction::Swap) => {
-                swap_signers(&self.engine.names, caller, [party, counterparty])?;
-                let theirs =
-                    parse_reference_forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
-                Some(self.references.for_submission(counterparty, &theirs).await?)
+            (counterparty_reference_input, QueuedAction::Swap) => {
+                swap_signers(&self.dependencies.names, caller, [party, counterparty])?;
+                let counterparty_reference_input = parse_reference_forms(
+                    "counterparty_reference",
+                    counterparty_reference_input.as_ref().unwrap_or(&request.reference),
+                )?;
+                Some(self.references.resolve_for_submission(counterparty, &counterparty_reference_input).await?)
             }
             (None, _) => None,
             (Some(_), _) => {
@@ -70,8 +74,8 @@ impl RequestParser {
         };
         let blank = InstructionDetails {
             action,
-            deliver: self.parse_leg("deliver", &request.deliver, [party, counterparty], is_dry_run).await?,
-            receive: None,
+            delivered_leg: self.parse_leg("deliver", &request.deliver, [party, counterparty], is_dry_run).await?,
+            received_leg: None,
             counterparty_reference,
             common_reference: None,
             date: None,
@@ -101,41 +105,41 @@ impl RequestParser {
     ) -> Result<InstructionDetails, Problem> {
         let party = details.party();
         if let Some(text) = &amendment.counterparty {
-            let other = self.engine.names.party("counterparty", text)?;
-            if details.action == QueuedAction::Swap && other != details.counterparty() {
+            let new_counterparty = self.dependencies.names.party("counterparty", text)?;
+            if details.action == QueuedAction::Swap && new_counterparty != details.counterparty() {
                 return Err(Problem::bad_request(
                     "counterparty",
                     "cannot be changed for a swap: cancel the swap and queue a new one",
                 ));
             }
-            details.deliver.receiver = other;
-            details.receive.iter_mut().for_each(|leg| leg.payer = other);
+            details.delivered_leg.receiver = new_counterparty;
+            details.received_leg.iter_mut().for_each(|leg| leg.payer = new_counterparty);
         }
-        let (other, cash_before) = (details.counterparty(), details.deliver.asset);
+        let (new_counterparty, cash_before) = (details.counterparty(), details.delivered_leg.asset);
         if let Some(text) = &amendment.deliver {
-            details.deliver = self.parse_leg("deliver", text, [party, other], is_dry_run).await?;
+            details.delivered_leg = self.parse_leg("deliver", text, [party, new_counterparty], is_dry_run).await?;
         }
         if let Some(text) = &amendment.receive {
-            details.receive = Some(self.parse_leg("receive", text, [other, party], is_dry_run).await?);
+            details.received_leg = Some(self.parse_leg("receive", text, [new_counterparty, party], is_dry_run).await?);
         }
         if let Some(text) = &amendment.common_reference {
             let read = |text| parse_reference_forms("common_reference", text).map(|forms| forms.plain().clone());
             details.common_reference = non_blank(text).map(read).transpose()?;
         }
-        let mut tolerated = details.tolerance.map(|quantity| (cash_before, quantity));
+        let mut tolerance_amount = details.tolerance.map(|quantity| (cash_before, quantity));
         if let Some(text) = &amendment.tolerance {
-            tolerated = match non_blank(text) {
-                Some(text) => Some(parse_non_negative_amount(&self.engine.assets, "tolerance", text).await?),
+            tolerance_amount = match non_blank(text) {
+                Some(text) => Some(parse_non_negative_amount(&self.dependencies.assets, "tolerance", text).await?),
                 None => None,
             };
         }
-        if tolerated.is_some_and(|(asset, _)| !details.is_purchase() || asset != details.deliver.asset) {
+        if tolerance_amount.is_some_and(|(asset, _)| !details.is_purchase() || asset != details.delivered_leg.asset) {
             return Err(Problem::bad_request(
                 "tolerance",
                 "is only valid for the buyer in a `trade`, and must be in the cash asset",
             ));
         }
-        details.tolerance = tolerated.map(|(_, quantity)| quantity);
+        details.tolerance = tolerance_amount.map(|(_, quantity)| quantity);
         for (field, text, date) in [
             ("settlement_date", &amendment.settlement_date, &mut details.date),
             ("last_day", &amendment.last_day, &mut details.last_day),
@@ -155,12 +159,12 @@ impl RequestParser {
         [payer, receiver]: [Party; 2],
         is_dry_run: bool,
     ) -> Result<Leg, Problem> {
-        if self.engine.assets.refresh(Some(text)).await?.is_some() {
+        if self.dependencies.assets.refresh_asset_in_amount(Some(text)).await?.is_some() {
             let reason = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
                  describe it";
             return Err(Problem::bad_request(field, reason));
         }
-        let (asset, quantity) = self.engine.assets.parse_amount(field, text, is_dry_run).await?;
+        let (asset, quantity) = self.dependencies.assets.parse_amount(field, text, is_dry_run).await?;
         match quantity <= QUANTITY_MAX {
             true => Ok(Leg { payer, receiver, asset, quantity }),
             false => Err(Problem::bad_request(field, "exceeds the limit of 10^30 minor units for queued instructions")),
@@ -168,11 +172,14 @@ impl RequestParser {
     }
 
     fn validate_details(&self, details: &InstructionDetails) -> Result<(), Problem> {
-        let InstructionDetails { action, deliver, receive, date, last_day, priority, .. } = *details;
+        let InstructionDetails {
+            action, delivered_leg: deliver, received_leg: receive, date, last_day, priority, ..
+        } = *details;
         let (is_issue, has_two_legs) =
             (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
-        let is_local = receive.filter(|receive| self.engine.names.is_own(&receive.payer));
-        let cannot_swap = is_local.is_some_and(|receive| !self.engine.settler.can_swap([deliver.asset, receive.asset]));
+        let is_local = receive.filter(|receive| self.dependencies.names.is_own_party(&receive.payer));
+        let cannot_swap =
+            is_local.is_some_and(|receive| !self.dependencies.settler.can_swap([deliver.asset, receive.asset]));
         let faults = [
             (!is_issue && deliver.payer == deliver.receiver, "counterparty", "must differ from the party"),
             (
@@ -203,30 +210,30 @@ impl RequestParser {
     /// Counts an instruction towards the daily totals, except in a dry run. The instruction needs an approval if a
     /// total then exceeds its threshold.
     pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_dry_run: bool) {
-        let rules = self.engine.gate.rules();
-        for delivery in entry.deliveries().collect::<Vec<_>>() {
+        let rules = self.dependencies.settlement_gate.rules();
+        for delivery in entry.maximum_deliveries().collect::<Vec<_>>() {
             if self
-                .engine
-                .gate
-                .totals
+                .dependencies
+                .settlement_gate
+                .daily_totals
                 .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery })
             {
-                entry.approval = Approval::Awaited;
+                entry.approval = ApprovalStatus::Pending;
             }
         }
     }
 
     /// Computes an instruction's derived fields, such as its last day and approval requirement, and checks its dates
     /// and the caller's permissions.
-    pub(super) fn complete_entry(
+    pub(super) fn derive_fields_and_validate(
         &self,
         caller: &dyn Caller,
         entry: &mut QueuedInstruction,
         today: SettlementDate,
     ) -> Result<(), Problem> {
-        let (rules, details) = (self.engine.gate.rules(), &entry.details);
+        let (rules, details) = (self.dependencies.settlement_gate.rules(), &entry.details);
         for (field, date) in [("settlement_date", details.date), ("last_day", details.last_day)] {
-            if date > Some(today.plus(DAYS_AHEAD_MAX)) {
+            if date > Some(today.plus_days(DAYS_AHEAD_MAX)) {
                 return Err(Problem::bad_request(field, "is more than ten years ahead"));
             }
         }
@@ -236,8 +243,8 @@ impl RequestParser {
                 format!("is in the past: today is {today} in {}", rules.business_days.zone),
             ));
         }
-        let first_day = rules.business_days.on_or_after(details.date.unwrap_or(today).max(today));
-        entry.last_day = details.last_day.unwrap_or(first_day.plus(DEFAULT_RETRY_DAYS));
+        let first_day = rules.business_days.first_on_or_after(details.date.unwrap_or(today).max(today));
+        entry.last_day = details.last_day.unwrap_or(first_day.plus_days(DEFAULT_RETRY_DAYS));
         if entry.last_day < first_day {
             return Err(Problem::bad_request(
                 "last_day",
@@ -245,13 +252,14 @@ impl RequestParser {
             ));
         }
         let default_tolerance =
-            rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
+            rules.tolerances.get(&(details.party(), details.delivered_leg.asset)).filter(|_| details.is_purchase());
         entry.tolerance = details.tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
-        entry.is_remote = !self.engine.names.is_own(&details.counterparty());
+        entry.is_counterparty_remote = !self.dependencies.names.is_own_party(&details.counterparty());
         let (signers, legs) = (details.signers(), entry.legs_with_tolerance());
-        signers.iter().try_for_each(|party| caller.may_deliver(party, &legs))?;
-        if entry.approval != Approval::NotNeeded || signers.iter().any(|party| rules.needs_approval(party, &legs)) {
-            entry.approval = Approval::Awaited;
+        signers.iter().try_for_each(|party| caller.check_may_deliver(party, &legs))?;
+        if entry.approval != ApprovalStatus::NotNeeded || signers.iter().any(|party| rules.needs_approval(party, &legs))
+        {
+            entry.approval = ApprovalStatus::Pending;
         }
         if !entry.authors.iter().any(|author| author == caller.name()) {
             entry.authors.push(caller.name().to_owned());

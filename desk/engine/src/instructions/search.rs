@@ -10,23 +10,23 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::dependencies::InstructionDependencies;
 use super::entry::{QueuedInstruction, QueuedState};
-use super::exceptions::Auditor;
-use super::publisher::Publisher;
-use super::state::BookStore;
-use super::store::StoreScan;
+use super::exceptions::CancellationAuditor;
+use super::publisher::ControlPublisher;
+use super::state::SharedInstructionBook;
+use super::store::InstructionScanFilter;
 use super::sums::InstructionTotal;
-use super::view::{InstructionSnapshot, QueuedView, Renderer};
+use super::view::{InstructionRenderer, InstructionSnapshot, QueuedView};
 use crate::base::error::parse_field;
-use crate::history::journal::{AmountFilter, ReferencePart};
+use crate::history::journal::{AmountFilter, ReferenceSubstring};
 use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::parse_reference_forms;
-use crate::model::request::QueuedName;
+use crate::model::request::InstructionSelector;
 use crate::model::visibility::Visibility;
 
 /// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.
 const SCANNED_ENTRIES_MAX: usize = 10_000;
-const DEFAULT_LIMIT: usize = 100;
-const LIMIT_MAX: usize = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 100;
+const PAGE_SIZE_MAX: usize = 1_000;
 
 /// Filters for queued instructions. Results match all given filters and are sorted newest first.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
@@ -108,54 +108,58 @@ pub struct StateSum {
 struct InstructionFilter<'a> {
     visibility: &'a Visibility,
     party: Option<Party>,
-    text: Option<ReferencePart>,
+    reference_substring: Option<ReferenceSubstring>,
     amount: Option<AmountFilter>,
     asset: Option<AssetType>,
     date_range: [Option<SettlementDate>; 2],
-    file: Option<u64>,
+    file_id: Option<u64>,
     ended_since: Option<LogTime>,
-    exception: Option<bool>,
+    has_violation: Option<bool>,
 }
 
 /// Serves read requests for queued instructions.
 #[derive(Debug)]
-pub(super) struct Queries {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
-    pub(super) publisher: Arc<Publisher>,
-    pub(super) auditor: Arc<Auditor>,
-    pub(super) renderer: Arc<Renderer>,
+pub(super) struct InstructionQueries {
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) publisher: Arc<ControlPublisher>,
+    pub(super) auditor: Arc<CancellationAuditor>,
+    pub(super) renderer: Arc<InstructionRenderer>,
 }
 
-impl Queries {
-    pub(super) async fn get(&self, visibility: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
+impl InstructionQueries {
+    pub(super) async fn get(&self, visibility: &Visibility, name: &InstructionSelector) -> Result<QueuedView, Problem> {
         self.view(visibility, self.instruction_number(visibility, name).await?).await
     }
 
     pub(super) async fn list(&self, visibility: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
         let (filter, before) = (self.parse_filter(visibility, search)?, search.before.unwrap_or(u64::MAX));
-        let limit = Some(search.limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
-        let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {LIMIT_MAX}")))?;
+        let limit = Some(search.limit.unwrap_or(DEFAULT_PAGE_SIZE)).filter(|limit| (1..=PAGE_SIZE_MAX).contains(limit));
+        let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {PAGE_SIZE_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
             self.state.with_book(|book| {
-                let open = book.by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
-                let is_match =
-                    |number: &&u64| book.entries.get(number).is_some_and(|it| self.matches_filter(&filter, &it.entry));
+                let open = book.numbers_by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
+                let is_match = |number: &&u64| {
+                    book.open_instructions.get(number).is_some_and(|it| self.matches_filter(&filter, &it.entry))
+                };
                 numbers.extend(open.filter(is_match).take(limit + 1));
             });
         } else {
-            let scan =
-                search.file.map(StoreScan::FromFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
-            let scan = if search.exception == Some(true) { StoreScan::Exceptions } else { scan };
+            let scan = search
+                .file
+                .map(InstructionScanFilter::FromFile)
+                .or(search.state.map(InstructionScanFilter::Ended))
+                .unwrap_or(InstructionScanFilter::All);
+            let scan = if search.exception == Some(true) { InstructionScanFilter::WithViolation } else { scan };
             let (mut examined, mut before) = (0, before);
             while numbers.len() <= limit && examined < SCANNED_ENTRIES_MAX {
-                let page = self.state.store.scan(scan, before, LIMIT_MAX).await?;
+                let page = self.state.store.scan(scan, before, PAGE_SIZE_MAX).await?;
                 let is_match = |it: &&QueuedInstruction| {
                     search.state.is_none_or(|state| state == it.state) && self.matches_filter(&filter, it)
                 };
                 numbers.extend(page.iter().filter(is_match).map(|entry| entry.number));
-                next = page.last().map(|last| last.number).filter(|_| page.len() == LIMIT_MAX);
+                next = page.last().map(|last| last.number).filter(|_| page.len() == PAGE_SIZE_MAX);
                 let Some(last) = next else { break };
                 (examined, before) = (examined + page.len(), last);
             }
@@ -170,32 +174,36 @@ impl Queries {
         Ok(QueuedPage { instructions: self.views(visibility, numbers).await?, next })
     }
 
-    pub(super) async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
+    pub(super) async fn day_totals(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
         // If the ledger is unreachable, its last known date is used.
-        drop(self.engine.calendar.refresh().await);
-        let (date, (by_state, netted)) =
-            self.state.with_book(|book| (book.today.to_string(), book.sums.visible_to(visibility)));
+        drop(self.dependencies.calendar.refresh().await);
+        let (date, (by_state, netted_totals)) =
+            self.state.with_book(|book| (book.today.to_string(), book.totals.visible_to(visibility)));
         let mut states = Vec::new();
         for state in QueuedState::ALL {
             states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&InstructionTotal::default())).await?);
         }
-        let netted = self.state_sum(QueuedState::Settled, &netted).await?;
-        Ok(DaySums { date, time_zone: self.engine.calendar.zone().to_string(), states, netted })
+        let netted_totals = self.state_sum(QueuedState::Settled, &netted_totals).await?;
+        Ok(DaySums { date, time_zone: self.dependencies.calendar.zone().to_string(), states, netted: netted_totals })
     }
 
-    pub(super) async fn instruction_number(&self, visibility: &Visibility, name: &QueuedName) -> Result<u64, Problem> {
-        let party = name.party.as_deref().map(|party| self.engine.names.party("party", party)).transpose()?;
+    pub(super) async fn instruction_number(
+        &self,
+        visibility: &Visibility,
+        name: &InstructionSelector,
+    ) -> Result<u64, Problem> {
+        let party = name.party.as_deref().map(|party| self.dependencies.names.party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in parse_reference_forms("reference", &name.reference)?.all() {
-            users.extend(self.state.store.parties_using(form.clone()).await?);
+            users.extend(self.state.store.parties_using_reference(form.clone()).await?);
         }
-        users.retain(|(user, _)| visibility.includes(user) && party.is_none_or(|party| party == *user));
+        users.retain(|(user, _)| visibility.includes_party(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {
             [] => Err(Problem::not_found("queued instruction with the reference", visible_text(&name.reference))),
             [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => Ok(*first),
             several => {
                 let names: Vec<String> =
-                    several.iter().map(|(party, _)| self.engine.names.book().party_text(party)).collect();
+                    several.iter().map(|(party, _)| self.dependencies.names.address_book().party_text(party)).collect();
                 Err(Problem::bad_request(
                     "party",
                     format!("is required because {} use this reference", names.join(" and ")),
@@ -210,7 +218,7 @@ impl Queries {
 
     /// Builds the instruction views for the response to a request. Waits until their holds, amendments and
     /// cancellations apply at all desks, and marks a view as `local_only` if the wait times out.
-    pub(super) async fn acknowledge(
+    pub(super) async fn views_after_publication(
         &self,
         visibility: &Visibility,
         numbers: Vec<u64>,
@@ -220,12 +228,12 @@ impl Queries {
         if bound_references.is_empty() {
             return Ok(views);
         }
-        let is_published = Box::pin(self.publisher.until_published(&bound_references)).await;
+        let is_published = Box::pin(self.publisher.wait_until_published(&bound_references)).await;
         let views = self.views(visibility, numbers).await?;
         if !is_published {
             // Wait for other desks to catch up even after a timeout, because some of the changes may have been
             // published just before it.
-            self.engine.controls.until_leases_expire().await;
+            self.dependencies.control_log.wait_until_leases_expire().await;
         }
         Ok(views)
     }
@@ -241,11 +249,11 @@ impl Queries {
         for (number, open) in numbers.into_iter().zip(open) {
             let snapshot = match open {
                 Some(open) => open,
-                None => InstructionSnapshot::from_ended(
-                    self.auditor.check_for_exception(self.state.entry(number).await?).await?,
+                None => InstructionSnapshot::from_ended_instruction(
+                    self.auditor.check_for_violation(self.state.get_instruction(number).await?).await?,
                 ),
             };
-            views.push(Box::pin(self.renderer.view_of(visibility, snapshot)).await?);
+            views.push(Box::pin(self.renderer.render_view(visibility, snapshot)).await?);
         }
         Ok(views)
     }
@@ -256,51 +264,63 @@ impl Queries {
         search: &QueuedSearch,
     ) -> Result<InstructionFilter<'a>, Problem> {
         let day = |field, text: &Option<String>| text.as_deref().map(|text| parse_field(field, text)).transpose();
-        let asset = search.asset.as_deref().map(|text| self.engine.names.asset("asset", text)).transpose()?;
+        let asset = search.asset.as_deref().map(|text| self.dependencies.names.asset("asset", text)).transpose()?;
         Ok(InstructionFilter {
             visibility,
-            party: search.party.as_deref().map(|text| self.engine.names.party("party", text)).transpose()?,
-            text: search.search.as_deref().map(|text| ReferencePart::parse("search", text)).transpose()?,
+            party: search.party.as_deref().map(|text| self.dependencies.names.party("party", text)).transpose()?,
+            reference_substring: search
+                .search
+                .as_deref()
+                .map(|text| ReferenceSubstring::parse("search", text))
+                .transpose()?,
             amount: search
                 .amount
                 .as_deref()
-                .map(|it| AmountFilter::parse(&self.engine.names, "amount", it, asset))
+                .map(|it| AmountFilter::parse(&self.dependencies.names, "amount", it, asset))
                 .transpose()?,
             asset,
             date_range: [day("from", &search.from)?, day("to", &search.to)?],
-            file: search.file,
-            exception: search.exception,
-            ended_since: search.is_of_today.then(|| self.engine.calendar.zone().start_of(self.engine.calendar.today())),
+            file_id: search.file,
+            has_violation: search.exception,
+            ended_since: search
+                .is_of_today
+                .then(|| self.dependencies.calendar.zone().start_of_day(self.dependencies.calendar.today())),
         })
     }
 
     fn matches_filter(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
         let (details, [from, to]) = (&entry.details, filter.date_range);
         let (signers, legs) = (details.signers(), details.legs());
-        let day = || details.date.or_else(|| Some(self.engine.calendar.zone().date_at(entry.history.first()?.time)));
+        let day =
+            || details.date.or_else(|| Some(self.dependencies.calendar.zone().date_at(entry.history.first()?.time)));
         let mut references = [&details.counterparty_reference, &details.common_reference]
             .into_iter()
             .flatten()
             .chain([&entry.reference])
-            .chain(entry.partner.iter().map(|(_, reference)| reference));
-        signers.iter().any(|party| filter.visibility.includes(party))
+            .chain(entry.matched_side.iter().map(|(_, reference)| reference));
+        signers.iter().any(|party| filter.visibility.includes_party(party))
             && filter.party.is_none_or(|party| signers.contains(&party))
-            && filter.exception.is_none_or(|has_exception| has_exception == entry.controls.exception.is_some())
-            && filter.file.is_none_or(|file| entry.file == Some(file))
-            && entry.end.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
+            && filter.has_violation.is_none_or(|has_exception| has_exception == entry.controls.violation.is_some())
+            && filter.file_id.is_none_or(|file| entry.file_id == Some(file))
+            && entry.outcome.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
             && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_match(leg)))
             && (from.is_none() || day() >= from)
             && (to.is_none() || day() <= to)
-            && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_contained_in(it.as_str())))
+            && filter
+                .reference_substring
+                .as_ref()
+                .is_none_or(|text| references.any(|it| text.is_contained_in(it.as_str())))
     }
 
     /// Keeps only the instructions that match the amount exactly, given each asset's decimals.
     async fn filter_by_amount(&self, numbers: Vec<u64>, amount: &AmountFilter) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {
-            for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_match(leg)) {
-                let decimals = self.engine.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
+            for leg in
+                self.state.get_instruction(number).await?.details.legs().iter().filter(|leg| amount.may_match(leg))
+            {
+                let decimals = self.dependencies.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
                 found.extend(amount.matches_exactly(leg, decimals).then_some(number));
             }
         }
@@ -311,8 +331,13 @@ impl Queries {
     async fn state_sum(&self, state: QueuedState, sum: &InstructionTotal) -> Result<StateSum, Problem> {
         let mut amounts = Vec::new();
         for (asset, quantity) in &sum.amounts {
-            amounts.push(self.engine.assets.amount_text(asset, quantity).await?);
+            amounts.push(self.dependencies.assets.amount_text(asset, quantity).await?);
         }
-        Ok(StateSum { state, instructions: sum.count.unsigned_abs(), matched: sum.matched.unsigned_abs(), amounts })
+        Ok(StateSum {
+            state,
+            instructions: sum.count.unsigned_abs(),
+            matched: sum.matched_count.unsigned_abs(),
+            amounts,
+        })
     }
 }

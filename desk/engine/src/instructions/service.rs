@@ -9,74 +9,78 @@ use tokio::time::sleep;
 
 use super::changes::{ChangeProcessor, SourceFile};
 use super::dependencies::InstructionDependencies;
-use super::exceptions::Auditor;
-use super::file_instructions::{FileApproval, FileChanges, FileInstructions};
-use super::intake::Intake;
-use super::netting::Netter;
-use super::publisher::Publisher;
+use super::exceptions::CancellationAuditor;
+use super::file_instructions::{FileApproval, FileChangeProcessor, FileInstructions};
+use super::intake::InstructionIntake;
+use super::netting::NettingTask;
+use super::publisher::ControlPublisher;
 use super::reconcile::Reconciler;
 use super::scheduler::Scheduler;
-use super::search::{DaySums, Queries, QueuedPage, QueuedSearch};
-use super::state::{BookStore, RETRY_PAUSE};
+use super::search::{DaySums, InstructionQueries, QueuedPage, QueuedSearch};
+use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use super::view::{QueuedPreview, QueuedView};
 use crate::base::error::{DeskFault, EngineError};
 use crate::history::calendar::Calendar;
 use crate::model::calendar::{DeskTimeZone, SettlementDate};
 use crate::model::caller::Caller;
-use crate::model::control::HoldLevel;
-use crate::model::request::{QueuedChange, QueuedName, QueuedRequest};
+use crate::model::control::HoldPrivilege;
+use crate::model::request::{InstructionSelector, QueuedChange, QueuedRequest};
 use crate::model::visibility::Visibility;
 use crate::settle::settings::DaySettings;
 
 /// Queues instructions and settles them when possible. A facade that delegates to its components.
 #[derive(Debug)]
 pub struct InstructionService {
-    pub(super) engine: Arc<InstructionDependencies>,
-    pub(super) state: Arc<BookStore>,
+    pub(super) dependencies: Arc<InstructionDependencies>,
+    pub(super) state: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
-    pub(super) publisher: Arc<Publisher>,
-    pub(super) auditor: Arc<Auditor>,
-    pub(super) queries: Arc<Queries>,
-    pub(super) intake: Arc<Intake>,
-    pub(super) changes: Arc<ChangeProcessor>,
-    pub(super) files: Arc<FileChanges>,
-    pub(super) netter: Arc<Netter>,
+    pub(super) publisher: Arc<ControlPublisher>,
+    pub(super) auditor: Arc<CancellationAuditor>,
+    pub(super) queries: Arc<InstructionQueries>,
+    pub(super) intake: Arc<InstructionIntake>,
+    pub(super) change_processor: Arc<ChangeProcessor>,
+    pub(super) file_change_processor: Arc<FileChangeProcessor>,
+    pub(super) netting_task: Arc<NettingTask>,
     pub(super) scheduler: Arc<Scheduler>,
 }
 
 impl InstructionService {
     /// The desk's time zone.
     pub fn time_zone(&self) -> DeskTimeZone {
-        self.engine.calendar.zone()
+        self.dependencies.calendar.zone()
     }
 
     pub(crate) fn calendar(&self) -> &Calendar {
-        &self.engine.calendar
+        &self.dependencies.calendar
     }
 
     /// Returns the current time, corrected if the local clock is known to differ from the ledger's.
     pub fn now(&self) -> LogTime {
-        self.engine.calendar.timestamp()
+        self.dependencies.calendar.timestamp()
     }
 
     /// Returns the date of the current log time in the desk's time zone.
     pub fn today(&self) -> SettlementDate {
-        self.engine.calendar.today()
+        self.dependencies.calendar.today()
     }
 
     /// Whether any approval threshold is configured.
     pub fn has_approval_thresholds(&self) -> bool {
-        !self.engine.gate.rules().approval_above.is_empty()
+        !self.dependencies.settlement_gate.rules().approval_thresholds.is_empty()
     }
 
     /// Whether delivering `quantity` of `asset` requires an approval.
     pub fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.engine.gate.rules().exceeds_approval_threshold(asset, quantity)
+        self.dependencies.settlement_gate.rules().exceeds_approval_threshold(asset, quantity)
     }
 
     /// Returns the settings that are visible to the caller.
     pub async fn settings(&self, visibility: &Visibility) -> Result<DaySettings, Problem> {
-        self.engine.gate.rules().to_settings(visibility, &self.engine.names, &self.engine.assets).await
+        self.dependencies
+            .settlement_gate
+            .rules()
+            .to_settings(visibility, &self.dependencies.names, &self.dependencies.assets)
+            .await
     }
 
     /// Updates the settings that are present in `change`, and returns all settings. A dry run returns the result
@@ -86,23 +90,28 @@ impl InstructionService {
     /// # Errors
     /// Fails if a setting is invalid, or cannot be stored.
     pub async fn change_settings(&self, change: &DaySettings, is_dry_run: bool) -> Result<DaySettings, Problem> {
-        let _guard = self.intake.last_number.lock().await;
-        let rules = self.engine.gate.rules().with_changes(change, &self.engine.names, &self.engine.assets).await?;
-        let settings = rules.to_settings(&Visibility::ALL, &self.engine.names, &self.engine.assets).await?;
+        let _guard = self.intake.last_instruction_number.lock().await;
+        let rules = self
+            .dependencies
+            .settlement_gate
+            .rules()
+            .with_changes(change, &self.dependencies.names, &self.dependencies.assets)
+            .await?;
+        let settings = rules.to_settings(&Visibility::ALL, &self.dependencies.names, &self.dependencies.assets).await?;
         if !is_dry_run {
             // Update the in-memory rules before awaiting the write, because the write continues even if the caller
             // disconnects.
-            let stored = self.state.store.set_settings(rules.encode());
-            self.engine.calendar.set_business_days(rules.business_days.clone());
-            self.engine.gate.set_rules(rules);
+            let store_write = self.state.store.set_settings(rules.encode());
+            self.dependencies.calendar.set_business_days(rules.business_days.clone());
+            self.dependencies.settlement_gate.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
-                self.state.with_book(|book| book.queues.reseed_all());
+                self.state.with_book(|book| book.queues.mark_all_for_netting());
             }
             if change.daily_approval_above.is_some() {
                 self.state.with_book(|book| book.reserve_deliveries());
             }
-            stored.await?;
-            self.state.wake_scheduler.notify_one();
+            store_write.await?;
+            self.state.scheduler_wakeup.notify_one();
         }
         Ok(settings)
     }
@@ -147,15 +156,15 @@ impl InstructionService {
     pub async fn change(
         &self,
         caller: &Arc<dyn Caller>,
-        name: QueuedName,
+        name: InstructionSelector,
         change: QueuedChange,
     ) -> Result<QueuedView, EngineError> {
-        self.changes.change(caller, name, change).await
+        self.change_processor.change(caller, name, change).await
     }
 
     /// Changes a queued instruction for a file line, without waiting for the resulting state. A dry run only validates
     /// the change.
-    pub(crate) async fn change_by_file(
+    pub(crate) async fn change_from_file(
         &self,
         caller: &Arc<dyn Caller>,
         number: u64,
@@ -163,30 +172,30 @@ impl InstructionService {
         file: SourceFile,
         is_dry_run: bool,
     ) -> Result<(), EngineError> {
-        self.changes.change_by_file(caller, number, change, file, is_dry_run).await
+        self.change_processor.change_from_file(caller, number, change, file, is_dry_run).await
     }
 
     /// Describes the instruction as it would be after [`Self::change`], without changing anything.
     pub async fn preview_change(
         &self,
         caller: &dyn Caller,
-        name: &QueuedName,
+        name: &InstructionSelector,
         change: &QueuedChange,
     ) -> Result<QueuedPreview, EngineError> {
-        self.changes.preview_change(caller, name, change).await
+        self.change_processor.preview_change(caller, name, change).await
     }
 
     /// Releases the instructions that the desk put on hold when it started from a backup or with a new journal, as far
     /// as the caller is permitted. Returns how many were released.
     pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
-        self.changes.release_after_restore(caller).await
+        self.change_processor.release_after_restore(caller).await
     }
 
     /// Returns the current state of a queued instruction.
     ///
     /// # Errors
     /// Fails if there is no such instruction, several parties use the reference, or the store fails.
-    pub async fn get(&self, visibility: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
+    pub async fn get(&self, visibility: &Visibility, name: &InstructionSelector) -> Result<QueuedView, Problem> {
         self.queries.get(visibility, name).await
     }
 
@@ -196,18 +205,18 @@ impl InstructionService {
     }
 
     /// Returns the totals of the instructions that are open, or that reached a final state today.
-    pub async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
-        self.queries.sums(visibility).await
+    pub async fn day_totals(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
+        self.queries.day_totals(visibility).await
     }
 
     /// Returns the instructions of a file that are visible to the caller.
     pub async fn file_instructions(&self, visibility: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
-        self.files.file_instructions(visibility, file).await
+        self.file_change_processor.file_instructions(visibility, file).await
     }
 
     /// Returns the number of instructions awaiting approval, by file id.
     pub fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
-        self.files.files_awaiting_approval(visibility)
+        self.file_change_processor.files_awaiting_approval(visibility)
     }
 
     /// Atomically approves all of a file's instructions that await approval, and returns how many there were. If
@@ -217,40 +226,41 @@ impl InstructionService {
     /// Fails if the caller submitted or amended one of the instructions, or is not permitted to submit it, or if the
     /// instructions have changed.
     pub async fn approve_file(&self, caller: &dyn Caller, file: u64, digest: Option<&str>) -> Result<usize, Problem> {
-        self.files.approve_file(caller, file, digest).await
+        self.file_change_processor.approve_file(caller, file, digest).await
     }
 
     /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
-    pub fn record_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
-        self.state
-            .with_book(|book| views.iter().for_each(|view| book.record_seen(caller.name(), view.number, view.version)));
+    pub fn record_instructions_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
+        self.state.with_book(|book| {
+            views.iter().for_each(|view| book.record_version_seen(caller.name(), view.number, view.version))
+        });
     }
 
     /// Records that a caller was shown the instructions of a file that await approval.
     pub fn record_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
-        self.files.record_file_seen(caller, file, &approval.digest);
+        self.file_change_processor.record_file_seen(caller, file, &approval.digest);
     }
 
     /// Immediately checks for instructions that settled despite a hold, cancellation, amendment or missing approval.
     /// The check otherwise runs in the background.
-    pub async fn find_exceptions(&self) -> Result<(), Problem> {
-        drop(self.engine.follower.staleness_warning().await);
-        self.reconciler.read_events().await?;
-        self.auditor.sweep().await
+    pub async fn check_for_violations(&self) -> Result<(), Problem> {
+        drop(self.dependencies.follower.staleness_warning().await);
+        self.reconciler.apply_new_events().await?;
+        self.auditor.check_cancelled_instructions().await
     }
 
     /// Sets each access token's privilege level, which is needed to migrate holds from storage format 1. Call this
     /// before the engine runs. A hold placed by an unknown token becomes an administrator's hold.
-    pub fn set_token_levels(&self, levels: BTreeMap<String, HoldLevel>) {
-        drop(self.reconciler.token_levels.set(levels));
+    pub fn set_token_hold_privileges(&self, levels: BTreeMap<String, HoldPrivilege>) {
+        drop(self.reconciler.hold_privileges_by_token.set(levels));
     }
 
-    pub(crate) fn file_changes(&self) -> &FileChanges {
-        &self.files
+    pub(crate) fn file_change_processor(&self) -> &FileChangeProcessor {
+        &self.file_change_processor
     }
 
-    pub(crate) async fn until_quiescent(&self, numbers: Vec<u64>) {
-        self.reconciler.until_quiescent(numbers).await;
+    pub(crate) async fn wait_until_quiescent(&self, numbers: Vec<u64>) {
+        self.reconciler.wait_until_quiescent(numbers).await;
     }
 
     /// Loads the open instructions, retrying while the ledger is unreachable. Call this after the outbox's transactions
@@ -272,13 +282,13 @@ impl InstructionService {
         tokio::select! {
             // Cancelling the other branches is safe, because the desk stops on this fault.
             biased;
-            fault = self.state.store.until_failed() => fault,
+            fault = self.state.store.wait_for_write_failure() => fault,
             never = self.scheduler.run() => never,
             never = self.scheduler.watch_dates() => never,
             never = self.publisher.run() => never,
-            never = self.engine.controls.run_lease_renewal() => never,
+            never = self.dependencies.control_log.run_lease_renewal() => never,
             never = self.auditor.run() => never,
-            never = self.netter.run() => never,
+            never = self.netting_task.run() => never,
         }
     }
 }

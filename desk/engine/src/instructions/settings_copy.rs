@@ -8,7 +8,7 @@ use injected_bugs::{InjectedBug, is_injected};
 
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
-use crate::settle::settings::DayRules;
+use crate::settle::settings::SettlementRules;
 
 const FILE_NAME: &str = "settings.copy";
 
@@ -26,7 +26,7 @@ impl SettingsCopy {
 
     /// Writes the encoded settings to the copy. Blocks on disk I/O.
     pub(super) fn write(&self, settings: &[u8]) -> io::Result<()> {
-        if is_injected(InjectedBug::SettingsNotMirrored) {
+        if is_injected(InjectedBug::DeskSettingsNotBackedUp) {
             return Ok(());
         }
         self.disk.write_text(&self.path, &format!("{} {}\n", hex::encode(settings), blake3::hash(settings)))
@@ -34,7 +34,7 @@ impl SettingsCopy {
 
     /// Compares the settings in the copy file with those from the database (`stored`), and returns the newer version.
     /// Repairs the copy file if necessary.
-    pub(super) fn reconcile(&self, stored: Option<DayRules>) -> Result<Option<DayRules>, DeskFault> {
+    pub(super) fn reconcile(&self, stored: Option<SettlementRules>) -> Result<Option<SettlementRules>, DeskFault> {
         match (self.read(), stored) {
             (Ok(Some(copy)), stored)
                 if stored.as_ref().is_none_or(|stored| stored.revision < copy.revision || *stored == copy) =>
@@ -52,13 +52,13 @@ impl SettingsCopy {
         }
     }
 
-    fn read(&self) -> Result<Option<DayRules>, String> {
+    fn read(&self) -> Result<Option<SettlementRules>, String> {
         let text = match self.disk.read_text(&self.path) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|fault| fault.to_string())?,
         };
         let (digits, hash) = text.trim().split_once(' ').unwrap_or_default();
         let bytes = hex::decode(digits).ok().filter(|bytes| blake3::hash(bytes).to_string() == hash);
-        DayRules::decode(&bytes.ok_or("it is corrupt")?).map(Some)
+        SettlementRules::decode(&bytes.ok_or("it is corrupt")?).map(Some)
     }
 }

@@ -8,7 +8,7 @@ use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::book::{Book, OpenEntry};
+use super::book::{InstructionBook, OpenInstruction};
 use super::entry::{QueuedInstruction, QueuedState};
 use super::netting_state::NettingState;
 use super::store::InstructionStore;
@@ -23,38 +23,38 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Owns the in-memory open instructions and the database that stores them. One lock guards every access.
 #[derive(Debug)]
-pub(super) struct BookStore {
+pub(super) struct SharedInstructionBook {
     pub(super) calendar: Arc<Calendar>,
     pub(super) store: InstructionStore,
-    pub(super) book: Mutex<Book>,
+    pub(super) book: Mutex<InstructionBook>,
     /// Wakes the scheduler.
-    pub(super) wake_scheduler: Notify,
+    pub(super) scheduler_wakeup: Notify,
     pub(super) netting: NettingState,
-    pub(super) wake_publisher: Notify,
+    pub(super) publisher_wakeup: Notify,
 }
 
-impl BookStore {
+impl SharedInstructionBook {
     /// Locks the open instructions, runs `work` on them, and schedules a write of the instructions that changed.
-    pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
+    pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut InstructionBook) -> T) -> T {
         let (mut book, now) = (self.book.lock(), self.calendar.timestamp());
         let today = self.calendar.today();
-        book.set_time(now, today, self.calendar.business_days().on_or_after(today));
-        let (was_empty, mut changed) = (book.entries.is_empty(), book.refresh());
+        book.set_time(now, today, self.calendar.business_days().first_on_or_after(today));
+        let (was_empty, mut changed) = (book.open_instructions.is_empty(), book.refresh());
         let result = work(&mut book);
         changed.extend(book.refresh());
         self.store.write(changed);
         self.netting.wake_if_needed(&book.queues);
         if std::mem::take(&mut book.must_wake_publisher) {
-            self.wake_publisher.notify_one();
+            self.publisher_wakeup.notify_one();
         }
-        if book.has_work() || (was_empty && !book.entries.is_empty()) {
-            self.wake_scheduler.notify_one();
+        if book.has_work() || (was_empty && !book.open_instructions.is_empty()) {
+            self.scheduler_wakeup.notify_one();
         }
         result
     }
 
-    pub(super) async fn entry(&self, number: u64) -> Result<QueuedInstruction, Problem> {
-        match self.with_book(|book| book.entries.get(&number).map(|open| open.entry.clone())) {
+    pub(super) async fn get_instruction(&self, number: u64) -> Result<QueuedInstruction, Problem> {
+        match self.with_book(|book| book.open_instructions.get(&number).map(|open| open.entry.clone())) {
             Some(entry) => Ok(entry),
             None => {
                 self.store.get(number).await?.ok_or_else(|| disk_failed("instruction database", "an entry is missing"))
@@ -63,16 +63,17 @@ impl BookStore {
     }
 
     /// Waits until an instruction reaches a final state or satisfies `is_met`.
-    pub(super) async fn wait_until(&self, number: u64, is_met: impl Fn(&OpenEntry) -> bool) {
-        let watch =
-            |book: &mut Book| book.entries.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number));
+    pub(super) async fn wait_until(&self, number: u64, is_met: impl Fn(&OpenInstruction) -> bool) {
+        let watch = |book: &mut InstructionBook| {
+            book.open_instructions.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number))
+        };
         while let Some(refreshed) = self.with_book(watch).flatten() {
             drop(refreshed.await);
         }
     }
 
     /// Waits, with a timeout, until these instructions are no longer settling.
-    pub(super) async fn until_not_settling(&self, numbers: Vec<u64>) {
+    pub(super) async fn wait_while_settling(&self, numbers: Vec<u64>) {
         let wait_for_all = async {
             for number in numbers {
                 self.wait_until(number, |open| open.contribution.state != QueuedState::Settling).await;

@@ -15,24 +15,24 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 use seams::sync::Mutex;
 use tokio::sync::watch;
 
-use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
+use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
 use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
-use crate::base::sqlite::{Database, Schema, in_transaction, sql_integer};
+use crate::base::sqlite::{Database, Schema, in_transaction, to_sql_integer};
 use crate::settle::gate::Cancellation;
-use crate::settle::settings::DayRules;
+use crate::settle::settings::SettlementRules;
 
 /// The instruction database's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
-    name: "instructions",
+    worker_name: "instructions",
     migrations: &[SCHEMA_V1, SCHEMA_V2],
     describe_error: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
 };
 /// The SQL statement that marks the database as a backup, so that a desk that starts from it puts all open instructions
 /// on hold.
-pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
+pub(crate) const MARK_AS_BACKUP_SQL: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
 const SCHEMA_V1: &str = "
     -- `ended` is the time at which it became final
@@ -59,7 +59,7 @@ const SCHEMA_V2: &str = "
     INSERT INTO cancellations
         SELECT reference, party, 'a token', 1 FROM given JOIN instructions USING (number) WHERE state = 'cancelled';
 ";
-const ADD_CANCELLATION: &str = "INSERT OR IGNORE INTO cancellations VALUES (?, ?, ?, 1)";
+const ADD_CANCELLATION_SQL: &str = "INSERT OR IGNORE INTO cancellations VALUES (?, ?, ?, 1)";
 
 /// The kind of restore after which the store may disagree with the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,20 +72,20 @@ pub(super) enum RestoreKind {
 
 /// The state that a desk reads from the instruction store at startup.
 #[derive(Debug)]
-pub(super) struct StoredInstructions {
-    pub(super) rules: DayRules,
+pub(super) struct InstructionStartupState {
+    pub(super) rules: SettlementRules,
     pub(super) restore_kind: Option<RestoreKind>,
-    pub(super) last_number: u64,
+    pub(super) last_instruction_number: u64,
 }
 
 /// Selects the instructions that a scan of the store returns.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum StoreScan {
+pub(super) enum InstructionScanFilter {
     All,
     Open,
     Ended(QueuedState),
     FromFile(u64),
-    Exceptions,
+    WithViolation,
 }
 
 #[derive(Debug)]
@@ -93,7 +93,7 @@ pub(super) struct InstructionStore {
     database: Database,
     path: PathBuf,
     settings_copy: SettingsCopy,
-    unwritten: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
+    pending_writes: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
     /// The error of a failed write. Once set, every call to the store fails.
     failure: watch::Sender<Option<String>>,
 }
@@ -103,7 +103,7 @@ impl InstructionStore {
         disk: &Arc<dyn DeskDisk>,
         directory: &Path,
         is_journal_new: bool,
-    ) -> Result<(Self, StoredInstructions), DeskFault> {
+    ) -> Result<(Self, InstructionStartupState), DeskFault> {
         let path = directory.join(FILE_NAME);
         let (database, (settings, restore_kind, last_number)) =
             Database::open(&**disk, &path, &SCHEMA, |connection, format| {
@@ -112,7 +112,7 @@ impl InstructionStore {
                     // Mark all cancellations for publishing again, because a restored ledger may have lost them.
                     connection.execute(
                         "UPDATE cancellations SET is_pending = ?",
-                        [!is_injected(InjectedBug::StopsNotRepublished)],
+                        [!is_injected(InjectedBug::CancellationsNotRepublished)],
                     )?;
                 }
                 let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
@@ -120,11 +120,14 @@ impl InstructionStore {
             })?;
         let restore_kind =
             (restore_kind > 0).then_some(if restore_kind == 1 { RestoreKind::Backup } else { RestoreKind::NewJournal });
-        let stored =
-            settings.as_deref().map(DayRules::decode).transpose().map_err(|reason| DeskFault::file(&path, reason))?;
+        let stored_rules = settings
+            .as_deref()
+            .map(SettlementRules::decode)
+            .transpose()
+            .map_err(|reason| DeskFault::file(&path, reason))?;
         let settings_copy = SettingsCopy::new(disk, directory);
-        let rules = settings_copy.reconcile(stored.clone())?;
-        if let Some(rules) = rules.as_ref().filter(|_| rules != stored) {
+        let rules = settings_copy.reconcile(stored_rules.clone())?;
+        if let Some(rules) = rules.as_ref().filter(|_| rules != stored_rules) {
             tracing::warn!(
                 "the settings in {FILE_NAME} were missing or outdated, and have been restored from their copy"
             );
@@ -133,26 +136,26 @@ impl InstructionStore {
                 .map_err(|fault| DeskFault::file(&path, fault))?;
         }
         let store =
-            Self { database, settings_copy, path, unwritten: Arc::default(), failure: watch::Sender::default() };
+            Self { database, settings_copy, path, pending_writes: Arc::default(), failure: watch::Sender::default() };
         Ok((
             store,
-            StoredInstructions {
+            InstructionStartupState {
                 rules: rules.unwrap_or_default(),
                 restore_kind,
-                last_number: last_number.unsigned_abs(),
+                last_instruction_number: last_number.unsigned_abs(),
             },
         ))
     }
 
     /// Schedules an atomic write of these entries, without waiting for it.
     pub(super) fn write(&self, entries: Vec<QueuedInstruction>) {
-        let mut unwritten = self.unwritten.lock();
+        let mut unwritten = self.pending_writes.lock();
         let needs_job = unwritten.is_empty() && !entries.is_empty();
         unwritten.extend(entries.into_iter().map(|entry| (entry.number, entry)));
         if !needs_job {
             return;
         }
-        let (unwritten, failure) = (Arc::clone(&self.unwritten), self.failure.clone());
+        let (unwritten, failure) = (Arc::clone(&self.pending_writes), self.failure.clone());
         drop(self.database.run(move |connection| {
             let entries = std::mem::take(&mut *unwritten.lock());
 
@@ -169,7 +172,7 @@ impl InstructionStore {
     }
 
     /// Waits until a write to the store fails, and returns the error.
-    pub(super) async fn until_failed(&self) -> DeskFault {
+    pub(super) async fn wait_for_write_failure(&self) -> DeskFault {
         let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         let reason = failure.unwrap_or_default();
         DeskFault::file(&self.path, format!("{reason}. Check that its disk works and has free space, and start again"))
@@ -178,8 +181,9 @@ impl InstructionStore {
     /// Stores the settings and their copy. The write starts immediately, even if the future is not polled.
     pub(super) fn set_settings(&self, settings: Vec<u8>) -> impl Future<Output = Result<(), Problem>> {
         let copy = self.settings_copy.clone();
-        let written = self.run(move |connection| write_settings(connection, &settings).map(|()| copy.write(&settings)));
-        async { written.await?.map_err(|fault| disk_failed("copy of the settings", fault)) }
+        let write_result =
+            self.run(move |connection| write_settings(connection, &settings).map(|()| copy.write(&settings)));
+        async { write_result.await?.map_err(|fault| disk_failed("copy of the settings", fault)) }
     }
 
     /// Stores the cancellation of a reference that has no queued instruction. The write starts even if the future is
@@ -190,7 +194,9 @@ impl InstructionStore {
         reference: SettlementReference,
         actor: String,
     ) -> impl Future<Output = Result<(), Problem>> {
-        self.run(move |it| it.execute(ADD_CANCELLATION, params![reference.as_str(), party.as_bytes(), actor]).map(drop))
+        self.run(move |it| {
+            it.execute(ADD_CANCELLATION_SQL, params![reference.as_str(), party.as_bytes(), actor]).map(drop)
+        })
     }
 
     pub(super) async fn pending_cancellations(&self) -> Result<Vec<Cancellation>, Problem> {
@@ -211,7 +217,7 @@ impl InstructionStore {
         .await
     }
 
-    pub(super) async fn set_published(&self, cancellations: Vec<Cancellation>) -> Result<(), Problem> {
+    pub(super) async fn mark_cancellations_published(&self, cancellations: Vec<Cancellation>) -> Result<(), Problem> {
         let update = move |connection: &Connection| {
             let mut update = connection
                 .prepare_cached("UPDATE cancellations SET is_pending = 0 WHERE reference = ? AND party = ?")?;
@@ -228,7 +234,8 @@ impl InstructionStore {
 
     pub(super) async fn get(&self, number: u64) -> Result<Option<QueuedInstruction>, Problem> {
         let query = "SELECT entry FROM instructions WHERE number = ?";
-        self.run(move |it| it.prepare_cached(query)?.query_row([sql_integer(number)], entry_from_row).optional()).await
+        self.run(move |it| it.prepare_cached(query)?.query_row([to_sql_integer(number)], entry_from_row).optional())
+            .await
     }
 
     /// Returns the serial number of the instruction that uses each of these references, if any.
@@ -236,11 +243,16 @@ impl InstructionStore {
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
-        Ok(self.states_of(references).await?.into_iter().map(|found| found.map(|(number, _)| number)).collect())
+        Ok(self
+            .look_up_references(references)
+            .await?
+            .into_iter()
+            .map(|found| found.map(|(number, _)| number))
+            .collect())
     }
 
     /// Returns, for each reference, the number of its instruction and whether that is cancelled or expired.
-    pub(super) async fn states_of(
+    pub(super) async fn look_up_references(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<(u64, bool)>>, Problem> {
@@ -259,7 +271,10 @@ impl InstructionStore {
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
-    pub(super) async fn parties_using(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+    pub(super) async fn parties_using_reference(
+        &self,
+        reference: SettlementReference,
+    ) -> Result<Vec<(Party, u64)>, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare_cached("SELECT number, party FROM given WHERE reference = ?")?;
             query
@@ -272,24 +287,26 @@ impl InstructionStore {
     /// Returns at most `limit` instructions whose numbers are below `before`, newest first.
     pub(super) async fn scan(
         &self,
-        scan: StoreScan,
+        scan: InstructionScanFilter,
         before: u64,
         limit: usize,
     ) -> Result<Vec<QueuedInstruction>, Problem> {
         let condition = match scan {
-            StoreScan::Exceptions => "AND is_exception = 1".to_owned(),
-            StoreScan::All => String::new(),
-            StoreScan::Open => "AND ended IS NULL".to_owned(),
-            StoreScan::Ended(state) => format!("AND ended IS NOT NULL AND state = '{}'", state.name()),
-            StoreScan::FromFile(file) => format!("AND file = {}", file.cast_signed()),
+            InstructionScanFilter::WithViolation => "AND is_exception = 1".to_owned(),
+            InstructionScanFilter::All => String::new(),
+            InstructionScanFilter::Open => "AND ended IS NULL".to_owned(),
+            InstructionScanFilter::Ended(state) => format!("AND ended IS NOT NULL AND state = '{}'", state.name()),
+            InstructionScanFilter::FromFile(file) => format!("AND file = {}", file.cast_signed()),
         };
         let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
-        self.run(move |it| it.prepare(&query)?.query_map([sql_integer(before)], entry_from_row)?.take(limit).collect())
-            .await
+        self.run(move |it| {
+            it.prepare(&query)?.query_map([to_sql_integer(before)], entry_from_row)?.take(limit).collect()
+        })
+        .await
     }
 
     /// Folds `add` over the instructions that reached a final state at or after `since`, starting from `sum`.
-    pub(super) async fn fold_ended<T: Send + 'static>(
+    pub(super) async fn fold_ended_instructions<T: Send + 'static>(
         &self,
         since: LogTime,
         mut sum: T,
@@ -297,7 +314,7 @@ impl InstructionStore {
     ) -> Result<T, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare("SELECT entry FROM instructions WHERE ended >= ?")?;
-            for entry in query.query_map([sql_integer(since.unix_millis())], entry_from_row)? {
+            for entry in query.query_map([to_sql_integer(since.unix_millis())], entry_from_row)? {
                 add(&mut sum, &entry?);
             }
             Ok(sum)
@@ -314,8 +331,8 @@ impl InstructionStore {
             let failure = failure.borrow().clone();
             failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
         });
-        let failed = |reason| disk_failed("instruction database", reason);
-        async move { result.await.unwrap_or_else(|error| Err(error.to_string())).map_err(failed) }
+        let disk_error = |reason| disk_failed("instruction database", reason);
+        async move { result.await.unwrap_or_else(|error| Err(error.to_string())).map_err(disk_error) }
     }
 }
 
@@ -325,15 +342,15 @@ fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a Queu
         connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?, ?)")?;
     let mut insert_reference = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
     for entry in entries {
-        assert_eq!(entry.end.is_some(), entry.state.is_final(), "exactly the final states have an end");
-        let (number, file) = (sql_integer(entry.number), entry.file.map(u64::cast_signed));
-        let ended = entry.end.as_ref().map(|(_, time)| sql_integer(time.unix_millis()));
-        let (bytes, is_exception) = (canonical_bytes(&(entry, &entry.controls)), entry.controls.exception.is_some());
-        insert_instruction.execute(params![number, entry.state.name(), ended, file, bytes, is_exception])?;
+        assert_eq!(entry.outcome.is_some(), entry.state.is_final(), "exactly the final states have an end");
+        let (number, file) = (to_sql_integer(entry.number), entry.file_id.map(u64::cast_signed));
+        let ended_at_ms = entry.outcome.as_ref().map(|(_, time)| to_sql_integer(time.unix_millis()));
+        let (bytes, is_exception) = (canonical_bytes(&(entry, &entry.controls)), entry.controls.violation.is_some());
+        insert_instruction.execute(params![number, entry.state.name(), ended_at_ms, file, bytes, is_exception])?;
         for (party, reference) in entry.references() {
             insert_reference.execute(params![reference.as_str(), party.as_bytes(), number])?;
-            if let Some((InstructionEnd::Cancelled(actor), _)) = &entry.end {
-                connection.prepare_cached(ADD_CANCELLATION)?.execute(params![
+            if let Some((QueuedOutcome::Cancelled(actor), _)) = &entry.outcome {
+                connection.prepare_cached(ADD_CANCELLATION_SQL)?.execute(params![
                     reference.as_str(),
                     party.as_bytes(),
                     actor

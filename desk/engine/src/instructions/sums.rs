@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ledger::Party;
 
-use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
+use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
 use super::funds::Amounts;
 use crate::model::visibility::Visibility;
 
@@ -13,14 +13,14 @@ use crate::model::visibility::Visibility;
 pub(super) struct InstructionTotal {
     pub(super) count: i64,
     /// How many of the instructions are matched trades.
-    pub(super) matched: i64,
+    pub(super) matched_count: i64,
     pub(super) amounts: Amounts,
 }
 
 impl InstructionTotal {
     pub(super) fn add(&mut self, other: &Self, sign: i8) {
         self.count += other.count * i64::from(sign);
-        self.matched += other.matched * i64::from(sign);
+        self.matched_count += other.matched_count * i64::from(sign);
         for (asset, quantity) in &other.amounts {
             let sum = self.amounts.entry(*asset).or_default();
             *sum = sum.saturating_add(quantity * i128::from(sign));
@@ -42,15 +42,21 @@ pub(super) struct TotalsContribution {
 impl TotalsContribution {
     pub(super) fn new(entry: &QueuedInstruction, state: QueuedState) -> Self {
         let (parties, mut amounts) = (entry.details.signers(), Amounts::new());
-        let (legs, is_netted) = match &entry.end {
-            Some((InstructionEnd::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
+        let (legs, is_netted) = match &entry.outcome {
+            Some((QueuedOutcome::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
             Some(_) | None => (entry.details.legs(), false),
         };
         for leg in legs.iter().filter(|leg| parties.contains(&leg.payer)) {
             *amounts.entry(leg.asset).or_default() += leg.quantity.minor_units();
         }
-        let is_matched = entry.partner.is_some() || (state == QueuedState::Settled && entry.side().is_some());
-        Self { parties, state, is_netted, sum: InstructionTotal { count: 1, matched: i64::from(is_matched), amounts } }
+        let is_matched =
+            entry.matched_side.is_some() || (state == QueuedState::Settled && entry.trade_side().is_some());
+        Self {
+            parties,
+            state,
+            is_netted,
+            sum: InstructionTotal { count: 1, matched_count: i64::from(is_matched), amounts },
+        }
     }
 }
 
@@ -64,12 +70,12 @@ impl InstructionTotals {
         self.0.entry(key).or_default().add(&contribution.sum, sign);
     }
 
-    pub(super) fn add_ended(&mut self, entry: &QueuedInstruction) {
+    pub(super) fn add_ended_instruction(&mut self, entry: &QueuedInstruction) {
         self.add(&TotalsContribution::new(entry, entry.state), 1);
     }
 
     /// Removes the totals of ended instructions, at the start of a new day.
-    pub(super) fn clear_ended(&mut self) {
+    pub(super) fn clear_ended_instructions(&mut self) {
         self.0.retain(|(_, state, _), sum| !state.is_final() && sum.count > 0);
     }
 
@@ -80,7 +86,7 @@ impl InstructionTotals {
     ) -> (BTreeMap<QueuedState, InstructionTotal>, InstructionTotal) {
         let (mut by_state, mut netted) = (BTreeMap::<_, InstructionTotal>::new(), InstructionTotal::default());
         for ((parties, state, is_netted), sum) in &self.0 {
-            if parties.iter().any(|party| visibility.includes(party)) {
+            if parties.iter().any(|party| visibility.includes_party(party)) {
                 by_state.entry(*state).or_default().add(sum, 1);
                 netted.add(sum, i8::from(*is_netted));
             }

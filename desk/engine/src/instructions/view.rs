@@ -7,23 +7,23 @@ use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::book::Book;
+use super::book::InstructionBook;
 use super::dependencies::InstructionDependencies;
-use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
+use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
 use super::hold::HoldReason;
-use super::matching::{Side, SideField};
+use super::matching::{SideField, TradeSide};
 use super::publisher::LOCAL_ONLY_NOTICE;
 use super::queues::Shortfall;
 use super::reconcile::Reconciler;
 use super::steps::HistoryStep;
 use crate::base::error::EngineError;
 use crate::model::calendar::SettlementDate;
-use crate::model::control::{Approval, StopReason};
-use crate::model::record::time_text;
+use crate::model::control::{ApprovalStatus, BlockingReason};
+use crate::model::record::format_rfc3339;
 use crate::model::request::QueuedAction;
 use crate::model::visibility::Visibility;
 
-pub(super) const OTHER_TERMS_MESSAGE: &str = "its reference has different terms at another desk, or was amended after this \
+pub(super) const TERMS_CONFLICT_MESSAGE: &str = "its reference has different terms at another desk, or was amended after this \
     desk's data was copied. Amend the instruction to match the other desk, or cancel it here, which cancels it at \
     all desks";
 
@@ -167,102 +167,110 @@ pub(super) struct InstructionSnapshot {
     /// The party whose keys the instruction is waiting for, if nothing else blocks it.
     blocked_party: Option<Party>,
     /// The settlement date of the instruction, or else of its matched side.
-    partner_date: Option<SettlementDate>,
+    settlement_date: Option<SettlementDate>,
     /// The accounts that have insufficient funds for the instruction. If an earlier instruction has reserved an
     /// account's funds, its reference is included.
     shortfalls: Vec<(Shortfall, Option<String>)>,
-    near_matches: Vec<(String, Side, Vec<SideField>)>,
+    near_matches: Vec<(String, TradeSide, Vec<SideField>)>,
 }
 
 impl InstructionSnapshot {
-    pub(super) fn from_ended(entry: QueuedInstruction) -> Self {
+    pub(super) fn from_ended_instruction(entry: QueuedInstruction) -> Self {
         Self {
             state: entry.state,
             entry,
             failure: None,
             blocked_party: None,
-            partner_date: None,
+            settlement_date: None,
             shortfalls: Vec::new(),
             near_matches: Vec::new(),
         }
     }
 
     /// Takes a snapshot of an open instruction. Returns `None` if the instruction has ended.
-    pub(super) fn from_book(book: &Book, number: u64) -> Option<Self> {
-        let open = book.entries.get(&number)?;
-        let members =
-            |number| book.settlement_group(number).into_iter().filter_map(|it| Some(&book.entries.get(&it)?.entry));
+    pub(super) fn from_book(book: &InstructionBook, number: u64) -> Option<Self> {
+        let open = book.open_instructions.get(&number)?;
+        let members = |number| {
+            book.settlement_group(number).into_iter().filter_map(|it| Some(&book.open_instructions.get(&it)?.entry))
+        };
         let reserved_by = |shortfall: &Shortfall| {
             let mut references = members(shortfall.reserved_by?.1).flat_map(QueuedInstruction::references);
-            references.find(|(party, _)| *party == shortfall.need.account.0).map(|(_, reference)| reference.to_string())
+            references
+                .find(|(party, _)| *party == shortfall.funding_need.account.0)
+                .map(|(_, reference)| reference.to_string())
         };
         let shortfalls = open.rank.map(|rank| book.queues.shortfalls(rank)).unwrap_or_default();
-        let near_matches =
-            open.entry.side().filter(|_| open.entry.partner.is_none()).map(|side| book.unmatched.near_matches(&side));
-        let named = |(id, side, fields)| Some((book.reference_of(id)?.to_string(), side, fields));
+        let near_matches = open
+            .entry
+            .trade_side()
+            .filter(|_| open.entry.matched_side.is_none())
+            .map(|side| book.unmatched_sides.near_matches(&side));
+        let with_reference = |(id, side, fields)| Some((book.side_reference(id)?.to_string(), side, fields));
         Some(Self {
             entry: open.entry.clone(),
             state: open.contribution.state,
-            failure: open.failure.clone(),
+            failure: open.last_failure.clone(),
             blocked_party: book
                 .blocked_signer(&book.settlement_group(number))
                 .filter(|_| book.blocking_state(&open.entry).is_none()),
-            partner_date: members(number).find_map(|entry| entry.details.date),
+            settlement_date: members(number).find_map(|entry| entry.details.date),
             shortfalls: shortfalls.into_iter().map(|shortfall| (shortfall, reserved_by(&shortfall))).collect(),
-            near_matches: near_matches.into_iter().flatten().filter_map(named).collect(),
+            near_matches: near_matches.into_iter().flatten().filter_map(with_reference).collect(),
         })
     }
 }
 
 /// Converts queued instructions into the views and previews that the API returns.
 #[derive(Debug)]
-pub(super) struct Renderer {
-    pub(super) engine: Arc<InstructionDependencies>,
+pub(super) struct InstructionRenderer {
+    pub(super) dependencies: Arc<InstructionDependencies>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
-impl Renderer {
-    pub(super) async fn view_of(
+impl InstructionRenderer {
+    pub(super) async fn render_view(
         &self,
         visibility: &Visibility,
         snapshot: InstructionSnapshot,
     ) -> Result<QueuedView, Problem> {
-        let (book, entry, state) = (self.engine.names.book(), &snapshot.entry, snapshot.state);
+        let (book, entry, state) = (self.dependencies.names.address_book(), &snapshot.entry, snapshot.state);
         let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
         let mut settlement = None;
-        if let Some((InstructionEnd::Settled { transaction, position, legs, is_netted }, _)) = &entry.end {
-            let delivered = legs.iter().find(|leg| leg.payer == entry.party()).unwrap_or(&details.deliver);
+        if let Some((QueuedOutcome::Settled { transaction, position, legs, is_netted }, _)) = &entry.outcome {
+            let settled_leg = legs.iter().find(|leg| leg.payer == entry.party()).unwrap_or(&details.delivered_leg);
             let (transaction, position) = (transaction.to_string(), position.clone());
             settlement = Some(QueuedSettlement {
                 transaction,
                 position,
-                delivered: self.amount_text(delivered).await?,
+                delivered: self.amount_text(settled_leg).await?,
                 netted: *is_netted,
             });
         }
-        let tolerated =
-            Some(Leg { quantity: entry.tolerance, ..details.deliver }).filter(|it| it.quantity != Quantity::ZERO);
+        let tolerance_leg =
+            Some(Leg { quantity: entry.tolerance, ..details.delivered_leg }).filter(|it| it.quantity != Quantity::ZERO);
         let shortfalls = snapshot.shortfalls.iter().filter(|_| state == QueuedState::LackingFunds);
-        let partner = entry.partner.as_ref().map(|(_, reference)| reference);
+        let partner = entry.matched_side.as_ref().map(|(_, reference)| reference);
         let step = |step: &HistoryStep| QueuedStep {
-            time: time_text(step.time),
+            time: format_rfc3339(step.time),
             by: step.actor.clone(),
             what: step.event.to_string(),
         };
         let is_bound = state == QueuedState::Cancelled
-            || entry.stop_reason().is_some()
+            || entry.blocking_reason().is_some()
             || entry.controls.amendment.is_some()
             || (entry.has_unpublished_controls() && !state.is_final());
         let bound_references = if is_bound { entry.reference_ids() } else { Vec::new() };
         let local_only = (entry.has_unpublished_controls() && !state.is_final())
-            || bound_references.iter().any(|it| self.engine.gate.references().cancelled.contains_key(it));
+            || bound_references.iter().any(|it| {
+                self.dependencies.settlement_gate.lock_reference_states().pending_cancellations.contains_key(it)
+            });
         let reason =
-            self.state_reason(visibility, &snapshot).await? + &self.describe_other_use(visibility, entry).await?;
+            self.state_reason(visibility, &snapshot).await? + &self.describe_reference_reuse(visibility, entry).await?;
         Ok(QueuedView {
             number: entry.number,
             bound: bound_references,
             local_only,
-            exception: entry.controls.exception.clone(),
+            exception: entry.controls.violation.clone(),
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
@@ -270,51 +278,54 @@ impl Renderer {
             understood: self.describe(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
-            deliver: self.amount_text(&details.deliver).await?,
-            receive: self.optional_amount_text(details.receive).await?,
+            deliver: self.amount_text(&details.delivered_leg).await?,
+            receive: self.optional_amount_text(details.received_leg).await?,
             counterparty_reference: details.counterparty_reference.as_ref().or(partner).map(text),
             common_reference: details.common_reference.as_ref().map(text),
-            tolerance: self.optional_amount_text(tolerated).await?,
+            tolerance: self.optional_amount_text(tolerance_leg).await?,
             settlement_date: details.date.map(|date| date.to_string()),
             last_day: entry.last_day.to_string(),
             priority: details.priority,
-            hold: (!entry.holds().is_empty() || entry.stop_reason() == Some(StopReason::OtherTerms))
+            hold: (!entry.holds().is_empty() || entry.blocking_reason() == Some(BlockingReason::TermsConflict))
                 && !state.is_final(),
             matched: partner.is_some() || (settlement.is_some() && details.action == QueuedAction::Trade),
-            lacking: shortfalls.map(|(shortfall, _)| book.party_text(&shortfall.need.account.0)).collect(),
+            lacking: shortfalls.map(|(shortfall, _)| book.party_text(&shortfall.funding_need.account.0)).collect(),
             near_matches: self.near_matches(&snapshot).await?,
             settlement,
             version: entry.version,
             history: entry.history.iter().map(step).collect(),
-            file: entry.file,
+            file: entry.file_id,
         })
     }
 
-    pub(super) async fn preview_of(
+    pub(super) async fn render_preview(
         &self,
         entry: &QueuedInstruction,
         repeats: bool,
     ) -> Result<QueuedPreview, EngineError> {
-        let needs_approval = entry.approval == Approval::Awaited;
-        let counterparty = self.engine.names.book().party_text(&entry.details.counterparty());
+        let needs_approval = entry.approval == ApprovalStatus::Pending;
+        let counterparty = self.dependencies.names.address_book().party_text(&entry.details.counterparty());
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
             entry.holds().first().map(|_| "it is released".to_owned()),
-            (entry.stop_reason() == Some(StopReason::OtherTerms))
+            (entry.blocking_reason() == Some(BlockingReason::TermsConflict))
                 .then(|| "it is amended to match the other desk".to_owned()),
-            entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
+            entry
+                .trade_side()
+                .filter(|_| entry.matched_side.is_none())
+                .map(|_| format!("{counterparty}'s side matches it")),
             (entry.details.action != QueuedAction::Issue).then(|| "funds are available".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
-        let from = Some(self.engine.calendar.first_business_day(entry.details.date))
-            .filter(|date| *date > self.engine.calendar.today())
+        let from = Some(self.dependencies.calendar.first_business_day(entry.details.date))
+            .filter(|date| *date > self.dependencies.calendar.today())
             .map_or("now".to_owned(), |it| it.to_string());
-        let when = match &entry.end {
-            Some((InstructionEnd::Settled { .. }, _)) => "The instruction has settled.".to_owned(),
-            Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => {
+        let when = match &entry.outcome {
+            Some((QueuedOutcome::Settled { .. }, _)) => "The instruction has settled.".to_owned(),
+            Some((QueuedOutcome::Cancelled(_) | QueuedOutcome::Expired(_), _)) => {
                 "The instruction will never settle.".to_owned()
             }
-            None if entry.stop_reason() == Some(StopReason::Cancelled) => {
+            None if entry.blocking_reason() == Some(BlockingReason::Cancelled) => {
                 "The instruction is cancelled, and will never settle.".to_owned()
             }
             None if conditions.is_empty() => format!("The instruction can settle from {from} onwards."),
@@ -332,62 +343,65 @@ impl Renderer {
 
     async fn describe(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
         let kind = if entry.details.action == QueuedAction::Issue { EventKind::Issued } else { EventKind::Paid };
-        let legs = self.engine.presenter.legs_text(&entry.details.legs(), kind).await?;
+        let legs = self.dependencies.presenter.legs_text(&entry.details.legs(), kind).await?;
         if entry.tolerance == Quantity::ZERO {
             return Ok(legs);
         }
-        let tolerance = self.engine.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
+        let tolerance =
+            self.dependencies.assets.amount_text(&entry.details.delivered_leg.asset, entry.tolerance).await?;
         Ok(format!("{legs}; the cash may differ by {tolerance} at most"))
     }
 
     async fn state_reason(&self, visibility: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
-        let other = self.engine.names.book().party_text(&entry.details.counterparty());
+        let counterparty_name = self.dependencies.names.address_book().party_text(&entry.details.counterparty());
         if let Some(party) = snapshot.blocked_party.filter(|_| snapshot.state == QueuedState::OnHold) {
-            let blocked_reason = self.engine.names.blocked_reason(&party).filter(|_| visibility.includes(&party));
+            let blocked_reason =
+                self.dependencies.names.blocked_reason(&party).filter(|_| visibility.includes_party(&party));
             return Ok(blocked_reason.unwrap_or_else(|| {
-                format!("the desk is waiting for the keys of {}", self.engine.names.book().party_text(&party))
+                format!(
+                    "the desk is waiting for the keys of {}",
+                    self.dependencies.names.address_book().party_text(&party)
+                )
             }));
         }
-        Ok(match (snapshot.state, &entry.end) {
-            (_, Some((InstructionEnd::Settled { is_netted: false, .. }, _))) => {
-                "the instruction has settled".to_owned()
-            }
-            (_, Some((InstructionEnd::Settled { is_netted: true, .. }, _))) => {
+        Ok(match (snapshot.state, &entry.outcome) {
+            (_, Some((QueuedOutcome::Settled { is_netted: false, .. }, _))) => "the instruction has settled".to_owned(),
+            (_, Some((QueuedOutcome::Settled { is_netted: true, .. }, _))) => {
                 "the instruction has settled by netting".to_owned()
             }
-            (_, Some((InstructionEnd::Cancelled(by), _))) => format!("{by} has cancelled it"),
-            (_, Some((InstructionEnd::Expired(QueuedState::Settling), _))) => {
+            (_, Some((QueuedOutcome::Cancelled(by), _))) => format!("{by} has cancelled it"),
+            (_, Some((QueuedOutcome::Expired(QueuedState::Settling), _))) => {
                 format!("its last day was {}", entry.last_day)
             }
-            (_, Some((InstructionEnd::Expired(state), _))) => {
+            (_, Some((QueuedOutcome::Expired(state), _))) => {
                 format!("the instruction was still {} at the end of {}", state.display_name(), entry.last_day)
             }
             (QueuedState::AwaitingApproval, _) => {
                 format!("a token other than {} must approve it", entry.authors.join(" and "))
             }
             (QueuedState::OnHold, _)
-                if entry.stop_reason() == Some(StopReason::OtherTerms)
-                    && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
+                if entry.blocking_reason() == Some(BlockingReason::TermsConflict)
+                    && !matches!(entry.desk_hold, Some(HoldReason::Suspended(_))) =>
             {
-                OTHER_TERMS_MESSAGE.to_owned()
+                TERMS_CONFLICT_MESSAGE.to_owned()
             }
-            (QueuedState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
+            (QueuedState::OnHold, _) if entry.holds().is_empty() => format!("{counterparty_name} has its side on hold"),
             (QueuedState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-            (QueuedState::NotDue, _) => match self.engine.calendar.first_business_day(snapshot.partner_date) {
-                day if Some(day) == snapshot.partner_date => format!("the instruction is due on {day}"),
+            (QueuedState::NotDue, _) => match self.dependencies.calendar.first_business_day(snapshot.settlement_date) {
+                day if Some(day) == snapshot.settlement_date => format!("the instruction is due on {day}"),
                 day => format!("the instruction is due on the next business day, {day}"),
             },
             (QueuedState::Unmatched, _) if entry.is_offered => {
-                format!("the trade is offered on the ledger, and {other} has not accepted it yet")
+                format!("the trade is offered on the ledger, and {counterparty_name} has not accepted it yet")
             }
-            (QueuedState::Unmatched, _) if entry.is_remote => {
+            (QueuedState::Unmatched, _) if entry.is_counterparty_remote => {
                 format!(
-                    "{other} has not offered the trade yet. A seller at another desk makes its offer once the \
+                    "{counterparty_name} has not offered the trade yet. A seller at another desk makes its offer once the \
                     trade is due and the seller can deliver"
                 )
             }
-            (QueuedState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
+            (QueuedState::Unmatched, _) => format!("{counterparty_name} has not sent a matching side to this desk yet"),
             (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => {
                 self.describe_shortfalls(visibility, snapshot).await?
             }
@@ -399,15 +413,19 @@ impl Renderer {
     }
 
     /// For a cancelled or expired instruction, describes any other settlement that has used its references.
-    async fn describe_other_use(&self, visibility: &Visibility, entry: &QueuedInstruction) -> Result<String, Problem> {
-        if let Some(exception) = &entry.controls.exception {
+    async fn describe_reference_reuse(
+        &self,
+        visibility: &Visibility,
+        entry: &QueuedInstruction,
+    ) -> Result<String, Problem> {
+        if let Some(exception) = &entry.controls.violation {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
         }
         if !matches!(entry.state, QueuedState::Cancelled | QueuedState::Expired) {
             return Ok(String::new());
         }
-        for reference in entry.references().iter().filter(|(party, _)| visibility.includes(party)) {
-            if let Some(record) = self.reconciler.settlement_using(reference).await? {
+        for reference in entry.references().iter().filter(|(party, _)| visibility.includes_party(party)) {
+            if let Some(record) = self.reconciler.settlement_with_reference(reference).await? {
                 let (status, transaction) = (record.status().name(), record.transaction);
                 return Ok(format!(
                     ". However, a settlement under its reference is {status}: see transaction {transaction}"
@@ -423,15 +441,15 @@ impl Renderer {
         snapshot: &InstructionSnapshot,
     ) -> Result<String, Problem> {
         let mut reasons = Vec::new();
-        for (Shortfall { need, free, .. }, reserved_by) in &snapshot.shortfalls {
+        for (Shortfall { funding_need: need, free_balance: free, .. }, reserved_by) in &snapshot.shortfalls {
             let (party, asset) = &need.account;
             let (name, required) = (
-                self.engine.names.book().party_text(party),
-                self.engine.assets.amount_text(asset, need.quantity).await?,
+                self.dependencies.names.address_book().party_text(party),
+                self.dependencies.assets.amount_text(asset, need.quantity).await?,
             );
-            let free = self.engine.assets.amount_text(asset, free).await?;
+            let free = self.dependencies.assets.amount_text(asset, free).await?;
             reasons.push(match reserved_by {
-                _ if !visibility.includes(party) => format!("{name} cannot deliver {required} yet"),
+                _ if !visibility.includes_party(party) => format!("{name} cannot deliver {required} yet"),
                 Some(earlier) => format!("{name} must deliver {required}, but its {free} are reserved for {earlier:?}"),
                 None => format!("{name} must deliver {required}, but has {free} available"),
             });
@@ -440,7 +458,9 @@ impl Renderer {
     }
 
     async fn near_matches(&self, snapshot: &InstructionSnapshot) -> Result<Vec<NearMatch>, Problem> {
-        let (Some(own_side), mut near_matches) = (snapshot.entry.side(), Vec::new()) else { return Ok(Vec::new()) };
+        let (Some(own_side), mut near_matches) = (snapshot.entry.trade_side(), Vec::new()) else {
+            return Ok(Vec::new());
+        };
         for (reference, other, fields) in snapshot.near_matches.iter().filter(|(.., fields)| !fields.is_empty()) {
             let mut differences = Vec::new();
             for field in fields {
@@ -460,10 +480,16 @@ impl Renderer {
     }
 
     /// Returns the name and display value of one field of a buyer's or seller's side of a trade.
-    async fn field_name_and_value(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
+    async fn field_name_and_value(
+        &self,
+        side: &TradeSide,
+        field: SideField,
+    ) -> Result<(&'static str, String), Problem> {
         Ok(match field {
             SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
-            SideField::Security => ("security", self.engine.names.book().asset_text(&side.security.asset)),
+            SideField::Security => {
+                ("security", self.dependencies.names.address_book().asset_text(&side.security.asset))
+            }
             SideField::Quantity => ("quantity", self.amount_text(&side.security).await?),
             SideField::Cash => ("cash", self.amount_text(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
@@ -473,7 +499,7 @@ impl Renderer {
     }
 
     async fn amount_text(&self, leg: &Leg) -> Result<String, Problem> {
-        self.engine.assets.amount_text(&leg.asset, leg.quantity).await
+        self.dependencies.assets.amount_text(&leg.asset, leg.quantity).await
     }
 
     async fn optional_amount_text(&self, leg: Option<Leg>) -> Result<Option<String>, Problem> {

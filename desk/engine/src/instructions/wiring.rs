@@ -7,106 +7,107 @@ use std::sync::{Arc, OnceLock};
 use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::attempt::Executor;
-use super::book::Book;
+use super::attempt::AttemptExecutor;
+use super::book::InstructionBook;
 use super::changes::ChangeProcessor;
 use super::dependencies::InstructionDependencies;
-use super::exceptions::Auditor;
-use super::file_instructions::FileChanges;
-use super::intake::Intake;
-use super::netting::Netter;
+use super::exceptions::CancellationAuditor;
+use super::file_instructions::FileChangeProcessor;
+use super::intake::InstructionIntake;
+use super::netting::NettingTask;
 use super::netting_state::NettingState;
-use super::publisher::Publisher;
+use super::publisher::ControlPublisher;
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::scheduler::Scheduler;
-use super::search::Queries;
+use super::search::InstructionQueries;
 use super::service::InstructionService;
-use super::state::BookStore;
-use super::store::{InstructionStore, StoredInstructions};
-use super::view::Renderer;
+use super::state::SharedInstructionBook;
+use super::store::{InstructionStartupState, InstructionStore};
+use super::view::InstructionRenderer;
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keyed::RefCountedMap;
 use crate::history::references::ReferenceResolver;
-use crate::settle::settings::DayRules;
+use crate::settle::settings::SettlementRules;
 
 /// The opened database of queued instructions. The desk opens it before the journal, so that a journal reset is
 /// recorded here before the new journal is created.
 #[derive(Debug)]
-pub(crate) struct InstructionFile {
+pub(crate) struct InstructionDatabase {
     store: InstructionStore,
-    stored: StoredInstructions,
+    startup_state: InstructionStartupState,
 }
 
-impl InstructionFile {
+impl InstructionDatabase {
     pub(crate) fn open(
         disk: &Arc<dyn DeskDisk>,
         directory: &Path,
         is_journal_new: bool,
-    ) -> Result<(Self, DayRules), DeskFault> {
+    ) -> Result<(Self, SettlementRules), DeskFault> {
         let (store, stored) = InstructionStore::open(disk, directory, is_journal_new)?;
         let rules = stored.rules.clone();
-        Ok((Self { store, stored }, rules))
+        Ok((Self { store, startup_state: stored }, rules))
     }
 }
 
 impl InstructionService {
     pub(crate) fn new(
-        InstructionFile { store, stored }: InstructionFile,
+        InstructionDatabase { store, startup_state: stored }: InstructionDatabase,
         dependencies: InstructionDependencies,
     ) -> Arc<Self> {
         let engine = Arc::new(dependencies);
-        let state = Arc::new(BookStore {
+        let state = Arc::new(SharedInstructionBook {
             calendar: Arc::clone(&engine.calendar),
             store,
-            book: Mutex::new(Book::new(&engine.names, &engine.gate)),
-            wake_scheduler: Notify::new(),
+            book: Mutex::new(InstructionBook::new(&engine.names, &engine.settlement_gate)),
+            scheduler_wakeup: Notify::new(),
             netting: NettingState::default(),
-            wake_publisher: Notify::new(),
+            publisher_wakeup: Notify::new(),
         });
         let reconciler = Arc::new(Reconciler {
-            engine: Arc::clone(&engine),
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             restore_kind: stored.restore_kind,
             event_cursor: tokio::sync::Mutex::default(),
-            seen_adoption_count: AtomicU64::new(0),
-            token_levels: OnceLock::new(),
+            last_proposal_import_count: AtomicU64::new(0),
+            hold_privileges_by_token: OnceLock::new(),
         });
-        let publisher = Arc::new(Publisher {
-            engine: Arc::clone(&engine),
+        let publisher = Arc::new(ControlPublisher {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             progress: watch::Sender::new(()),
         });
-        let auditor = Arc::new(Auditor {
-            engine: Arc::clone(&engine),
+        let auditor = Arc::new(CancellationAuditor {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
-        let renderer = Arc::new(Renderer { engine: Arc::clone(&engine), reconciler: Arc::clone(&reconciler) });
-        let queries = Arc::new(Queries {
-            engine: Arc::clone(&engine),
+        let renderer =
+            Arc::new(InstructionRenderer { dependencies: Arc::clone(&engine), reconciler: Arc::clone(&reconciler) });
+        let queries = Arc::new(InstructionQueries {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             publisher: Arc::clone(&publisher),
             auditor: Arc::clone(&auditor),
             renderer: Arc::clone(&renderer),
         });
         let parser = Arc::new(RequestParser {
-            engine: Arc::clone(&engine),
-            references: ReferenceResolver::new(&engine.journal, &engine.lookup),
+            dependencies: Arc::clone(&engine),
+            references: ReferenceResolver::new(&engine.journal, &engine.settlement_lookup),
         });
-        let intake = Arc::new(Intake {
-            engine: Arc::clone(&engine),
+        let intake = Arc::new(InstructionIntake {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             renderer: Arc::clone(&renderer),
             queries: Arc::clone(&queries),
             parser: Arc::clone(&parser),
-            last_number: tokio::sync::Mutex::new(stored.last_number),
+            last_instruction_number: tokio::sync::Mutex::new(stored.last_instruction_number),
         });
         let changes = Arc::new(ChangeProcessor {
-            engine: Arc::clone(&engine),
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             renderer,
@@ -114,40 +115,40 @@ impl InstructionService {
             parser,
             locks: RefCountedMap::default(),
         });
-        let files = Arc::new(FileChanges {
-            engine: Arc::clone(&engine),
+        let files = Arc::new(FileChangeProcessor {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             publisher: Arc::clone(&publisher),
             queries: Arc::clone(&queries),
         });
-        let executor = Arc::new(Executor {
-            engine: Arc::clone(&engine),
+        let executor = Arc::new(AttemptExecutor {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
-        let netter = Arc::new(Netter {
-            engine: Arc::clone(&engine),
+        let netter = Arc::new(NettingTask {
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             executor: Arc::clone(&executor),
         });
         let scheduler = Arc::new(Scheduler {
-            engine: Arc::clone(&engine),
+            dependencies: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             executor,
         });
         Arc::new(Self {
-            engine,
+            dependencies: engine,
             state,
             reconciler,
             publisher,
             auditor,
             queries,
             intake,
-            changes,
-            files,
-            netter,
+            change_processor: changes,
+            file_change_processor: files,
+            netting_task: netter,
             scheduler,
         })
     }

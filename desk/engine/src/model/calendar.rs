@@ -15,7 +15,7 @@ use trades::CalendarDay;
 
 const DAY_MS: u64 = 86_400_000;
 /// The day number of 1 January 1970 in `chrono`, which counts days from the start of the Common Era.
-const EPOCH_DAY: i32 = 719_163;
+const UNIX_EPOCH_DAY: i32 = 719_163;
 
 /// A calendar date, stored as days since 1 January 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -24,7 +24,7 @@ pub struct SettlementDate(u32);
 impl SettlementDate {
     /// Returns the date `days` days later.
     #[must_use]
-    pub const fn plus(self, days: u32) -> Self {
+    pub const fn plus_days(self, days: u32) -> Self {
         Self(self.0.saturating_add(days))
     }
 
@@ -34,7 +34,7 @@ impl SettlementDate {
     }
 
     fn from_naive(date: NaiveDate) -> Self {
-        Self(u32::try_from(date.num_days_from_ce() - EPOCH_DAY).unwrap_or_default())
+        Self(u32::try_from(date.num_days_from_ce() - UNIX_EPOCH_DAY).unwrap_or_default())
     }
 }
 
@@ -50,7 +50,7 @@ impl FromStr for SettlementDate {
 
 impl fmt::Display for SettlementDate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = i32::try_from(self.0).ok().and_then(|days| days.checked_add(EPOCH_DAY));
+        let number = i32::try_from(self.0).ok().and_then(|days| days.checked_add(UNIX_EPOCH_DAY));
         number.and_then(NaiveDate::from_num_days_from_ce_opt).unwrap_or(NaiveDate::MAX).fmt(formatter)
     }
 }
@@ -71,9 +71,9 @@ pub(crate) struct BusinessDays {
 
 impl BusinessDays {
     /// Returns `date` if it is a business day, and otherwise the next business day.
-    pub(crate) fn on_or_after(&self, mut date: SettlementDate) -> SettlementDate {
+    pub(crate) fn first_on_or_after(&self, mut date: SettlementDate) -> SettlementDate {
         while self.closed_weekdays.contains(&date.weekday()) || self.holidays.contains(&date) {
-            date = date.plus(1);
+            date = date.plus_days(1);
         }
         date
     }
@@ -96,7 +96,7 @@ impl DeskTimeZone {
     }
 
     /// Returns the first instant of a date. If clocks change at midnight, that may not be 00:00.
-    pub fn start_of(self, date: SettlementDate) -> LogTime {
+    pub fn start_of_day(self, date: SettlementDate) -> LogTime {
         let midnight = u64::from(date.0) * DAY_MS;
         let (mut early, mut late) = (midnight.saturating_sub(DAY_MS), midnight + DAY_MS);
         while early < late {
@@ -116,7 +116,7 @@ impl DeskTimeZone {
     }
 
     /// Formats a time in RFC 3339 with this zone's UTC offset, so that the text begins with the local business date.
-    pub fn offset_text(self, time: LogTime) -> String {
+    pub fn format_rfc3339(self, time: LogTime) -> String {
         let instant = timestamp(time).unwrap_or(Timestamp::MAX);
         format!("{:.3}", instant.display_with_offset(self.0.to_offset(instant))).replace("+00:00", "Z")
     }
@@ -176,7 +176,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::model::record::time_text;
+    use crate::model::record::format_rfc3339;
 
     #[test]
     fn a_day_starts_according_to_its_time_zone() {
@@ -192,8 +192,8 @@ mod tests {
             ("America/Sao_Paulo", "2017-10-15", "2017-10-15T03:00:00.000Z"),
         ] {
             let (zone, date): (DeskTimeZone, _) = (zone.parse().unwrap(), date.parse().unwrap());
-            assert_eq!(time_text(zone.start_of(date)), start);
-            assert_eq!(zone.date_at(zone.start_of(date)), date);
+            assert_eq!(format_rfc3339(zone.start_of_day(date)), start);
+            assert_eq!(zone.date_at(zone.start_of_day(date)), date);
         }
     }
 

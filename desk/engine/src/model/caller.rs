@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
-use super::control::HoldLevel;
+use super::control::HoldPrivilege;
 use crate::base::error::EngineError;
 use crate::model::instruction::Instruction;
 use crate::model::request::QueuedRequest;
@@ -26,19 +26,19 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn name(&self) -> &str;
 
     /// Returns the caller's privilege level for placing and releasing holds.
-    fn hold_level(&self) -> HoldLevel;
+    fn hold_privilege(&self) -> HoldPrivilege;
 
     /// Fails if the caller has lost its access rights since its request began.
     fn check_still_valid(&self) -> Result<(), Problem>;
 
     /// Fails if the caller is not permitted to act for `party`.
-    fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
+    fn check_may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
     /// Returns the parties whose settlements the caller may see, including in responses and error messages.
     fn visibility(&self) -> Visibility;
 
     /// Fails if `party` pays more in `legs` than the caller is permitted to deliver.
-    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
+    fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
 
     /// Records the result of an instruction for auditing.
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>);
@@ -46,11 +46,11 @@ pub trait Caller: Send + Sync + Debug + 'static {
 
 /// A caller with exclusive use of the engine and its keys. It has every permission, and nothing is recorded.
 #[derive(Debug, Clone, Copy)]
-pub struct KeyOwner;
+pub struct UnrestrictedCaller;
 
-impl Caller for KeyOwner {
-    fn hold_level(&self) -> HoldLevel {
-        HoldLevel::Administrator
+impl Caller for UnrestrictedCaller {
+    fn hold_privilege(&self) -> HoldPrivilege {
+        HoldPrivilege::Administrator
     }
 
     fn name(&self) -> &'static str {
@@ -75,11 +75,11 @@ impl Caller for KeyOwner {
         Ok(())
     }
 
-    fn may_act_for(&self, _party: &Party) -> Result<(), Problem> {
+    fn check_may_act_for(&self, _party: &Party) -> Result<(), Problem> {
         Ok(())
     }
 
-    fn may_deliver(&self, _party: &Party, _legs: &[Leg]) -> Result<(), Problem> {
+    fn check_may_deliver(&self, _party: &Party, _legs: &[Leg]) -> Result<(), Problem> {
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use ledger::identifier::canonical_bytes;
 /// The privilege level of the caller that placed a hold. A caller can release holds of its own level and of lower
 /// levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum HoldLevel {
+pub enum HoldPrivilege {
     /// The hold was placed by a party-scoped token. This is the lowest privilege level.
     Party,
     /// The hold was placed by a token that may act for all of the desk's parties.
@@ -46,91 +46,96 @@ pub(crate) struct Hold {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Approval {
+pub(crate) enum ApprovalStatus {
     NotNeeded,
-    Awaited,
-    Given,
+    Pending,
+    Granted,
 }
 
 /// The only terms on which a reference may settle. The restriction applies once its instruction needs an approval, has
 /// been amended, or has been released from a hold.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct BoundTerms {
+pub(crate) struct PermittedTerms {
     /// The number of times that the terms have been amended, across all desks.
-    pub(crate) amendments: u32,
+    pub(crate) amendment_count: u32,
     pub(crate) digest: [u8; 32],
-    pub(crate) approval: Approval,
+    pub(crate) approval: ApprovalStatus,
     /// The names of the access tokens that submitted or amended these terms, and therefore cannot approve them.
     pub(crate) authors: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Control {
+pub(crate) struct ControlState {
     pub(crate) cancelled_by: Option<String>,
-    pub(crate) holds: BTreeMap<HoldLevel, Hold>,
-    pub(crate) terms: Option<BoundTerms>,
+    pub(crate) holds: BTreeMap<HoldPrivilege, Hold>,
+    pub(crate) terms: Option<PermittedTerms>,
 }
 
 /// Why a reference must not settle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StopReason {
+pub(crate) enum BlockingReason {
     Cancelled,
-    OtherTerms,
+    TermsConflict,
     Unapproved,
     Held,
 }
 
-impl StopReason {
+impl BlockingReason {
     /// Returns a phrase that completes "it is" or "it was" in a message.
     pub(crate) const fn description(self) -> &'static str {
         match self {
             Self::Cancelled => "cancelled",
-            Self::OtherTerms => "queued with amended, released or approved terms",
+            Self::TermsConflict => "queued with amended, released or approved terms",
             Self::Unapproved => "awaiting approval",
             Self::Held => "on hold",
         }
     }
 }
 
-impl Control {
+impl ControlState {
     /// Returns the reason why an instruction with this terms digest must not settle, if any. `digest` is `None` for an
     /// immediate instruction.
-    pub(crate) fn stop_reason(&self, digest: Option<[u8; 32]>) -> Option<StopReason> {
+    pub(crate) fn blocking_reason(&self, digest: Option<[u8; 32]>) -> Option<BlockingReason> {
         let terms = self.terms.as_ref();
         let has_other_terms = terms.is_some_and(|terms| Some(terms.digest) != digest);
         let stops = [
-            (self.cancelled_by.is_some(), StopReason::Cancelled),
-            (has_other_terms && digest.is_some(), StopReason::OtherTerms),
-            (terms.is_some_and(|terms| terms.approval == Approval::Awaited), StopReason::Unapproved),
-            (!self.holds.is_empty(), StopReason::Held),
+            (self.cancelled_by.is_some(), BlockingReason::Cancelled),
+            (has_other_terms && digest.is_some(), BlockingReason::TermsConflict),
+            (terms.is_some_and(|terms| terms.approval == ApprovalStatus::Pending), BlockingReason::Unapproved),
+            (!self.holds.is_empty(), BlockingReason::Held),
             // For an immediate instruction, enforce the permitted terms only if they were amended or need approval.
             // Releasing a hold also records permitted terms, but those do not apply, because the immediate instruction
             // was never on hold.
             (
-                has_other_terms && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
-                StopReason::OtherTerms,
+                has_other_terms
+                    && terms.is_some_and(|it| it.amendment_count > 0 || it.approval != ApprovalStatus::NotNeeded),
+                BlockingReason::TermsConflict,
             ),
         ];
         stops.into_iter().find_map(|(applies, stop)| applies.then_some(stop))
     }
 
     /// Merges a concurrently changed state into `self`. The later amendment takes precedence, and `self` wins a tie.
-    pub(crate) fn join(mut self, other: &Self) -> Self {
+    pub(crate) fn merge(mut self, other: &Self) -> Self {
         self.cancelled_by = self.cancelled_by.or_else(|| other.cancelled_by.clone());
         for (level, hold) in &other.holds {
-            let retained = self.holds.entry(*level).or_insert_with(|| hold.clone());
-            if retained.source == HoldSource::File && hold.source != HoldSource::File {
-                retained.clone_from(hold);
+            let merged_hold = self.holds.entry(*level).or_insert_with(|| hold.clone());
+            if merged_hold.source == HoldSource::File && hold.source != HoldSource::File {
+                merged_hold.clone_from(hold);
             }
         }
         self.terms = match (self.terms, other.terms.clone()) {
             (Some(own), Some(other)) => {
-                let (mut later, earlier) = if other.amendments > own.amendments { (other, own) } else { (own, other) };
+                let (mut later, earlier) =
+                    if other.amendment_count > own.amendment_count { (other, own) } else { (own, other) };
                 if later.digest == earlier.digest {
                     // Keep an earlier approval only if the terms have not been amended since. An amendment invalidates
                     // the approval even if it was later undone.
-                    let approval_max =
-                        if later.amendments == earlier.amendments { Approval::Given } else { Approval::Awaited };
+                    let approval_max = if later.amendment_count == earlier.amendment_count {
+                        ApprovalStatus::Granted
+                    } else {
+                        ApprovalStatus::Pending
+                    };
                     later.approval = later.approval.max(earlier.approval.min(approval_max));
                 }
                 Some(later)
@@ -147,10 +152,10 @@ pub(crate) struct ControlChain {
     /// The revision id of each change recorded on the ledger for the reference, oldest first.
     pub(crate) revisions: Vec<u64>,
     /// The journal position of the newest change recorded on the ledger for the reference.
-    pub(crate) position: u64,
-    pub(crate) control: Control,
+    pub(crate) newest_position: u64,
+    pub(crate) control: ControlState,
     /// The sequence number under which the reference's next change must be recorded on the ledger.
-    pub(crate) next_number: u64,
+    pub(crate) next_sequence_number: u64,
 }
 
 impl ControlChain {
@@ -159,12 +164,22 @@ impl ControlChain {
     ///
     /// `last_seen_position` is used to detect concurrent writes. Sequence numbers normally prevent them, but a number
     /// can be reused once the ledger has pruned its record.
-    pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, last_seen_position: Option<u64>) {
-        let is_concurrent = last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.position);
-        let earlier = std::mem::take(&mut self.control);
-        let retained =
-            if is_concurrent { earlier } else { Control { cancelled_by: earlier.cancelled_by, ..Control::default() } };
-        (self.position, self.control) = (position, control.clone().join(&retained));
+    pub(crate) fn push(
+        &mut self,
+        position: u64,
+        revision: u64,
+        control: &ControlState,
+        last_seen_position: Option<u64>,
+    ) {
+        let is_concurrent =
+            last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.newest_position);
+        let previous_state = std::mem::take(&mut self.control);
+        let retained_state = if is_concurrent {
+            previous_state
+        } else {
+            ControlState { cancelled_by: previous_state.cancelled_by, ..ControlState::default() }
+        };
+        (self.newest_position, self.control) = (position, control.clone().merge(&retained_state));
         self.revisions.push(revision);
         if self.control != *control {
             // Add a second revision, because the merged state is also new to the desk that published this change.
@@ -176,7 +191,7 @@ impl ControlChain {
 /// One desk's local copy of a reference's holds, approval and cancellation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ControlReplica {
-    pub(crate) control: Control,
+    pub(crate) control: ControlState,
     /// The last revision id seen on the ledger, followed by the ids of all later local changes. Any of the local
     /// changes may already have been published.
     revisions: Vec<u64>,
@@ -185,7 +200,7 @@ pub(crate) struct ControlReplica {
     /// The journal position of the newest on-ledger change that this process has merged. It is not stored, because
     /// positions are reused after a restore.
     #[borsh(skip)]
-    position: u64,
+    merged_position: u64,
 }
 
 impl ControlReplica {
@@ -195,10 +210,11 @@ impl ControlReplica {
 
     /// Places a hold. A hold from a trade file does not replace a manual hold, because a later file could then release
     /// it.
-    pub(crate) fn place_hold(&mut self, level: HoldLevel, hold: Hold, now: LogTime) {
-        let placed = Control { holds: [(level, hold)].into(), ..Control::default() }.join(&self.control);
-        if std::mem::replace(&mut self.control, placed) != self.control
-            || !is_injected(InjectedBug::RepeatedHoldUnmarked)
+    pub(crate) fn place_hold(&mut self, level: HoldPrivilege, hold: Hold, now: LogTime) {
+        let state_with_hold =
+            ControlState { holds: [(level, hold)].into(), ..ControlState::default() }.merge(&self.control);
+        if std::mem::replace(&mut self.control, state_with_hold) != self.control
+            || !is_injected(InjectedBug::RepeatedHoldNotPublished)
         {
             self.add_revision(now);
         }
@@ -215,10 +231,10 @@ impl ControlReplica {
     /// Merges the holds, approvals and cancellation recorded on the ledger into this replica. `chain` is ignored if a
     /// newer version has already been merged.
     pub(crate) fn merge(&mut self, chain: &ControlChain, now: LogTime) {
-        if chain.position < self.position {
+        if chain.newest_position < self.merged_position {
             return;
         }
-        self.position = chain.position;
+        self.merged_position = chain.newest_position;
         let Some(newest) = chain.revisions.last().copied() else {
             self.is_pending = !self.revisions.is_empty();
             return;
@@ -230,7 +246,7 @@ impl ControlReplica {
         }
         let is_superseded = self.revision().is_none_or(|own| chain.revisions.contains(&own));
         let needs_marker = self.is_pending && !is_superseded && !self.control.holds.is_empty();
-        self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().join(&self.control) };
+        self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().merge(&self.control) };
         (self.revisions, self.is_pending) = (vec![newest], false);
         if needs_marker || self.control != chain.control {
             self.add_revision(now);
@@ -244,7 +260,7 @@ mod tests {
 
     /// Runs a script of `desk:action` steps, such as `a:hold`, on three desks. Returns whether the reference is on hold
     /// after desks `a` and `b` have synchronised.
-    fn ends_on_hold(steps: &str) -> bool {
+    fn is_on_hold_after(steps: &str) -> bool {
         let (mut desks, mut chain) = (<[ControlReplica; 3]>::default(), ControlChain::default());
         for (time, step) in (0..).zip(steps.split(' ').chain(["a:sync", "b:sync", "a:sync"])) {
             let (first, now) = (desks[0].clone(), LogTime::from_unix_millis(time));
@@ -258,11 +274,11 @@ mod tests {
                         desk.merge(&chain, now);
                     }
                     if let Some(revision) = desk.revision().filter(|_| desk.is_pending) {
-                        chain.push(time, revision, &desk.control, Some(desk.position));
+                        chain.push(time, revision, &desk.control, Some(desk.merged_position));
                     }
                 }
                 "hold" => desk.place_hold(
-                    HoldLevel::Party,
+                    HoldPrivilege::Party,
                     Hold { placed_by: String::new(), source: HoldSource::Request },
                     now,
                 ),
@@ -277,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_lifts_only_the_holds_that_its_desk_knew() {
+    fn a_release_removes_only_the_holds_that_the_desk_has_seen() {
         for (steps, is_held) in [
             ("a:hold a:sync b:sync b:release", false),
             // Desk `a` releases its hold before it has learned that the hold committed on the ledger.
@@ -290,7 +306,7 @@ mod tests {
             ("a:hold a:sync b:sync b:release a:hold a:sync b:blind", true),
             ("a:hold a:sync b:sync b:release a:hold a:sync b:blind b:sync b:release", false),
         ] {
-            assert_eq!(ends_on_hold(steps), is_held, "{steps}");
+            assert_eq!(is_on_hold_after(steps), is_held, "{steps}");
         }
     }
 }

@@ -8,7 +8,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::base::expiry::expiry_duration;
+use crate::base::expiry::parse_expiry_duration;
 use crate::model::reference_forms::parse_reference_forms;
 
 /// How long a proposal stays open by default.
@@ -76,12 +76,12 @@ pub struct Instruction {
     pub earlier_references: Vec<String>,
     /// Additional references, which only a file line can set.
     #[serde(skip)]
-    pub further: FurtherReferences,
+    pub further: AdditionalReferences,
 }
 
 /// The identifiers that an instruction has in addition to its reference. By default there are none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FurtherReferences {
+pub struct AdditionalReferences {
     /// A second reference that the instruction also consumes.
     pub(crate) second_reference: Option<SettlementReference>,
     /// A second reference that is consumed for the counterparty of a swap.
@@ -112,8 +112,8 @@ impl Instruction {
     }
 
     pub(crate) fn reference(&self) -> Result<ReferenceForms, Problem> {
-        let written = parse_reference_forms("reference", required_field("reference", self.reference.as_deref())?)?;
-        Ok(written.with_earlier(&self.earlier_references))
+        let stated_forms = parse_reference_forms("reference", required_field("reference", self.reference.as_deref())?)?;
+        Ok(stated_forms.with_earlier(&self.earlier_references))
     }
 
     /// Returns the reference of the proposal being accepted, or of the other party of a swap.
@@ -125,7 +125,7 @@ impl Instruction {
 
     pub(crate) fn expires_in(&self) -> Result<Duration, Problem> {
         let Some(text) = &self.expires_in else { return Ok(DEFAULT_EXPIRY) };
-        expiry_duration(text).map_err(|reason| Problem::bad_request("expires_in", reason))
+        parse_expiry_duration(text).map_err(|reason| Problem::bad_request("expires_in", reason))
     }
 }
 

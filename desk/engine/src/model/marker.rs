@@ -7,26 +7,27 @@
 use client::{Client, Key, TransactionBuilder};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Symbol, Terms};
 
-const SYMBOL: &str = "seriatim.marker";
+const MARKER_ASSET_SYMBOL: &str = "seriatim.marker";
 /// The prefix of every reference that belongs to a marker (an on-ledger record that desks use to share state).
 pub(crate) const MARKER_PREFIX: &str = "seriatim.marker:";
 
 /// The length in bytes of the name that identifies a marker (an on-ledger record shared between desks). The name is
 /// encoded in the marker's first reference, and the content in the remaining references.
-pub(crate) const NAME_BYTES: usize = 16;
-pub(crate) const CONTENT_BYTES: usize = 62;
+pub(crate) const MARKER_NAME_BYTES: usize = 16;
+pub(crate) const CONTENT_BYTES_PER_REFERENCE: usize = 62;
 
 fn marker_asset(issuer: Party) -> AssetType {
-    AssetType { issuer, symbol: SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
+    AssetType { issuer, symbol: MARKER_ASSET_SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
 }
 
 /// Whether these legs form a marker (an on-ledger record shared between desks) instead of a real settlement. A marker's
 /// legs cancel out, so it can be hidden from users without hiding any movement of funds.
 pub(crate) fn is_marker(legs: &[Leg]) -> bool {
-    matches!(legs, [out, back] if out.asset.symbol.as_str() == SYMBOL && *back == reversed(*out))
+    matches!(legs, [out, back] if out.asset.symbol.as_str() == MARKER_ASSET_SYMBOL && *back == reverse_leg(*out))
 }
 
-/// Encodes up to [`CONTENT_BYTES`] bytes as a reference: [`MARKER_PREFIX`], followed by the bytes in hexadecimal.
+/// Encodes up to [`CONTENT_BYTES_PER_REFERENCE`] bytes as a reference: [`MARKER_PREFIX`], followed by the bytes in
+/// hexadecimal.
 pub(crate) fn marker_reference(bytes: &[u8]) -> SettlementReference {
     format!("{MARKER_PREFIX}{}", hex::encode(bytes)).parse().expect("the bytes fit into a reference")
 }
@@ -40,7 +41,7 @@ pub(crate) fn add_marker(
     references: Vec<SettlementReference>,
 ) {
     let out = Leg { payer: party, receiver: other, asset: marker_asset(party), quantity: Quantity::new(1) };
-    transaction.settle(&Terms { legs: vec![out, reversed(out)], nonce }, &[]);
+    transaction.settle(&Terms { legs: vec![out, reverse_leg(out)], nonce }, &[]);
     for reference in references {
         transaction.reference(party, reference);
     }
@@ -53,6 +54,6 @@ pub(crate) fn single_use_key(client: &Client) -> Key {
     Key::from_seed(seed)
 }
 
-const fn reversed(leg: Leg) -> Leg {
+const fn reverse_leg(leg: Leg) -> Leg {
     Leg { payer: leg.receiver, receiver: leg.payer, ..leg }
 }

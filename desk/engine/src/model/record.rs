@@ -90,8 +90,8 @@ pub struct SettlementRecord {
 }
 
 impl SettlementRecord {
-    pub(crate) fn position_of(event: &SettlementEvent) -> u64 {
-        first_position_of(event.sequence) | u64::from(event.number)
+    pub(crate) fn event_position(event: &SettlementEvent) -> u64 {
+        first_event_position(event.sequence) | u64::from(event.number)
     }
 
     /// Returns the log position of the event's transaction.
@@ -100,13 +100,13 @@ impl SettlementRecord {
     }
 
     /// Whether the record was built from the ledger's state, so that its batch and exact time are unknown.
-    pub const fn is_from_state(&self) -> bool {
+    pub const fn is_from_ledger_state(&self) -> bool {
         self.batch == 0
     }
 
     /// Fails if the settlement's status is `unknown`, which means that the proposal closed in history that the journal
     /// is missing.
-    pub fn expect_known_outcome(&self) -> Result<(), Problem> {
+    pub fn check_outcome_known(&self) -> Result<(), Problem> {
         let reason = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
             have settled. Query another desk, or reconcile it with the counterparty";
         match self.status() == SettlementStatus::Unknown {
@@ -123,8 +123,8 @@ impl SettlementRecord {
     /// Returns the record that results from applying `event` to `before`, or `None` if the legs are unknown or the
     /// event changes nothing.
     pub(crate) fn after_event(before: Option<Self>, event: &SettlementEvent, event_time: EventTime) -> Option<Self> {
-        let netted = as_netted_payment(event).filter(|_| before.is_none());
-        let event = netted.as_ref().unwrap_or(event);
+        let netted_payment = as_netted_payment(event).filter(|_| before.is_none());
+        let event = netted_payment.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
             // Ignore a refund that follows the settlement. Such a refund only returns a duplicate allocation, and does
             // not change the settlement's status.
@@ -142,7 +142,7 @@ impl SettlementRecord {
         }
         references.extend(event.references.iter().map(|(party, reference)| (*party, reference.clone(), event.kind)));
         Some(Self {
-            position: Self::position_of(event),
+            position: Self::event_position(event),
             event: event.kind,
             transaction: event.transaction,
             batch: event_time.batch,
@@ -175,25 +175,26 @@ impl SettlementRecord {
     /// Returns the party's own reference for the settlement. For an offer, this is the seller's reference without the
     /// offer suffix. Otherwise it is the last reference that the party used.
     pub fn reference_of(&self, party: &Party) -> Option<SettlementReference> {
-        let offered = OfferReference::from_record(self).filter(|(seller, _)| seller == party);
-        let last = || {
+        let own_offer = OfferReference::from_record(self).filter(|(seller, _)| seller == party);
+        let last_used_reference = || {
             self.references
                 .iter()
                 .rfind(|(owner, ..)| owner == party)
                 .map(|(_, stored_reference, _)| stored_reference.clone())
         };
-        offered.and_then(|(_, offer)| offer.seller_reference.parse().ok()).or_else(last)
+        own_offer.and_then(|(_, offer)| offer.seller_reference.parse().ok()).or_else(last_used_reference)
     }
 
     /// Whether the settlement has exactly these legs, in any order.
     pub(crate) fn has_legs(&self, legs: &[Leg]) -> bool {
-        client::idempotency::same_legs(&self.legs, legs)
+        client::idempotency::have_same_legs(&self.legs, legs)
     }
 
     /// Whether `party` created the settlement's terms under this reference, in a proposal or a swap.
     pub(crate) fn is_initiated_by(&self, party: &Party, reference: &SettlementReference) -> bool {
-        let stored = self.find_reference(party, reference).map_or(reference, |(stored, _)| stored);
-        self.terms.is_some() && Terms::referenced(Vec::new(), party, stored).nonce == self.nonce
+        let stored_reference =
+            self.find_reference(party, reference).map_or(reference, |(stored_reference, _)| stored_reference);
+        self.terms.is_some() && Terms::referenced(Vec::new(), party, stored_reference).nonce == self.nonce
     }
 
     /// Returns the kind of event in which `party` used this reference, or a look-alike spelling of it.
@@ -218,12 +219,12 @@ impl SettlementRecord {
 }
 
 /// Returns the journal position of the first event of the transaction at log position `sequence`.
-pub(crate) const fn first_position_of(sequence: Sequence) -> u64 {
+pub(crate) const fn first_event_position(sequence: Sequence) -> u64 {
     sequence.get() << EVENT_INDEX_BITS
 }
 
 /// Formats a time in RFC 3339, with millisecond precision.
-pub fn time_text(time: LogTime) -> String {
+pub fn format_rfc3339(time: LogTime) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.unix_millis().min(TIME_MS_MAX)))
         .to_string()
 }

@@ -5,7 +5,7 @@ use ledger::Quantity;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::instruction::{FurtherReferences, Instruction, InstructionAction};
+use super::instruction::{AdditionalReferences, Instruction, InstructionAction};
 
 /// The maximum quantity of a leg, in minor units, so that a day's totals fit into 128 bits.
 pub(crate) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
@@ -135,7 +135,7 @@ impl QueuedRequest {
             counterparty_reference: self.counterparty_reference.clone(),
             terms: None,
             earlier_references: Vec::new(),
-            further: FurtherReferences::default(),
+            further: AdditionalReferences::default(),
         }
     }
 }
@@ -196,7 +196,7 @@ impl QueuedChange {
 
 /// Identifies a queued instruction in a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct QueuedName {
+pub struct InstructionSelector {
     /// The instruction's reference.
     pub reference: String,
     /// The party that owns the reference. Required only if several parties use the same reference.

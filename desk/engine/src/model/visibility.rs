@@ -28,7 +28,7 @@ impl Visibility {
     }
 
     /// Whether the caller may see a party's balances, references and name.
-    pub fn includes(&self, party: &Party) -> bool {
+    pub fn includes_party(&self, party: &Party) -> bool {
         self.0.as_ref().is_none_or(|parties| parties.contains(party))
     }
 

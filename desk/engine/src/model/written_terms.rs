@@ -1,7 +1,7 @@
 //! The fields of an instruction or a file line, exactly as the sender wrote them.
 
 use serde::{Deserialize, Serialize};
-use trades::{LineOrder, WrittenAmount};
+use trades::{LineOperation, TextAmount};
 use utoipa::ToSchema;
 
 use super::instruction::Instruction;
@@ -52,20 +52,20 @@ impl WrittenTerms {
         }
     }
 
-    pub(crate) fn from_line(order: &LineOrder) -> Self {
+    pub(crate) fn from_line(order: &LineOperation) -> Self {
         let (action, party, counterparty, deliver, receive) = match order {
-            LineOrder::Instruction(it) => {
+            LineOperation::Instruction(it) => {
                 (it.action, Some(&it.party), it.counterparty.as_ref(), it.deliver.as_ref(), it.receive.as_ref())
             }
-            LineOrder::Trade(it) => {
+            LineOperation::Trade(it) => {
                 ("trade", Some(&it.party), Some(&it.counterparty), Some(&it.deliver), Some(&it.receive))
             }
-            LineOrder::Receipt { party, counterparty, receive } => {
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
                 ("receive", Some(party), Some(counterparty), None, Some(receive))
             }
-            LineOrder::Cancellation { party } => ("cancel", party.as_ref(), None, None, None),
+            LineOperation::Cancellation { party } => ("cancel", party.as_ref(), None, None, None),
         };
-        let amount = |amount: &WrittenAmount| truncate_text(&amount.to_string());
+        let amount = |amount: &TextAmount| truncate_text(&amount.to_string());
         Self {
             action: Some(action.to_owned()),
             party: party.map(|name| truncate_text(name)),

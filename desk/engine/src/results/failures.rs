@@ -13,11 +13,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::terms::{amount_search_key, asset_search_key, normalise_for_search, party_search_key};
-use super::{PastProblem, ResultOwner, Results, audience_of, first_id_at, from_json_column, is_visible_to, to_json};
+use super::{
+    PastProblem, RequestSender, ResultStore, encode_visibility, first_id_at, from_json_column, is_visible_to, to_json,
+};
 use crate::base::error::EngineError;
-use crate::base::sqlite::sql_integer;
+use crate::base::sqlite::to_sql_integer;
 use crate::model::instruction::Instruction;
-use crate::model::record::{SettlementStatus, time_text};
+use crate::model::record::{SettlementStatus, format_rfc3339};
 use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::QueuedRequest;
 use crate::model::visibility::Visibility;
@@ -27,7 +29,7 @@ use crate::model::written_terms::{WrittenTerms, truncate_text};
 const FAILURES_MAX: i64 = 100_000;
 /// The maximum number of failures waiting to be written. Further failures are reported but not stored, because no
 /// instruction waits for this database.
-const UNWRITTEN_MAX: usize = 50_000;
+const UNWRITTEN_FAILURES_MAX: usize = 50_000;
 /// The maximum number of failures checked against the journal for one page. The scan then stops even if it found
 /// nothing.
 const SCANNED_FAILURES_MAX: usize = 2_000;
@@ -104,11 +106,11 @@ pub struct FailureFilter {
     /// Matches failures that deliver or receive this asset.
     pub asset: Option<String>,
     /// Matches the failed lines of this file.
-    pub file: Option<u64>,
+    pub file_id: Option<u64>,
     /// Matches failures at or after this time.
-    pub since: Option<LogTime>,
+    pub start_time: Option<LogTime>,
     /// Matches failures before this time.
-    pub until: Option<LogTime>,
+    pub end_time: Option<LogTime>,
 }
 
 /// A page of failures, newest first.
@@ -124,7 +126,7 @@ pub struct FailurePage {
 
 /// A failed instruction or file line that is to be recorded.
 #[derive(Debug)]
-pub(super) struct FailedWork<'a> {
+pub(super) struct FailedInstruction<'a> {
     pub(super) reference: Option<&'a str>,
     pub(super) terms: WrittenTerms,
     pub(super) error: &'a EngineError,
@@ -137,44 +139,56 @@ pub(super) struct FailedWork<'a> {
 #[derive(Debug)]
 pub(super) struct NewFailure {
     row: FailureRow,
-    subject: String,
+    deduplication_key: String,
     search_keys: String,
-    file: Option<u64>,
+    file_id: Option<u64>,
 }
 
 #[derive(Debug)]
 struct FailureRow {
     id: u64,
-    audience: Option<String>,
+    sender_visibility: Option<String>,
     batch: u64,
     view: FailureView,
 }
 
-impl Results {
+impl ResultStore {
     /// Records that an immediate instruction failed, without waiting for the disk.
-    pub fn record_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
+    pub fn record_failure(&self, owner: &RequestSender, instruction: &Instruction, error: &EngineError) {
         let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::from_instruction(instruction));
-        self.record_failed_work(
+        self.record_failed_instruction(
             owner,
-            FailedWork { reference, terms, error, file_line: None, batch: self.engine.follower().reached_batch() },
+            FailedInstruction {
+                reference,
+                terms,
+                error,
+                file_line: None,
+                batch: self.engine.follower().last_written_batch(),
+            },
         );
     }
 
     /// Records that an instruction could not be queued, without waiting for the disk.
-    pub fn record_queueing_failure(&self, owner: &ResultOwner, request: &QueuedRequest, error: &EngineError) {
+    pub fn record_queueing_failure(&self, owner: &RequestSender, request: &QueuedRequest, error: &EngineError) {
         let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::from_request(request));
-        self.record_failed_work(
+        self.record_failed_instruction(
             owner,
-            FailedWork { reference, terms, error, file_line: None, batch: self.engine.follower().reached_batch() },
+            FailedInstruction {
+                reference,
+                terms,
+                error,
+                file_line: None,
+                batch: self.engine.follower().last_written_batch(),
+            },
         );
     }
 
-    pub(super) fn record_failed_work(
+    pub(super) fn record_failed_instruction(
         &self,
-        owner: &ResultOwner,
-        FailedWork { reference, terms, error, file_line, batch }: FailedWork<'_>,
+        owner: &RequestSender,
+        FailedInstruction { reference, terms, error, file_line, batch }: FailedInstruction<'_>,
     ) {
-        let (id, names, audience) = (self.next_id(), self.engine.names(), audience_of(&owner.visibility));
+        let (id, names, audience) = (self.next_id(), self.engine.names(), encode_visibility(&owner.visibility));
         let (reference, problem) = (reference.map(truncate_text), PastProblem::from(error));
         let identity = match &reference {
             Some(reference) => plain_text(reference).into_owned(),
@@ -185,7 +199,7 @@ impl Results {
         let (search_keys, file) = (terms.search_keys(names), file_line.map(|(file, _)| file));
         let view = FailureView {
             id: id.to_string(),
-            time: time_text(self.engine.client().now()),
+            time: format_rfc3339(self.engine.client().now()),
             state: FailureState::Open,
             sender: owner.name.clone(),
             reference,
@@ -197,11 +211,16 @@ impl Results {
             dismissed_by: None,
         };
         let mut unwritten = self.unwritten_failures.lock();
-        if unwritten.len() >= UNWRITTEN_MAX {
+        if unwritten.len() >= UNWRITTEN_FAILURES_MAX {
             return;
         }
-        unwritten.push(NewFailure { row: FailureRow { id, audience, batch, view }, subject, search_keys, file });
-        if unwritten.len() == UNWRITTEN_MAX {
+        unwritten.push(NewFailure {
+            row: FailureRow { id, sender_visibility: audience, batch, view },
+            deduplication_key: subject,
+            search_keys,
+            file_id: file,
+        });
+        if unwritten.len() == UNWRITTEN_FAILURES_MAX {
             tracing::warn!(
                 "failures are occurring faster than they can be stored: some are recorded only in the access log"
             );
@@ -209,17 +228,17 @@ impl Results {
         // Start a write job only for the first buffered failure, because the job writes all failures that have
         // accumulated by the time it runs.
         if unwritten.len() == 1 {
-            let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_id());
+            let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_retained_id());
             drop(self.run(move |connection| {
-                let all = std::mem::take(&mut *unwritten.lock());
-                all.into_iter().try_for_each(|failure| insert(connection, failure))?;
+                let buffered_failures = std::mem::take(&mut *unwritten.lock());
+                buffered_failures.into_iter().try_for_each(|failure| insert(connection, failure))?;
                 prune(connection, oldest)
             }));
         }
     }
 
     /// Returns a page of matching failures with ids below `after`, newest first.
-    pub async fn failures(
+    pub async fn list_failures(
         &self,
         filter: &FailureFilter,
         after: Option<u64>,
@@ -254,16 +273,17 @@ impl Results {
     /// Fails if the caller may not see the failure, `permit` refuses it, or the database fails.
     pub async fn dismiss(
         &self,
-        caller: &ResultOwner,
+        caller: &RequestSender,
         id: u64,
         permit: impl FnOnce(&FailureView) -> Result<(), Problem>,
     ) -> Result<FailureView, Problem> {
-        let (reader, oldest) = (audience_of(&caller.visibility), self.oldest_id());
+        let (reader, oldest) = (encode_visibility(&caller.visibility), self.oldest_retained_id());
         let read = move |connection: &Connection| {
             let query = "SELECT id, audience, batch, state, content FROM failures WHERE id = ? AND id >= ?";
-            connection.query_row(query, [sql_integer(id), sql_integer(oldest)], failure_row).optional()
+            connection.query_row(query, [to_sql_integer(id), to_sql_integer(oldest)], failure_row).optional()
         };
-        let found = self.run(read).await?.filter(|row| is_visible_to(reader.as_deref(), row.audience.as_deref()));
+        let found =
+            self.run(read).await?.filter(|row| is_visible_to(reader.as_deref(), row.sender_visibility.as_deref()));
         let view = found.ok_or_else(|| Problem::not_found("failure", id.to_string()))?.view;
         permit(&view)?;
         if view.state != FailureState::Open {
@@ -271,7 +291,7 @@ impl Results {
         }
         let view = FailureView { state: FailureState::Dismissed, dismissed_by: Some(caller.name.clone()), ..view };
         let (change, content) = ("UPDATE failures SET state = 'dismissed', content = ? WHERE id = ?", to_json(&view));
-        self.run(move |connection| connection.execute(change, params![content, sql_integer(id)])).await?;
+        self.run(move |connection| connection.execute(change, params![content, to_sql_integer(id)])).await?;
         Ok(view)
     }
 
@@ -281,7 +301,7 @@ impl Results {
         below: u64,
         count: usize,
     ) -> Result<Vec<FailureRow>, Problem> {
-        let (names, reader) = (self.engine.names(), audience_of(&filter.visibility));
+        let (names, reader) = (self.engine.names(), encode_visibility(&filter.visibility));
         let [party, asset, amount, reference] = [
             filter.party.as_deref().map(|text| party_search_key(names, text)),
             filter.asset.as_deref().map(|text| asset_search_key(names, text)),
@@ -289,8 +309,8 @@ impl Results {
             filter.reference.as_deref().map(normalise_for_search),
         ]
         .map(Option::unwrap_or_default);
-        let low = filter.since.map_or(0, first_id_at).max(self.oldest_id());
-        let high = filter.until.map_or(u64::MAX, first_id_at).min(below);
+        let low = filter.start_time.map_or(0, first_id_at).max(self.oldest_retained_id());
+        let high = filter.end_time.map_or(u64::MAX, first_id_at).min(below);
         let state = match filter.state {
             Some(FailureState::Open) => "AND state = 'open'",
             // Also read the failures that are stored as open, because they may have been resolved since.
@@ -298,8 +318,10 @@ impl Results {
             Some(FailureState::Dismissed) => "AND state = 'dismissed'",
             None => "",
         };
-        let (file, file_condition) =
-            (filter.file.map(sql_integer), if filter.file.is_some() { "file = ?7" } else { "?7 IS NULL" });
+        let (file, file_condition) = (
+            filter.file_id.map(to_sql_integer),
+            if filter.file_id.is_some() { "file = ?7" } else { "?7 IS NULL" },
+        );
         let query = format!(
             "SELECT id, audience, batch, state, content FROM failures WHERE id >= ?1 AND id < ?2 {state} AND {file_condition}
              AND (?3 = '' OR instr(marks, ?3)) AND (?4 = '' OR instr(marks, ?4)) AND (?5 = '' OR instr(marks, ?5))
@@ -307,8 +329,15 @@ impl Results {
         );
         self.run(move |connection| {
             let mut statement = connection.prepare_cached(&query)?;
-            let mut rows =
-                statement.query(params![sql_integer(low), sql_integer(high), party, asset, amount, reference, file])?;
+            let mut rows = statement.query(params![
+                to_sql_integer(low),
+                to_sql_integer(high),
+                party,
+                asset,
+                amount,
+                reference,
+                file
+            ])?;
             let mut found = Vec::new();
             while let Some(row) = rows.next()?.filter(|_| found.len() < count) {
                 if is_visible_to(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
@@ -322,25 +351,28 @@ impl Results {
 
     /// Marks the failures that have since been resolved, so that they are not checked again.
     async fn mark_resolved(&self, rows: &mut [FailureRow]) -> Result<(), Problem> {
-        let mut resolved = Vec::new();
+        let mut resolved_ids = Vec::new();
         for row in rows.iter_mut().filter(|row| row.view.state == FailureState::Open) {
             if self.is_resolved(row).await? {
                 row.view.state = FailureState::Resolved;
-                resolved.push(sql_integer(row.id));
+                resolved_ids.push(to_sql_integer(row.id));
             }
         }
-        if resolved.is_empty() {
+        if resolved_ids.is_empty() {
             return Ok(());
         }
         self.run(move |connection| {
             let mut change =
                 connection.prepare_cached("UPDATE failures SET state = 'resolved' WHERE id = ? AND state = 'open'")?;
-            resolved.into_iter().try_for_each(|id| change.execute([id]).map(drop))
+            resolved_ids.into_iter().try_for_each(|id| change.execute([id]).map(drop))
         })
         .await
     }
 
-    async fn is_resolved(&self, FailureRow { id, audience, batch, view }: &FailureRow) -> Result<bool, Problem> {
+    async fn is_resolved(
+        &self,
+        FailureRow { id, sender_visibility: audience, batch, view }: &FailureRow,
+    ) -> Result<bool, Problem> {
         let reference = view.reference.as_deref().and_then(|text| parse_reference_forms("reference", text).ok());
         // Never resolve a failure with one of these errors. Its reference belongs to another instruction, so a
         // settlement under that reference is unrelated.
@@ -349,7 +381,7 @@ impl Results {
         else {
             return Ok(false);
         };
-        let (journal, book, terms) = (self.engine.journal(), self.engine.names().book(), &view.instruction);
+        let (journal, book, terms) = (self.engine.journal(), self.engine.names().address_book(), &view.instruction);
         let known_party = |name: &Option<String>| name.as_deref().and_then(|name| book.party(name).ok());
         let (party, action) = (known_party(&terms.party), terms.action.as_deref().unwrap_or_default());
         let users: Vec<Party> = match (party, action) {
@@ -357,7 +389,7 @@ impl Results {
             // uses the counterparty's reference.
             (Some(party), "trade" | "reject") => [party].into_iter().chain(known_party(&terms.counterparty)).collect(),
             (Some(party), _) => vec![party],
-            (None, _) => journal.parties_using(reference.plain().clone()).await?,
+            (None, _) => journal.parties_using_reference(reference.plain().clone()).await?,
         };
         let is_visible = |party: Party| is_visible_to(audience.as_deref(), Some(&party.to_string()));
         let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
@@ -369,8 +401,8 @@ impl Results {
                 && self
                     .engine
                     .instruction_service()
-                    .file_changes()
-                    .was_instructed_since(user, reference.plain().clone(), time)
+                    .file_change_processor()
+                    .was_changed_by_user_since(user, reference.plain().clone(), time)
                     .await?
             {
                 return Ok(true);
@@ -401,13 +433,13 @@ fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
         view.state = FailureState::Resolved;
     }
     let (id, batch) = (row.get::<_, i64>(0)?.unsigned_abs(), row.get::<_, i64>(2)?.unsigned_abs());
-    Ok(FailureRow { id, audience: row.get(1)?, batch, view })
+    Ok(FailureRow { id, sender_visibility: row.get(1)?, batch, view })
 }
 
 /// Inserts a failure, replacing any open failure of the same instruction.
 fn insert(
     connection: &Connection,
-    NewFailure { mut row, subject, search_keys, file }: NewFailure,
+    NewFailure { mut row, deduplication_key: subject, search_keys, file_id: file }: NewFailure,
 ) -> rusqlite::Result<()> {
     let removal = "DELETE FROM failures WHERE subject = ? AND state = 'open' RETURNING content";
     match connection
@@ -419,10 +451,19 @@ fn insert(
         None => drop(connection.prepare_cached("UPDATE totals SET failures = failures + 1")?.execute([])?),
     }
     let reference = normalise_for_search(row.view.reference.as_deref().unwrap_or_default());
-    let (id, batch, content) = (sql_integer(row.id), sql_integer(row.batch), to_json(&row.view));
+    let (id, batch, content) = (to_sql_integer(row.id), to_sql_integer(row.batch), to_json(&row.view));
     connection
         .prepare_cached("INSERT INTO failures VALUES (?, ?, ?, 'open', ?, ?, ?, ?, ?)")?
-        .execute(params![id, row.audience, subject, file.map(sql_integer), batch, reference, search_keys, content])
+        .execute(params![
+            id,
+            row.sender_visibility,
+            subject,
+            file.map(to_sql_integer),
+            batch,
+            reference,
+            search_keys,
+            content
+        ])
         .map(drop)
 }
 
@@ -432,7 +473,7 @@ pub(super) fn prune(connection: &Connection, oldest: u64) -> rusqlite::Result<()
         0 => Ok(0),
         _ => connection.execute("UPDATE totals SET failures = failures - ?", [saturating::to_i64(deleted)]),
     };
-    count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([sql_integer(oldest)])?)?;
+    count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([to_sql_integer(oldest)])?)?;
     let surplus = "DELETE FROM failures WHERE id IN (SELECT id FROM failures ORDER BY id LIMIT (SELECT max(failures - ?, 0) FROM totals))";
     count(connection.prepare_cached(surplus)?.execute([FAILURES_MAX])?).map(drop)
 }

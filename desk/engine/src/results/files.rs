@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::failures::{FailureFilter, FailureState};
 use super::terms::normalise_for_search;
-use super::{PastProblem, Results, audience_of, first_id_at, from_json_column, is_visible_to};
-use crate::base::sqlite::sql_integer;
+use super::{PastProblem, ResultStore, encode_visibility, first_id_at, from_json_column, is_visible_to};
+use crate::base::sqlite::to_sql_integer;
 use crate::files::LineReport;
 use crate::model::visibility::Visibility;
 use crate::model::written_terms::truncate_text;
@@ -146,7 +146,7 @@ pub struct LineResultPage {
     /// The results as originally reported.
     pub lines: Vec<LineResult>,
     /// The line after which the next page begins, if there is one.
-    pub next: Option<u64>,
+    pub next_after_line: Option<u64>,
 }
 
 /// A search filter for submitted trade files. A file must match every condition that is set.
@@ -159,9 +159,9 @@ pub struct FileFilter {
     /// Whether to match only files that need attention.
     pub needs_attention: bool,
     /// Matches files submitted at or after this time.
-    pub since: Option<LogTime>,
+    pub start_time: Option<LogTime>,
     /// Matches files submitted before this time.
-    pub until: Option<LogTime>,
+    pub end_time: Option<LogTime>,
 }
 
 /// A page of files, newest first.
@@ -176,20 +176,20 @@ pub struct FileSummaryPage {
 }
 
 /// The SQL condition that matches a trade file with at least one failed line in the state `open`.
-const HAS_FAILURES: &str = "EXISTS (SELECT 1 FROM failures WHERE file = files.id AND state = 'open')";
-const IS_UNFINISHED: &str = "(NOT is_done AND id >= ?4 AND NOT EXISTS (
+const HAS_FAILURES_SQL: &str = "EXISTS (SELECT 1 FROM failures WHERE file = files.id AND state = 'open')";
+const IS_UNFINISHED_SQL: &str = "(NOT is_done AND id >= ?4 AND NOT EXISTS (
     SELECT 1 FROM files AS later WHERE later.is_done AND later.sender = files.sender AND later.name IS files.name AND later.id > files.id))";
 
-impl Results {
+impl ResultStore {
     /// Returns a page of matching files with ids below `after`, newest first.
-    pub async fn files(
+    pub async fn list_files(
         &self,
         filter: &FileFilter,
         after: Option<u64>,
         limit: usize,
     ) -> Result<FileSummaryPage, Problem> {
-        let low = filter.since.map_or(0, first_id_at);
-        let high = filter.until.map_or(u64::MAX, first_id_at).min(after.unwrap_or(u64::MAX));
+        let low = filter.start_time.map_or(0, first_id_at);
+        let high = filter.end_time.map_or(u64::MAX, first_id_at).min(after.unwrap_or(u64::MAX));
         let mut files = self.read_files(filter, low..high, limit.saturating_add(1)).await?;
         let has_more = files.len() > limit;
         files.truncate(limit);
@@ -202,37 +202,37 @@ impl Results {
     ///
     /// # Errors
     /// Fails if the caller may not see the file, or the database or the journal cannot be read.
-    pub async fn file(&self, visibility: &Visibility, id: u64) -> Result<FileSummary, Problem> {
+    pub async fn file_summary(&self, visibility: &Visibility, id: u64) -> Result<FileSummary, Problem> {
         let filter = FileFilter { visibility: visibility.clone(), ..FileFilter::default() };
         let found = self.read_files(&filter, id..id.saturating_add(1), 1).await?;
         found.into_iter().next().ok_or_else(|| Problem::not_found("file", id.to_string()))
     }
 
     /// Returns the results of a file's lines after line `after`, optionally filtered by status.
-    pub async fn lines(
+    pub async fn line_results(
         &self,
         file: &FileSummary,
         status: Option<&str>,
         after: u64,
         limit: usize,
     ) -> Result<LineResultPage, Problem> {
-        let (id, status) = (id_of(file), status.map(str::to_owned));
+        let (id, status) = (file_row_id(file), status.map(str::to_owned));
         self.run(move |connection| {
             let query = "SELECT lines FROM parts WHERE file = ?1 AND last_line >= ?2 AND (?3 IS NULL OR instr(statuses, ?3)) ORDER BY number";
             let mut statement = connection.prepare_cached(query)?;
             let mut lines: Vec<LineResult> = Vec::new();
-            for part in statement.query_map(params![id, sql_integer(after), status], |row| from_json_column::<Vec<LineResult>>(row, 0))? {
+            for part in statement.query_map(params![id, to_sql_integer(after), status], |row| from_json_column::<Vec<LineResult>>(row, 0))? {
                 let is_match = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
                 for line in part?.into_iter().filter(is_match) {
                     // End the page only where the line number changes, because several messages may start on the same
                     // line and must stay together.
                     if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
-                        return Ok(LineResultPage { lines, next: Some(last) });
+                        return Ok(LineResultPage { lines, next_after_line: Some(last) });
                     }
                     lines.push(line);
                 }
             }
-            Ok(LineResultPage { lines, next: None })
+            Ok(LineResultPage { lines, next_after_line: None })
         })
         .await
     }
@@ -241,7 +241,7 @@ impl Results {
     ///
     /// # Errors
     /// Fails if no complete response is stored.
-    pub fn response(
+    pub fn stream_response(
         self: &Arc<Self>,
         file: &FileSummary,
     ) -> Result<impl Stream<Item = Result<Bytes, Problem>> + Send + use<>, Problem> {
@@ -250,7 +250,7 @@ impl Results {
                 "no complete response is stored for this file: send the file again, which settles nothing twice";
             return Err(Problem::new(ProblemKind::NotFound, reason));
         }
-        let (results, id) = (Arc::clone(self), id_of(file));
+        let (results, id) = (Arc::clone(self), file_row_id(file));
         Ok(futures::stream::try_unfold(0_i64, move |number| {
             let part = results.run(move |connection| {
                 let is_stored =
@@ -276,21 +276,25 @@ impl Results {
         count: usize,
     ) -> Result<Vec<FileSummary>, Problem> {
         let (reader, name) = (
-            audience_of(&filter.visibility),
+            encode_visibility(&filter.visibility),
             filter.name.as_deref().map(normalise_for_search).unwrap_or_default(),
         );
         let attention_since =
             LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_PERIOD_MS));
-        let bounds = [ids.start.max(self.oldest_id()), ids.end, first_id_at(attention_since)].map(sql_integer);
-        let attention =
-            if filter.needs_attention { format!("AND ({HAS_FAILURES} OR {IS_UNFINISHED})") } else { String::new() };
+        let bounds =
+            [ids.start.max(self.oldest_retained_id()), ids.end, first_id_at(attention_since)].map(to_sql_integer);
+        let attention = if filter.needs_attention {
+            format!("AND ({HAS_FAILURES_SQL} OR {IS_UNFINISHED_SQL})")
+        } else {
+            String::new()
+        };
         let query = format!(
-            "SELECT id, audience, content, {HAS_FAILURES}, {IS_UNFINISHED} FROM files
+            "SELECT id, audience, content, {HAS_FAILURES_SQL}, {IS_UNFINISHED_SQL} FROM files
              WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
         );
         // Copy the ids of the running files before the query, so that a file that finishes meanwhile is not reported as
         // interrupted. A file is stored as done before its id is removed.
-        let running = self.running_files.lock().clone();
+        let running_file_ids = self.running_files.lock().clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;
             let (mut rows, mut found) = (statement.query(params![bounds[0], bounds[1], name, bounds[2]])?, Vec::new());
@@ -309,14 +313,17 @@ impl Results {
         };
         let mut files = Vec::new();
         for (id, mut file, has_failures, is_unfinished) in self.run(read).await? {
-            if file.state == FileState::Running && !running.contains(&id) && !self.running_files.lock().contains(&id) {
+            if file.state == FileState::Running
+                && !running_file_ids.contains(&id)
+                && !self.running_files.lock().contains(&id)
+            {
                 file.state = FileState::Interrupted;
             }
             file.needs_attention = is_unfinished && file.state != FileState::Running;
             if has_failures && !file.needs_attention {
                 let open =
-                    FailureFilter { state: Some(FailureState::Open), file: Some(id), ..FailureFilter::default() };
-                let page = self.failures(&open, None, 1).await?;
+                    FailureFilter { state: Some(FailureState::Open), file_id: Some(id), ..FailureFilter::default() };
+                let page = self.list_failures(&open, None, 1).await?;
                 file.needs_attention = !page.failures.is_empty() || page.next.is_some();
             }
             files.push(file);
@@ -325,15 +332,15 @@ impl Results {
     }
 }
 
-fn id_of(file: &FileSummary) -> i64 {
+fn file_row_id(file: &FileSummary) -> i64 {
     file.id.parse().unwrap_or_default()
 }
 
 /// Deletes a file's results, if they exist. The file's failures are retained.
 pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
-    let removed =
+    let removed_bytes =
         connection.query_row("DELETE FROM files WHERE id = ? RETURNING bytes", [id], |row| row.get::<_, i64>(0));
-    if let Some(bytes) = removed.optional()? {
+    if let Some(bytes) = removed_bytes.optional()? {
         connection.execute("DELETE FROM parts WHERE file = ?", [id])?;
         connection.execute("UPDATE totals SET files = files - 1, bytes = bytes - ?", [bytes])?;
     }
@@ -343,15 +350,15 @@ pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
 /// Deletes expired files, and the oldest files beyond the count and size limits. Running files are never deleted.
 pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64>) -> rusqlite::Result<()> {
     let query = "SELECT id, id < ?2 OR (SELECT files > ?3 OR bytes > ?4 FROM totals) FROM files WHERE id > ?1 ORDER BY id LIMIT 1";
-    let mut last = 0;
+    let mut last_file_id = 0;
     loop {
-        let values = [last, sql_integer(oldest), FILES_MAX, TOTAL_BYTES_MAX];
+        let values = [last_file_id, to_sql_integer(oldest), FILES_MAX, TOTAL_BYTES_MAX];
         let next =
             connection.prepare_cached(query)?.query_row(values, |row| <(i64, bool)>::try_from(row)).optional()?;
         let Some((id, true)) = next else { return Ok(()) };
         if !running.contains(&id.unsigned_abs()) {
             remove(connection, id)?;
         }
-        last = id;
+        last_file_id = id;
     }
 }

@@ -12,34 +12,34 @@ use proto::problem::codes;
 use rusqlite::{Connection, params};
 use seams::saturating;
 
-use super::failures::FailedWork;
+use super::failures::FailedInstruction;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
 use super::terms::normalise_for_search;
-use super::{PastProblem, ResultOwner, Results, audience_of, to_json};
-use crate::base::sqlite::sql_integer;
+use super::{PastProblem, RequestSender, ResultStore, encode_visibility, to_json};
+use crate::base::sqlite::to_sql_integer;
 use crate::files::{FileFault, FileRun, LineReport};
-use crate::model::record::time_text;
+use crate::model::record::format_rfc3339;
 use crate::model::written_terms::truncate_text;
 
 /// The number of line results that are buffered and then written as one database row.
-const LINES_PER_PART: usize = 256;
+const LINES_PER_CHUNK: usize = 256;
 /// The maximum stored size of one file's line results and response, which is about 300,000 rows.
 const FILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The id, name and sender of a submitted file.
 #[derive(Debug, Clone)]
 pub struct FileOrigin {
-    /// The file's id, from [`Results::next_id`]. New results with the same id replace the earlier ones.
+    /// The file's id, from [`ResultStore::next_id`]. New results with the same id replace the earlier ones.
     pub id: u64,
     /// The file name that the sender gave.
     pub name: Option<String>,
     /// The file's sender.
-    pub owner: ResultOwner,
+    pub sender: RequestSender,
 }
 
 /// A chunk of a file's line reports, with the corresponding bytes of the response. The last chunk has no reports.
 #[derive(Debug)]
-pub struct FilePart {
+pub struct FileResultChunk {
     /// The line reports, in file order.
     pub reports: Vec<LineReport>,
     /// The next bytes of the response file.
@@ -49,24 +49,24 @@ pub struct FilePart {
 /// A file that is being executed. Its results are stored unless it is a dry run.
 pub struct RecordedFile {
     /// The total number of line reports to expect.
-    pub lines: u64,
+    pub line_count: u64,
     /// The response's media type, including the charset.
     pub media_type: String,
     /// The response's file extension: `csv` or `xml`.
     pub extension: &'static str,
     /// The stream of reports and response bytes. It behaves like [`FileRun::reports`].
-    pub parts: BoxStream<'static, Result<FilePart, Problem>>,
+    pub chunks: BoxStream<'static, Result<FileResultChunk, Problem>>,
 }
 
 impl std::fmt::Debug for RecordedFile {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("RecordedFile").field("lines", &self.lines).finish_non_exhaustive()
+        formatter.debug_struct("RecordedFile").field("lines", &self.line_count).finish_non_exhaustive()
     }
 }
 
-impl Results {
+impl ResultStore {
     /// Builds a file's response from its reports, and stores both. A dry run stores nothing.
-    pub fn record(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
+    pub fn record_file(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
         let FileRun { line_count: lines, reports, response, plan, .. } = run;
         let (media_type, extension) = (response.media_type.clone(), response.extension);
         let recorder = (!plan.is_dry_run).then(|| {
@@ -74,18 +74,27 @@ impl Results {
                 lines,
                 is_kept: plan.is_queued,
                 answer_type: Some(media_type.clone()),
-                ..self.summary(&origin, FileState::Running)
+                ..self.new_file_summary(&origin, FileState::Running)
             };
             self.running_files.lock().insert(origin.id);
             drop(self.add_file(&origin, &summary));
-            let (results, batch) = (Arc::clone(self), plan.batch);
-            Recorder { results, origin, summary, batch, lines: Vec::new(), response: Vec::new(), parts: 0, bytes: 0 }
+            let (results, batch) = (Arc::clone(self), plan.start_batch);
+            FileResultRecorder {
+                results,
+                origin,
+                summary,
+                start_batch: batch,
+                buffered_lines: Vec::new(),
+                buffered_response: Vec::new(),
+                written_chunk_count: 0,
+                written_bytes: 0,
+            }
         });
-        let state = Some((response, reports.ready_chunks(LINES_PER_PART), recorder));
+        let state = Some((response, reports.ready_chunks(LINES_PER_CHUNK), recorder));
         let parts = stream::try_unfold(state, |state| async move {
             let Some((mut response, mut reports, mut recorder)) = state else { return Ok(None) };
             let Some(next) = reports.next().await else {
-                let part = FilePart { reports: Vec::new(), response: response.finish().await? };
+                let part = FileResultChunk { reports: Vec::new(), response: response.finish().await? };
                 if let Some(recorder) = &mut recorder {
                     recorder.summary.state = FileState::Done;
                     recorder.add(&part).await;
@@ -93,37 +102,38 @@ impl Results {
                 return Ok(Some((part, None)));
             };
             let next = next.into_iter().collect::<Result<Vec<_>, Problem>>()?;
-            let part = FilePart { response: response.add(&next).await?, reports: next };
+            let part = FileResultChunk { response: response.format_reports(&next).await?, reports: next };
             if let Some(recorder) = &mut recorder {
                 recorder.add(&part).await;
             }
             Ok(Some((part, Some((response, reports, recorder)))))
         });
-        RecordedFile { lines, media_type, extension, parts: parts.boxed() }
+        RecordedFile { line_count: lines, media_type, extension, chunks: parts.boxed() }
     }
 
     /// Records a file that was refused before any line was executed, without waiting for the disk.
     pub fn record_refusal(&self, origin: &FileOrigin, fault: &FileFault) {
         let problem = match fault {
             FileFault::Failed(error) => PastProblem::from(error),
-            FileFault::Questions(_) => PastProblem {
+            FileFault::Ambiguous(_) => PastProblem {
                 code: codes::FILE_AMBIGUOUS,
                 name: "FileAmbiguous".to_owned(),
                 detail: truncate_text(&fault.to_string()),
                 is_unknown: false,
             },
         };
-        drop(
-            self.add_file(origin, &FileSummary { problem: Some(problem), ..self.summary(origin, FileState::Refused) }),
-        );
+        drop(self.add_file(
+            origin,
+            &FileSummary { problem: Some(problem), ..self.new_file_summary(origin, FileState::Refused) },
+        ));
     }
 
-    fn summary(&self, origin: &FileOrigin, state: FileState) -> FileSummary {
+    fn new_file_summary(&self, origin: &FileOrigin, state: FileState) -> FileSummary {
         FileSummary {
             id: origin.id.to_string(),
             name: origin.name.clone(),
-            sender: origin.owner.name.clone(),
-            time: time_text(self.engine.client().now()),
+            sender: origin.sender.name.clone(),
+            time: format_rfc3339(self.engine.client().now()),
             state,
             lines: 0,
             results: BTreeMap::new(),
@@ -141,9 +151,9 @@ impl Results {
         summary: &FileSummary,
     ) -> impl Future<Output = Result<(), Problem>> + use<> {
         let (id, audience, sender) =
-            (sql_integer(origin.id), audience_of(&origin.owner.visibility), origin.owner.name.clone());
+            (to_sql_integer(origin.id), encode_visibility(&origin.sender.visibility), origin.sender.name.clone());
         let (name, content) = (origin.name.as_deref().map(normalise_for_search), to_json(summary));
-        let (oldest, running) = (self.oldest_id(), self.running_files.lock().clone());
+        let (oldest, running) = (self.oldest_retained_id(), self.running_files.lock().clone());
         self.run(move |connection| {
             remove(connection, id)?;
             connection.execute(
@@ -158,60 +168,61 @@ impl Results {
 
 /// Stores the results of a running file. If dropped early, it marks the file as interrupted and stores the lines so
 /// far.
-struct Recorder {
-    results: Arc<Results>,
+struct FileResultRecorder {
+    results: Arc<ResultStore>,
     origin: FileOrigin,
     summary: FileSummary,
     /// The journal's last batch when the file started.
-    batch: u64,
+    start_batch: u64,
     /// The line results that are not written to the database yet.
-    lines: Vec<LineResult>,
-    response: Vec<u8>,
+    buffered_lines: Vec<LineResult>,
+    buffered_response: Vec<u8>,
     /// The number of chunks of line results written to the database so far.
-    parts: i64,
-    bytes: usize,
+    written_chunk_count: i64,
+    written_bytes: usize,
 }
 
-impl Recorder {
-    async fn add(&mut self, part: &FilePart) {
+impl FileResultRecorder {
+    async fn add(&mut self, part: &FileResultChunk) {
         for report in &part.reports {
             *self.summary.results.entry(report.status_name().to_owned()).or_default() += 1;
-            self.lines.push(report.into());
+            self.buffered_lines.push(report.into());
             if let Some(error) = &report.error {
                 let (reference, terms) = report.written_terms.as_deref().cloned().unwrap_or_default();
                 let (reference, file_line) =
                     (reference.as_deref().or(report.reference.as_deref()), Some((self.origin.id, report.line)));
-                self.results.record_failed_work(
-                    &self.origin.owner,
-                    FailedWork { reference, terms, error, file_line, batch: self.batch },
+                self.results.record_failed_instruction(
+                    &self.origin.sender,
+                    FailedInstruction { reference, terms, error, file_line, batch: self.start_batch },
                 );
             }
         }
-        self.response.extend_from_slice(&part.response);
-        let is_due = self.lines.len() >= LINES_PER_PART || self.summary.state == FileState::Done;
-        if is_due && self.write().await.is_err() {
+        self.buffered_response.extend_from_slice(&part.response);
+        let is_due = self.buffered_lines.len() >= LINES_PER_CHUNK || self.summary.state == FileState::Done;
+        if is_due && self.flush().await.is_err() {
             // Mark the file as truncated, so that an incomplete response is never served.
             self.summary.is_cut = true;
         }
     }
 
-    fn write(&mut self) -> impl Future<Output = Result<(), Problem>> + use<> {
-        let (lines, response) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.response));
+    fn flush(&mut self) -> impl Future<Output = Result<(), Problem>> + use<> {
+        let (lines, response) = (std::mem::take(&mut self.buffered_lines), std::mem::take(&mut self.buffered_response));
         let (last_line, text) = (lines.last().map_or(0, |last| last.line), to_json(&lines));
         let statuses = to_json(&lines.iter().map(|line| &line.status).collect::<BTreeSet<_>>());
-        self.bytes += text.len() + response.len();
-        self.summary.is_cut |= self.bytes > FILE_BYTES_MAX;
-        let (id, number, is_truncated) = (sql_integer(self.origin.id), self.parts, self.summary.is_cut);
+        self.written_bytes += text.len() + response.len();
+        self.summary.is_cut |= self.written_bytes > FILE_BYTES_MAX;
+        let (id, number, is_truncated) =
+            (to_sql_integer(self.origin.id), self.written_chunk_count, self.summary.is_cut);
         let (is_done, content) = (self.summary.state == FileState::Done, to_json(&self.summary));
-        let (oldest, running) = (self.results.oldest_id(), self.results.running_files.lock().clone());
-        self.parts += 1;
+        let (oldest, running) = (self.results.oldest_retained_id(), self.results.running_files.lock().clone());
+        self.written_chunk_count += 1;
         self.results.run(move |connection: &Connection| {
             let bytes = if is_truncated { 0 } else { saturating::to_i64(text.len() + response.len()) };
             let change = "UPDATE files SET is_done = ?, bytes = bytes + ?, content = ? WHERE id = ?";
             if connection.prepare_cached(change)?.execute(params![is_done, bytes, content, id])? == 0 || is_truncated {
                 return Ok(());
             }
-            let row = params![id, number, sql_integer(last_line), statuses, text, response];
+            let row = params![id, number, to_sql_integer(last_line), statuses, text, response];
             connection.prepare_cached("INSERT INTO parts VALUES (?, ?, ?, ?, ?, ?)")?.execute(row)?;
             connection.prepare_cached("UPDATE totals SET bytes = bytes + ?")?.execute([bytes])?;
             prune(connection, oldest, &running)
@@ -219,11 +230,11 @@ impl Recorder {
     }
 }
 
-impl Drop for Recorder {
+impl Drop for FileResultRecorder {
     fn drop(&mut self) {
         if self.summary.state == FileState::Running {
             self.summary.state = FileState::Interrupted;
-            drop(self.write());
+            drop(self.flush());
         }
         self.results.running_files.lock().remove(&self.origin.id);
     }

@@ -2,12 +2,12 @@
 
 use client::plain_text;
 
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::written_terms::WrittenTerms;
 
 impl WrittenTerms {
     /// Returns the search keys, separated by newlines. Unknown party and asset names are indexed as written.
-    pub(super) fn search_keys(&self, names: &Names) -> String {
+    pub(super) fn search_keys(&self, names: &NameRegistry) -> String {
         let parties = self.party.iter().chain(&self.counterparty).map(|name| party_search_key(names, name));
         let amounts =
             self.deliver.iter().chain(&self.receive).filter_map(|text| names.split_amount("amount", text).ok());
@@ -22,27 +22,27 @@ impl WrittenTerms {
     }
 }
 
-pub(super) fn party_search_key(names: &Names, name: &str) -> String {
+pub(super) fn party_search_key(names: &NameRegistry, name: &str) -> String {
     format!(
         "\nparty {}\n",
-        names.book().party(name).map_or_else(|_unknown| normalise_for_search(name), |party| party.to_string())
+        names.address_book().party(name).map_or_else(|_unknown| normalise_for_search(name), |party| party.to_string())
     )
 }
 
-pub(super) fn asset_search_key(names: &Names, name: &str) -> String {
+pub(super) fn asset_search_key(names: &NameRegistry, name: &str) -> String {
     format!("\nasset {}\n", asset_key(names, name))
 }
 
 /// Builds the search key for an amount such as `1000.50` or `1000.50 USD`.
-pub(super) fn amount_search_key(names: &Names, text: &str) -> String {
+pub(super) fn amount_search_key(names: &NameRegistry, text: &str) -> String {
     match names.split_amount("amount", text) {
         Ok((number, asset)) => number_search_key(number, &asset_key(names, asset)),
         Err(_only_a_number) => number_search_key(text, ""),
     }
 }
 
-fn asset_key(names: &Names, name: &str) -> String {
-    crate::files::resolve_asset(&names.book(), name.trim())
+fn asset_key(names: &NameRegistry, name: &str) -> String {
+    crate::files::resolve_asset(&names.address_book(), name.trim())
         .map_or_else(|_unknown| normalise_for_search(name), |asset| asset.to_string())
 }
 

@@ -17,7 +17,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use key::MarkerKey;
 use ledger::{NoteId, Party};
 use proto::{Problem, ProblemKind};
-use pruned::MarkerSearch;
+use pruned::ControlMarkerSearch;
 use seams::sync::Mutex;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -27,9 +27,9 @@ use crate::base::error::EngineError;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
-use crate::model::control::{Control, ControlChain, Hold, HoldLevel, HoldSource};
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
+use crate::model::control::{ControlChain, ControlState, Hold, HoldPrivilege, HoldSource};
 use crate::model::marker::{add_marker, is_marker, marker_reference, single_use_key};
 use crate::model::record::SettlementRecord;
 
@@ -37,40 +37,40 @@ pub(crate) use key::MarkerContent;
 
 /// How long a desk may treat its journal as up to date after catching up. The lease covers two linearizable reads at a
 /// latency of 70 ms between sites. All versions of the desk must use the same value.
-const LEASE: Duration = Duration::from_millis(380);
+const LEASE_DURATION: Duration = Duration::from_millis(380);
 /// The extra time to wait for other desks' leases to expire, because monotonic clocks run at slightly different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
 /// The maximum number of times that the desk renews its journal lease (the period in which the journal counts as up to
 /// date) while idle. The renewals last about a minute.
-const IDLE_RENEWALS: u32 = 400;
+const IDLE_RENEWALS_MAX: u32 = 400;
 /// The soft limit on the number of references in a transaction that publishes holds and cancellations. The last record
 /// added may exceed it. The value uses about half of the ledger's limits on bytes and terms.
-const REFERENCES_MAX: usize = 384;
+const REFERENCES_PER_TRANSACTION_MAX: usize = 384;
 
 #[derive(Debug)]
 pub(crate) struct ControlLog {
     client: Client,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     journal: Arc<Journal>,
     follower: Arc<Follower>,
-    lookup: Arc<Lookup>,
+    lookup: Arc<SettlementLookup>,
     calendar: Arc<Calendar>,
-    keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
-    searches: Mutex<BTreeMap<Party, Arc<MarkerSearch>>>,
+    marker_keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
+    marker_searches: Mutex<BTreeMap<Party, Arc<ControlMarkerSearch>>>,
     /// The start of the current lease. The journal contains everything that the ledger acknowledged before this
     /// instant.
-    current_at: Mutex<Option<Instant>>,
-    lease_used: Notify,
+    lease_started_at: Mutex<Option<Instant>>,
+    lease_use_signal: Notify,
 }
 
 impl ControlLog {
     pub(crate) fn new(
         client: &Client,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         journal: &Arc<Journal>,
         follower: &Arc<Follower>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         calendar: &Arc<Calendar>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -80,17 +80,17 @@ impl ControlLog {
             follower: Arc::clone(follower),
             lookup: Arc::clone(lookup),
             calendar: Arc::clone(calendar),
-            keys: Mutex::default(),
-            searches: Mutex::default(),
-            current_at: Mutex::default(),
-            lease_used: Notify::new(),
+            marker_keys: Mutex::default(),
+            marker_searches: Mutex::default(),
+            lease_started_at: Mutex::default(),
+            lease_use_signal: Notify::new(),
         })
     }
 
     /// Waits until the journal contains every hold and cancellation that any desk has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
-        self.lease_used.notify_one();
-        let has_lease = self.current_at.lock().is_some_and(|at| at.elapsed() < LEASE);
+        self.lease_use_signal.notify_one();
+        let has_lease = self.lease_started_at.lock().is_some_and(|at| at.elapsed() < LEASE_DURATION);
         if has_lease || is_injected(InjectedBug::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
@@ -98,8 +98,8 @@ impl ControlLog {
     /// up to date.
     pub(crate) async fn renew_lease(&self) -> Result<(), Problem> {
         let started_at = Instant::now();
-        self.follower.until_current().await?;
-        let mut current_at = self.current_at.lock();
+        self.follower.wait_until_caught_up().await?;
+        let mut current_at = self.lease_started_at.lock();
         *current_at = current_at.max(Some(started_at));
         Ok(())
     }
@@ -108,48 +108,48 @@ impl ControlLog {
     /// use.
     pub(crate) async fn run_lease_renewal(&self) -> ! {
         loop {
-            self.lease_used.notified().await;
-            for _ in 0..IDLE_RENEWALS {
+            self.lease_use_signal.notified().await;
+            for _ in 0..IDLE_RENEWALS_MAX {
                 // Ignore a failed renewal, because each settlement attempt then catches up with the ledger itself.
-                drop(futures::future::join(self.renew_lease(), sleep(RENEWAL_INTERVAL)).await);
+                drop(futures::future::join(self.renew_lease(), sleep(LEASE_RENEWAL_INTERVAL)).await);
             }
         }
     }
 
     /// Waits until every other desk is guaranteed to see the holds and cancellations that are now in the journal.
-    pub(crate) async fn until_leases_expire(&self) {
+    pub(crate) async fn wait_until_leases_expire(&self) {
         if !is_injected(InjectedBug::LeaseNotAwaited) {
-            sleep_until(self.journal.markers().last_added_at() + LEASE + LEASE_MARGIN).await;
+            sleep_until(self.journal.marker_index().last_added_at() + LEASE_DURATION + LEASE_MARGIN).await;
         }
     }
 
     /// Reads the history of holds, approvals and cancellations for the reference `subject`. Queries the ledger for any
     /// history that the journal is missing. Fails while the desk is waiting for the party's keys, because it might miss
     /// records without them.
-    pub(crate) async fn read_chain(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
+    pub(crate) async fn read_control_chain(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
         if let Some(reason) = self.names.blocked_reason(&party) {
             return Err(Problem::new(ProblemKind::Forbidden, reason));
         }
         let (mut chain, has_gaps) = (ControlChain::default(), self.lookup.has_gaps(&party));
-        if !(has_gaps || self.journal.markers().has_any(&party)) || !self.names.is_own(&party) {
+        if !(has_gaps || self.journal.marker_index().has_markers(&party)) || !self.names.is_own_party(&party) {
             return Ok(chain);
         }
-        let key = self.key(party).await?;
+        let key = self.marker_key(party).await?;
         let (mut markers, mut next) = (BTreeMap::new(), Some(0));
         while let Some(number) = next {
-            let name = key.name(&subject, number);
-            if !has_gaps && !self.journal.markers().contains(&party, &name) {
+            let name = key.derive_name(&subject, number);
+            if !has_gaps && !self.journal.marker_index().contains(&party, &name) {
                 break;
             }
-            next = match Box::pin(self.lookup.find_recorded_or_pruned(party, party, &marker_reference(&name))).await? {
+            next = match Box::pin(self.lookup.find_with_pruning_status(party, party, &marker_reference(&name))).await? {
                 (Some(record), _) => {
                     let content = decrypt_marker(&key, &record)
                         .unwrap_or_else(|| unreadable_marker_hold(subject, record.position));
                     markers.insert(record.position, content);
-                    chain.next_number = number + 1;
-                    Some(chain.next_number)
+                    chain.next_sequence_number = number + 1;
+                    Some(chain.next_sequence_number)
                 }
-                (None, Some(pruned)) if !is_injected(InjectedBug::MarkersEndAtPruned) => {
+                (None, Some(pruned)) if !is_injected(InjectedBug::HoldScanEndsAtPrunedRecord) => {
                     Box::pin(self.next_retained_marker(party, subject, number, pruned.before_batch)).await?
                 }
                 (None, _) => None,
@@ -165,15 +165,15 @@ impl ControlLog {
 
     /// If `record` publishes a hold, approval or similar change for one of the desk's parties, returns the id of the
     /// affected reference.
-    pub(crate) async fn subject_of(&self, record: &SettlementRecord) -> Result<Option<NoteId>, Problem> {
+    pub(crate) async fn affected_reference_id(&self, record: &SettlementRecord) -> Result<Option<NoteId>, Problem> {
         let party = record.references.first().map(|(party, ..)| *party);
         let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.can_act_for(party)) else {
             return Ok(None);
         };
-        Ok(decrypt_marker(&self.key(party).await?, record).map(|it| it.subject))
+        Ok(decrypt_marker(&self.marker_key(party).await?, record).map(|it| it.reference_id))
     }
 
-    pub(crate) fn new_revision(&self) -> u64 {
+    pub(crate) fn new_revision_id(&self) -> u64 {
         self.client.nonce()
     }
 
@@ -183,7 +183,8 @@ impl ControlLog {
     /// These records bypass the outbox. The instruction store already tracks them as pending, and the ledger rejects a
     /// late duplicate because its sequence number is taken.
     pub(crate) async fn append(&self, party: Party, markers: Vec<(u64, MarkerContent)>) -> Result<(), EngineError> {
-        let (key, signer, other) = (self.key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
+        let (key, signer, other) =
+            (self.marker_key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
         // Base the validity period on the ledger's clock, so that a wrong local clock cannot prevent publishing a hold
         // or cancellation.
         self.calendar.calibrate().await?;
@@ -193,9 +194,9 @@ impl ControlLog {
         let (mut markers, mut signed) = (markers.into_iter().peekable(), Vec::new());
         while markers.peek().is_some() {
             let (mut transaction, mut count) = (TransactionBuilder::new(context), 0);
-            while let Some((number, content)) = markers.next_if(|_| count < REFERENCES_MAX) {
+            while let Some((number, content)) = markers.next_if(|_| count < REFERENCES_PER_TRANSACTION_MAX) {
                 let nonce = self.client.nonce();
-                let references = key.seal(number, nonce, &content);
+                let references = key.encrypt(number, nonce, &content);
                 count += references.len();
                 add_marker(&mut transaction, [party, other.party()], nonce, references);
             }
@@ -204,24 +205,24 @@ impl ControlLog {
         let outcomes = futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await;
         for (sent, outcome) in signed.iter().zip(outcomes) {
             let outcome = self.client.reauthorize(sent, std::slice::from_ref(&signer), outcome).await;
-            self.follower.until_reached(require_committed(outcome)?.1).await;
+            self.follower.wait_for_batch(require_committed(outcome)?.1).await;
         }
         Ok(())
     }
 
-    async fn key(&self, party: Party) -> Result<MarkerKey, Problem> {
-        let cell = Arc::clone(self.keys.lock().entry(party).or_default());
+    async fn marker_key(&self, party: Party) -> Result<MarkerKey, Problem> {
+        let cell = Arc::clone(self.marker_keys.lock().entry(party).or_default());
         let find = || Box::pin(async { self.names.marker_secret(&party).await.map(MarkerKey) });
         cell.get_or_try_init(find).await.copied()
     }
 
-    pub(crate) fn names(&self) -> &Names {
+    pub(crate) fn names(&self) -> &NameRegistry {
         &self.names
     }
 }
 
 fn decrypt_marker(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerContent> {
-    key.open(record.nonce, record.references.iter().map(|(_, it, _)| it))
+    key.decrypt(record.nonce, record.references.iter().map(|(_, it, _)| it))
 }
 
 /// Returns the content to assume for an on-ledger record whose format is unknown: a hold that only an administrator can
@@ -229,9 +230,9 @@ fn decrypt_marker(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerCo
 fn unreadable_marker_hold(subject: NoteId, revision: u64) -> MarkerContent {
     let hold = Hold { placed_by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
     MarkerContent {
-        subject,
+        reference_id: subject,
         revision,
-        control: Control { holds: [(HoldLevel::Administrator, hold)].into(), ..Control::default() },
+        control: ControlState { holds: [(HoldPrivilege::Administrator, hold)].into(), ..ControlState::default() },
         last_seen_position: None,
     }
 }

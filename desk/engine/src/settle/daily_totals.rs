@@ -14,7 +14,7 @@ use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
 use proto::Problem;
 use seams::sync::Mutex;
 
-use super::settings::DayRules;
+use super::settings::SettlementRules;
 use crate::base::shared_read::SharedRead;
 use crate::history::calendar::Calendar;
 use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
@@ -41,24 +41,24 @@ pub(crate) struct Delivery {
 pub(crate) struct DailyTotals {
     journal: Arc<Journal>,
     calendar: Arc<Calendar>,
-    shared_refresh: SharedRead<Result<(), Problem>>,
+    in_flight_refresh: SharedRead<Result<(), Problem>>,
     totals: Mutex<Totals>,
 }
 
 #[derive(Debug, Default)]
 struct Totals {
     /// The start of the day that the totals cover.
-    since: Option<LogTime>,
-    after: Option<u64>,
-    delivered: BTreeMap<Account, i128>,
+    day_start: Option<LogTime>,
+    journal_cursor: Option<u64>,
+    delivered_by_account: BTreeMap<Account, i128>,
     /// The terms id and payer of each open proposal whose locked funds are already included in the delivered totals.
     open_proposals: BTreeSet<(TermsId, Party)>,
-    reserved: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
+    reservations: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
     reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
     /// The reservations of finished deliveries, which the next refresh from the journal removes. Each value is the
     /// `refresh_count` at the time of release, or `None` if the outcome is unknown and the amount must stay reserved
     /// until the next day.
-    released: BTreeMap<NoteId, Option<u64>>,
+    released_reservations: BTreeMap<NoteId, Option<u64>>,
     refresh_count: u64,
 }
 
@@ -67,38 +67,40 @@ impl DailyTotals {
         Self {
             journal: Arc::clone(journal),
             calendar: Arc::clone(calendar),
-            shared_refresh: SharedRead::default(),
+            in_flight_refresh: SharedRead::default(),
             totals: Mutex::default(),
         }
     }
 
     /// Adds the journal's new events to the totals, if a daily threshold is configured.
-    pub(crate) async fn refresh(&self, rules: &DayRules) -> Result<(), Problem> {
-        if rules.daily_approval_above.is_empty() {
+    pub(crate) async fn refresh(&self, rules: &SettlementRules) -> Result<(), Problem> {
+        if rules.daily_approval_thresholds.is_empty() {
             Ok(())
         } else {
-            Box::pin(self.shared_refresh.fetch(self.read_events())).await
+            Box::pin(self.in_flight_refresh.fetch(self.read_events())).await
         }
     }
 
     /// Adds a pending delivery to its payer's daily total, replacing any earlier reservation with the same reference.
     /// Returns whether the total for the delivery's business date then exceeds the approval threshold.
-    pub(crate) fn reserve(&self, rules: &DayRules, Delivery { reference, leg, date }: Delivery) -> bool {
+    pub(crate) fn reserve(&self, rules: &SettlementRules, Delivery { reference, leg, date }: Delivery) -> bool {
         let (account, units, mut totals) =
             ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.totals.lock());
-        reference.iter().for_each(|reference| totals.remove(reference));
-        let Some(threshold) = rules.daily_approval_above.get(&leg.asset) else { return false };
+        reference.iter().for_each(|reference| totals.remove_reservation(reference));
+        let Some(threshold) = rules.daily_approval_thresholds.get(&leg.asset) else { return false };
         let day = self.calendar.first_business_day(date);
-        let dated = totals.reserved_sums.range((account, SettlementDate::default())..=(account, day));
-        let reserved: i128 = dated
+        let sums_up_to_day = totals.reserved_sums.range((account, SettlementDate::default())..=(account, day));
+        let reserved_units: i128 = sums_up_to_day
             .filter(|((_, date), _)| self.calendar.first_business_day(Some(*date)) == day)
             .map(|(_, sum)| sum)
             .sum();
-        let delivered = totals.delivered.get(&account).filter(|_| day == self.calendar.first_business_day(None));
-        let total = (reserved + delivered.copied().unwrap_or_default()).saturating_add(leg.quantity.minor_units());
+        let delivered_units =
+            totals.delivered_by_account.get(&account).filter(|_| day == self.calendar.first_business_day(None));
+        let total =
+            (reserved_units + delivered_units.copied().unwrap_or_default()).saturating_add(leg.quantity.minor_units());
         if let Some(reference) = reference {
             let date = date.unwrap_or_default();
-            totals.reserved.insert(reference, (account, date, units));
+            totals.reservations.insert(reference, (account, date, units));
             *totals.reserved_sums.entry((account, date)).or_default() += units;
         }
         total > threshold.minor_units() && !is_injected(InjectedBug::DailyTotalIgnored)
@@ -108,30 +110,41 @@ impl DailyTotals {
     /// unknown, the amount stays reserved for the rest of the day.
     pub(crate) fn release(&self, reference: NoteId, is_outcome_unknown: bool) {
         let totals = &mut *self.totals.lock();
-        if totals.reserved.contains_key(&reference) {
-            totals.released.insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
+        if totals.reservations.contains_key(&reference) {
+            totals.released_reservations.insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
         }
     }
 
     async fn read_events(&self) -> Result<(), Problem> {
         // Ignore a failed refresh: if the ledger is unreachable, the calendar uses the last known date.
         drop(self.calendar.refresh().await);
-        let since = Some(self.calendar.zone().start_of(self.calendar.today()));
-        let refresh = self.totals.lock().begin_refresh(since);
+        let day_start = Some(self.calendar.zone().start_of_day(self.calendar.today()));
+        let refresh = self.totals.lock().begin_refresh(day_start);
         loop {
-            let (filter, after) = (SettlementFilter { since, ..SettlementFilter::default() }, self.totals.lock().after);
+            let (filter, after) = (
+                SettlementFilter { start_time: day_start, ..SettlementFilter::default() },
+                self.totals.lock().journal_cursor,
+            );
             let page = self
                 .journal
-                .search(JournalSearch { filter, after, all_events: true, limit: EVENTS_PER_PAGE, newest_first: false })
+                .search(JournalSearch {
+                    filter,
+                    after_position: after,
+                    include_all_events: true,
+                    limit: EVENTS_PER_PAGE,
+                    newest_first: false,
+                })
                 .await?;
             let mut totals = self.totals.lock();
             page.records.iter().for_each(|record| totals.add_record(record));
-            totals.after = page.end.or(after);
+            totals.journal_cursor = page.last_scanned_position.or(after);
             if !page.has_more {
-                let released =
-                    totals.released.iter().filter(|(_, before)| before.is_some_and(|before| before < refresh));
-                let released: Vec<NoteId> = released.map(|(reference, _)| *reference).collect();
-                released.iter().for_each(|reference| totals.remove(reference));
+                let released_references = totals
+                    .released_reservations
+                    .iter()
+                    .filter(|(_, before)| before.is_some_and(|before| before < refresh));
+                let released_references: Vec<NoteId> = released_references.map(|(reference, _)| *reference).collect();
+                released_references.iter().for_each(|reference| totals.remove_reservation(reference));
                 return Ok(());
             }
         }
@@ -139,11 +152,11 @@ impl DailyTotals {
 }
 
 impl Totals {
-    fn begin_refresh(&mut self, since: Option<LogTime>) -> u64 {
-        if self.since != since {
-            (self.since, self.after, self.delivered, self.open_proposals) =
-                (since, None, BTreeMap::new(), BTreeSet::new());
-            self.released.values_mut().for_each(|before| *before = Some(0));
+    fn begin_refresh(&mut self, day_start: Option<LogTime>) -> u64 {
+        if self.day_start != day_start {
+            (self.day_start, self.journal_cursor, self.delivered_by_account, self.open_proposals) =
+                (day_start, None, BTreeMap::new(), BTreeSet::new());
+            self.released_reservations.values_mut().for_each(|before| *before = Some(0));
         }
         self.refresh_count += 1;
         self.refresh_count
@@ -160,7 +173,7 @@ impl Totals {
             self.open_proposals.extend(record.terms.filter(|_| is_locked).map(|terms| (terms, payer)));
             let sign = i128::from(is_settled || is_locked) - i128::from(was_counted);
             for leg in record.legs.iter().filter(|leg| leg.payer == payer) {
-                *self.delivered.entry((payer, leg.asset)).or_default() +=
+                *self.delivered_by_account.entry((payer, leg.asset)).or_default() +=
                     sign * leg.quantity.min(QUANTITY_MAX).minor_units();
             }
         }
@@ -168,13 +181,13 @@ impl Totals {
         for (party, reference) in references
             .chain(seller.iter().filter(|_| is_settled).map(|(party, seller_reference)| (party, seller_reference)))
         {
-            self.remove(&NoteId::of_reference(party, reference));
+            self.remove_reservation(&NoteId::of_reference(party, reference));
         }
     }
 
-    fn remove(&mut self, reference: &NoteId) {
-        let Some((account, date, units)) = self.reserved.remove(reference) else { return };
-        self.released.remove(reference);
+    fn remove_reservation(&mut self, reference: &NoteId) {
+        let Some((account, date, units)) = self.reservations.remove(reference) else { return };
+        self.released_reservations.remove(reference);
         let remaining = self.reserved_sums.remove(&(account, date)).unwrap_or_default() - units;
         self.reserved_sums.extend((remaining > 0).then_some(((account, date), remaining)));
     }

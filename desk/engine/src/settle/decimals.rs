@@ -16,15 +16,15 @@ use proto::Problem;
 
 use crate::base::error::EngineError;
 use crate::base::keyed::RefCountedMap;
-use crate::history::assets::Assets;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::assets::AssetCache;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::direct::require_committed;
-use crate::settle::resolver::{Commitment, DeskOperation, Resolution, Resolver, is_recorded_as};
+use crate::settle::resolver::{DeskOperation, LedgerAction, Resolution, Resolver, record_matches_action};
 use crate::settle::swap::swap_signers;
 
 /// The result of resolving an instruction against the current asset descriptions.
@@ -41,10 +41,10 @@ pub(crate) enum ResolvedInstruction {
 #[derive(Debug)]
 pub(crate) struct DecimalsGuard {
     client: Client,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     resolver: Arc<Resolver>,
-    lookup: Arc<Lookup>,
+    lookup: Arc<SettlementLookup>,
     presenter: Arc<Presenter>,
     /// Per-issuer locks that serialise recording the first use of an asset.
     first_use_locks: RefCountedMap<tokio::sync::Mutex<()>>,
@@ -53,10 +53,10 @@ pub(crate) struct DecimalsGuard {
 impl DecimalsGuard {
     pub(crate) fn new(
         client: &Client,
-        names: &Arc<Names>,
-        assets: &Arc<Assets>,
+        names: &Arc<NameRegistry>,
+        assets: &Arc<AssetCache>,
         resolver: &Arc<Resolver>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         presenter: &Arc<Presenter>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -81,13 +81,13 @@ impl DecimalsGuard {
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<ResolvedInstruction, EngineError> {
-        let unused_asset = self.refresh(instruction).await?;
+        let unused_asset = self.refresh_descriptions(instruction).await?;
         match (self.resolver.resolve(instruction).await, unused_asset) {
             (Ok(resolution), Some(unused_asset)) => {
                 Box::pin(self.resolve_first_use(caller, instruction, resolution, unused_asset)).await
             }
             (Ok(resolution), None) => Ok(ResolvedInstruction::Resolved(resolution)),
-            (Err(problem), _) => Box::pin(self.resolve_repeat(caller, instruction, problem.into())).await,
+            (Err(problem), _) => Box::pin(self.resolve_minor_unit_repeat(caller, instruction, problem.into())).await,
         }
     }
 
@@ -97,23 +97,25 @@ impl DecimalsGuard {
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<Resolution, EngineError> {
-        self.refresh(instruction).await?;
+        self.refresh_descriptions(instruction).await?;
         match self.resolver.for_dry_run().resolve(instruction).await {
             Ok(resolution) => Ok(resolution),
-            Err(problem) => match Box::pin(self.resolve_repeat(caller, instruction, problem.into())).await? {
-                ResolvedInstruction::Resolved(resolution) | ResolvedInstruction::AlreadySettled(resolution, _) => {
-                    Ok(resolution)
+            Err(problem) => {
+                match Box::pin(self.resolve_minor_unit_repeat(caller, instruction, problem.into())).await? {
+                    ResolvedInstruction::Resolved(resolution) | ResolvedInstruction::AlreadySettled(resolution, _) => {
+                        Ok(resolution)
+                    }
                 }
-            },
+            }
         }
     }
 
     /// Refreshes the cached descriptions (name and decimals) of the instruction's assets. Returns the asset to be
     /// delivered if it has no description and has never been used. For a swap, both assets are considered.
-    async fn refresh(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
-        let received = self.assets.refresh(instruction.receive.as_deref()).await?;
-        let delivered = self.assets.refresh(instruction.deliver.as_deref()).await?;
-        Ok(delivered.or(received.filter(|_| instruction.action == InstructionAction::Swap)))
+    async fn refresh_descriptions(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
+        let unused_received_asset = self.assets.refresh_asset_in_amount(instruction.receive.as_deref()).await?;
+        let unused_delivered_asset = self.assets.refresh_asset_in_amount(instruction.deliver.as_deref()).await?;
+        Ok(unused_delivered_asset.or(unused_received_asset.filter(|_| instruction.action == InstructionAction::Swap)))
     }
 
     /// Resolves an instruction that delivers a new asset, which has no asset description and has never been used on the
@@ -126,41 +128,43 @@ impl DecimalsGuard {
         unused_asset: AssetType,
     ) -> Result<ResolvedInstruction, EngineError> {
         let party = resolution.party;
-        let DeskOperation::Referenced(reference, commitment) = &resolution.operation else {
+        let DeskOperation::WithReference(reference, action) = &resolution.operation else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
-        let Some(leg) = delivered_leg(commitment, &party, &unused_asset) else {
+        let Some(leg) = delivered_leg(action, &party, &unused_asset) else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
-        self.check_rights(caller, &party, commitment)?;
+        self.check_rights(caller, &party, action)?;
         let signer = self.names.signer(&party)?;
         if self.lookup.find(party, reference).await?.is_some() {
             return Ok(ResolvedInstruction::Resolved(resolution));
         }
-        caller.may_deliver(&leg.payer, &[leg])?;
-        if !matches!(commitment, Commitment::Issue(_)) {
+        caller.check_may_deliver(&leg.payer, &[leg])?;
+        if !matches!(action, LedgerAction::Issue(_)) {
             // Fail immediately, because none of this asset has been issued. If the instruction waited for funds, the
             // issuer could set the asset's decimals in the meantime, which would change what the amount means.
             let [payer, amount, _] = self.presenter.format_leg_parts(&leg).await?;
-            let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
-            return Err(EngineError::Insufficient(format!("{payer} must deliver {amount}, but none has been issued")));
+            let payer = if matches!(action, LedgerAction::Swap(_)) { &payer } else { "the party" };
+            return Err(EngineError::InsufficientFunds(format!(
+                "{payer} must deliver {amount}, but none has been issued"
+            )));
         }
         self.record_first_use(&signer, leg.asset).await?;
         // Resolve the instruction again, because the issuer may have set the asset's decimals before the first use was
         // recorded.
-        self.refresh(instruction).await?;
+        self.refresh_descriptions(instruction).await?;
         Ok(ResolvedInstruction::Resolved(self.resolver.resolve(instruction).await?))
     }
 
-    pub(crate) fn names(&self) -> &Names {
+    pub(crate) fn names(&self) -> &NameRegistry {
         &self.names
     }
 
-    fn check_rights(&self, caller: &dyn Caller, party: &Party, commitment: &Commitment) -> Result<(), EngineError> {
-        if let Commitment::Swap(swap) = commitment {
+    fn check_rights(&self, caller: &dyn Caller, party: &Party, action: &LedgerAction) -> Result<(), EngineError> {
+        if let LedgerAction::Swap(swap) = action {
             swap_signers(&self.names, caller, swap.parties)?;
         }
-        Ok(caller.may_act_for(party)?)
+        Ok(caller.check_may_act_for(party)?)
     }
 
     /// Marks an asset as used on the ledger without moving funds. The issuer creates a bookkeeping grant for itself and
@@ -168,13 +172,13 @@ impl DecimalsGuard {
     async fn record_first_use(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_use_locks.acquire(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
-        let mut rebuilds = client::Rebuilds::default();
+        let mut rebuilds = client::RebuildCounter::default();
         while self.assets.is_undescribed_and_unused(&asset).await? {
             let (mut granting, mut revoking) = (self.client.begin().await?, self.client.begin().await?);
-            let granted = granting.grant(asset, asset.issuer).prepare()?;
-            granted.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
+            let grant_transaction = granting.grant(asset, asset.issuer).prepare()?;
+            grant_transaction.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
             let mut members = Vec::new();
-            for member in client::group(vec![granted, revoking.prepare()?], &granting.context().limits)? {
+            for member in client::group(vec![grant_transaction, revoking.prepare()?], &granting.context().limits)? {
                 members.push(self.client.sign_with(&**issuer, member).await?.finish()?);
             }
             let outcomes = self.client.submit_group(&members).await;
@@ -187,7 +191,7 @@ impl DecimalsGuard {
 
     /// Handles an instruction that was refused because its amount has no decimal point. If it repeats a settlement from
     /// before the asset had decimals, returns that settlement. Otherwise returns `refusal`.
-    async fn resolve_repeat(
+    async fn resolve_minor_unit_repeat(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
@@ -195,24 +199,24 @@ impl DecimalsGuard {
     ) -> Result<ResolvedInstruction, EngineError> {
         let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
         for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
-            if let Some((meaning, log_position)) = self.assets.earlier_meaning(text) {
+            if let Some((meaning, log_position)) = self.assets.previous_interpretation(text) {
                 *text = meaning;
                 described_at.push(log_position);
             }
         }
         let Some(described_at) = described_at.into_iter().min() else { return Err(refusal) };
-        let Ok(Resolution { party, operation: DeskOperation::Referenced(reference, commitment) }) =
+        let Ok(Resolution { party, operation: DeskOperation::WithReference(reference, action) }) =
             self.resolver.for_dry_run().resolve(&earlier).await
         else {
             return Err(refusal);
         };
-        self.check_rights(caller, &party, &commitment)?;
-        let Some(record) = self.lookup.find_current(party, &reference).await? else { return Err(refusal) };
+        self.check_rights(caller, &party, &action)?;
+        let Some(record) = self.lookup.catch_up_and_find(party, &reference).await? else { return Err(refusal) };
         // Treat the instruction as a repeat only if the settlement predates the asset's decimals. A later settlement
         // may have been written with a decimal point, while this instruction may mean whole units.
         let is_earlier = described_at.is_some_and(|log_position| record.position >> 16 <= log_position.get());
-        if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
-            let operation = DeskOperation::Referenced(reference, commitment);
+        if is_earlier && record_matches_action(&record, &party, &reference, &action) {
+            let operation = DeskOperation::WithReference(reference, action);
             return Ok(ResolvedInstruction::AlreadySettled(Resolution { party, operation }, Box::new(record)));
         }
         let EngineError::Problem(mut problem) = refusal else { return Err(refusal) };
@@ -229,7 +233,7 @@ impl DecimalsGuard {
     /// been used. An externally signed transaction includes this head, so that [`Self::check_decimals_unchanged`] can
     /// detect decimals that were set after the transaction was prepared.
     pub(crate) async fn head_if_asset_unused(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
-        let Some(asset) = self.refresh(instruction).await? else { return Ok(None) };
+        let Some(asset) = self.refresh_descriptions(instruction).await? else { return Ok(None) };
         let head = self.client.position(Consistency::Linearizable).await?;
         Ok(self
             .assets
@@ -273,11 +277,11 @@ impl DecimalsGuard {
 }
 
 /// Returns the leg in which the desk delivers `asset`, or `None` if the operation does not specify that leg.
-fn delivered_leg(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
-    match commitment {
-        Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),
-        Commitment::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),
-        Commitment::Swap(swap) => swap.terms.legs.iter().find(|leg| leg.asset == *asset).copied(),
-        Commitment::Accept(_) => None,
+fn delivered_leg(action: &LedgerAction, party: &Party, asset: &AssetType) -> Option<Leg> {
+    match action {
+        LedgerAction::Pay(leg) | LedgerAction::Issue(leg) => Some(*leg),
+        LedgerAction::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),
+        LedgerAction::Swap(swap) => swap.terms.legs.iter().find(|leg| leg.asset == *asset).copied(),
+        LedgerAction::Accept(_) => None,
     }
 }

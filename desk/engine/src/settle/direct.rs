@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use client::strategy::Outbox;
-use client::{Client, Consistency, Outcome, Rebuilds, Signer, TransactionBuilder};
+use client::{Client, Consistency, Outcome, RebuildCounter, Signer, TransactionBuilder};
 use ledger::{AssetDescription, Body, Leg, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
 
 use crate::base::error::{EngineError, disk_failed, outcome_unknown};
-use crate::history::assets::Assets;
+use crate::history::assets::AssetCache;
 use crate::history::follower::Follower;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::record::EventTime;
 
 /// Signs and submits individual transactions, storing each in the outbox first.
@@ -18,8 +18,8 @@ use crate::model::record::EventTime;
 pub struct DirectSender {
     client: Client,
     outbox: Outbox,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     follower: Arc<Follower>,
 }
 
@@ -27,8 +27,8 @@ impl DirectSender {
     pub(crate) fn new(
         client: &Client,
         outbox: &Outbox,
-        names: &Arc<Names>,
-        assets: &Arc<Assets>,
+        names: &Arc<NameRegistry>,
+        assets: &Arc<AssetCache>,
         follower: &Arc<Follower>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -46,14 +46,14 @@ impl DirectSender {
         signer: &Arc<dyn Signer>,
         mut transaction: TransactionBuilder,
     ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
-        let mut rebuilds = Rebuilds::default();
+        let mut rebuilds = RebuildCounter::default();
         loop {
             let (outcome, body) = self.send_once(signer, &transaction).await?;
             if !rebuilds.should_rebuild(&self.client, &outcome) {
                 let (record, batch) = require_committed(outcome)?;
                 return Ok(settlement_events(&record, batch, &body));
             }
-            Rebuilds::renew(&self.client, &mut transaction).await?;
+            RebuildCounter::renew(&self.client, &mut transaction).await?;
         }
     }
 
@@ -70,7 +70,7 @@ impl DirectSender {
         let outcome = self.client.reauthorize(&signed, std::slice::from_ref(signer), outcome).await;
         match &outcome {
             Outcome::Committed { batch, .. } => {
-                self.follower.until_reached(*batch).await;
+                self.follower.wait_for_batch(*batch).await;
                 self.outbox.drop_known(&signed.id());
             }
             // Remove the failed transaction from the outbox durably, so that the desk does not resubmit or re-sign it
@@ -100,7 +100,7 @@ impl DirectSender {
     /// # Errors
     /// Fails if the asset has a different description, the desk does not have the issuer's key, or the transaction
     /// fails.
-    pub async fn describe(&self, description: &AssetDescription) -> Result<(), EngineError> {
+    pub async fn describe_asset(&self, description: &AssetDescription) -> Result<(), EngineError> {
         let asset = description.asset;
         if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
             let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
@@ -112,15 +112,15 @@ impl DirectSender {
                 result => drop(result?),
             }
         }
-        self.assets.expire();
+        self.assets.invalidate_missing_descriptions();
         match self.assets.description(&asset).await.map_err(outcome_unknown)? {
-            Some(existing) if existing != *description => Err(description_conflict(&existing)),
+            Some(existing) if existing != *description => Err(description_conflict_error(&existing)),
             Some(_) | None => Ok(()),
         }
     }
 }
 
-pub(crate) fn description_conflict(existing: &AssetDescription) -> EngineError {
+pub(crate) fn description_conflict_error(existing: &AssetDescription) -> EngineError {
     let AssetDescription { asset, name, decimals } = existing;
     EngineError::NameTaken(format!(
         "{} is already described as {:?} with {decimals} decimals",

@@ -23,8 +23,8 @@ use super::gate::UsedReference;
 use crate::base::error::EngineError;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
@@ -32,11 +32,11 @@ use crate::model::record::SettlementRecord;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::Proposals;
-use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
-use crate::settle::strategies::Strategies;
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
+use crate::settle::strategies::ContentionStrategies;
 use crate::settle::swap::swap_signers;
 
-use forecast::Forecast;
+use forecast::DryRunForecast;
 
 /// The timeout for each of the two steps in an instruction's dry run: reading from the ledger, and predicting the
 /// effect.
@@ -70,17 +70,17 @@ pub struct DryRunView {
 
 /// Creates dry runs and holds the services that they share.
 #[derive(Debug)]
-pub struct DryRuns {
+pub struct DryRunService {
     pub(crate) client: Client,
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<NameRegistry>,
     pub(crate) resolver: Arc<Resolver>,
-    pub(crate) decimals: Arc<DecimalsGuard>,
+    pub(crate) decimals_guard: Arc<DecimalsGuard>,
     pub(crate) gate: Arc<SettlementGate>,
     pub(crate) follower: Arc<Follower>,
-    pub(crate) lookup: Arc<Lookup>,
+    pub(crate) lookup: Arc<SettlementLookup>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) holdings: Arc<Holdings>,
-    pub(crate) strategies: Arc<Strategies>,
+    pub(crate) strategies: Arc<ContentionStrategies>,
     pub(crate) presenter: Arc<Presenter>,
 }
 
@@ -90,12 +90,12 @@ pub struct DryRun {
     request: Arc<DryRunRequest>,
     lookup_permits: Arc<Semaphore>,
     /// Receives the predicted balances, references and proposals once the previous instruction has been checked.
-    forecast: Option<oneshot::Receiver<Forecast>>,
+    forecast_receiver: Option<oneshot::Receiver<DryRunForecast>>,
 }
 
 #[derive(Debug)]
 struct DryRunRequest {
-    desk: Arc<DryRuns>,
+    service: Arc<DryRunService>,
     caller: Arc<dyn Caller>,
     /// Set once the journal contains every event from before the request.
     journal_caught_up: OnceCell<()>,
@@ -103,11 +103,11 @@ struct DryRunRequest {
 
 /// A handle to the task that checks one instruction of a dry run.
 #[derive(Debug)]
-pub struct PendingCheck(JoinHandle<Result<DryRunView, EngineError>>);
+pub struct PendingDryRunCheck(JoinHandle<Result<DryRunView, EngineError>>);
 
 /// A resolved instruction and the ledger records that relate to it.
 #[derive(Debug)]
-struct LedgerFindings {
+struct InstructionWithRecords {
     party: Party,
     operation: DeskOperation,
     /// The existing settlement with the instruction's reference, if any.
@@ -116,27 +116,27 @@ struct LedgerFindings {
     proposal: Result<SettlementRecord, EngineError>,
 }
 
-impl DryRuns {
+impl DryRunService {
     /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
-        let caller = self.gate.without_approval(&caller, &[]);
-        let request = Arc::new(DryRunRequest { desk: Arc::clone(self), caller, journal_caught_up: OnceCell::new() });
-        DryRun { request, lookup_permits: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast: None }
+        let caller = self.gate.enforce_approval_thresholds(&caller, &[]);
+        let request = Arc::new(DryRunRequest { service: Arc::clone(self), caller, journal_caught_up: OnceCell::new() });
+        DryRun { request, lookup_permits: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast_receiver: None }
     }
 }
 
 impl DryRun {
     /// Starts checking the next instruction, which is at `index` in the request.
-    pub async fn check(&mut self, index: usize, instruction: Instruction) -> PendingCheck {
+    pub async fn check(&mut self, index: usize, instruction: Instruction) -> PendingDryRunCheck {
         let permit = Arc::clone(&self.lookup_permits).acquire_owned().await;
         let (to_next, next) = oneshot::channel();
-        let (request, previous_forecast) = (Arc::clone(&self.request), self.forecast.replace(next));
-        PendingCheck(seams::tasks::spawn(async move {
-            let findings = with_step_timeout(Box::pin(request.look_up(&instruction))).await;
+        let (request, previous_forecast) = (Arc::clone(&self.request), self.forecast_receiver.replace(next));
+        PendingDryRunCheck(seams::tasks::spawn(async move {
+            let findings = with_step_timeout(Box::pin(request.look_up_records(&instruction))).await;
             drop(permit);
             let mut forecast = match previous_forecast {
                 Some(previous_forecast) => previous_forecast.await.map_err(shutdown_problem)?,
-                None => Forecast::default(),
+                None => DryRunForecast::default(),
             };
             let view =
                 with_step_timeout(Box::pin(async { request.add_to_forecast(&mut forecast, index, findings?).await }))
@@ -149,7 +149,7 @@ impl DryRun {
     }
 }
 
-impl PendingCheck {
+impl PendingDryRunCheck {
     /// Waits until the instruction is checked.
     ///
     /// # Errors
@@ -162,17 +162,17 @@ impl PendingCheck {
 impl DryRunRequest {
     async fn add_to_forecast(
         &self,
-        forecast: &mut Forecast,
+        forecast: &mut DryRunForecast,
         index: usize,
-        findings: LedgerFindings,
+        findings: InstructionWithRecords,
     ) -> Result<DryRunView, EngineError> {
-        let warnings = self.desk.presenter.warnings();
+        let warnings = self.service.presenter.warnings();
         let warnings = match (&findings.existing_settlement, &findings.operation) {
             (Some(record), _) => warnings.for_settlement(record, Some(findings.party)).await,
-            (None, DeskOperation::Referenced(_, Commitment::Swap(swap))) => {
+            (None, DeskOperation::WithReference(_, LedgerAction::Swap(swap))) => {
                 warnings.for_unused_reference(swap.parties).await
             }
-            (None, DeskOperation::Referenced(..)) => warnings.for_unused_reference([findings.party]).await,
+            (None, DeskOperation::WithReference(..)) => warnings.for_unused_reference([findings.party]).await,
             (None, DeskOperation::Cancel(..)) => Vec::new(),
         };
         let mut view = forecast.add(self, index, findings).await?;
@@ -180,31 +180,38 @@ impl DryRunRequest {
         Ok(view)
     }
 
-    async fn look_up(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
-        let DryRuns { names, resolver, decimals, follower, lookup, proposals, .. } = &*self.desk;
+    async fn look_up_records(&self, instruction: &Instruction) -> Result<InstructionWithRecords, EngineError> {
+        let DryRunService { names, resolver, decimals_guard: decimals, follower, lookup, proposals, .. } =
+            &*self.service;
         self.caller.check_still_valid()?;
-        self.journal_caught_up.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
+        self.journal_caught_up.get_or_try_init(async || follower.wait_until_caught_up().await.map(drop)).await?;
         let resolution = decimals.resolve_dry_run(&*self.caller, instruction).await?;
-        self.desk.gate.check(&UsedReference::from_resolution(&*self.caller, &resolution, &instruction.further)).await?;
+        self.service
+            .gate
+            .check(&UsedReference::from_resolution(&*self.caller, &resolution, &instruction.further))
+            .await?;
         let Resolution { party, operation } = resolution;
-        if let DeskOperation::Referenced(_, Commitment::Swap(swap)) = &operation {
+        if let DeskOperation::WithReference(_, LedgerAction::Swap(swap)) = &operation {
             swap_signers(names, &*self.caller, swap.parties)?;
         }
-        self.caller.may_act_for(&party)?;
+        self.caller.check_may_act_for(&party)?;
         names.signer(&party)?;
         let (existing_settlement, proposal_name) = match &operation {
-            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
-                (swap.find_repeat(names, lookup.find_all_recorded(&swap.references).await?)?, None)
+            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => (
+                swap.find_existing_settlement(names, lookup.find_all_for_own_parties(&swap.references).await?)?,
+                None,
+            ),
+            DeskOperation::WithReference(reference, LedgerAction::Accept(terms)) => {
+                (lookup.find_for_own_party(party, party, reference).await?, Some(ProposalLocator::Terms(*terms)))
             }
-            DeskOperation::Referenced(reference, Commitment::Accept(terms)) => {
-                (lookup.find_recorded(party, party, reference).await?, Some(ProposalName::Terms(*terms)))
+            DeskOperation::WithReference(reference, _) => {
+                (lookup.find_for_own_party(party, party, reference).await?, None)
             }
-            DeskOperation::Referenced(reference, _) => (lookup.find_recorded(party, party, reference).await?, None),
             DeskOperation::Cancel(_, name) => (None, Some(name.clone())),
         };
         let proposal = match proposal_name {
-            Some(name) => match proposals.find_by_name(&self.caller.visibility(), &name).await {
-                Err(error) if matches!(operation, DeskOperation::Referenced(..)) => Err(proposals
+            Some(name) => match proposals.find_by_locator(&self.caller.visibility(), &name).await {
+                Err(error) if matches!(operation, DeskOperation::WithReference(..)) => Err(proposals
                     .explain_mismatch(
                         &self.caller.visibility(),
                         error,
@@ -215,7 +222,7 @@ impl DryRunRequest {
             },
             None => Err(EngineError::NotProposed(String::new())),
         };
-        Ok(LedgerFindings { party, operation, existing_settlement, proposal })
+        Ok(InstructionWithRecords { party, operation, existing_settlement, proposal })
     }
 }
 

@@ -13,40 +13,40 @@ use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
 use seams::sync::Mutex;
 use tokio::sync::Notify;
-use unapproved::UnapprovedCaller;
+use unapproved::ApprovalEnforcingCaller;
 
 use super::control_log::ControlLog;
 use super::daily_totals::DailyTotals;
-use super::resolver::{Commitment, DeskOperation, Resolution};
-use super::settings::DayRules;
+use super::resolver::{DeskOperation, LedgerAction, Resolution};
+use super::settings::SettlementRules;
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::history::lookup::Lookup;
+use crate::history::lookup::SettlementLookup;
 use crate::model::caller::Caller;
-use crate::model::control::StopReason;
-use crate::model::instruction::FurtherReferences;
+use crate::model::control::BlockingReason;
+use crate::model::instruction::AdditionalReferences;
 
 /// Checks each immediate (not queued) instruction before it runs. The instruction is refused if it needs approval or
 /// its reference is queued, on hold or cancelled. This type has its own locks, so that a payment never waits for the
 /// instruction queue's lock.
 #[derive(Debug)]
 pub(crate) struct SettlementGate {
-    rules: Mutex<Arc<DayRules>>,
-    controls: Arc<ControlLog>,
-    lookup: Arc<Lookup>,
-    pub(crate) totals: DailyTotals,
-    references: Mutex<GateReferences>,
+    rules: Mutex<Arc<SettlementRules>>,
+    control_log: Arc<ControlLog>,
+    lookup: Arc<SettlementLookup>,
+    pub(crate) daily_totals: DailyTotals,
+    references: Mutex<ReferenceStates>,
     /// Notified when a reference guard is dropped, to wake the tasks that wait for it.
     guard_released: Notify,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct GateReferences {
+pub(crate) struct ReferenceStates {
     /// The references of open queued instructions.
-    pub(crate) queued: BTreeSet<NoteId>,
+    pub(crate) queued_references: BTreeSet<NoteId>,
     /// The cancellations that are not yet confirmed on the ledger.
-    pub(crate) cancelled: BTreeMap<NoteId, Cancellation>,
+    pub(crate) pending_cancellations: BTreeMap<NoteId, Cancellation>,
     /// The references of immediate instructions that finished with an unknown outcome.
-    pub(crate) unresolved: BTreeSet<NoteId>,
+    pub(crate) in_doubt_references: BTreeSet<NoteId>,
     /// The number of `ReferenceGuard` locks currently held, by reference and kind of lock.
     guard_counts: BTreeMap<(NoteId, GuardKind), usize>,
 }
@@ -72,7 +72,7 @@ enum GuardKind {
     /// An immediate instruction is in flight.
     InFlight,
     /// The reference is about to be queued or cancelled.
-    Claim,
+    QueueOrCancel,
 }
 
 /// A lock on a set of references, which prevents an immediate instruction from running while one of its references is
@@ -103,24 +103,24 @@ impl UsedReference {
     pub(crate) fn from_resolution(
         caller: &dyn Caller,
         resolution: &Resolution,
-        further: &FurtherReferences,
+        further: &AdditionalReferences,
     ) -> Vec<Self> {
         let references: Vec<(Party, &SettlementReference)> = match &resolution.operation {
-            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
+            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => {
                 swap.references.iter().map(|(party, it)| (*party, it)).collect()
             }
-            DeskOperation::Referenced(reference, _) => {
+            DeskOperation::WithReference(reference, _) => {
                 [reference].into_iter().chain(&further.second_reference).map(|it| (resolution.party, it)).collect()
             }
             DeskOperation::Cancel(..) => Vec::new(),
         };
-        let mut used = Vec::new();
+        let mut used_references = Vec::new();
         for (index, (party, reference)) in
-            references.iter().enumerate().filter(|(_, it)| caller.may_act_for(&it.0).is_ok())
+            references.iter().enumerate().filter(|(_, it)| caller.check_may_act_for(&it.0).is_ok())
         {
             let is_trade_reference = references.get(index + 1).is_some_and(|(next, _)| next == party);
-            for reference_id in [*reference].into_iter().chain(&original_reference(reference)) {
-                used.push(Self {
+            for reference_id in [*reference].into_iter().chain(&strip_reference_suffix(reference)) {
+                used_references.push(Self {
                     party: *party,
                     reference: (*reference).clone(),
                     reference_id: NoteId::of_reference(party, reference_id),
@@ -128,62 +128,62 @@ impl UsedReference {
                 });
             }
         }
-        used
+        used_references
     }
 }
 
 /// Returns `reference` without the suffix, such as `(matched)`, that the desk appends when it executes a trade file
 /// immediately. Returns `None` if there is no such suffix.
-fn original_reference(reference: &SettlementReference) -> Option<SettlementReference> {
+fn strip_reference_suffix(reference: &SettlementReference) -> Option<SettlementReference> {
     let (original, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
     original.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
 }
 
 impl SettlementGate {
     pub(crate) fn new(
-        rules: DayRules,
+        rules: SettlementRules,
         controls: &Arc<ControlLog>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         totals: DailyTotals,
     ) -> Arc<Self> {
         Arc::new(Self {
             rules: Mutex::new(Arc::new(rules)),
-            controls: Arc::clone(controls),
+            control_log: Arc::clone(controls),
             lookup: Arc::clone(lookup),
-            totals,
+            daily_totals: totals,
             references: Mutex::default(),
             guard_released: Notify::new(),
         })
     }
 
-    pub(crate) fn rules(&self) -> Arc<DayRules> {
+    pub(crate) fn rules(&self) -> Arc<SettlementRules> {
         Arc::clone(&self.rules.lock())
     }
 
-    pub(crate) fn set_rules(&self, rules: DayRules) {
+    pub(crate) fn set_rules(&self, rules: SettlementRules) {
         *self.rules.lock() = Arc::new(rules);
     }
 
     pub(crate) fn new_revision(&self) -> u64 {
-        self.controls.new_revision()
+        self.control_log.new_revision_id()
     }
 
-    pub(crate) fn references(&self) -> MutexGuard<'_, GateReferences> {
+    pub(crate) fn lock_reference_states(&self) -> MutexGuard<'_, ReferenceStates> {
         self.references.lock()
     }
 
     /// Returns a wrapper around `caller` that refuses any delivery above an approval threshold. The wrapper adds the
     /// deliveries to the daily totals under the references in `used`.
-    pub(crate) fn without_approval(
+    pub(crate) fn enforce_approval_thresholds(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         used: &[UsedReference],
     ) -> Arc<dyn Caller> {
         let (caller, rules) = (Arc::clone(caller), self.rules());
-        if rules.approval_above.is_empty() && rules.daily_approval_above.is_empty() {
+        if rules.approval_thresholds.is_empty() && rules.daily_approval_thresholds.is_empty() {
             return caller;
         }
-        Arc::new(UnapprovedCaller {
+        Arc::new(ApprovalEnforcingCaller {
             caller,
             gate: Arc::clone(self),
             references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
@@ -194,15 +194,15 @@ impl SettlementGate {
     /// instruction as in flight.
     pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
         let references: Vec<NoteId> = used.iter().map(|it| it.reference_id).collect();
-        let mut state = self.lock_when_unguarded(GuardKind::Claim, &references).await;
+        let mut state = self.lock_after_guards_released(GuardKind::QueueOrCancel, &references).await;
         self.add_guard(&mut state, GuardKind::InFlight, references)
     }
 
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
-    pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
-        let guard = self.add_guard(&mut self.references(), GuardKind::Claim, references);
+    pub(crate) async fn lock_references(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
+        let guard = self.add_guard(&mut self.lock_reference_states(), GuardKind::QueueOrCancel, references);
         if !is_injected(InjectedBug::InFlightPaymentIgnored) {
-            drop(self.lock_when_unguarded(GuardKind::InFlight, &guard.references).await);
+            drop(self.lock_after_guards_released(GuardKind::InFlight, &guard.references).await);
         }
         guard
     }
@@ -210,7 +210,9 @@ impl SettlementGate {
     /// Refuses an immediate instruction whose reference is queued at this desk. Also refuses a reference that is on
     /// hold, cancelled or awaiting approval at any desk, unless the instruction repeats an existing settlement.
     pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
-        if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.reference_id)) {
+        if let Some(queued) =
+            used.iter().find(|it| self.lock_reference_states().queued_references.contains(&it.reference_id))
+        {
             return Err(EngineError::ReferenceTaken(format!(
                 "{:?} belongs to a queued instruction, which settles automatically: see GET /v1/instructions",
                 queued.reference.as_str()
@@ -221,36 +223,38 @@ impl SettlementGate {
         }
         // Fetch the latest holds and cancellations. If that fails, report an unknown outcome, because an earlier
         // request may have settled the instruction.
-        self.controls.catch_up().await.map_err(outcome_unknown)?;
+        self.control_log.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
-            self.controls.names().expect_unblocked(&reference.party)?;
-            if self.stop_reason(reference).await?.is_some() && !is_injected(InjectedBug::ImmediateIgnoresStop) {
-                Box::pin(self.refuse_if_still_stopped(reference)).await?;
+            self.control_log.names().check_unblocked(&reference.party)?;
+            if self.blocking_reason(reference).await?.is_some()
+                && !is_injected(InjectedBug::ImmediateInstructionIgnoresHold)
+            {
+                Box::pin(self.refuse_if_still_blocked(reference)).await?;
             }
         }
-        Ok(self.totals.refresh(&self.rules()).await?)
+        Ok(self.daily_totals.refresh(&self.rules()).await?)
     }
 
-    async fn stop_reason(&self, used: &UsedReference) -> Result<Option<StopReason>, Problem> {
-        let is_cancelled = self.references().cancelled.contains_key(&used.reference_id);
+    async fn blocking_reason(&self, used: &UsedReference) -> Result<Option<BlockingReason>, Problem> {
+        let is_cancelled = self.lock_reference_states().pending_cancellations.contains_key(&used.reference_id);
         let stop = if is_cancelled {
-            Some(StopReason::Cancelled)
+            Some(BlockingReason::Cancelled)
         } else {
-            self.controls.read_chain(used.party, used.reference_id).await?.control.stop_reason(None)
+            self.control_log.read_control_chain(used.party, used.reference_id).await?.control.blocking_reason(None)
         };
-        Ok(stop.filter(|stop| !(used.is_trade_reference && *stop == StopReason::Cancelled)))
+        Ok(stop.filter(|stop| !(used.is_trade_reference && *stop == BlockingReason::Cancelled)))
     }
 
     /// Catches up with the ledger, then refuses the reference if it is still on hold, cancelled or awaiting approval.
     /// Catching up is necessary because the journal may be missing a recent release or settlement even while the desk's
     /// read lease is valid.
-    async fn refuse_if_still_stopped(&self, used: &UsedReference) -> Result<(), EngineError> {
-        self.controls.renew_lease().await.map_err(outcome_unknown)?;
-        let is_repeat = self.lookup.find_recorded(used.party, used.party, &used.reference).await?.is_some();
-        let Some(stop) = self.stop_reason(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
+    async fn refuse_if_still_blocked(&self, used: &UsedReference) -> Result<(), EngineError> {
+        self.control_log.renew_lease().await.map_err(outcome_unknown)?;
+        let is_repeat = self.lookup.find_for_own_party(used.party, used.party, &used.reference).await?.is_some();
+        let Some(stop) = self.blocking_reason(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
         let remedy = match stop {
-            StopReason::Cancelled => "a new instruction needs a new reference",
-            StopReason::Held | StopReason::Unapproved | StopReason::OtherTerms => {
+            BlockingReason::Cancelled => "a new instruction needs a new reference",
+            BlockingReason::Held | BlockingReason::Unapproved | BlockingReason::TermsConflict => {
                 "send it to POST /v1/instructions at a desk to see or change its state"
             }
         };
@@ -261,22 +265,26 @@ impl SettlementGate {
         )))
     }
 
-    async fn lock_when_unguarded(&self, kind: GuardKind, references: &[NoteId]) -> MutexGuard<'_, GateReferences> {
+    async fn lock_after_guards_released(
+        &self,
+        kind: GuardKind,
+        references: &[NoteId],
+    ) -> MutexGuard<'_, ReferenceStates> {
         loop {
-            let released = {
-                let state = self.references();
+            let release_notification = {
+                let state = self.lock_reference_states();
                 if !references.iter().any(|it| state.guard_counts.contains_key(&(*it, kind))) {
                     return state;
                 }
                 self.guard_released.notified()
             };
-            released.await;
+            release_notification.await;
         }
     }
 
     fn add_guard(
         self: &Arc<Self>,
-        state: &mut GateReferences,
+        state: &mut ReferenceStates,
         kind: GuardKind,
         references: Vec<NoteId>,
     ) -> ReferenceGuard {
@@ -288,16 +296,16 @@ impl SettlementGate {
 impl ReferenceGuard {
     /// Marks an in-flight instruction that passed [`SettlementGate::check`] as finished.
     pub(crate) fn finish(self, is_outcome_unknown: bool) {
-        self.references.iter().for_each(|it| self.gate.totals.release(*it, is_outcome_unknown));
+        self.references.iter().for_each(|it| self.gate.daily_totals.release(*it, is_outcome_unknown));
         if is_outcome_unknown {
-            self.gate.references().unresolved.extend(&self.references);
+            self.gate.lock_reference_states().in_doubt_references.extend(&self.references);
         }
     }
 }
 
 impl Drop for ReferenceGuard {
     fn drop(&mut self) {
-        let mut state = self.gate.references();
+        let mut state = self.gate.lock_reference_states();
         for reference in &self.references {
             if let Entry::Occupied(mut count) = state.guard_counts.entry((*reference, self.kind)) {
                 *count.get_mut() -= 1;

@@ -15,13 +15,13 @@ use crate::base::error::{EngineError, outcome_unknown};
 use crate::base::keyed::{EntryHandle, RefCountedMap};
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::view::Presenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
 use crate::settle::direct::DirectSender;
-use crate::settle::resolver::ProposalName;
+use crate::settle::resolver::ProposalLocator;
 
 /// How long an acceptance waits for its proposal, which may have been sent concurrently.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,21 +31,21 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Proposals {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
-    lookup: Arc<Lookup>,
-    direct: Arc<DirectSender>,
+    lookup: Arc<SettlementLookup>,
+    direct_sender: Arc<DirectSender>,
     presenter: Arc<Presenter>,
-    locks: RefCountedMap<Mutex<()>>,
+    terms_locks: RefCountedMap<Mutex<()>>,
 }
 
 impl Proposals {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         follower: &Arc<Follower>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         direct: &Arc<DirectSender>,
         presenter: &Arc<Presenter>,
     ) -> Arc<Self> {
@@ -55,18 +55,18 @@ impl Proposals {
             names: Arc::clone(names),
             follower: Arc::clone(follower),
             lookup: Arc::clone(lookup),
-            direct: Arc::clone(direct),
+            direct_sender: Arc::clone(direct),
             presenter: Arc::clone(presenter),
-            locks: RefCountedMap::default(),
+            terms_locks: RefCountedMap::default(),
         })
     }
 
     /// Returns the lock that the desk holds while it proposes, rejects or withdraws these terms.
     pub(crate) fn terms_lock(&self, terms: &TermsId) -> EntryHandle<'_, Mutex<()>> {
-        self.locks.acquire(*terms.as_bytes())
+        self.terms_locks.acquire(*terms.as_bytes())
     }
 
-    pub(crate) fn expiry(&self, expires_in: Duration) -> LogTime {
+    pub(crate) fn expiry_time(&self, expires_in: Duration) -> LogTime {
         self.client.now().plus_millis(saturating::millis(expires_in))
     }
 
@@ -81,12 +81,15 @@ impl Proposals {
         if record.status() != SettlementStatus::Open {
             // The proposal is no longer open. Catch up with the ledger and look it up again, because the same terms may
             // have been proposed a second time.
-            Box::pin(self.follower.until_current()).await?;
+            Box::pin(self.follower.wait_until_caught_up()).await?;
             record = Box::pin(self.find_by_terms(visibility, terms)).await?;
         }
-        expect_open(&record, party)?;
-        let all: Vec<LiveOutput> = record.allocations.iter().map(allocation_output).collect();
-        Ok(Proposal { terms: terms_of(&record), allocations: allocations_to_settle(&all, party, self.client.now()) })
+        check_proposal_open(&record, party)?;
+        let all_allocations: Vec<LiveOutput> = record.allocations.iter().map(allocation_output).collect();
+        Ok(Proposal {
+            terms: terms_of(&record),
+            allocations: allocations_to_settle(&all_allocations, party, self.client.now()),
+        })
     }
 
     async fn await_proposal(
@@ -96,8 +99,8 @@ impl Proposals {
         terms: &TermsId,
     ) -> Result<SettlementRecord, EngineError> {
         if self.names.is_followed(party) {
-            let awaited = self.follower.watch_proposal(terms);
-            let arrival = awaited.notified();
+            let proposal_watch = self.follower.watch_proposal(terms);
+            let arrival = proposal_watch.notified();
             if let Some(record) = self.journal.find_by_terms(*terms).await?.filter(|record| visibility.can_see(record))
             {
                 return Ok(record);
@@ -122,20 +125,20 @@ impl Proposals {
         record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
     }
 
-    pub(crate) async fn find_by_name(
+    pub(crate) async fn find_by_locator(
         &self,
         visibility: &Visibility,
-        name: &ProposalName,
+        locator: &ProposalLocator,
     ) -> Result<SettlementRecord, EngineError> {
-        let (party, reference) = match name {
-            ProposalName::Terms(terms) => return self.find_by_terms(visibility, terms).await,
-            ProposalName::Reference(party, reference) => (*party, reference),
+        let (party, reference) = match locator {
+            ProposalLocator::Terms(terms) => return self.find_by_terms(visibility, terms).await,
+            ProposalLocator::Reference(party, reference) => (*party, reference),
         };
         let record = self.lookup.find(party, reference).await?;
         let not_found_message = || {
             format!(
                 "{} has no proposal with the reference {:?}",
-                self.names.book().party_text(&party),
+                self.names.address_book().party_text(&party),
                 reference.as_str()
             )
         };
@@ -149,11 +152,11 @@ impl Proposals {
         &self,
         visibility: &Visibility,
         error: EngineError,
-        intended: Option<ProposalName>,
+        intended: Option<ProposalLocator>,
     ) -> EngineError {
         let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
-        let Ok(record) = self.find_by_name(visibility, &intended).await else { return error };
-        if let Some(Err(ended)) = record.legs.first().map(|leg| expect_open(&record, &leg.payer)) {
+        let Ok(record) = self.find_by_locator(visibility, &intended).await else { return error };
+        if let Some(Err(ended)) = record.legs.first().map(|leg| check_proposal_open(&record, &leg.payer)) {
             return ended;
         }
         let Ok(legs) = self.presenter.legs_text(&record.legs, record.event).await else { return error };
@@ -167,10 +170,10 @@ impl Proposals {
         visibility: &Visibility,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
-        name: &ProposalName,
+        locator: &ProposalLocator,
     ) -> Result<SettlementRecord, EngineError> {
-        self.follower.until_current().await?;
-        let proposal = self.find_by_name(visibility, name).await?;
+        self.follower.wait_until_caught_up().await?;
+        let proposal = self.find_by_locator(visibility, locator).await?;
         let (party, terms) = (signer.party(), terms_of(&proposal).id());
         let lock = self.terms_lock(&terms);
         let _guard = lock.lock().await;
@@ -181,10 +184,10 @@ impl Proposals {
             found => found?,
         };
         while !is_cancellation_complete(&record, &party, kind) {
-            let before = refunded_allocations(&record, &party, kind);
+            let before = allocations_to_refund(&record, &party, kind);
             record = self.refund_allocations(visibility, signer, kind, record).await?;
             let was_last = refundable_prefix(&before).len() == before.len();
-            if was_last || refunded_allocations(&record, &party, kind).len() >= before.len() {
+            if was_last || allocations_to_refund(&record, &party, kind).len() >= before.len() {
                 break;
             }
         }
@@ -202,7 +205,7 @@ impl Proposals {
     ) -> Result<SettlementRecord, EngineError> {
         let (party, terms) = (signer.party(), terms_of(&record).id());
         let transaction = add_cancellation(self.client.begin().await?, &party, kind, &record)?;
-        match self.direct.send(signer, transaction).await {
+        match self.direct_sender.send(signer, transaction).await {
             Ok(events) => {
                 let journal_record = self.journal.find_by_terms(terms).await?;
                 let from_events = || {
@@ -215,12 +218,12 @@ impl Proposals {
             // Another transaction spent an allocation first, so read the proposal again to check whether it is already
             // refunded.
             Err(error) if error.is_conflict() => {
-                self.follower.until_current().await?;
+                self.follower.wait_until_caught_up().await?;
                 let record = self.find_by_terms(visibility, &terms).await?;
                 if is_cancellation_complete(&record, &party, kind) {
                     Ok(record)
                 } else {
-                    expect_open(&record, &party).and(Err(error))
+                    check_proposal_open(&record, &party).and(Err(error))
                 }
             }
             Err(error) => Err(error),
@@ -235,8 +238,8 @@ pub(crate) fn add_cancellation(
     kind: EventKind,
     record: &SettlementRecord,
 ) -> Result<TransactionBuilder, EngineError> {
-    expect_open(record, party)?;
-    let allocations = refunded_allocations(record, party, kind);
+    check_proposal_open(record, party)?;
+    let allocations = allocations_to_refund(record, party, kind);
     let allocations = refundable_prefix(&allocations);
     if allocations.is_empty() {
         return Err(no_locked_funds_problem().into());
@@ -255,14 +258,14 @@ pub(crate) fn no_locked_funds_problem() -> Problem {
 
 /// Returns whether the party's rejection or withdrawal is already complete.
 pub(crate) fn is_cancellation_complete(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
-    record.event == kind && record.involves(party) && refunded_allocations(record, party, kind).is_empty()
+    record.event == kind && record.involves(party) && allocations_to_refund(record, party, kind).is_empty()
 }
 
-pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
+pub(crate) fn check_proposal_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
     let terms = || terms_of(record).id();
     match record.status() {
         _ if !record.involves(party) => Err(Problem::bad_request("party", "is not a party to these terms").into()),
-        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known_outcome()?),
+        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.check_outcome_known()?),
         SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
         ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => {
             Err(EngineError::ProposalEnded(format!("the proposal with terms {} is {}", terms(), ended.name())))
@@ -271,7 +274,7 @@ pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<()
 }
 
 /// Returns the allocations that a party's rejection or withdrawal refunds.
-fn refunded_allocations(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
+fn allocations_to_refund(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
     let returns = |(_, locked): &&(Origin, Allocation)| kind == EventKind::Rejected || locked.payer == *party;
     record.allocations.iter().filter(returns).map(allocation_output).collect()
 }

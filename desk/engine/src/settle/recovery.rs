@@ -18,39 +18,39 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
-use crate::history::names::Names;
-use crate::settle::strategies::Strategies;
+use crate::history::names::NameRegistry;
+use crate::settle::strategies::ContentionStrategies;
 
 /// The maximum number of outbox transactions that are resubmitted concurrently.
-const RESUBMISSIONS_MAX: usize = 64;
+const CONCURRENT_RESUBMISSIONS_MAX: usize = 64;
 /// The delay before a ledger request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a starting desk waits for any node to respond before it logs a troubleshooting hint.
-const WARN_AFTER: Duration = Duration::from_secs(5);
+const NO_RESPONSE_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// How often a starting desk logs its progress in catching up with the ledger.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The recovery steps that the engine runs before it accepts instructions.
 #[derive(Debug)]
-pub(crate) struct Recovery {
+pub(crate) struct StartupRecovery {
     client: Client,
     disk: Arc<dyn DeskDisk>,
     outbox: Outbox,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
-    strategies: Arc<Strategies>,
+    strategies: Arc<ContentionStrategies>,
 }
 
-impl Recovery {
+impl StartupRecovery {
     pub(crate) fn new(
         client: &Client,
         disk: &Arc<dyn DeskDisk>,
         outbox: &Outbox,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         follower: &Arc<Follower>,
-        strategies: &Arc<Strategies>,
+        strategies: &Arc<ContentionStrategies>,
     ) -> Self {
         Self {
             client: client.clone(),
@@ -73,18 +73,19 @@ impl Recovery {
         // the journal was built from. Verification is awaited separately, because catching up returns immediately if
         // the ledger is empty.
         self.catch_up().await;
-        self.follower.until_ledger_is_verified().await;
+        self.follower.wait_until_ledger_verified().await;
         let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::Journal)?;
-        let finished = if is_own_outbox { self.complete_outbox().await? } else { self.look_up_outcomes().await? };
+        let finished_transactions =
+            if is_own_outbox { self.complete_outbox().await? } else { self.look_up_outcomes().await? };
         self.catch_up().await;
-        for (transaction, _) in finished.iter().filter(|(_, is_pruned)| *is_pruned) {
+        for (transaction, _) in finished_transactions.iter().filter(|(_, is_pruned)| *is_pruned) {
             let (id, references) = (transaction.id(), references_of(transaction));
             tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction, or the desk has no key that may read it");
             self.journal.record_pruned_outcome(id, references).await.map_err(DeskFault::Journal)?;
         }
-        let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
-        let withdrawn = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
-        withdrawn.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
+        let ids: Vec<_> = finished_transactions.iter().map(|(transaction, _)| transaction.id()).collect();
+        let removal_result = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
+        removal_result.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
         if !is_own_outbox {
             self.journal.take_outbox_ownership().await.map_err(DeskFault::Journal)?;
         } else if !ids.is_empty() {
@@ -109,8 +110,12 @@ impl Recovery {
             // Stop waiting for an expired transaction if the desk has no permission to read its outcome. A re-signed
             // copy may have committed, so record the outcome as unavailable. The desk then queries the ledger before it
             // reuses the transaction's references.
-            let is_hidden = |sent: &SignedTransaction| now >= sent.valid_until() && self.is_unreadable(sent);
-            if outcomes.iter().all(|(sent, outcome)| outcome.is_definite() || is_pruned(outcome) || is_hidden(sent)) {
+            let is_expired_and_unreadable =
+                |sent: &SignedTransaction| now >= sent.valid_until() && self.is_outcome_unreadable(sent);
+            if outcomes
+                .iter()
+                .all(|(sent, outcome)| outcome.is_definite() || is_pruned(outcome) || is_expired_and_unreadable(sent))
+            {
                 return Ok(outcomes.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
             }
             sleep(RETRY_PAUSE).await;
@@ -130,8 +135,8 @@ impl Recovery {
                     // Record the outcome as unavailable. A private ledger withholds it if the signer's key is missing,
                     // retired or blocked.
                     Err(problem)
-                        if CredentialRefusal::from_problem(&problem) == Some(CredentialRefusal::Needed)
-                            || self.is_unreadable(&sent) =>
+                        if CredentialRefusal::from_problem(&problem) == Some(CredentialRefusal::Missing)
+                            || self.is_outcome_unreadable(&sent) =>
                     {
                         outcomes.push((sent, true));
                         continue 'kept;
@@ -153,7 +158,7 @@ impl Recovery {
 
     /// Returns whether the desk cannot read the transaction's outcome, because the ledger is private and the desk has
     /// no read access for any of the signers.
-    fn is_unreadable(&self, sent: &SignedTransaction) -> bool {
+    fn is_outcome_unreadable(&self, sent: &SignedTransaction) -> bool {
         self.client.is_known_private() && !signers_of(sent).iter().any(|party| self.client.can_read_for(party))
     }
 
@@ -166,20 +171,20 @@ impl Recovery {
         let resubmit = |sent: SignedTransaction| async move {
             drop(client.reauthorize(&sent, signers, client.submit(&sent).await).await);
         };
-        stream::iter(self.load_outbox().await?).for_each_concurrent(RESUBMISSIONS_MAX, resubmit).await;
+        stream::iter(self.load_outbox().await?).for_each_concurrent(CONCURRENT_RESUBMISSIONS_MAX, resubmit).await;
         Ok(())
     }
 
     async fn load_outbox(&self) -> Result<Vec<SignedTransaction>, DeskFault> {
         let outbox = self.outbox.clone();
-        let stored = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
-        stored.map_err(|fault| DeskFault::file(&fault.path, fault.source))
+        let load_result = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        load_result.map_err(|fault| DeskFault::file(&fault.path, fault.source))
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     async fn catch_up(&self) {
         let newest = loop {
-            match timeout(WARN_AFTER, self.client.position(Consistency::Linearizable)).await {
+            match timeout(NO_RESPONSE_WARNING_DELAY, self.client.position(Consistency::Linearizable)).await {
                 Ok(Ok(head)) => break head.batch,
                 // Retry without logging, because the task that follows the ledger already logs the failure.
                 Ok(Err(_problem)) => sleep(RETRY_PAUSE).await,
@@ -189,8 +194,8 @@ impl Recovery {
                 ),
             }
         };
-        while timeout(PROGRESS_INTERVAL, self.follower.until_reached(newest)).await.is_err() {
-            tracing::info!(batch = self.follower.reached_batch(), of = newest, "reading the ledger");
+        while timeout(PROGRESS_INTERVAL, self.follower.wait_for_batch(newest)).await.is_err() {
+            tracing::info!(batch = self.follower.last_written_batch(), of = newest, "reading the ledger");
         }
     }
 

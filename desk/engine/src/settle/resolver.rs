@@ -8,8 +8,8 @@ use proto::Problem;
 
 use super::swap::DeskSwap;
 use crate::base::error::{EngineError, parse_field};
-use crate::history::assets::Assets;
-use crate::history::names::Names;
+use crate::history::assets::AssetCache;
+use crate::history::names::NameRegistry;
 use crate::history::references::ReferenceResolver;
 use crate::model::instruction::{Instruction, InstructionAction, required_field};
 use crate::model::record::SettlementRecord;
@@ -24,14 +24,14 @@ pub(crate) struct Resolution {
 #[derive(Debug, Clone)]
 pub(crate) enum DeskOperation {
     /// A payment, issuance, proposal, acceptance or swap, with the reference that makes it idempotent.
-    Referenced(SettlementReference, Commitment),
+    WithReference(SettlementReference, LedgerAction),
     /// Refunds a proposal. The kind is [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
-    Cancel(EventKind, ProposalName),
+    Cancel(EventKind, ProposalLocator),
 }
 
 /// The ledger operation that an instruction performs under its reference.
 #[derive(Debug, Clone)]
-pub(crate) enum Commitment {
+pub(crate) enum LedgerAction {
     Pay(Leg),
     Issue(Leg),
     Propose(Terms, Duration),
@@ -40,7 +40,7 @@ pub(crate) enum Commitment {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum ProposalName {
+pub(crate) enum ProposalLocator {
     Terms(TermsId),
     Reference(Party, SettlementReference),
 }
@@ -49,13 +49,13 @@ pub(crate) enum ProposalName {
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
     pub(crate) is_dry_run: bool,
-    names: Arc<Names>,
-    assets: Arc<Assets>,
+    names: Arc<NameRegistry>,
+    assets: Arc<AssetCache>,
     references: ReferenceResolver,
 }
 
 impl Resolver {
-    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: ReferenceResolver) -> Arc<Self> {
+    pub(crate) fn new(names: &Arc<NameRegistry>, assets: &Arc<AssetCache>, references: ReferenceResolver) -> Arc<Self> {
         Arc::new(Self { is_dry_run: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
     }
 
@@ -75,61 +75,64 @@ impl Resolver {
             InstructionAction::Pay => {
                 instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
                 let (reference, receiver) =
-                    (self.reference(instruction, party).await?, self.counterparty(instruction, party)?);
-                DeskOperation::Referenced(
+                    (self.resolve_reference(instruction, party).await?, self.resolve_counterparty(instruction, party)?);
+                DeskOperation::WithReference(
                     reference,
-                    Commitment::Pay(self.leg("deliver", &instruction.deliver, party, receiver).await?),
+                    LedgerAction::Pay(self.resolve_leg("deliver", &instruction.deliver, party, receiver).await?),
                 )
             }
-            InstructionAction::Issue => DeskOperation::Referenced(
-                self.reference(instruction, party).await?,
-                self.issue(instruction, party).await?,
+            InstructionAction::Issue => DeskOperation::WithReference(
+                self.resolve_reference(instruction, party).await?,
+                self.resolve_issue(instruction, party).await?,
             ),
             InstructionAction::Propose => {
                 instruction.allow_only_fields(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
                 let (reference, [delivered, received]) =
-                    (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+                    (self.resolve_reference(instruction, party).await?, self.resolve_legs(instruction, party).await?);
                 let terms = Terms::referenced(vec![delivered, received], &party, &reference);
                 let terms = Terms { nonce: instruction.further.terms_nonce.unwrap_or(terms.nonce), ..terms };
-                DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
+                DeskOperation::WithReference(reference, LedgerAction::Propose(terms, instruction.expires_in()?))
             }
-            InstructionAction::Accept => DeskOperation::Referenced(
-                self.reference(instruction, party).await?,
-                Commitment::Accept(self.accepted_terms(instruction, party).await?),
+            InstructionAction::Accept => DeskOperation::WithReference(
+                self.resolve_reference(instruction, party).await?,
+                LedgerAction::Accept(self.resolve_terms_to_accept(instruction, party).await?),
             ),
             // Box the swap's large future, so that it does not increase the size of every payment's task.
-            InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
+            InstructionAction::Swap => Box::pin(self.resolve_swap(instruction, party)).await?,
             InstructionAction::Reject => {
-                DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
+                DeskOperation::Cancel(EventKind::Rejected, self.resolve_proposal(instruction, party).await?)
             }
             InstructionAction::Withdraw => {
-                DeskOperation::Cancel(EventKind::Withdrawn, self.proposal_name(instruction, party).await?)
+                DeskOperation::Cancel(EventKind::Withdrawn, self.resolve_proposal(instruction, party).await?)
             }
         };
         Ok(Resolution { party, operation })
     }
 
-    async fn reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
+    async fn resolve_reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
         let forms = instruction.reference()?;
         if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
-            return self.references.for_response([party, self.counterparty(instruction, party)?], &forms).await;
+            return self
+                .references
+                .resolve_for_response([party, self.resolve_counterparty(instruction, party)?], &forms)
+                .await;
         }
-        self.references.for_submission(party, &forms).await
+        self.references.resolve_for_submission(party, &forms).await
     }
 
-    async fn issue(&self, instruction: &Instruction, party: Party) -> Result<Commitment, Problem> {
+    async fn resolve_issue(&self, instruction: &Instruction, party: Party) -> Result<LedgerAction, Problem> {
         instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
         let receiver =
             instruction.counterparty.as_deref().map(|text| self.names.party("counterparty", text)).transpose()?;
-        let leg = self.leg("deliver", &instruction.deliver, party, receiver.unwrap_or(party)).await?;
+        let leg = self.resolve_leg("deliver", &instruction.deliver, party, receiver.unwrap_or(party)).await?;
         if leg.asset.issuer != party {
-            let issuer = self.names.book().party_text(&leg.asset.issuer);
+            let issuer = self.names.address_book().party_text(&leg.asset.issuer);
             return Err(Problem::bad_request("deliver", format!("only {issuer} can issue this asset")));
         }
-        Ok(Commitment::Issue(leg))
+        Ok(LedgerAction::Issue(leg))
     }
 
-    async fn swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
+    async fn resolve_swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
         instruction.allow_only_fields(&[
             "reference",
             "counterparty",
@@ -138,19 +141,19 @@ impl Resolver {
             "counterparty_reference",
         ])?;
         let (own_reference, [delivered, received]) =
-            (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+            (self.resolve_reference(instruction, party).await?, self.resolve_legs(instruction, party).await?);
         let counterparty_reference =
-            self.references.for_submission(received.payer, &instruction.counterparty_reference()?).await?;
+            self.references.resolve_for_submission(received.payer, &instruction.counterparty_reference()?).await?;
         let terms = Terms::referenced(vec![delivered, received], &party, &own_reference);
         let swap = DeskSwap::new(
             terms,
             [(party, own_reference.clone()), (received.payer, counterparty_reference)],
             &instruction.further,
         );
-        Ok(DeskOperation::Referenced(own_reference, Commitment::Swap(Box::new(swap))))
+        Ok(DeskOperation::WithReference(own_reference, LedgerAction::Swap(Box::new(swap))))
     }
 
-    async fn accepted_terms(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
+    async fn resolve_terms_to_accept(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
         if let Some(terms) = &instruction.terms {
             instruction.allow_only_fields(&["reference", "terms"])?;
             return parse_field("terms", terms);
@@ -162,46 +165,49 @@ impl Resolver {
             "receive",
             "counterparty_reference",
         ])?;
-        let [delivered, received] = self.legs(instruction, party).await?;
+        let [delivered, received] = self.resolve_legs(instruction, party).await?;
         let counterparty_reference =
-            self.references.stored_form(received.payer, &instruction.counterparty_reference()?).await?;
+            self.references.stored_spelling(received.payer, &instruction.counterparty_reference()?).await?;
         Ok(Terms::referenced(vec![received, delivered], &received.payer, &counterparty_reference).id())
     }
 
     /// Returns the proposer and reference that identify the proposal to accept, for an acceptance that has no `terms`
     /// field.
-    pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
+    pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalLocator> {
         let (proposer, forms) =
-            (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
-        Some(ProposalName::Reference(proposer, self.references.for_lookup(proposer, &forms).await.ok()?))
+            (self.resolve_counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
+        Some(ProposalLocator::Reference(
+            proposer,
+            self.references.resolve_for_lookup(proposer, &forms).await.ok()?,
+        ))
     }
 
-    async fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
+    async fn resolve_proposal(&self, instruction: &Instruction, party: Party) -> Result<ProposalLocator, Problem> {
         if let Some(terms) = &instruction.terms {
             instruction.allow_only_fields(&["terms"])?;
-            return Ok(ProposalName::Terms(parse_field("terms", terms)?));
+            return Ok(ProposalLocator::Terms(parse_field("terms", terms)?));
         }
         let proposer = if instruction.action == InstructionAction::Withdraw {
             instruction.allow_only_fields(&["reference"]).map(|()| party)?
         } else {
             instruction
                 .allow_only_fields(&["reference", "counterparty"])
-                .and_then(|()| self.counterparty(instruction, party))?
+                .and_then(|()| self.resolve_counterparty(instruction, party))?
         };
-        Ok(ProposalName::Reference(
+        Ok(ProposalLocator::Reference(
             proposer,
-            self.references.for_lookup(proposer, &instruction.reference()?).await?,
+            self.references.resolve_for_lookup(proposer, &instruction.reference()?).await?,
         ))
     }
 
     /// Resolves the leg that the party delivers and the leg that it receives, in that order.
-    async fn legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
-        let counterparty = self.counterparty(instruction, party)?;
-        let delivered = self.leg("deliver", &instruction.deliver, party, counterparty).await?;
-        Ok([delivered, self.leg("receive", &instruction.receive, counterparty, party).await?])
+    async fn resolve_legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
+        let counterparty = self.resolve_counterparty(instruction, party)?;
+        let delivered_leg = self.resolve_leg("deliver", &instruction.deliver, party, counterparty).await?;
+        Ok([delivered_leg, self.resolve_leg("receive", &instruction.receive, counterparty, party).await?])
     }
 
-    fn counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
+    fn resolve_counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
         let counterparty =
             self.names.party("counterparty", required_field("counterparty", instruction.counterparty.as_deref())?)?;
         if counterparty == party {
@@ -211,7 +217,13 @@ impl Resolver {
         }
     }
 
-    async fn leg(&self, field: &str, text: &Option<String>, payer: Party, receiver: Party) -> Result<Leg, Problem> {
+    async fn resolve_leg(
+        &self,
+        field: &str,
+        text: &Option<String>,
+        payer: Party,
+        receiver: Party,
+    ) -> Result<Leg, Problem> {
         let (asset, quantity) =
             self.assets.parse_amount(field, required_field(field, text.as_deref())?, self.is_dry_run).await?;
         Ok(Leg { payer, receiver, asset, quantity })
@@ -220,13 +232,13 @@ impl Resolver {
 
 /// Fails unless `record` shows that the party used `reference` for this same action, which makes the instruction a
 /// harmless repeat.
-pub(crate) fn expect_recorded_as(
+pub(crate) fn check_record_matches_action(
     record: &SettlementRecord,
     party: &Party,
     reference: &SettlementReference,
-    commitment: &Commitment,
+    action: &LedgerAction,
 ) -> Result<(), EngineError> {
-    if is_recorded_as(record, party, reference, commitment) {
+    if record_matches_action(record, party, reference, action) {
         return Ok(());
     }
     let detail = format!(
@@ -238,24 +250,24 @@ pub(crate) fn expect_recorded_as(
 }
 
 /// Returns whether `record` shows that the party used `reference` for this same action.
-pub(crate) fn is_recorded_as(
+pub(crate) fn record_matches_action(
     record: &SettlementRecord,
     party: &Party,
     reference: &SettlementReference,
-    commitment: &Commitment,
+    action: &LedgerAction,
 ) -> bool {
-    let (kind, is_same) = match commitment {
-        Commitment::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
-        Commitment::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
-        Commitment::Swap(swap) => return swap.has_settled_as(record),
+    let (kind, is_same) = match action {
+        LedgerAction::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
+        LedgerAction::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
+        LedgerAction::Swap(swap) => return swap.matches_settlement(record),
         // Also treat a proposal as a harmless resubmission if its trade has already settled, for example as a swap or
         // from a trade file.
-        Commitment::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
+        LedgerAction::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
             return record.is_initiated_by(party, reference)
                 || record.event_with_reference(party, reference) == Some(EventKind::Proposed);
         }
-        Commitment::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
-        Commitment::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
+        LedgerAction::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
+        LedgerAction::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
     };
     is_same && record.event_with_reference(party, reference) == Some(kind)
 }

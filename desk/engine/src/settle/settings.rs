@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::error::parse_field;
-use crate::history::assets::Assets;
-use crate::history::names::Names;
+use crate::history::assets::AssetCache;
+use crate::history::names::NameRegistry;
 use crate::model::calendar::BusinessDays;
 use crate::model::request::QUANTITY_MAX;
 use crate::model::visibility::Visibility;
@@ -68,26 +68,26 @@ pub struct CashTolerance {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct DayRules {
+pub(crate) struct SettlementRules {
     /// A counter that is incremented on every change, to identify the newer of two stored copies of the rules.
     pub(crate) revision: u64,
     pub(crate) business_days: BusinessDays,
-    pub(crate) daily_approval_above: BTreeMap<AssetType, Quantity>,
+    pub(crate) daily_approval_thresholds: BTreeMap<AssetType, Quantity>,
     /// The netting rate of each asset, as the administrator wrote it.
     pub(crate) netting_rates: BTreeMap<AssetType, String>,
-    pub(crate) approval_above: BTreeMap<AssetType, Quantity>,
+    pub(crate) approval_thresholds: BTreeMap<AssetType, Quantity>,
     pub(crate) tolerances: BTreeMap<(Party, AssetType), Quantity>,
     pub(crate) netting_groups: Vec<BTreeSet<Party>>,
 }
 
-impl DayRules {
+impl SettlementRules {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let BusinessDays { zone, closed_weekdays, holidays } = &self.business_days;
-        let format_1 = (zone.to_string(), &self.approval_above, &self.tolerances, &self.netting_groups);
+        let format_1 = (zone.to_string(), &self.approval_thresholds, &self.tolerances, &self.netting_groups);
         canonical_bytes(&(
             format_1,
             self.revision,
-            &self.daily_approval_above,
+            &self.daily_approval_thresholds,
             closed_weekdays,
             holidays,
             &self.netting_rates,
@@ -104,16 +104,16 @@ impl DayRules {
         Ok(Self {
             revision,
             business_days: days,
-            daily_approval_above,
+            daily_approval_thresholds: daily_approval_above,
             netting_rates,
-            approval_above,
+            approval_thresholds: approval_above,
             tolerances,
             netting_groups,
         })
     }
 
     pub(crate) fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.approval_above.get(asset).is_some_and(|limit| quantity > *limit)
+        self.approval_thresholds.get(asset).is_some_and(|limit| quantity > *limit)
     }
 
     pub(crate) fn needs_approval(&self, party: &Party, legs: &[Leg]) -> bool {
@@ -123,8 +123,8 @@ impl DayRules {
     pub(crate) async fn with_changes(
         &self,
         change: &DaySettings,
-        names: &Names,
-        assets: &Assets,
+        names: &NameRegistry,
+        assets: &AssetCache,
     ) -> Result<Self, Problem> {
         let mut rules = Self {
             revision: self.revision + 1,
@@ -132,8 +132,8 @@ impl DayRules {
             ..self.clone()
         };
         for (field, amounts, thresholds) in [
-            ("approval_above", &change.approval_above, &mut rules.approval_above),
-            ("daily_approval_above", &change.daily_approval_above, &mut rules.daily_approval_above),
+            ("approval_above", &change.approval_above, &mut rules.approval_thresholds),
+            ("daily_approval_above", &change.daily_approval_above, &mut rules.daily_approval_thresholds),
         ] {
             let Some(amounts) = check_length(field, amounts.as_deref())? else { continue };
             thresholds.clear();
@@ -173,24 +173,27 @@ impl DayRules {
     pub(crate) async fn to_settings(
         &self,
         visibility: &Visibility,
-        names: &Names,
-        assets: &Assets,
+        names: &NameRegistry,
+        assets: &AssetCache,
     ) -> Result<DaySettings, Problem> {
-        let (book, mut approval_above, mut tolerances) = (names.book(), Vec::new(), Vec::new());
-        for (asset, limit) in &self.approval_above {
+        let (book, mut approval_above, mut tolerances) = (names.address_book(), Vec::new(), Vec::new());
+        for (asset, limit) in &self.approval_thresholds {
             approval_above.push(assets.amount_text(asset, limit).await?);
         }
-        for ((party, asset), limit) in self.tolerances.iter().filter(|((party, _), _)| visibility.includes(party)) {
+        for ((party, asset), limit) in self.tolerances.iter().filter(|((party, _), _)| visibility.includes_party(party))
+        {
             let amount = assets.amount_text(asset, limit).await?;
             tolerances.push(CashTolerance { party: book.party_text(party), amount });
         }
-        let groups = self.netting_groups.iter().filter(|group| group.iter().any(|party| visibility.includes(party)));
+        let groups =
+            self.netting_groups.iter().filter(|group| group.iter().any(|party| visibility.includes_party(party)));
         let groups = groups.map(|group| group.iter().map(|party| book.party_text(party)).collect());
         let mut daily_approval_above = Vec::new();
-        for (asset, limit) in &self.daily_approval_above {
+        for (asset, limit) in &self.daily_approval_thresholds {
             daily_approval_above.push(assets.amount_text(asset, limit).await?);
         }
-        let closed = (0..).zip(WEEKDAYS).filter(|(number, _)| self.business_days.closed_weekdays.contains(number));
+        let closed_weekdays =
+            (0..).zip(WEEKDAYS).filter(|(number, _)| self.business_days.closed_weekdays.contains(number));
         let rates = self
             .netting_rates
             .iter()
@@ -198,7 +201,7 @@ impl DayRules {
         Ok(DaySettings {
             time_zone: Some(self.business_days.zone.to_string()),
             daily_approval_above: Some(daily_approval_above),
-            closed_weekdays: Some(closed.map(|(_, name)| name.to_owned()).collect()),
+            closed_weekdays: Some(closed_weekdays.map(|(_, name)| name.to_owned()).collect()),
             holidays: Some(self.business_days.holidays.iter().map(ToString::to_string).collect()),
             netting_rates: Some(rates.collect()),
             approval_above: Some(approval_above),
@@ -214,13 +217,13 @@ fn update_business_days(mut days: BusinessDays, change: &DaySettings) -> Result<
     }
     if let Some(names) = check_length("closed_weekdays", change.closed_weekdays.as_deref())? {
         let number = |name: &String| {
-            let unknown = || {
+            let unknown_weekday_message = || {
                 format!("has {}, which is not a weekday: use English names, such as Mon or Monday", quoted_text(name))
             };
             let weekday = name.trim().parse::<chrono::Weekday>().ok();
             weekday
                 .map(|it| it.num_days_from_monday())
-                .ok_or_else(|| Problem::bad_request("closed_weekdays", unknown()))
+                .ok_or_else(|| Problem::bad_request("closed_weekdays", unknown_weekday_message()))
         };
         days.closed_weekdays = names.iter().map(number).collect::<Result<_, _>>()?;
     }
@@ -250,14 +253,14 @@ fn reject_duplicate<T>(field: &str, text: &str, previous: Option<T>) -> Result<(
 
 /// Parses an amount that, unlike an instruction's amount, may be zero.
 pub(crate) async fn parse_non_negative_amount(
-    assets: &Assets,
+    assets: &AssetCache,
     field: &str,
     text: &str,
 ) -> Result<(AssetType, Quantity), Problem> {
-    if let Some(asset) = assets.asset_of_zero(text) {
+    if let Some(asset) = assets.asset_of_zero_amount(text) {
         return Ok((asset, Quantity::ZERO));
     }
-    assets.refresh(Some(text)).await?;
+    assets.refresh_asset_in_amount(Some(text)).await?;
     let (asset, quantity) = assets.amount(field, text).await?;
     match quantity <= QUANTITY_MAX {
         true => Ok((asset, quantity)),

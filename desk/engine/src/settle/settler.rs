@@ -23,14 +23,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::gate::UsedReference;
-use super::resolver::expect_recorded_as;
+use super::resolver::check_record_matches_action;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::base::keyed::RefCountedMap;
 use crate::base::recent_activity::RecentActivity;
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
+use crate::history::lookup::SettlementLookup;
+use crate::history::names::NameRegistry;
 use crate::history::view::{Presenter, SettlementView};
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
@@ -38,10 +38,10 @@ use crate::model::record::SettlementRecord;
 use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
 use crate::settle::direct::DirectSender;
 use crate::settle::gate::SettlementGate;
-use crate::settle::ordering::{InstructionOrder, OrderingKey, OrderingKeyUse, Ticket};
+use crate::settle::ordering::{InstructionSequencer, OrderingKey, OrderingKeyUse, OrderingTicket};
 use crate::settle::proposals::Proposals;
-use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
-use crate::settle::strategies::Strategies;
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
+use crate::settle::strategies::ContentionStrategies;
 
 pub(crate) use netting::NettingFailure;
 
@@ -74,22 +74,22 @@ impl PendingInstruction {
 #[derive(Debug)]
 pub struct Settler {
     client: Client,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     resolver: Arc<Resolver>,
-    decimals: Arc<DecimalsGuard>,
+    decimals_guard: Arc<DecimalsGuard>,
     gate: Arc<SettlementGate>,
     committer: Committer,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
     recent_activity: Arc<RecentActivity>,
-    permits: Arc<Semaphore>,
-    order: Arc<InstructionOrder>,
+    in_flight_permits: Arc<Semaphore>,
+    sequencer: Arc<InstructionSequencer>,
 }
 
 impl Settler {
     pub(crate) fn new(
         client: &Client,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         decimals: &Arc<DecimalsGuard>,
         gate: &Arc<SettlementGate>,
         committer: Committer,
@@ -100,14 +100,14 @@ impl Settler {
             client: client.clone(),
             names: Arc::clone(names),
             resolver: Arc::clone(decimals.resolver()),
-            decimals: Arc::clone(decimals),
+            decimals_guard: Arc::clone(decimals),
             gate: Arc::clone(gate),
             proposals: Arc::clone(&committer.proposals),
             committer,
             presenter: Arc::clone(presenter),
             recent_activity: Arc::clone(recent_activity),
-            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
-            order: Arc::default(),
+            in_flight_permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            sequencer: Arc::default(),
         })
     }
 
@@ -139,7 +139,7 @@ impl Settler {
         instruction: Instruction,
     ) -> Result<PendingInstruction, EngineError> {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = timeout_at(deadline, Arc::clone(&self.in_flight_permits).acquire_owned()).await;
         let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
         let (settler, ticket) = (Arc::clone(self), self.issue_ticket(&instruction));
         let task = seams::tasks::spawn(async move {
@@ -151,21 +151,21 @@ impl Settler {
 
     /// Whether any immediate instruction is in flight.
     pub(crate) fn is_busy(&self) -> bool {
-        self.permits.available_permits() < IN_FLIGHT_MAX
+        self.in_flight_permits.available_permits() < IN_FLIGHT_MAX
     }
 
     /// Returns whether the contention strategies configured for both assets support single-transaction swaps.
     pub(crate) fn can_swap(&self, assets: [AssetType; 2]) -> bool {
-        self.committer.strategies.check_swaps(assets).is_ok()
+        self.committer.strategies.check_swaps_supported(assets).is_ok()
     }
 
     /// Places an instruction behind the earlier instructions with the same references, and returns the ticket with
     /// which it waits for them. An unknown party name is ignored here, because it makes the instruction fail later.
-    fn issue_ticket(&self, instruction: &Instruction) -> Ticket {
-        let book = self.names.book();
+    fn issue_ticket(&self, instruction: &Instruction) -> OrderingTicket {
+        let book = self.names.address_book();
         let key = |party: Option<&String>, reference: Option<&String>, key_use| {
             let (reference, party) = (reference?, book.party(party?).ok()?);
-            Some((OrderingKey::reference(&party, reference), key_use))
+            Some((OrderingKey::from_reference(&party, reference), key_use))
         };
         let Instruction { action, party, reference, counterparty, counterparty_reference, .. } = instruction;
         let own_key = |key_use| key(Some(party), reference.as_ref(), key_use);
@@ -173,29 +173,33 @@ impl Settler {
             |key_use| key(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), key_use);
         let keys = match action {
             InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
-                [own_key(OrderingKeyUse::Begins), None]
+                [own_key(OrderingKeyUse::Introduces), None]
             }
-            InstructionAction::Swap => [own_key(OrderingKeyUse::Begins), counterparty_key(OrderingKeyUse::Begins)],
-            InstructionAction::Accept => [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::Begins)],
+            InstructionAction::Swap => {
+                [own_key(OrderingKeyUse::Introduces), counterparty_key(OrderingKeyUse::Introduces)]
+            }
+            InstructionAction::Accept => {
+                [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::Introduces)]
+            }
             InstructionAction::Reject => [counterparty_key(OrderingKeyUse::Cancels), None],
             InstructionAction::Withdraw => [own_key(OrderingKeyUse::Cancels), None],
         };
-        if is_injected(InjectedBug::ItemsOvertake) {
-            return Arc::<InstructionOrder>::default().issue_ticket([], terms_key_use(*action).is_some());
+        if is_injected(InjectedBug::SameReferenceItemsReordered) {
+            return Arc::<InstructionSequencer>::default().issue_ticket([], ordering_use_of_terms(*action).is_some());
         }
-        self.order.issue_ticket(keys.into_iter().flatten(), terms_key_use(*action).is_some())
+        self.sequencer.issue_ticket(keys.into_iter().flatten(), ordering_use_of_terms(*action).is_some())
     }
 
     /// Waits for earlier instructions with the same reference or terms. Even an instruction that will fail must wait,
     /// because later instructions wait only for their direct predecessor.
     async fn wait_for_predecessors(
         &self,
-        ticket: &mut Ticket,
+        ticket: &mut OrderingTicket,
         caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(), Problem> {
-        if let Some(key_use) = terms_key_use(instruction.action) {
-            ticket.register_terms(Box::pin(self.terms_of(instruction)).await, key_use).await;
+        if let Some(key_use) = ordering_use_of_terms(instruction.action) {
+            ticket.register_terms(Box::pin(self.resolve_terms_id(instruction)).await, key_use).await;
         }
         let Some(unknown) = ticket.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
             return Ok(());
@@ -206,13 +210,15 @@ impl Settler {
         ))
     }
 
-    async fn terms_of(&self, instruction: &Instruction) -> Option<TermsId> {
+    async fn resolve_terms_id(&self, instruction: &Instruction) -> Option<TermsId> {
         match &self.resolver.for_dry_run().resolve(instruction).await.ok()?.operation {
-            DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_) | Commitment::Swap(_)) => None,
-            DeskOperation::Referenced(_, Commitment::Propose(terms, _)) => Some(terms.id()),
-            DeskOperation::Referenced(_, Commitment::Accept(terms))
-            | DeskOperation::Cancel(_, ProposalName::Terms(terms)) => Some(*terms),
-            DeskOperation::Cancel(_, ProposalName::Reference(party, reference)) => {
+            DeskOperation::WithReference(_, LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Swap(_)) => {
+                None
+            }
+            DeskOperation::WithReference(_, LedgerAction::Propose(terms, _)) => Some(terms.id()),
+            DeskOperation::WithReference(_, LedgerAction::Accept(terms))
+            | DeskOperation::Cancel(_, ProposalLocator::Terms(terms)) => Some(*terms),
+            DeskOperation::Cancel(_, ProposalLocator::Reference(party, reference)) => {
                 self.committer.journal.find_by_reference(*party, reference).await.ok()??.terms
             }
         }
@@ -223,7 +229,7 @@ impl Settler {
         caller: &Arc<dyn Caller>,
         index: usize,
         instruction: &Instruction,
-        mut ticket: Ticket,
+        mut ticket: OrderingTicket,
     ) -> Result<SettlementView, EngineError> {
         let (recorded, started_at) = (caller.record_start(index, instruction), Instant::now());
         let wait_result = self.wait_for_predecessors(&mut ticket, caller, instruction).await;
@@ -232,7 +238,7 @@ impl Settler {
             Ok(()) => self.execute(caller, instruction).await,
             Err(problem) => Err(problem.into()),
         };
-        if result.as_ref().is_err_and(EngineError::is_unknown) {
+        if result.as_ref().is_err_and(EngineError::is_outcome_unknown) {
             ticket.mark_outcome_unknown(Arc::new(instruction.clone()), caller);
         }
         drop(ticket);
@@ -250,15 +256,19 @@ impl Settler {
         instruction: &Instruction,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.check_still_valid()?;
-        let resolution = match self.decimals.resolve(&*self.gate.without_approval(caller, &[]), instruction).await? {
-            ResolvedInstruction::Resolved(resolution) => resolution,
-            ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
-        };
-        let used = UsedReference::from_resolution(&**caller, &resolution, &instruction.further);
-        let guard = self.gate.register_in_flight(&used).await;
-        self.gate.check(&used).await?;
-        let result = self.submit(&*self.gate.without_approval(caller, &used), instruction, resolution).await;
-        guard.finish(result.as_ref().is_err_and(EngineError::is_unknown));
+        let resolution =
+            match self.decimals_guard.resolve(&*self.gate.enforce_approval_thresholds(caller, &[]), instruction).await?
+            {
+                ResolvedInstruction::Resolved(resolution) => resolution,
+                ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
+            };
+        let used_references = UsedReference::from_resolution(&**caller, &resolution, &instruction.further);
+        let guard = self.gate.register_in_flight(&used_references).await;
+        self.gate.check(&used_references).await?;
+        let result = self
+            .submit(&*self.gate.enforce_approval_thresholds(caller, &used_references), instruction, resolution)
+            .await;
+        guard.finish(result.as_ref().is_err_and(EngineError::is_outcome_unknown));
         result
     }
 
@@ -269,22 +279,25 @@ impl Settler {
         Resolution { party, operation }: Resolution,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         let signer = || {
-            caller.may_act_for(&party)?;
+            caller.check_may_act_for(&party)?;
             self.names.signer(&party)
         };
         let record = match operation {
-            DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
-                Box::pin(self.committer.swap_once(&self.names, caller, &swap)).await?
+            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => {
+                Box::pin(self.committer.swap_at_most_once(&self.names, caller, &swap)).await?
             }
-            DeskOperation::Referenced(reference, commitment) => {
+            DeskOperation::WithReference(reference, action) => {
                 let second = instruction.further.second_reference.as_ref();
-                match self.committer.commit_once(caller, &signer()?, reference, second, &commitment).await {
+                match self.committer.commit_at_most_once(caller, &signer()?, reference, second, &action).await {
                     Ok(record) => record,
                     Err(error) => {
-                        let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
-                        return Err(
-                            Box::pin(self.proposals.explain_mismatch(&caller.visibility(), error, intended)).await
-                        );
+                        let intended_proposal = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
+                        return Err(Box::pin(self.proposals.explain_mismatch(
+                            &caller.visibility(),
+                            error,
+                            intended_proposal,
+                        ))
+                        .await);
                     }
                 }
             }
@@ -298,10 +311,10 @@ impl Settler {
 
 /// Classifies an action as proposing, accepting or cancelling terms, which determines the earlier instructions that it
 /// must wait for. Returns `None` for payments, issuances and swaps.
-const fn terms_key_use(action: InstructionAction) -> Option<OrderingKeyUse> {
+const fn ordering_use_of_terms(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
-        InstructionAction::Propose => Some(OrderingKeyUse::Begins),
+        InstructionAction::Propose => Some(OrderingKeyUse::Introduces),
         InstructionAction::Accept => Some(OrderingKeyUse::Accepts),
         InstructionAction::Reject | InstructionAction::Withdraw => Some(OrderingKeyUse::Cancels),
     }
@@ -312,22 +325,22 @@ const fn terms_key_use(action: InstructionAction) -> Option<OrderingKeyUse> {
 pub(crate) struct Committer {
     journal: Arc<Journal>,
     follower: Arc<Follower>,
-    lookup: Arc<Lookup>,
+    lookup: Arc<SettlementLookup>,
     proposals: Arc<Proposals>,
-    strategies: Arc<Strategies>,
-    direct: Arc<DirectSender>,
+    strategies: Arc<ContentionStrategies>,
+    direct_sender: Arc<DirectSender>,
     presenter: Arc<Presenter>,
     /// Per-reference locks, so that only one instruction uses a reference at a time.
-    locks: RefCountedMap<Mutex<()>>,
+    reference_locks: RefCountedMap<Mutex<()>>,
 }
 
 impl Committer {
     pub(crate) fn new(
         journal: &Arc<Journal>,
         follower: &Arc<Follower>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         proposals: &Arc<Proposals>,
-        strategies: &Arc<Strategies>,
+        strategies: &Arc<ContentionStrategies>,
         direct: &Arc<DirectSender>,
         presenter: &Arc<Presenter>,
     ) -> Self {
@@ -337,33 +350,33 @@ impl Committer {
             lookup: Arc::clone(lookup),
             proposals: Arc::clone(proposals),
             strategies: Arc::clone(strategies),
-            direct: Arc::clone(direct),
+            direct_sender: Arc::clone(direct),
             presenter: Arc::clone(presenter),
-            locks: RefCountedMap::default(),
+            reference_locks: RefCountedMap::default(),
         }
     }
 
-    async fn commit_once(
+    async fn commit_at_most_once(
         &self,
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
         reference: SettlementReference,
-        second: Option<&SettlementReference>,
-        commitment: &Commitment,
+        second_reference: Option<&SettlementReference>,
+        action: &LedgerAction,
     ) -> Result<SettlementRecord, EngineError> {
         let party = signer.party();
-        let lock = self.locks.acquire(*NoteId::of_reference(&party, &reference).as_bytes());
+        let lock = self.reference_locks.acquire(*NoteId::of_reference(&party, &reference).as_bytes());
         let _guard = lock.lock().await;
-        let mut existing = self.lookup.find_recorded(party, party, &reference).await?;
+        let mut existing = self.lookup.find_for_own_party(party, party, &reference).await?;
         if existing.is_some() {
             // Catch up with the ledger and read the record again, because a proposal may no longer be open, or a
             // restore from backup may have undone the settlement.
-            Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
-            existing = self.lookup.find_recorded(party, party, &reference).await?;
+            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown)?;
+            existing = self.lookup.find_for_own_party(party, party, &reference).await?;
         }
         let record = match existing {
             Some(record) => record,
-            None => match self.commit(caller, signer, &reference, second, commitment).await {
+            None => match self.commit(caller, signer, &reference, second_reference, action).await {
                 Ok(()) => self
                     .journal
                     .find_by_reference(party, &reference)
@@ -377,7 +390,7 @@ impl Committer {
                 Err(error) => return Err(error),
             },
         };
-        expect_recorded_as(&record, &party, &reference, commitment)?;
+        check_record_matches_action(&record, &party, &reference, action)?;
         Ok(record)
     }
 
@@ -387,31 +400,31 @@ impl Committer {
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
         reference: &SettlementReference,
-        second: Option<&SettlementReference>,
-        commitment: &Commitment,
+        second_reference: Option<&SettlementReference>,
+        action: &LedgerAction,
     ) -> Result<(), EngineError> {
         let party = signer.party();
-        match commitment {
-            Commitment::Issue(leg) => {
-                caller.may_deliver(&party, &[*leg])?;
-                Box::pin(self.direct.issue(signer, leg, reference)).await
+        match action {
+            LedgerAction::Issue(leg) => {
+                caller.check_may_deliver(&party, &[*leg])?;
+                Box::pin(self.direct_sender.issue(signer, leg, reference)).await
             }
-            Commitment::Pay(leg) => {
+            LedgerAction::Pay(leg) => {
                 let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);
-                self.settle_with_strategy(caller, signer, payment, reference, second).await
+                self.settle_with_strategy(caller, signer, payment, reference, second_reference).await
             }
-            Commitment::Propose(terms, expires_in) => {
+            LedgerAction::Propose(terms, expires_in) => {
                 let lock = self.proposals.terms_lock(&terms.id());
                 let _guard = lock.lock().await;
                 let proposal =
-                    Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry(*expires_in) };
-                self.settle_with_strategy(caller, signer, proposal, reference, second).await
+                    Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry_time(*expires_in) };
+                self.settle_with_strategy(caller, signer, proposal, reference, second_reference).await
             }
-            Commitment::Accept(terms) => {
+            LedgerAction::Accept(terms) => {
                 let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, terms).await?;
-                self.settle_with_strategy(caller, signer, Request::Settle(proposal), reference, second).await
+                self.settle_with_strategy(caller, signer, Request::Settle(proposal), reference, second_reference).await
             }
-            Commitment::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_once`"),
+            LedgerAction::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_at_most_once`"),
         }
     }
 
@@ -421,22 +434,24 @@ impl Committer {
         signer: &Arc<dyn Signer>,
         request: Request,
         reference: &SettlementReference,
-        second: Option<&SettlementReference>,
+        second_reference: Option<&SettlementReference>,
     ) -> Result<(), EngineError> {
         let (party, Terms { legs, .. }) = (signer.party(), request.terms());
-        caller.may_deliver(&party, legs)?;
+        caller.check_may_deliver(&party, legs)?;
         let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
-        let settled = async {
+        let settlement = async {
             let strategy = self.strategies.get_or_open(signer, &paid).await?;
-            match second {
-                Some(second) => strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second.clone())),
+            match second_reference {
+                Some(second_reference) => {
+                    strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second_reference.clone()))
+                }
                 None => strategy.settle_as(request, reference.clone()),
             }
             .await
         };
-        match settled.await {
-            Ok(settled) => {
-                self.wait_until_journalled(settled.batch, settled.kept).await;
+        match settlement.await {
+            Ok(settlement) => {
+                self.wait_until_journalled(settlement.batch, settlement.kept).await;
                 Ok(())
             }
             Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
@@ -447,7 +462,7 @@ impl Committer {
     async fn wait_until_journalled(&self, batch: u64, outbox_entry: Kept) {
         // If this task is aborted, the entry must stay in the outbox so that the next process finds the transaction.
         let outbox_entry = ManuallyDrop::new(outbox_entry);
-        self.follower.until_reached(batch).await;
+        self.follower.wait_for_batch(batch).await;
         drop(ManuallyDrop::into_inner(outbox_entry));
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::holdings::{Merge, quantity_of, select_inputs};
+use client::holdings::{MergePlan, quantity_of, select_inputs};
 use client::strategy::Unsettled;
 use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
@@ -21,17 +21,17 @@ use ledger::{
 use proto::Problem;
 
 use crate::base::error::EngineError;
-use crate::history::assets::Assets;
+use crate::history::assets::AssetCache;
 use crate::history::follower::Follower;
-use crate::history::lookup::Lookup;
+use crate::history::lookup::SettlementLookup;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
-use crate::model::record::{SettlementRecord, time_text};
+use crate::model::record::{SettlementRecord, format_rfc3339};
 use crate::settle::decimals::DecimalsGuard;
-use crate::settle::direct::{description_conflict, require_committed, settlement_events};
+use crate::settle::direct::{description_conflict_error, require_committed, settlement_events};
 use crate::settle::proposals::{Proposals, add_cancellation};
-use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
+use crate::settle::resolver::{DeskOperation, LedgerAction, Resolution};
 
 pub use policies::PolicySignature;
 
@@ -56,10 +56,10 @@ pub struct PreparedInstruction {
 #[derive(Debug)]
 pub struct ExternalSigning {
     client: Client,
-    assets: Arc<Assets>,
-    decimals: Arc<DecimalsGuard>,
+    assets: Arc<AssetCache>,
+    decimals_guard: Arc<DecimalsGuard>,
     follower: Arc<Follower>,
-    lookup: Arc<Lookup>,
+    lookup: Arc<SettlementLookup>,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
 }
@@ -67,17 +67,17 @@ pub struct ExternalSigning {
 impl ExternalSigning {
     pub(crate) fn new(
         client: &Client,
-        assets: &Arc<Assets>,
+        assets: &Arc<AssetCache>,
         decimals: &Arc<DecimalsGuard>,
         follower: &Arc<Follower>,
-        lookup: &Arc<Lookup>,
+        lookup: &Arc<SettlementLookup>,
         proposals: &Arc<Proposals>,
         presenter: &Arc<Presenter>,
     ) -> Self {
         Self {
             client: client.clone(),
             assets: Arc::clone(assets),
-            decimals: Arc::clone(decimals),
+            decimals_guard: Arc::clone(decimals),
             follower: Arc::clone(follower),
             lookup: Arc::clone(lookup),
             proposals: Arc::clone(proposals),
@@ -95,8 +95,8 @@ impl ExternalSigning {
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<PreparedInstruction, EngineError> {
-        let (seen_head, mut merges) = (self.decimals.head_if_asset_unused(instruction).await?, Vec::new());
-        let mut transaction = self.build(caller, instruction, &mut merges).await?;
+        let (seen_head, mut merges) = (self.decimals_guard.head_if_asset_unused(instruction).await?, Vec::new());
+        let mut transaction = self.build_transaction(caller, instruction, &mut merges).await?;
         if seen_head.is_some() {
             let body = Body { seen_head, ..transaction.body().clone() };
             transaction = Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?;
@@ -104,27 +104,29 @@ impl ExternalSigning {
         Ok(PreparedInstruction { merges, transaction })
     }
 
-    async fn build(
+    async fn build_transaction(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
         merges: &mut Vec<Prepared>,
     ) -> Result<Prepared, EngineError> {
-        let Resolution { party, operation } = self.decimals.resolver().resolve(instruction).await?;
-        caller.may_act_for(&party)?;
-        self.decimals.names().expect_readable(&party)?;
-        let (reference, commitment) = match operation {
-            DeskOperation::Referenced(reference, commitment) => (reference, commitment),
+        let Resolution { party, operation } = self.decimals_guard.resolver().resolve(instruction).await?;
+        caller.check_may_act_for(&party)?;
+        self.decimals_guard.names().check_readable(&party)?;
+        let (reference, action) = match operation {
+            DeskOperation::WithReference(reference, action) => (reference, action),
             DeskOperation::Cancel(kind, name) => {
-                let (record, transaction) =
-                    (self.proposals.find_by_name(&caller.visibility(), &name).await?, self.begin().await?);
+                let (record, transaction) = (
+                    self.proposals.find_by_locator(&caller.visibility(), &name).await?,
+                    self.begin_transaction().await?,
+                );
                 return Ok(add_cancellation(transaction, &party, kind, &record)?.prepare()?);
             }
         };
-        self.expect_unused(party, &reference).await?;
-        let mut transaction = self.begin().await?;
-        match commitment {
-            Commitment::Pay(Leg { receiver: to, asset, quantity, .. }) => {
+        self.check_reference_unused(party, &reference).await?;
+        let mut transaction = self.begin_transaction().await?;
+        match action {
+            LedgerAction::Pay(Leg { receiver: to, asset, quantity, .. }) => {
                 let (positions, limits) = (
                     spendable_positions(&self.client.all_holdings(&party).await?, &asset),
                     transaction.context().limits,
@@ -135,21 +137,21 @@ impl ExternalSigning {
                     let command = Command::Transfer { asset, from: party, to, quantity };
                     return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
                 }
-                self.expect_funds(&positions, asset, quantity).await?;
+                self.check_sufficient_funds(&positions, asset, quantity).await?;
                 add_inputs(&mut transaction, positions, quantity, limits.inputs_max, merges)?;
                 transaction.transfer(party, to, asset, quantity);
             }
-            Commitment::Swap(_) => {
+            LedgerAction::Swap(_) => {
                 let reason = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
                     counterparty";
                 return Err(Problem::bad_request("action", reason).into());
             }
-            Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
-            Commitment::Propose(terms, expires_in) => {
-                self.fund(&mut transaction, &party, terms.legs.iter(), 0, merges).await?;
-                transaction.propose(&terms, 0, self.proposals.expiry(expires_in));
+            LedgerAction::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
+            LedgerAction::Propose(terms, expires_in) => {
+                self.add_funding_inputs(&mut transaction, &party, terms.legs.iter(), 0, merges).await?;
+                transaction.propose(&terms, 0, self.proposals.expiry_time(expires_in));
             }
-            Commitment::Accept(terms) => {
+            LedgerAction::Accept(terms) => {
                 let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, &terms).await?;
                 let is_funded = |leg: u16| {
                     proposal
@@ -159,7 +161,8 @@ impl ExternalSigning {
                 };
                 let open: Vec<&Leg> =
                     (0..).zip(&proposal.terms.legs).filter(|(leg, _)| !is_funded(*leg)).map(|(_, leg)| leg).collect();
-                self.fund(&mut transaction, &party, open.into_iter(), proposal.allocations.len(), merges).await?;
+                self.add_funding_inputs(&mut transaction, &party, open.into_iter(), proposal.allocations.len(), merges)
+                    .await?;
                 transaction.settle(&proposal.terms, &proposal.allocations);
             }
         }
@@ -172,8 +175,8 @@ impl ExternalSigning {
     /// Fails if the asset already has a description or no node responds.
     pub async fn prepare_description(&self, description: AssetDescription) -> Result<Prepared, EngineError> {
         match self.client.description(&description.asset, Consistency::Linearizable).await? {
-            Some(existing) => Err(description_conflict(&existing)),
-            None => Ok(self.begin().await?.describe(description).prepare()?),
+            Some(existing) => Err(description_conflict_error(&existing)),
+            None => Ok(self.begin_transaction().await?.describe(description).prepare()?),
         }
     }
 
@@ -216,22 +219,22 @@ impl ExternalSigning {
     /// Fails if the transaction is rejected or its outcome is unknown.
     pub async fn submit(&self, prepared: Prepared) -> Result<(u64, Vec<SettlementRecord>), EngineError> {
         let body = prepared.body().clone();
-        self.decimals.check_decimals_unchanged(&prepared).await?;
+        self.decimals_guard.check_decimals_unchanged(&prepared).await?;
         let outcome = self.client.submit(&prepared.finish()?).await;
         if outcome.is_valid_for_too_long() {
             let validity_max = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
-            return Err(EngineError::ValidTooLong(format!(
+            return Err(EngineError::ValidityTooLong(format!(
                 "the transaction is valid until {}, but the ledger now accepts only transactions that expire within \
                  {}: prepare it again, and sign the new body",
-                time_text(body.valid_until),
+                format_rfc3339(body.valid_until),
                 humantime::format_duration(validity_max)
             )));
         }
         let (record, batch) = require_committed(outcome)?;
         if body.notes.iter().any(|note| matches!(note, ledger::Note::Description(_))) {
-            self.assets.expire();
+            self.assets.invalidate_missing_descriptions();
         }
-        self.follower.until_reached(batch).await;
+        self.follower.wait_for_batch(batch).await;
         let settlements = settlement_events(&record, batch, &body).into_iter();
         Ok((
             batch,
@@ -239,7 +242,7 @@ impl ExternalSigning {
         ))
     }
 
-    async fn begin(&self) -> Result<TransactionBuilder, Problem> {
+    async fn begin_transaction(&self) -> Result<TransactionBuilder, Problem> {
         // An externally signed transaction cannot be rebuilt, so fetch the latest validity limit.
         self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
@@ -247,7 +250,7 @@ impl ExternalSigning {
         Ok(TransactionBuilder::new(Context { valid_until, ..context }))
     }
 
-    async fn expect_unused(&self, party: Party, reference: &SettlementReference) -> Result<(), EngineError> {
+    async fn check_reference_unused(&self, party: Party, reference: &SettlementReference) -> Result<(), EngineError> {
         let Some(record) = self.lookup.find(party, reference).await? else { return Ok(()) };
         let (status, transaction) = (record.status().name(), record.transaction);
         Err(EngineError::ReferenceTaken(format!(
@@ -257,7 +260,7 @@ impl ExternalSigning {
     }
 
     /// Adds the party's largest positions as inputs until they cover its payments in `legs`.
-    async fn fund(
+    async fn add_funding_inputs(
         &self,
         transaction: &mut TransactionBuilder,
         party: &Party,
@@ -267,14 +270,14 @@ impl ExternalSigning {
     ) -> Result<(), EngineError> {
         let mut needs = BTreeMap::<AssetType, i128>::new();
         for leg in legs.filter(|leg| leg.payer == *party) {
-            let needed = needs.entry(leg.asset).or_default();
-            *needed = needed.saturating_add(leg.quantity.minor_units());
+            let needed_units = needs.entry(leg.asset).or_default();
+            *needed_units = needed_units.saturating_add(leg.quantity.minor_units());
         }
         let holdings = self.client.all_holdings(party).await?;
         let mut inputs_left = transaction.context().limits.inputs_max.saturating_sub(other_inputs);
         while let Some((asset, required)) = needs.pop_first() {
             let (positions, required) = (spendable_positions(&holdings, &asset), Quantity::new(required));
-            self.expect_funds(&positions, asset, required).await?;
+            self.check_sufficient_funds(&positions, asset, required).await?;
             // Reserve one input for each asset that still has to be funded.
             inputs_left -=
                 add_inputs(transaction, positions, required, inputs_left.saturating_sub(needs.len()), merges)?;
@@ -282,7 +285,7 @@ impl ExternalSigning {
         Ok(())
     }
 
-    async fn expect_funds(
+    async fn check_sufficient_funds(
         &self,
         positions: &[LiveOutput],
         asset: AssetType,
@@ -337,7 +340,7 @@ fn add_inputs(
             return Err(Unsettled::Shortage(Shortage::Fragmented { wanted: required, inputs_max }).into());
         }
         let (merge, mut builder) = (
-            Merge::plan(positions.iter().copied(), required, context.limits.inputs_max),
+            MergePlan::plan(positions.iter().copied(), required, context.limits.inputs_max),
             TransactionBuilder::new(context),
         );
         merge.add_to(&mut builder);

@@ -11,9 +11,9 @@ use ledger::{AssetType, Party, SettlementReference, Terms};
 use proto::Problem;
 
 use crate::base::error::EngineError;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::caller::Caller;
-use crate::model::instruction::FurtherReferences;
+use crate::model::instruction::AdditionalReferences;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
 /// A resolved single-transaction swap, with its terms, parties and references.
@@ -31,11 +31,11 @@ impl DeskSwap {
     pub(crate) fn new(
         terms: Terms,
         [(party, own_reference), (counterparty, counterparty_reference)]: [(Party, SettlementReference); 2],
-        further: &FurtherReferences,
+        further: &AdditionalReferences,
     ) -> Self {
         let mut references = vec![(party, own_reference)];
         references.extend(further.second_reference.clone().map(|second| (party, second)));
-        if !is_injected(InjectedBug::SwapHasOneReference) {
+        if !is_injected(InjectedBug::SwapOmitsCounterpartyReference) {
             references.push((counterparty, counterparty_reference));
             references.extend(further.counterparty_second_reference.clone().map(|second| (counterparty, second)));
         }
@@ -49,12 +49,12 @@ impl DeskSwap {
 
     /// Fails if either party's delivery exceeds the caller's limits.
     pub(crate) fn check_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
-        Ok(self.parties.iter().try_for_each(|party| caller.may_deliver(party, &self.terms.legs))?)
+        Ok(self.parties.iter().try_for_each(|party| caller.check_may_deliver(party, &self.terms.legs))?)
     }
 
     /// Returns whether `record` settled this trade under the same references. The counterparty may have sent the swap,
     /// or the trade may have settled as a proposal and an acceptance.
-    pub(crate) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
+    pub(crate) fn matches_settlement(&self, record: &SettlementRecord) -> bool {
         record.status() == SettlementStatus::Settled
             && record.has_legs(&self.terms.legs)
             && self.references.iter().all(|(party, reference)| record.event_with_reference(party, reference).is_some())
@@ -62,20 +62,20 @@ impl DeskSwap {
 
     /// Returns the existing settlement if this swap has already settled. `records` contains the existing record, if
     /// any, for each of the swap's references, in order. Fails if a reference was used for something else.
-    pub(crate) fn find_repeat(
+    pub(crate) fn find_existing_settlement(
         &self,
-        names: &Names,
+        names: &NameRegistry,
         records: Vec<Option<SettlementRecord>>,
     ) -> Result<Option<SettlementRecord>, EngineError> {
         let mut refusal = None;
         for ((party, reference), record) in self.references.iter().zip(records) {
             let Some(record) = record else { continue };
-            if self.has_settled_as(&record) {
+            if self.matches_settlement(&record) {
                 return Ok(Some(record));
             }
             let usage = match record.status() {
                 _ if !record.has_legs(&self.terms.legs) => "another instruction",
-                SettlementStatus::Unknown => return Ok(record.expect_known_outcome().map(|()| None)?),
+                SettlementStatus::Unknown => return Ok(record.check_outcome_known().map(|()| None)?),
                 SettlementStatus::Open => "an open proposal of this trade, which `accept` settles",
                 SettlementStatus::Settled => "this trade, which has settled with other references",
                 SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
@@ -83,7 +83,7 @@ impl DeskSwap {
                 }
             };
             let (name, reference, transaction) =
-                (names.book().party_text(party), reference.as_str(), record.transaction);
+                (names.address_book().party_text(party), reference.as_str(), record.transaction);
             refusal.get_or_insert(format!(
                 "{name}'s reference {reference:?} is already used for {usage}: see transaction {transaction}"
             ));
@@ -95,7 +95,7 @@ impl DeskSwap {
 /// Returns the signers of a swap's party and counterparty. Fails unless the desk has both keys and the caller may act
 /// for both parties.
 pub(crate) fn swap_signers(
-    names: &Names,
+    names: &NameRegistry,
     caller: &dyn Caller,
     [party, counterparty]: [Party; 2],
 ) -> Result<[Arc<dyn Signer>; 2], EngineError> {
@@ -106,12 +106,12 @@ pub(crate) fn swap_signers(
         )
     };
     let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(with_advice(&missing.detail())));
-    caller.may_act_for(&party)?;
+    caller.check_may_act_for(&party)?;
     // Look up both keys before checking the caller's permission for the counterparty, because granting that permission
     // would not help if a key is missing.
     let signers = [signer(&party)?, signer(&counterparty)?];
-    caller.may_act_for(&counterparty).map_err(|refusal| Problem {
-        message: with_advice(&format!("{}, {}", refusal.message, names.book().party_text(&counterparty))),
+    caller.check_may_act_for(&counterparty).map_err(|refusal| Problem {
+        message: with_advice(&format!("{}, {}", refusal.message, names.address_book().party_text(&counterparty))),
         ..refusal
     })?;
     Ok(signers)

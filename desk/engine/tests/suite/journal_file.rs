@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use client::testkit::LocalLedger;
 use desk_engine::{
-    DeskFault, DeskLocations, Engine, EngineOptions, GapCause, InstructionAction, KeyDirectory, LocalDisk, ReadEvents,
-    ReadRequest, ReaderPosition, StrategyChoice, back_up,
+    DeskFault, DeskLocations, Engine, EngineOptions, EventStreamItem, GapCause, InstructionAction, JournalCursor,
+    KeyDirectory, LocalDisk, ReadRequest, StrategyChoice, back_up,
 };
 use rusqlite::Connection;
 
@@ -19,7 +19,7 @@ use crate::seams_only::settle;
 const TABLES_OF_FORMAT_1: [&str; 5] = ["events", "given", "forgotten", "counted", "followed"];
 
 /// Runs an engine on a data directory until `work` completes.
-fn run<T>(ledger: &LocalLedger, directory: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
+fn run_engine<T>(ledger: &LocalLedger, directory: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
     run_with_keys(ledger, directory, &directory.join("keys"), work)
 }
 
@@ -36,14 +36,14 @@ fn run_with_keys<T>(
             keys: Arc::new(KeyDirectory(keys.to_owned())),
             address_book: directory.join("address-book.toml"),
             strategies: StrategyChoice { default_strategy: "serial".parse().unwrap(), by_asset: Vec::new() },
-            new_journal: false,
+            rebuild_journal: false,
         };
         let engine = Engine::open(ledger.client(), options)?;
-        let early = engine.reader().page(ReadRequest::default(), false, 1).await;
+        let early = engine.event_reader().read_page(ReadRequest::default(), false, 1).await;
         assert_eq!(early.unwrap_err().kind, client::ProblemKind::Starting);
         tokio::select! {
             fault = seams::tasks::spawn(Arc::clone(&engine).run()) => Err(fault.unwrap()),
-            () = engine.until_started() => Ok(work(&engine).await),
+            () = engine.wait_until_started() => Ok(work(&engine).await),
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -55,8 +55,8 @@ async fn issue(engine: &Engine, reference: &str) -> String {
     settle(engine, InstructionAction::Issue, reference, "1 USD@alice").await.unwrap()
 }
 
-async fn references(engine: &Engine) -> Vec<String> {
-    let page = engine.reader().page(ReadRequest::default(), false, 1_000).await.unwrap();
+async fn journal_references(engine: &Engine) -> Vec<String> {
+    let page = engine.event_reader().read_page(ReadRequest::default(), false, 1_000).await.unwrap();
     page.records.iter().map(|record| record.references[0].1.to_string()).collect()
 }
 
@@ -72,7 +72,7 @@ fn a_backup_of_a_running_desk_is_complete_and_private_and_catches_up_when_restor
     let back_up_to = |target: &Path| back_up(&directory, DeskLocations::default(), target, &|_, _| ());
     let later = run_with_keys(&ledger, &directory, &keys, async |engine| {
         issue(engine, "A").await;
-        DeskLocations { keys: Some(keys.clone()), ..DeskLocations::default() }.record_in(&directory).unwrap();
+        DeskLocations { key_directory: Some(keys.clone()), ..DeskLocations::default() }.record_in(&directory).unwrap();
         fs::write(directory.join("remarks.txt"), "ours").unwrap();
         assert_eq!(back_up_to(&copy).unwrap().keys, 1);
         issue(engine, "B").await
@@ -87,7 +87,8 @@ fn a_backup_of_a_running_desk_is_complete_and_private_and_catches_up_when_restor
         assert!(back_up_to(target).unwrap_err().to_string().contains(expected_error), "{target:?}");
     }
     assert!(back_up_to(&root.path().join("stopped")).unwrap().batch > 0);
-    let restored = run(&ledger, &copy, async |engine| (references(engine).await, issue(engine, "B").await));
+    let restored =
+        run_engine(&ledger, &copy, async |engine| (journal_references(engine).await, issue(engine, "B").await));
     assert_eq!(restored.unwrap(), (vec!["A".to_owned(), "B".to_owned()], later.unwrap()));
 }
 
@@ -96,7 +97,7 @@ fn the_journal_can_be_copied_and_read_by_another_connection() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let (journal, copy) = (root.path().join("journal.sqlite"), root.path().join("copy.sqlite"));
     let count = |connection: &Connection| connection.query_row("SELECT count(*) FROM events", [], |row| row.get(0));
-    let reader = run(&ledger, root.path(), async |engine| {
+    let reader = run_engine(&ledger, root.path(), async |engine| {
         issue(engine, "A").await;
         let reader = Connection::open(&journal).unwrap();
         reader.execute_batch("BEGIN").unwrap();
@@ -104,7 +105,7 @@ fn the_journal_can_be_copied_and_read_by_another_connection() {
         issue(engine, "B").await;
         reader
     });
-    assert_eq!(run(&ledger, root.path(), references).unwrap(), ["A", "B"]);
+    assert_eq!(run_engine(&ledger, root.path(), journal_references).unwrap(), ["A", "B"]);
     fs::copy(&journal, &copy).unwrap();
     drop(reader);
     assert!(count(&Connection::open(&copy).unwrap()).is_ok());
@@ -114,8 +115,8 @@ fn the_journal_can_be_copied_and_read_by_another_connection() {
 fn a_new_journal_is_suggested_only_for_corruption() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let journal = root.path().join("journal.sqlite");
-    let refusal = || run(&ledger, root.path(), async |_| ()).unwrap_err().to_string();
-    run(&ledger, root.path(), async |engine| issue(engine, "A").await).unwrap();
+    let refusal = || run_engine(&ledger, root.path(), async |_| ()).unwrap_err().to_string();
+    run_engine(&ledger, root.path(), async |engine| issue(engine, "A").await).unwrap();
     let other = Connection::open(&journal).unwrap();
     other.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; DELETE FROM counted").unwrap();
     let locked = refusal();
@@ -131,17 +132,17 @@ fn a_new_journal_is_suggested_only_for_corruption() {
 }
 
 #[test]
-fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
+fn a_restored_journal_is_refused_if_a_newer_journals_write_ahead_log_remains() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let [directory, old, log] = ["desk", "old", "log"].map(|name| root.path().join(name));
-    let first = run(&ledger, &directory, async |engine| {
+    let first = run_engine(&ledger, &directory, async |engine| {
         issue(engine, "first").await;
         back_up(&directory, DeskLocations::default(), &old, &|_, _| ()).unwrap();
         for number in 0..100 {
             issue(engine, &format!("{number:0100}")).await;
         }
     });
-    let second = run(&ledger, &directory, async |engine| {
+    let second = run_engine(&ledger, &directory, async |engine| {
         issue(engine, "last").await;
         fs::copy(directory.join("journal.sqlite-wal"), &log).unwrap();
     });
@@ -151,10 +152,10 @@ fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
     #[expect(clippy::disallowed_types, reason = "the real disk")]
     fs::File::open(directory.join("journal.sqlite-wal")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     fs::copy(old.join("journal.sqlite"), directory.join("journal.sqlite")).unwrap();
-    let refused = run(&ledger, &directory, references).unwrap_err().to_string();
+    let refused = run_engine(&ledger, &directory, journal_references).unwrap_err().to_string();
     assert!(refused.contains("-wal") && !refused.contains("--new-journal"), "{refused}");
     fs::remove_file(directory.join("journal.sqlite-wal")).unwrap();
-    assert_eq!(run(&ledger, &directory, references).unwrap().len(), 102);
+    assert_eq!(run_engine(&ledger, &directory, journal_references).unwrap().len(), 102);
 }
 
 /// Downgrades a journal to format 1 by dropping the tables that format 2 added.
@@ -173,7 +174,7 @@ fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pr
     for is_pruned in [false, true] {
         let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
         let [directory, elsewhere] = ["desk", "other"].map(|name| root.path().join(name));
-        let first = run(&ledger, &directory, async |engine| {
+        let first = run_engine(&ledger, &directory, async |engine| {
             issue(engine, "A").await;
             let first = engine.journal().last_position().await.unwrap().unwrap();
             issue(engine, "B").await;
@@ -183,37 +184,38 @@ fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pr
         if is_pruned {
             ledger.prune_history();
         }
-        let read = run(&ledger, &directory, async |engine| {
+        let read = run_engine(&ledger, &directory, async |engine| {
             let request =
-                ReadRequest { after: Some(ReaderPosition::Untagged(first.unwrap())), ..ReadRequest::default() };
-            let mut cursor = engine.reader().events(request).await.unwrap();
+                ReadRequest { after_cursor: Some(JournalCursor::Untagged(first.unwrap())), ..ReadRequest::default() };
+            let mut cursor = engine.event_reader().events(request).await.unwrap();
             let records = loop {
                 match cursor.next().await.unwrap() {
-                    ReadEvents::Events(records) => break records,
-                    ReadEvents::Gap(gap) => assert_eq!((gap.cause, is_pruned), (GapCause::NotRecorded, true)),
+                    EventStreamItem::Events(records) => break records,
+                    EventStreamItem::Gap(gap) => assert_eq!((gap.cause, is_pruned), (GapCause::NotRecorded, true)),
                 }
             };
             let alice = engine.names().create_party("alice").unwrap();
             (records[0].references[0].1.to_string(), engine.follower().has_complete_history(&alice, u64::MAX))
         });
         assert_eq!(read.unwrap(), ("B".to_owned(), !is_pruned));
-        run(&ledger, &directory, async |engine| engine.journal().assume_history_complete().await.unwrap()).unwrap();
-        assert!(run(&ledger, &directory, async |engine| engine.journal().gaps().is_empty()).unwrap());
+        run_engine(&ledger, &directory, async |engine| engine.journal().assume_history_complete().await.unwrap())
+            .unwrap();
+        assert!(run_engine(&ledger, &directory, async |engine| engine.journal().gaps().is_empty()).unwrap());
 
         // The journal records no incarnation, and the ledger has pruned the head that the journal last saw. The desk
         // can therefore recognise its ledger only by an unspent output of the journal's last event.
         let other = LocalLedger::new("desk");
         for (ledger, other_desk_directory, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
             downgrade_to_format_1(&directory);
-            let other_desk = run(ledger, &elsewhere.join(other_desk_directory), async |engine| {
+            let other_desk = run_engine(ledger, &elsewhere.join(other_desk_directory), async |engine| {
                 for number in 0..12 {
                     issue(engine, &number.to_string()).await;
                 }
             });
             other_desk.unwrap();
             ledger.prune_history();
-            let started = run(ledger, &directory, references);
-            assert!(is_same || matches!(started, Err(DeskFault::UncheckedLedger { .. })), "{started:?}");
+            let started = run_engine(ledger, &directory, journal_references);
+            assert!(is_same || matches!(started, Err(DeskFault::LedgerUnverifiable { .. })), "{started:?}");
             assert_eq!(started.is_ok(), is_same);
         }
     }

@@ -14,7 +14,7 @@ use crate::seams_only::run_with_client;
 
 /// The simulated network latency. With the clock paused, only round trips advance it, so elapsed time counts the
 /// sequential round trips.
-const ROUND_TRIP: Duration = Duration::from_millis(100);
+const ROUND_TRIP_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct DelayedNode(Arc<LocalNode>);
@@ -22,7 +22,7 @@ struct DelayedNode(Arc<LocalNode>);
 impl Interceptor for DelayedNode {
     fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
         let response = call(&*self.0);
-        sleep(ROUND_TRIP).then(|()| response).boxed()
+        sleep(ROUND_TRIP_TIME).then(|()| response).boxed()
     }
 
     fn supports(method: &str) -> bool {
@@ -67,7 +67,7 @@ fn a_listing_of_unsolicited_assets_takes_a_few_round_trips() {
     run_with_client(client, &MemoryDisk::default(), async |engine| {
         let (records, started) = (Vec::from_iter((0..300).map(issue_of_new_asset)), Instant::now());
         assert_eq!(engine.presenter().views(&records, None).await.unwrap().len(), 300);
-        let round_trips = started.elapsed().as_millis() / ROUND_TRIP.as_millis();
+        let round_trips = started.elapsed().as_millis() / ROUND_TRIP_TIME.as_millis();
         assert!(round_trips <= 3, "{round_trips}");
     });
 }

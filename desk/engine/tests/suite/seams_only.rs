@@ -9,8 +9,8 @@ use bytes::Bytes;
 use client::testkit::{LocalLedger, Mishap};
 use client::{Client, Key, Signer};
 use desk_engine::{
-    Caller, DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyOwner,
-    KeyService, LineStatus, MemoryDisk, StrategyChoice,
+    Caller, DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyService,
+    LineStatus, MemoryDisk, StrategyChoice, UnrestrictedCaller,
 };
 use futures::{TryStreamExt, stream};
 use ledger::Party;
@@ -27,7 +27,7 @@ impl KeyService for SingleKeyService {
     }
 
     fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        Err(DeskFault::Settings("there is one key".to_owned()))
+        Err(DeskFault::InvalidSettings("there is one key".to_owned()))
     }
 }
 
@@ -52,12 +52,12 @@ pub(crate) fn run_with_client<T>(
             keys: Arc::new(SingleKeyService),
             address_book: "/dev/null/address-book.toml".into(),
             strategies: StrategyChoice { default_strategy: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
-            new_journal: false,
+            rebuild_journal: false,
         };
         let engine = Engine::open(client(), options).unwrap();
         tokio::select! {
             fault = seams::tasks::spawn(Arc::clone(&engine).run()) => panic!("{fault:?}"),
-            () = engine.until_started() => work(&engine).await,
+            () = engine.wait_until_started() => work(&engine).await,
         }
     };
     let with_timeout = async { tokio::time::timeout(Duration::from_secs(600), Box::pin(process)).await };
@@ -82,9 +82,9 @@ pub(crate) async fn settle(
         counterparty_reference: None,
         terms: None,
         earlier_references: Vec::new(),
-        further: desk_engine::FurtherReferences::default(),
+        further: desk_engine::AdditionalReferences::default(),
     };
-    Ok(engine.settler().settle(Arc::new(KeyOwner), 0, instruction).await?.transaction)
+    Ok(engine.settler().settle(Arc::new(UnrestrictedCaller), 0, instruction).await?.transaction)
 }
 
 async fn free_balances(engine: &Engine, party: &Party) -> Vec<String> {
@@ -96,12 +96,12 @@ fn an_engine_reopened_on_an_in_memory_disk_does_not_pay_a_repeated_reference_twi
     let (ledger, disk) = (LocalLedger::new("desk"), MemoryDisk::default());
     let bob = Key::from_seed([2; 32]).party();
     let (paid, batch) = run_process(&ledger, &disk, async |engine| {
-        engine.names().update_book(|book| book.name_party("bob", bob)).unwrap();
-        engine.names().update_book(|book| book.name_asset(book.asset("USD@alice")?)).unwrap();
+        engine.names().update_address_book(|book| book.name_party("bob", bob)).unwrap();
+        engine.names().update_address_book(|book| book.name_asset(book.asset("USD@alice")?)).unwrap();
         settle(engine, InstructionAction::Issue, "funds", "100 USD").await.unwrap();
         let paid = settle(engine, InstructionAction::Pay, "P", "10 USD").await.unwrap();
         settle(engine, InstructionAction::Pay, "Q", "1 USD").await.unwrap();
-        (paid, engine.follower().reached_batch())
+        (paid, engine.follower().last_written_batch())
     });
     // Prune the ledger, so that the response can only come from the desk's disk.
     ledger.prune_before(batch);
@@ -111,7 +111,7 @@ fn an_engine_reopened_on_an_in_memory_disk_does_not_pay_a_repeated_reference_twi
         assert!(matches!(other, Err(EngineError::ReferenceTaken(_))), "{other:?}");
 
         let file = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(TRADE_FILE))])).await.unwrap();
-        let run = engine.files().run(Arc::new(KeyOwner), file, FileOptions::default()).await.unwrap();
+        let run = engine.files().run(Arc::new(UnrestrictedCaller), file, FileOptions::default()).await.unwrap();
         let reports: Vec<_> = run.reports.try_collect().await.unwrap();
         assert_eq!((reports.len(), reports[0].status), (1, LineStatus::Settled), "{reports:?}");
         assert_eq!(reports[0].settlement.as_ref().unwrap().transaction, paid);
@@ -126,7 +126,7 @@ fn later_instructions_in_a_request_do_not_overtake_one_with_an_unknown_outcome()
     let client = || ledger.client_builder().node(node.clone()).connect().unwrap();
     run_with_client(client, &disk, async |engine| {
         settle(engine, InstructionAction::Issue, "first use", "1 USD@alice").await.unwrap();
-        let request: Arc<dyn Caller> = Arc::new(KeyOwner);
+        let request: Arc<dyn Caller> = Arc::new(UnrestrictedCaller);
         let issue = async |reference: &str, amount: &str| {
             let instruction = Instruction {
                 action: InstructionAction::Issue,
@@ -139,18 +139,21 @@ fn later_instructions_in_a_request_do_not_overtake_one_with_an_unknown_outcome()
                 counterparty_reference: None,
                 terms: None,
                 earlier_references: Vec::new(),
-                further: desk_engine::FurtherReferences::default(),
+                further: desk_engine::AdditionalReferences::default(),
             };
             engine.settler().begin(Arc::clone(&request), 0, instruction).await.unwrap()
         };
         node.plan(vec![Mishap::LoseRequest; 10_000]);
         let (first, waiting) = (issue("R", "10").await, issue("R", "200").await);
-        assert!(first.result().await.unwrap_err().is_unknown() && waiting.result().await.unwrap_err().is_unknown());
+        assert!(
+            first.result().await.unwrap_err().is_outcome_unknown()
+                && waiting.result().await.unwrap_err().is_outcome_unknown()
+        );
         // Wait until the desk has given up on the first instruction.
         tokio::time::sleep(Duration::from_secs(300)).await;
         node.forget_plans();
         let later = issue("R", "3000").await.result().await.unwrap_err();
-        assert!(later.is_unknown() && later.detail().contains("an earlier instruction"), "{later}");
+        assert!(later.is_outcome_unknown() && later.detail().contains("an earlier instruction"), "{later}");
         issue("other", "40000").await.result().await.unwrap();
         issue("R", "10").await.result().await.unwrap();
         assert!(matches!(issue("R", "200").await.result().await, Err(EngineError::ReferenceTaken(_))));

@@ -8,7 +8,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-const ACCOUNTS: usize = 5;
+const ACCOUNT_COUNT: usize = 5;
 
 fn payment(from: usize, to: usize, amount: u128) -> WeightedTrade {
     WeightedTrade { legs: vec![Movement { from, to, amount }], weight: u64::try_from(amount).unwrap_or(u64::MAX) }
@@ -20,7 +20,7 @@ fn resolve(gridlock: &Gridlock, trades_max: usize) -> Resolution {
 
 /// Returns the total weight of the trades whose indices are in `set`, or `None` if settling them overdraws an account.
 /// This check shares no code with the solver.
-fn weight_of(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
+fn feasible_weight(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
     let legs = || set.iter().flat_map(|index| &gridlock.trades[*index].legs);
     let is_covered = |(account, balance): (usize, &u128)| {
         let received: u128 = legs().filter(|leg| leg.to == account).map(|leg| leg.amount).sum();
@@ -30,27 +30,31 @@ fn weight_of(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
     gridlock.balances.iter().enumerate().all(is_covered).then_some(weight)
 }
 
-fn gross_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
+fn gross_settlement_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
     let (mut settled, count) = (Vec::new(), gridlock.trades.len());
     for index in (0..count).cycle().take(count * count) {
         let more = [settled.as_slice(), &[index]].concat();
-        if !settled.contains(&index) && more.len() <= trades_max && weight_of(gridlock, &more).is_some() {
+        if !settled.contains(&index) && more.len() <= trades_max && feasible_weight(gridlock, &more).is_some() {
             settled = more;
         }
     }
-    weight_of(gridlock, &settled).unwrap()
+    feasible_weight(gridlock, &settled).unwrap()
 }
 
 fn best_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
     let count = gridlock.trades.len();
     let sets = (0..1_u32 << count).map(|bits| (0..count).filter(|index| bits >> index & 1 == 1).collect::<Vec<_>>());
-    sets.filter(|set| set.len() <= trades_max).filter_map(|set| weight_of(gridlock, &set)).max().unwrap()
+    sets.filter(|set| set.len() <= trades_max).filter_map(|set| feasible_weight(gridlock, &set)).max().unwrap()
 }
 
-fn gridlocks(amounts: impl Strategy<Value = u128> + Clone) -> impl Strategy<Value = Gridlock> {
-    let leg = (0..ACCOUNTS, 0..ACCOUNTS, amounts.clone()).prop_map(|(from, to, amount)| Movement { from, to, amount });
+fn arbitrary_gridlocks(amounts: impl Strategy<Value = u128> + Clone) -> impl Strategy<Value = Gridlock> {
+    let leg = (0..ACCOUNT_COUNT, 0..ACCOUNT_COUNT, amounts.clone()).prop_map(|(from, to, amount)| Movement {
+        from,
+        to,
+        amount,
+    });
     let trade = (vec(leg, 1..=2), 0..1_000_u64).prop_map(|(legs, weight)| WeightedTrade { legs, weight });
-    (vec(prop_oneof![Just(0), amounts], ACCOUNTS), vec(trade, 0..=10))
+    (vec(prop_oneof![Just(0), amounts], ACCOUNT_COUNT), vec(trade, 0..=10))
         .prop_map(|(balances, trades)| Gridlock { balances, trades })
 }
 
@@ -61,30 +65,30 @@ fn extreme_amounts() -> impl Strategy<Value = u128> + Clone {
 
 proptest! {
     #[test]
-    fn a_small_gridlock_is_solved_optimally(gridlock in gridlocks(1..30_u128), trades_max in 0..16_usize) {
+    fn a_small_gridlock_is_solved_optimally(gridlock in arbitrary_gridlocks(1..30_u128), trades_max in 0..16_usize) {
         let resolution = resolve(&gridlock, trades_max);
-        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(feasible_weight(&gridlock, &resolution.trades), Some(resolution.weight));
         prop_assert_eq!(resolution.weight, best_weight(&gridlock, trades_max));
     }
 
     #[test]
-    fn amounts_beyond_floating_point_overdraw_nothing(gridlock in gridlocks(extreme_amounts())) {
+    fn amounts_beyond_floating_point_overdraw_nothing(gridlock in arbitrary_gridlocks(extreme_amounts())) {
         let resolution = resolve(&gridlock, usize::MAX);
-        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(feasible_weight(&gridlock, &resolution.trades), Some(resolution.weight));
         prop_assert_eq!(resolution.weight, best_weight(&gridlock, usize::MAX));
     }
 
     #[test]
-    fn the_result_is_never_worse_than_gross_settlement_for_any_budget(gridlock in gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
-        let resolution = gridlock.resolve(Budget { work, trades_max }, &|| false);
-        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
-        prop_assert_eq!(resolution.gross_weight, gross_weight(&gridlock, trades_max));
+    fn the_result_is_never_worse_than_gross_settlement_for_any_budget(gridlock in arbitrary_gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
+        let resolution = gridlock.resolve(Budget { steps_max: work, trades_max }, &|| false);
+        prop_assert_eq!(feasible_weight(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(resolution.gross_weight, gross_settlement_weight(&gridlock, trades_max));
         prop_assert!(resolution.weight >= resolution.gross_weight && resolution.trades.len() <= trades_max);
     }
 }
 
 /// Generates `count` pseudo-random payments between accounts with an index below `accounts`.
-fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
+fn random_payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
     let mut rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut below = |bound: usize| usize::try_from(rng.next_u32()).unwrap() % bound;
     let mut next = || {
@@ -98,8 +102,8 @@ fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
 fn a_long_cycle_is_found_among_thousands_of_other_trades() {
     let cycle = (0..200).map(|step| payment(1_000 + step, 1_000 + (step + 1) % 200, 5_000_000));
     let gridlock =
-        Gridlock { balances: vec![0; 1_200], trades: payments(3_000, 1_000).into_iter().chain(cycle).collect() };
-    let resolution = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+        Gridlock { balances: vec![0; 1_200], trades: random_payments(3_000, 1_000).into_iter().chain(cycle).collect() };
+    let resolution = gridlock.resolve(Budget { steps_max: 10_000_000, trades_max: 256 }, &|| false);
     assert!((3_000..3_200).all(|index| resolution.trades.contains(&index)));
     assert_eq!(resolve(&Gridlock { trades: gridlock.trades[3_000..].to_vec(), ..gridlock }, 199).trades, [0; 0]);
 }
@@ -108,7 +112,7 @@ fn a_long_cycle_is_found_among_thousands_of_other_trades() {
 fn a_chain_in_the_wrong_order_settles_as_far_as_the_limit_allows() {
     let trades = (0..1_000).rev().map(|step| payment(step, step + 1, 7)).collect();
     let gridlock = Gridlock { balances: [vec![7], vec![0; 1_000]].concat(), trades };
-    let resolution = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+    let resolution = gridlock.resolve(Budget { steps_max: 10_000_000, trades_max: 256 }, &|| false);
     assert_eq!(resolution.trades, (744..1_000).collect::<Vec<_>>());
 }
 
@@ -122,14 +126,14 @@ fn sums_beyond_128_bits_are_exact() {
 }
 
 #[test]
-fn the_same_budget_gives_the_same_set_and_an_interruption_ends_the_search() {
-    let gridlock = Gridlock { balances: vec![1_000; 10], trades: payments(200, 10) };
-    let budget = Budget { work: 20_000_000, trades_max: 256 };
+fn the_search_is_deterministic_for_a_given_budget_and_can_be_interrupted() {
+    let gridlock = Gridlock { balances: vec![1_000; 10], trades: random_payments(200, 10) };
+    let budget = Budget { steps_max: 20_000_000, trades_max: 256 };
     let resolution = gridlock.resolve(budget, &|| false);
     assert!(resolution.weight > resolution.gross_weight);
     assert_eq!(gridlock.resolve(budget, &|| false), resolution);
     let poll_count = Cell::new(0);
     let interrupted =
-        gridlock.resolve(Budget { work: u64::MAX, ..budget }, &|| poll_count.replace(poll_count.get() + 1) >= 3);
-    assert!(poll_count.get() <= 5 && weight_of(&gridlock, &interrupted.trades).is_some());
+        gridlock.resolve(Budget { steps_max: u64::MAX, ..budget }, &|| poll_count.replace(poll_count.get() + 1) >= 3);
+    assert!(poll_count.get() <= 5 && feasible_weight(&gridlock, &interrupted.trades).is_some());
 }

@@ -2,12 +2,12 @@
 
 use quick_xml::escape::escape;
 
-use super::instruction::{COMMON_ID, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS};
-use super::messages::{CANCELLATION, IsoMessage};
+use super::instruction::{COMMON_ID_PATH, FACE_AMOUNT_PATH, MOVEMENT_TYPE_PATH, PAYMENT_TYPE_PATH, TOKEN_UNITS_PATH};
+use super::messages::{CANCELLATION_ROOT_ELEMENT, IsoMessage};
 use crate::date::CalendarDay;
-use crate::line::WrittenAmount;
-use crate::mapping::ReadingReport;
-use crate::outcome::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference};
+use crate::line::TextAmount;
+use crate::mapping::InterpretationReport;
+use crate::outcome::{LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason};
 
 /// The maximum length of an id, in characters (ISO 20022 type `Max35Text`).
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
@@ -24,47 +24,49 @@ pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// Returns the start of an XML response file. A file with several messages gets a non-standard `Messages` root element.
 /// The report of which elements were read is written as an XML comment, because ISO 20022 has no field for it.
-pub(crate) fn response_prologue(messages: u64, reading: Option<&ReadingReport>) -> String {
+pub(crate) fn response_prologue(message_count: u64, reading: Option<&InterpretationReport>) -> String {
     let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
-    let root = if messages == 1 { "" } else { "<Messages>\n" };
+    let root = if message_count == 1 { "" } else { "<Messages>\n" };
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{comment}{root}")
 }
 
-pub(crate) const fn response_epilogue(messages: u64) -> &'static str {
-    if messages == 1 { "" } else { "</Messages>\n" }
+pub(crate) const fn response_epilogue(message_count: u64) -> &'static str {
+    if message_count == 1 { "" } else { "</Messages>\n" }
 }
 
 impl IsoMessage {
     /// Returns the response to this message as a `Document` element on one line.
-    pub(crate) fn response(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
-        let (version, body) = match outcome.status == LineStatus::Settled && self.name != CANCELLATION {
-            true => ("025.001.11", wrap_in_path("SctiesSttlmTxConf", &self.confirmation(outcome, today))),
-            false => ("024.001.12", wrap_in_path("SctiesSttlmTxStsAdvc", &self.status_advice(outcome))),
+    pub(crate) fn response_xml(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
+        let (version, body) = match outcome.status == LineStatus::Settled && self.name != CANCELLATION_ROOT_ELEMENT {
+            true => ("025.001.11", wrap_in_path("SctiesSttlmTxConf", &self.confirmation_xml(outcome, today))),
+            false => ("024.001.12", wrap_in_path("SctiesSttlmTxStsAdvc", &self.status_advice_xml(outcome))),
         };
         format!("<Document xmlns=\"urn:iso:std:iso:20022:tech:xsd:sese.{version}\">{body}</Document>\n")
     }
 
-    fn status_advice(&self, outcome: &LineOutcome) -> String {
+    fn status_advice_xml(&self, outcome: &LineOutcome) -> String {
         let detail = outcome.code.map_or_else(|| outcome.detail.clone(), |code| format!("{code} {}", outcome.detail));
         let detail = text_element("AddtlRsnInf", &truncate_middle(&detail), REASON_CHARACTERS_MAX);
         let reason = |path, code| wrap_in_path(path, &(wrap_in_path("Cd/Cd", code) + &detail));
-        let accepted = wrap_in_path("PrcgSts/AckdAccptd/NoSpcfdRsn", "NORE");
+        let accepted_status = wrap_in_path("PrcgSts/AckdAccptd/NoSpcfdRsn", "NORE");
         let (unmatched, pending) =
             (|code| reason("MtchgSts/Umtchd/Rsn", code), |code| reason("SttlmSts/Pdg/Rsn", code));
-        let by_direction =
-            |delivering, receiving| if self.text_at(MOVEMENT) == Some("DELI") { delivering } else { receiving };
+        let by_direction = |delivering, receiving| {
+            if self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI") { delivering } else { receiving }
+        };
         let code_of = |difference| match difference {
             TradeDifference::Counterparty => "ICAG",
-            TradeDifference::Payment => "FRAP",
+            TradeDifference::PaymentType => "FRAP",
             TradeDifference::Direction => "DELN",
-            TradeDifference::GivenAsset => by_direction("DSEC", "NCRR"),
+            TradeDifference::DeliveredAsset => by_direction("DSEC", "NCRR"),
             TradeDifference::ReceivedAsset => by_direction("NCRR", "DSEC"),
-            TradeDifference::GivenQuantity => by_direction("DQUA", "DMON"),
+            TradeDifference::DeliveredQuantity => by_direction("DQUA", "DMON"),
             TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
             TradeDifference::BothQuantities | TradeDifference::QuantityKind => "DQUA",
             TradeDifference::Date => "DDAT",
         };
-        let identification = wrap_in_path("TxId", &(self.owner_id() + &self.copy_element(COMMON_ID, "CmonId")));
+        let identification =
+            wrap_in_path("TxId", &(self.owner_transaction_id_element() + &self.copy_element(COMMON_ID_PATH, "CmonId")));
         let proprietary = |code: &str| {
             wrap_in_path(
                 "PrcgSts/Prtry",
@@ -72,12 +74,12 @@ impl IsoMessage {
                     + &wrap_in_path("PrtryRsn", &detail)),
             )
         };
-        if self.name == CANCELLATION && outcome.settled.is_some() {
+        if self.name == CANCELLATION_ROOT_ELEMENT && outcome.settled_amounts.is_some() {
             // Respond with `DSET`, the sese.027 code for denying a cancellation because the instruction has already
             // settled.
             return identification + &proprietary("DSET");
         }
-        if self.name == CANCELLATION
+        if self.name == CANCELLATION_ROOT_ELEMENT
             && outcome.status == LineStatus::Failed
             && !outcome.is_outcome_unknown
             && outcome.reason.is_none()
@@ -86,23 +88,24 @@ impl IsoMessage {
             // status advice would report the instruction itself as rejected, although it can still settle.
             return wrap_in_path("TxId/AcctOwnrTxId", "NONREF") + &reason("PrcgSts/Rjctd/Rsn", "OTHR");
         }
-        if let Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty: is_counterpartys }) = outcome.queued
+        if let Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty: is_counterpartys }) =
+            outcome.queued_outcome
         {
-            let matching = match (is_matched, outcome.reason) {
+            let matching_status = match (is_matched, outcome.reason) {
                 (None, _) => String::new(),
                 (Some(true), _) => wrap_in_path("MtchgSts/Mtchd", ""),
-                (Some(false), Some(LineReason::Mismatch(difference))) => unmatched(code_of(difference)),
-                (Some(false), Some(LineReason::OtherReference)) => unmatched("IIND"),
+                (Some(false), Some(UnsettledReason::Mismatch(difference))) => unmatched(code_of(difference)),
+                (Some(false), Some(UnsettledReason::ReferenceMismatch)) => unmatched("IIND"),
                 (Some(false), _) => unmatched("CMIS"),
             };
-            let waits = |code| format!("{accepted}{matching}{}", pending(code));
+            let waits = |code| format!("{accepted_status}{matching_status}{}", pending(code));
             return identification
                 + &match (status, is_counterpartys) {
                     (QueuedStatus::AwaitingApproval, false) => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
                     (QueuedStatus::OnHold, false) => waits("PREA"),
                     (QueuedStatus::AwaitingApproval | QueuedStatus::OnHold, true) => waits("PRCY"),
                     (QueuedStatus::NotDue, _) => waits("FUTU"),
-                    (QueuedStatus::Unmatched, _) => format!("{accepted}{matching}"),
+                    (QueuedStatus::Unmatched, _) => format!("{accepted_status}{matching_status}"),
                     (QueuedStatus::InsufficientFunds, false) => waits(by_direction("LACK", "MONY")),
                     (QueuedStatus::InsufficientFunds, true) => waits(by_direction("CMON", "CLAC")),
                     (QueuedStatus::Settling, _) => waits("OTHR"),
@@ -112,34 +115,36 @@ impl IsoMessage {
         }
         let status = match (outcome.status, outcome.reason) {
             // Use a proprietary status code, because ISO 20022 has none for a dry run.
-            (LineStatus::Understood | LineStatus::Settled, _) => proprietary("DRYR"),
+            (LineStatus::DryRunPassed | LineStatus::Settled, _) => proprietary("DRYR"),
             (LineStatus::Failed, _) if outcome.is_outcome_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
-            (_, Some(LineReason::PartyInsufficientFunds)) => pending(by_direction("LACK", "MONY")),
-            (_, Some(LineReason::CounterpartyInsufficientFunds)) => accepted + &pending(by_direction("CMON", "CLAC")),
-            (_, Some(LineReason::Mismatch(difference))) => unmatched(code_of(difference)),
-            (LineStatus::Open, Some(LineReason::OtherReference)) => {
-                let reasons = reason("Rsn", "IIND") + &wrap_in_path("Rsn/Cd/Cd", "CMIS");
-                accepted + &wrap_in_path("MtchgSts/Umtchd", &reasons)
+            (_, Some(UnsettledReason::PartyInsufficientFunds)) => pending(by_direction("LACK", "MONY")),
+            (_, Some(UnsettledReason::CounterpartyInsufficientFunds)) => {
+                accepted_status + &pending(by_direction("CMON", "CLAC"))
             }
-            (LineStatus::Open, _) => accepted + &unmatched("CMIS"),
-            (_, Some(LineReason::Cancelled)) => reason("PrcgSts/Canc/Rsn", "CANI"),
-            (LineStatus::NotDue, Some(LineReason::Held)) => pending("PREA"),
+            (_, Some(UnsettledReason::Mismatch(difference))) => unmatched(code_of(difference)),
+            (LineStatus::Open, Some(UnsettledReason::ReferenceMismatch)) => {
+                let reasons = reason("Rsn", "IIND") + &wrap_in_path("Rsn/Cd/Cd", "CMIS");
+                accepted_status + &wrap_in_path("MtchgSts/Umtchd", &reasons)
+            }
+            (LineStatus::Open, _) => accepted_status + &unmatched("CMIS"),
+            (_, Some(UnsettledReason::Cancelled)) => reason("PrcgSts/Canc/Rsn", "CANI"),
+            (LineStatus::NotDue, Some(UnsettledReason::Held)) => pending("PREA"),
             (LineStatus::NotDue, _) => pending("FUTU"),
-            (LineStatus::Failed, Some(LineReason::Reference)) => reason("PrcgSts/Rjctd/Rsn", "REFE"),
+            (LineStatus::Failed, Some(UnsettledReason::InvalidReference)) => reason("PrcgSts/Rjctd/Rsn", "REFE"),
             (LineStatus::Failed, _) => reason("PrcgSts/Rjctd/Rsn", "OTHR"),
         };
         identification + &status
     }
 
-    fn confirmation(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
+    fn confirmation_xml(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
         let identification = [
-            self.owner_id(),
-            self.copy_element(MOVEMENT, "SctiesMvmntTp"),
-            self.copy_element(PAYMENT, "Pmt"),
-            self.copy_element(COMMON_ID, "CmonId"),
+            self.owner_transaction_id_element(),
+            self.copy_element(MOVEMENT_TYPE_PATH, "SctiesMvmntTp"),
+            self.copy_element(PAYMENT_TYPE_PATH, "Pmt"),
+            self.copy_element(COMMON_ID_PATH, "CmonId"),
         ];
         let [securities, cash] = self.settled_legs(outcome);
-        let amount = cash.as_ref().and_then(|cash| self.settled_amount(cash));
+        let amount = cash.as_ref().and_then(|cash| self.settled_amount_element(cash));
         let cash_note = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
         let warning = if outcome.may_be_duplicate { DUPLICATE_WARNING } else { "" };
         // A transaction id is too long for the standard's id elements, so it goes in the additional details.
@@ -176,9 +181,9 @@ impl IsoMessage {
         let quantity_path = self.quantity_path();
         let fits = fits_digit_limits(
             &quantity,
-            if quantity_path == FACE_AMOUNT { AMOUNT_DECIMALS_MAX } else { DIGITS_MAX - 1 },
+            if quantity_path == FACE_AMOUNT_PATH { AMOUNT_DECIMALS_MAX } else { DIGITS_MAX - 1 },
         );
-        let element = if fits { quantity_path } else { TOKEN_UNITS }.rsplit('/').next().unwrap_or_default();
+        let element = if fits { quantity_path } else { TOKEN_UNITS_PATH }.rsplit('/').next().unwrap_or_default();
         let holding = wrap_in_path(&format!("SttldQty/Qty/{element}"), &quantity)
             + &self.copy_element("QtyAndAcctDtls/SfkpgAcct/Id", "SfkpgAcct/Id");
         let kind = self.text_at("SttlmParams/SctiesTxTp/Cd").unwrap_or("TRAD");
@@ -195,24 +200,25 @@ impl IsoMessage {
 
     /// Returns the securities and cash that settled. A tolerance or an amendment can make them differ from the
     /// message's amounts.
-    fn settled_legs(&self, outcome: &LineOutcome) -> [Option<WrittenAmount>; 2] {
-        let crate::SettledAmounts { delivered: given, received } = outcome.settled.clone().unwrap_or_default();
-        if self.text_at(MOVEMENT) == Some("DELI") { [given, received] } else { [received, given] }
+    fn settled_legs(&self, outcome: &LineOutcome) -> [Option<TextAmount>; 2] {
+        let crate::SettledAmounts { delivered: given, received } = outcome.settled_amounts.clone().unwrap_or_default();
+        if self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI") { [given, received] } else { [received, given] }
     }
 
     /// Returns the `SttldAmt` element, or `None` if the standard cannot represent the amount or currency.
-    fn settled_amount(&self, WrittenAmount { number, asset: currency }: &WrittenAmount) -> Option<String> {
+    fn settled_amount_element(&self, TextAmount { number, asset: currency }: &TextAmount) -> Option<String> {
         let currency = currency.to_ascii_uppercase();
         let is_currency = currency.len() == 3 && currency.bytes().all(|byte| byte.is_ascii_uppercase());
         if !is_currency || !fits_digit_limits(number, AMOUNT_DECIMALS_MAX) {
             return None;
         }
-        let direction = wrap_in_path("CdtDbtInd", if self.text_at(MOVEMENT) == Some("DELI") { "CRDT" } else { "DBIT" });
+        let direction =
+            wrap_in_path("CdtDbtInd", if self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI") { "CRDT" } else { "DBIT" });
         Some(wrap_in_path("SttldAmt", &format!("<Amt Ccy=\"{currency}\">{number}</Amt>{direction}")))
     }
 
     /// Returns the `AcctOwnrTxId` element, with the standard value `NONREF` if the reference is missing.
-    fn owner_id(&self) -> String {
+    fn owner_transaction_id_element(&self) -> String {
         text_element("AcctOwnrTxId", self.instruction_id().unwrap_or("NONREF"), ID_CHARACTERS_MAX)
     }
 

@@ -3,45 +3,48 @@
 use super::instruction::party_paths;
 use super::messages::IsoMessage;
 use crate::fault::LineFault;
-use crate::line::{CancelledInstruction, FileLine, LineDue, LineOrder, NameRole, WrittenAmount};
+use crate::line::{CancellationTarget, DueStatus, FileLine, LineOperation, NameRole, TextAmount};
 
-const MOVEMENT: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
+const MOVEMENT_TYPE_PATH: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
 
 impl IsoMessage {
     /// Interprets a cancellation request. An invalid request cancels nothing, but puts the named instruction on hold if
     /// it is in the same file.
-    pub(super) fn cancellation(&self) -> FileLine {
+    pub(super) fn parse_cancellation(&self) -> FileLine {
         let [own_side, other_side] =
-            party_paths(self.text_at(MOVEMENT) == Some("DELI")).map(|side| format!("TxDtls/{side}"));
-        let party = self.party("AcctOwnr").or_else(|| self.party(&own_side)).map(str::to_owned);
-        let (mut line, stated) = match self.cancelled_instruction() {
+            party_paths(self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI")).map(|side| format!("TxDtls/{side}"));
+        let party = self.party_name("AcctOwnr").or_else(|| self.party_name(&own_side)).map(str::to_owned);
+        let (mut line, stated) = match self.parse_cancellation_target() {
             Ok(stated) => (
-                self.line_for_instruction(LineDue::Cancelled, Ok(LineOrder::Cancellation { party: party.clone() })),
+                self.line_for_instruction(
+                    DueStatus::Cancelled,
+                    Ok(LineOperation::Cancellation { party: party.clone() }),
+                ),
                 stated,
             ),
-            Err(fault) => (self.line_for_instruction(LineDue::Held, Err(fault)), CancelledInstruction::default()),
+            Err(fault) => (self.line_for_instruction(DueStatus::Held, Err(fault)), CancellationTarget::default()),
         };
-        if let Some(keys) = &mut line.message {
+        if let Some(keys) = &mut line.iso_details {
             let name_paths = [
                 ("AcctOwnr", NameRole::Party),
                 (&own_side, NameRole::Party),
                 (&other_side, NameRole::Counterparty),
                 ("", NameRole::Party),
             ];
-            (keys.additional_names, keys.account) = (self.names_at(&name_paths), self.account(""));
-            keys.cancelled = Some(Box::new(CancelledInstruction { party, ..stated }));
+            (keys.additional_names, keys.account) = (self.collect_identifiers(&name_paths), self.account_id(""));
+            keys.cancellation_target = Some(Box::new(CancellationTarget { party, ..stated }));
         }
         line
     }
 
-    fn cancelled_instruction(&self) -> Result<CancelledInstruction, LineFault> {
+    fn parse_cancellation_target(&self) -> Result<CancellationTarget, LineFault> {
         self.fault.clone().map_or(Ok(()), Err)?;
-        self.required("AcctOwnrTxId/SctiesSttlmTxId/TxId")?;
-        let movement = (self.has_element(MOVEMENT) || self.has_element("TxDtls"))
-            .then(|| self.code(MOVEMENT, ["DELI", "RECE"]))
+        self.required_text("AcctOwnrTxId/SctiesSttlmTxId/TxId")?;
+        let movement = (self.has_element(MOVEMENT_TYPE_PATH) || self.has_element("TxDtls"))
+            .then(|| self.required_code(MOVEMENT_TYPE_PATH, ["DELI", "RECE"]))
             .transpose()?;
         let amount = |number: &str, asset: &str| {
-            Ok(WrittenAmount { number: self.decimal(number)?, asset: self.required(asset)?.to_owned() })
+            Ok(TextAmount { number: self.parse_decimal(number)?, asset: self.required_text(asset)?.to_owned() })
         };
         let quantity = self.elements.iter().find(|it| it.path.starts_with("TxDtls/SttlmQty/Qty/"));
         let security = Some("TxDtls/FinInstrmId/ISIN")
@@ -49,9 +52,9 @@ impl IsoMessage {
             .unwrap_or("TxDtls/FinInstrmId/OthrId/Id");
         let cash =
             Some("TxDtls/SttlmAmt/Amt").filter(|path| self.text_at(path).is_some_and(|it| !crate::number::is_zero(it)));
-        Ok(CancelledInstruction {
+        Ok(CancellationTarget {
             party: None,
-            delivers: movement.map(|code| code == "DELI"),
+            is_delivery: movement.map(|code| code == "DELI"),
             securities: quantity.map(|quantity| amount(&quantity.path, security)).transpose()?,
             cash: cash.map(|path| amount(path, "TxDtls/SttlmAmt/Amt/@Ccy")).transpose()?,
         })

@@ -1,22 +1,22 @@
 //! Interprets an ISO 20022 message as a settlement instruction.
 
-use super::messages::{CANCELLATION, INSTRUCTION, IsoMessage};
+use super::messages::{CANCELLATION_ROOT_ELEMENT, INSTRUCTION_ROOT_ELEMENT, IsoMessage};
 use crate::conventions::Conventions;
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
 use crate::line::{
-    AdditionalName, FileLine, LineDue, LineOrder, MessageKeys, NameRole, QueuedTerms, TradeScope, WrittenAmount,
-    WrittenInstruction, WrittenTrade,
+    AdditionalName, DueStatus, FileLine, IsoMessageDetails, LineOperation, NameRole, ParsedInstruction, ParsedTrade,
+    QueuedTerms, TextAmount, TradeScope,
 };
 use crate::number;
 
-pub(super) const COMMON_ID: &str = "SttlmTpAndAddtlParams/CmonId";
-pub(super) const MOVEMENT: &str = "SttlmTpAndAddtlParams/SctiesMvmntTp";
-pub(super) const PAYMENT: &str = "SttlmTpAndAddtlParams/Pmt";
-pub(super) const CURRENCY: &str = "SttlmAmt/Amt/@Ccy";
-pub(super) const QUANTITY_PATHS: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FACE_AMOUNT, TOKEN_UNITS];
-pub(super) const FACE_AMOUNT: &str = "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt";
-pub(super) const TOKEN_UNITS: &str = "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit";
+pub(super) const COMMON_ID_PATH: &str = "SttlmTpAndAddtlParams/CmonId";
+pub(super) const MOVEMENT_TYPE_PATH: &str = "SttlmTpAndAddtlParams/SctiesMvmntTp";
+pub(super) const PAYMENT_TYPE_PATH: &str = "SttlmTpAndAddtlParams/Pmt";
+pub(super) const CURRENCY_PATH: &str = "SttlmAmt/Amt/@Ccy";
+pub(super) const QUANTITY_PATHS: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FACE_AMOUNT_PATH, TOKEN_UNITS_PATH];
+pub(super) const FACE_AMOUNT_PATH: &str = "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt";
+pub(super) const TOKEN_UNITS_PATH: &str = "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit";
 const HOLD_PATH: &str = "SttlmParams/HldInd/Ind";
 /// The paths of a party's identification, relative to the party's element.
 const PARTY_NAME_PATHS: [&str; 3] = ["/Id/AnyBIC", "/Id/PrtryId/Id", "/Id/NmAndAdr/Nm"];
@@ -25,18 +25,18 @@ const ACCOUNT_PATHS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/Cs
 const WALLET_PATH: &str = "/BlckChainAdrOrWllt/Id";
 
 impl IsoMessage {
-    pub(crate) fn line(&self, conventions: &mut Conventions) -> FileLine {
+    pub(crate) fn to_file_line(&self, conventions: &mut Conventions) -> FileLine {
         let mut line = match self.name.as_str() {
-            INSTRUCTION if self.is_in_namespace("sese.023") => self.instruction(conventions),
-            CANCELLATION if self.is_in_namespace("sese.020") => self.cancellation(),
-            _ => self.unsupported_message(),
+            INSTRUCTION_ROOT_ELEMENT if self.is_in_namespace("sese.023") => self.parse_instruction(conventions),
+            CANCELLATION_ROOT_ELEMENT if self.is_in_namespace("sese.020") => self.parse_cancellation(),
+            _ => self.refuse_unsupported_message(),
         };
         if let Some(code) = &self.copy_code {
             let reason =
                 format!("{} marks this message as a copy for information: send the original message", quoted(code));
             // Clear the reference of a message that is marked as a copy, so that it cannot affect the original message.
-            (line.reference, line.message, line.due) = (None, None, LineDue::Now);
-            line.order = Err(LineFault::new("AppHdr/CpyDplct", reason));
+            (line.reference, line.iso_details, line.due_status) = (None, None, DueStatus::Now);
+            line.operation = Err(LineFault::new("AppHdr/CpyDplct", reason));
         }
         line
     }
@@ -48,63 +48,67 @@ impl IsoMessage {
                 || (path.contains("TxId/") && path.ends_with("/TxId"))
                 || path.ends_with("OthrTxId/Id")
         };
-        let named = || self.elements.iter().find(|it| !it.text.is_empty() && is_named(&it.path)).map(|it| &*it.text);
-        self.text_at("TxId").or_else(named)
+        let referenced_id =
+            || self.elements.iter().find(|it| !it.text.is_empty() && is_named(&it.path)).map(|it| &*it.text);
+        self.text_at("TxId").or_else(referenced_id)
     }
 
-    fn instruction(&self, conventions: &mut Conventions) -> FileLine {
-        let (due, order) = (self.due(conventions), self.order(conventions));
+    fn parse_instruction(&self, conventions: &mut Conventions) -> FileLine {
+        let (due, order) = (self.parse_due_status(conventions), self.parse_operation(conventions));
         let order = match (self.fault.clone().map_or(Ok(()), Err), order) {
             (Err(unknown), Err(other)) if other.field != unknown.field => {
                 Err(LineFault { reason: format!("{}. Also, {other}", unknown.reason), ..unknown })
             }
             (understood, order) => understood.and(order).and_then(|order| due.clone().map(|_| order)),
         };
-        let (date, instant) =
-            self.date("TradDtls/SttlmDt/Dt", conventions).map_or((None, None), |(day, instant)| (Some(day), instant));
-        let keys = self.text_at("TxId").map(|instruction| MessageKeys {
-            instruction: instruction.to_owned(),
-            has_common_id: self.text_at(COMMON_ID).is_some(),
-            date,
-            is_face_amount: self.text_at(FACE_AMOUNT).is_some(),
-            additional_names: self.further_names(),
-            account: self.account("QtyAndAcctDtls/"),
-            cancelled: None,
+        let (date, instant) = self
+            .parse_date("TradDtls/SttlmDt/Dt", conventions)
+            .map_or((None, None), |(day, instant)| (Some(day), instant));
+        let keys = self.text_at("TxId").map(|instruction| IsoMessageDetails {
+            instruction_id: instruction.to_owned(),
+            has_common_id: self.text_at(COMMON_ID_PATH).is_some(),
+            settlement_date: date,
+            is_face_amount: self.text_at(FACE_AMOUNT_PATH).is_some(),
+            additional_names: self.additional_names(),
+            account: self.account_id("QtyAndAcctDtls/"),
+            cancellation_target: None,
         });
-        let reference = self.text_at(COMMON_ID).or_else(|| self.text_at("TxId")).map(str::to_owned);
+        let reference = self.text_at(COMMON_ID_PATH).or_else(|| self.text_at("TxId")).map(str::to_owned);
         FileLine {
             number: self.line,
             reference,
-            earlier_references: Vec::new(),
-            due: due.unwrap_or(LineDue::Now),
-            order,
-            message: keys,
-            queued_terms: QueuedTerms { date, due_at_ms: instant, ..QueuedTerms::default() },
+            legacy_references: Vec::new(),
+            due_status: due.unwrap_or(DueStatus::Now),
+            operation: order,
+            iso_details: keys,
+            queued_terms: QueuedTerms { settlement_date: date, due_at_ms: instant, ..QueuedTerms::default() },
         }
     }
 
     /// Refuses an unsupported message. The instruction that it names is put on hold, because the message may have been
     /// meant to change it.
-    fn unsupported_message(&self) -> FileLine {
+    fn refuse_unsupported_message(&self) -> FileLine {
         let namespace_note =
             if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
         let reason = format!(
             "is not supported{namespace_note}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 \
              again"
         );
-        self.line_for_instruction(LineDue::Held, Err(LineFault::new(&self.name, reason)))
+        self.line_for_instruction(DueStatus::Held, Err(LineFault::new(&self.name, reason)))
     }
 
-    pub(super) fn line_for_instruction(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
+    pub(super) fn line_for_instruction(&self, due: DueStatus, order: Result<LineOperation, LineFault>) -> FileLine {
         let reference = self.instruction_id().map(str::to_owned);
-        let message = reference.clone().map(|instruction| MessageKeys { instruction, ..MessageKeys::default() });
+        let message = reference
+            .clone()
+            .map(|instruction| IsoMessageDetails { instruction_id: instruction, ..IsoMessageDetails::default() });
         FileLine {
             number: self.line,
             reference,
-            earlier_references: Vec::new(),
-            due,
-            order,
-            message,
+            legacy_references: Vec::new(),
+            due_status: due,
+            operation: order,
+            iso_details: message,
             queued_terms: QueuedTerms::default(),
         }
     }
@@ -113,7 +117,7 @@ impl IsoMessage {
         self.namespace.is_empty() || self.namespace.contains(kind)
     }
 
-    fn order(&self, conventions: &mut Conventions) -> Result<LineOrder, LineFault> {
+    fn parse_operation(&self, conventions: &mut Conventions) -> Result<LineOperation, LineFault> {
         let remark = "TradDtls/SttlmInstrPrcgAddtlDtls";
         if self.text_at(remark).is_some_and(crate::table::is_blocking_remark) {
             return Err(LineFault::new(
@@ -121,43 +125,46 @@ impl IsoMessage {
                 "may mean that the instruction is not to be settled: use HldInd, or remove the remark",
             ));
         }
-        self.required("TxId")?;
-        let linked = "NbCounts/TtlNb/TtlOfLkdInstrs";
-        if self.text_at(linked).is_some_and(|total| total.trim_start_matches('0') != "1")
+        self.required_text("TxId")?;
+        let linked_count_path = "NbCounts/TtlNb/TtlOfLkdInstrs";
+        if self.text_at(linked_count_path).is_some_and(|total| total.trim_start_matches('0') != "1")
             && self.text_at("Lnkgs/PrcgPos/Cd").is_none()
         {
             return Err(LineFault::new(
-                linked,
+                linked_count_path,
                 "counts linked instructions, but each instruction settles independently: link them as INFO",
             ));
         }
-        let delivers = self.code(MOVEMENT, ["DELI", "RECE"])? == "DELI";
+        let delivers = self.required_code(MOVEMENT_TYPE_PATH, ["DELI", "RECE"])? == "DELI";
         let [own_side, other] = party_paths(delivers);
-        let owner = self.party("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party(own_side));
-        let party = owner.map_or_else(|| conventions.owner(self.line), |owner| Ok(owner.to_owned()))?;
-        let counterparty = self.party(other).ok_or_else(|| LineFault::new(other, "is missing"))?.to_owned();
-        let securities = self.securities()?;
-        if self.code(PAYMENT, ["APMT", "FREE"])? == "FREE" {
-            self.expect_no_cash()?;
+        let owner = self.party_name("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party_name(own_side));
+        let party = owner.map_or_else(|| conventions.default_party(self.line), |owner| Ok(owner.to_owned()))?;
+        let counterparty = self.party_name(other).ok_or_else(|| LineFault::new(other, "is missing"))?.to_owned();
+        let securities = self.parse_securities()?;
+        if self.required_code(PAYMENT_TYPE_PATH, ["APMT", "FREE"])? == "FREE" {
+            self.check_no_cash_amount()?;
             return Ok(match delivers {
-                true => LineOrder::Instruction(WrittenInstruction {
+                true => LineOperation::Instruction(ParsedInstruction {
                     action: "pay",
                     party,
                     counterparty: Some(counterparty),
                     deliver: Some(securities),
-                    ..WrittenInstruction::default()
+                    ..ParsedInstruction::default()
                 }),
-                false => LineOrder::Receipt { party, counterparty, receive: securities },
+                false => LineOperation::ReceiveFreeOfPayment { party, counterparty, receive: securities },
             });
         }
-        let cash = WrittenAmount { number: self.decimal("SttlmAmt/Amt")?, asset: self.required(CURRENCY)?.to_owned() };
-        if delivers != (self.code("SttlmAmt/CdtDbtInd", ["CRDT", "DBIT"])? == "CRDT") {
+        let cash = TextAmount {
+            number: self.parse_decimal("SttlmAmt/Amt")?,
+            asset: self.required_text(CURRENCY_PATH)?.to_owned(),
+        };
+        if delivers != (self.required_code("SttlmAmt/CdtDbtInd", ["CRDT", "DBIT"])? == "CRDT") {
             let reason = "moves cash and securities in the same direction, which is not supported: DELI needs CRDT, and \
                  RECE needs DBIT";
             return Err(LineFault::new("SttlmAmt/CdtDbtInd", reason));
         }
         let (deliver, receive) = if delivers { (securities, cash) } else { (cash, securities) };
-        Ok(LineOrder::Trade(WrittenTrade {
+        Ok(LineOperation::Trade(ParsedTrade {
             party,
             counterparty,
             deliver,
@@ -168,7 +175,7 @@ impl IsoMessage {
         }))
     }
 
-    fn expect_no_cash(&self) -> Result<(), LineFault> {
+    fn check_no_cash_amount(&self) -> Result<(), LineFault> {
         let is_amount =
             |path: &str| path == "SttlmAmt/Amt" || (path.starts_with("OthrAmts/") && path.ends_with("/Amt"));
         match self.elements.iter().find(|it| is_amount(&it.path) && !number::is_zero(&it.text)) {
@@ -180,53 +187,53 @@ impl IsoMessage {
         }
     }
 
-    fn due(&self, conventions: &Conventions) -> Result<LineDue, LineFault> {
-        let (day, instant) = self.date("TradDtls/SttlmDt/Dt", conventions)?;
-        if self.has_element("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt", conventions)?.0 != day {
+    fn parse_due_status(&self, conventions: &Conventions) -> Result<DueStatus, LineFault> {
+        let (day, instant) = self.parse_date("TradDtls/SttlmDt/Dt", conventions)?;
+        if self.has_element("SttlmAmt/ValDt") && self.parse_date("SttlmAmt/ValDt", conventions)?.0 != day {
             return Err(LineFault::new(
                 "SttlmAmt/ValDt",
                 "differs from the settlement date, but cash and securities settle together",
             ));
         }
         if self.has_element("SttlmParams/HldInd") {
-            match self.required(HOLD_PATH)? {
-                "true" | "1" => return Ok(LineDue::Held),
+            match self.required_text(HOLD_PATH)? {
+                "true" | "1" => return Ok(DueStatus::Held),
                 "false" | "0" => {}
                 other => return Err(LineFault::new(HOLD_PATH, format!("{} is neither true nor false", quoted(other)))),
             }
         }
         Ok(match instant {
-            Some(instant) if day >= conventions.today => LineDue::At(instant),
-            None if day > conventions.today => LineDue::On(day),
-            Some(_) | None => LineDue::Now,
+            Some(instant) if day >= conventions.today => DueStatus::AtTime(instant),
+            None if day > conventions.today => DueStatus::OnDate(day),
+            Some(_) | None => DueStatus::Now,
         })
     }
 
     /// Parses the date under the element `parent`. Also returns the instant if the date is a time with a zone.
-    fn date(&self, parent: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
+    fn parse_date(&self, parent: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
         let time = format!("{parent}/DtTm");
         let path = if self.has_element(&time) { time } else { format!("{parent}/Dt") };
-        let text = self.required(&path)?;
+        let text = self.required_text(&path)?;
         let date =
             date::parse_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
         date.ok_or_else(|| LineFault::new(&path, format!("{} is not a date", quoted(text))))
     }
 
-    fn securities(&self) -> Result<WrittenAmount, LineFault> {
+    fn parse_securities(&self) -> Result<TextAmount, LineFault> {
         let asset = self.text_at("FinInstrmId/ISIN").or_else(|| self.text_at("FinInstrmId/OthrId/Id"));
         let asset = asset.ok_or_else(|| LineFault::new("FinInstrmId", "has neither ISIN nor OthrId"))?;
-        Ok(WrittenAmount { number: self.decimal(self.quantity_path())?, asset: asset.to_owned() })
+        Ok(TextAmount { number: self.parse_decimal(self.quantity_path())?, asset: asset.to_owned() })
     }
 
-    pub(super) fn party(&self, path: &str) -> Option<&str> {
+    pub(super) fn party_name(&self, path: &str) -> Option<&str> {
         let is_name_path = |below: &str| PARTY_NAME_PATHS.contains(&below);
         let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(is_name_path));
         found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
     }
 
     /// Collects every value that identifies a party, one of its accounts, or the security.
-    fn further_names(&self) -> Vec<AdditionalName> {
-        let delivers = self.text_at(MOVEMENT) == Some("DELI");
+    fn additional_names(&self) -> Vec<AdditionalName> {
+        let delivers = self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI");
         let ([own_side, other], parties) = (party_paths(delivers), [NameRole::Party, NameRole::Counterparty]);
         let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
         let name_paths = [
@@ -237,11 +244,11 @@ impl IsoMessage {
             ("CshPties/Cdtr", paid),
             ("CshPties/Dbtr", pays),
         ];
-        self.names_at(&name_paths)
+        self.collect_identifiers(&name_paths)
     }
 
     /// Returns the id of the safekeeping account or wallet under the element `parent`.
-    pub(super) fn account(&self, parent: &str) -> Option<String> {
+    pub(super) fn account_id(&self, parent: &str) -> Option<String> {
         ["SfkpgAcct/Id", "BlckChainAdrOrWllt/Id"]
             .iter()
             .find_map(|name| self.text_at(&format!("{parent}{name}")))
@@ -249,8 +256,8 @@ impl IsoMessage {
     }
 
     /// Collects the party identifiers under the given paths, and the security's identifiers.
-    pub(super) fn names_at(&self, name_paths: &[(&str, NameRole)]) -> Vec<AdditionalName> {
-        let meaning = |path: &str| {
+    pub(super) fn collect_identifiers(&self, name_paths: &[(&str, NameRole)]) -> Vec<AdditionalName> {
+        let role_of_path = |path: &str| {
             let (below, kind) =
                 name_paths.iter().find_map(|(prefix, kind)| Some((path.strip_prefix(prefix)?, *kind)))?;
             let below = &*format!("/{}", below.trim_start_matches('/'));
@@ -258,25 +265,25 @@ impl IsoMessage {
             let must_be_known = below == WALLET_PATH || (is_name && path.starts_with("CshPties"));
             (is_name || must_be_known || ACCOUNT_PATHS.contains(&below)).then_some((kind, must_be_known))
         };
-        let named = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
+        let identifiers = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
             let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NameRole::Security, false));
-            let (kind, must_be_known) = security.or_else(|| meaning(&it.path))?;
+            let (kind, must_be_known) = security.or_else(|| role_of_path(&it.path))?;
             Some(AdditionalName { field: it.path.clone(), name: it.text.clone(), role: kind, must_be_known })
         });
-        named.collect()
+        identifiers.collect()
     }
 
-    pub(super) fn decimal(&self, path: &str) -> Result<String, LineFault> {
-        let text = self.required(path)?;
-        let plain = text.trim_start_matches('+').trim_end_matches('.');
-        let is_plain = plain.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let number = number::normalise(plain, '.').filter(|number| is_plain && !number::is_zero(number));
+    pub(super) fn parse_decimal(&self, path: &str) -> Result<String, LineFault> {
+        let text = self.required_text(path)?;
+        let trimmed = text.trim_start_matches('+').trim_end_matches('.');
+        let is_plain = trimmed.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        let number = number::normalise(trimmed, '.').filter(|number| is_plain && !number::is_zero(number));
         number
             .ok_or_else(|| LineFault::new(path, format!("{} is not a positive number, such as 1000.50", quoted(text))))
     }
 
-    pub(super) fn code(&self, path: &str, codes: [&str; 2]) -> Result<&str, LineFault> {
-        let code = self.required(path)?;
+    pub(super) fn required_code(&self, path: &str, codes: [&str; 2]) -> Result<&str, LineFault> {
+        let code = self.required_text(path)?;
         let unknown_code =
             || LineFault::new(path, format!("{} is neither {} nor {}", quoted(code), codes[0], codes[1]));
         codes.contains(&code).then_some(code).ok_or_else(unknown_code)
@@ -286,7 +293,7 @@ impl IsoMessage {
         QUANTITY_PATHS.into_iter().find(|path| self.has_element(path)).unwrap_or(QUANTITY_PATHS[0])
     }
 
-    pub(super) fn required(&self, path: &str) -> Result<&str, LineFault> {
+    pub(super) fn required_text(&self, path: &str) -> Result<&str, LineFault> {
         self.text_at(path).ok_or_else(|| LineFault::new(path, "is missing"))
     }
 

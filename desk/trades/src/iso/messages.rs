@@ -11,13 +11,14 @@ use quick_xml::name::ResolveResult;
 
 use super::shape::SeenElements;
 use crate::fault::{LineFault, UnreadableFile};
-use crate::mapping::ReadingReport;
+use crate::mapping::InterpretationReport;
 use crate::text::TextReader;
 
-pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
-pub(super) const CANCELLATION: &str = "SctiesTxCxlReq";
+pub(super) const INSTRUCTION_ROOT_ELEMENT: &str = "SctiesSttlmTxInstr";
+pub(super) const CANCELLATION_ROOT_ELEMENT: &str = "SctiesTxCxlReq";
 /// The messages that are recognised even outside a `Document`: sese.023, sese.020, sese.030 and sese.038.
-const KNOWN_MESSAGES: [&str; 4] = [INSTRUCTION, CANCELLATION, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
+const KNOWN_MESSAGES: [&str; 4] =
+    [INSTRUCTION_ROOT_ELEMENT, CANCELLATION_ROOT_ELEMENT, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
 /// The maximum size of a message, and of any text or tag between messages, in bytes. A typical instruction is a few
 /// kilobytes.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
@@ -55,14 +56,14 @@ pub(super) struct IsoElement {
 }
 
 #[derive(Debug)]
-pub(crate) struct IsoMessages<R> {
+pub(crate) struct IsoMessageReader<R> {
     reader: NsReader<TextReader<R>>,
     buffer: Vec<u8>,
     open_elements: Vec<OpenElement>,
     seen_elements: SeenElements,
     header: Option<BusinessHeader>,
     /// The line of the first business header that marks a message as a copy.
-    first_copy_line: Option<u64>,
+    first_copy_header_line: Option<u64>,
     first_unused_header_line: Option<u64>,
 }
 
@@ -93,7 +94,7 @@ enum XmlEvent {
     End,
 }
 
-impl<R: Read> IsoMessages<R> {
+impl<R: Read> IsoMessageReader<R> {
     pub(crate) fn new(text: TextReader<R>) -> Self {
         let mut reader = NsReader::from_reader(text);
         reader.config_mut().expand_empty_elements = true;
@@ -103,7 +104,7 @@ impl<R: Read> IsoMessages<R> {
             open_elements: Vec::new(),
             seen_elements: SeenElements::default(),
             header: None,
-            first_copy_line: None,
+            first_copy_header_line: None,
             first_unused_header_line: None,
         }
     }
@@ -145,8 +146,8 @@ impl<R: Read> IsoMessages<R> {
     }
 
     /// Returns which elements of the messages so far were read and which were ignored.
-    pub(crate) fn reading(&self) -> ReadingReport {
-        self.seen_elements.reading()
+    pub(crate) fn interpretation_report(&self) -> InterpretationReport {
+        self.seen_elements.interpretation_report()
     }
 
     /// Reads a business header. A message marked as a duplicate (`DUPL` or `PssblDplct`) is processed normally, because
@@ -160,7 +161,7 @@ impl<R: Read> IsoMessages<R> {
             ));
         }
         let copy = elements.into_iter().find(|it| it.path == "CpyDplct" && it.text != "DUPL").map(|it| it.text);
-        self.first_copy_line = self.first_copy_line.or(copy.as_ref().map(|_| line));
+        self.first_copy_header_line = self.first_copy_header_line.or(copy.as_ref().map(|_| line));
         self.replace_header(Some(BusinessHeader {
             line,
             depth: Some(self.open_elements.len()),
@@ -170,11 +171,11 @@ impl<R: Read> IsoMessages<R> {
     }
 
     fn replace_header(&mut self, next: Option<BusinessHeader>) -> Result<(), UnreadableFile> {
-        let unused = std::mem::replace(&mut self.header, next).filter(|last| !last.is_used);
-        self.first_unused_header_line = self.first_unused_header_line.or(unused.map(|header| header.line));
-        match self.first_unused_header_line.zip(self.first_copy_line) {
-            Some((unused, copy)) => Err(UnreadableFile::at_line(
-                unused,
+        let unused_header = std::mem::replace(&mut self.header, next).filter(|last| !last.is_used);
+        self.first_unused_header_line = self.first_unused_header_line.or(unused_header.map(|header| header.line));
+        match self.first_unused_header_line.zip(self.first_copy_header_line) {
+            Some((unused_header, copy)) => Err(UnreadableFile::at_line(
+                unused_header,
                 format!(
                     "no message follows this header, so it is unclear which message line {copy} marks as a copy: \
                      put each header before its message"
@@ -226,7 +227,7 @@ impl<R: Read> IsoMessages<R> {
             let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
             elements.insert(at + 1, IsoElement { path, depth: 2, text, has_foreign_namespace: false });
         }
-        add_owner_id(&mut elements);
+        insert_missing_owner_id_element(&mut elements);
         Ok(IsoMessage { line, name, namespace, elements, copy_code: None, fault: None })
     }
 
@@ -246,9 +247,9 @@ impl<R: Read> IsoMessages<R> {
                     ResolveResult::Unknown(prefix) => String::from_utf8_lossy(prefix),
                     ResolveResult::Unbound => "".into(),
                 };
-                let inherited =
+                let inherited_namespace =
                     self.open_elements.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
-                let namespace = inherited.map_or_else(|| Arc::from(&*namespace), Arc::clone);
+                let namespace = inherited_namespace.map_or_else(|| Arc::from(&*namespace), Arc::clone);
                 let name = String::from_utf8_lossy(name.as_ref()).into_owned();
                 self.open_elements.push(OpenElement { name, namespace, line, has_message: false });
                 XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| xml_error(line, fault))? }
@@ -272,7 +273,7 @@ impl<R: Read> IsoMessages<R> {
 }
 
 /// Wraps the account owner's name in an `Id` element, which early versions of sese.020 omit.
-fn add_owner_id(elements: &mut Vec<IsoElement>) {
+fn insert_missing_owner_id_element(elements: &mut Vec<IsoElement>) {
     let is_bare =
         |it: &IsoElement| ["AcctOwnr/AnyBIC", "AcctOwnr/PrtryId"].iter().any(|path| it.path.starts_with(path));
     let Some(first) = elements.iter().position(is_bare) else { return };

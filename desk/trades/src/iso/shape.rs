@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::messages::{CANCELLATION, INSTRUCTION, IsoElement};
-use super::treatments::{self, ElementTreatment, Treatments};
+use super::messages::{CANCELLATION_ROOT_ELEMENT, INSTRUCTION_ROOT_ELEMENT, IsoElement};
+use super::treatments::{self, ElementTreatment, ElementTreatmentTable};
 use crate::fault::{LineFault, quoted};
-use crate::mapping::ReadingReport;
+use crate::mapping::InterpretationReport;
 
 const ELEMENT_GROUPS: &str = include_str!("shape.txt");
 
@@ -19,7 +19,7 @@ struct KnownElement {
     treatment: ElementTreatment,
     may_repeat: bool,
     /// The children that the element may contain, as listed for its group in `shape.txt`.
-    members: &'static str,
+    allowed_children: &'static str,
 }
 
 impl SeenElements {
@@ -27,75 +27,75 @@ impl SeenElements {
     /// element.
     pub(super) fn validate(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
         let (schema, root, treatments) = match message {
-            INSTRUCTION => ("sese.023.001.11", "instruction", treatments::INSTRUCTION_TREATMENTS),
-            CANCELLATION => ("sese.020.001.07", "cancellation", treatments::CANCELLATION_TREATMENTS),
+            INSTRUCTION_ROOT_ELEMENT => ("sese.023.001.11", "instruction", treatments::INSTRUCTION_TREATMENTS),
+            CANCELLATION_ROOT_ELEMENT => ("sese.020.001.07", "cancellation", treatments::CANCELLATION_TREATMENTS),
             _ => return Ok(()),
         };
-        let seen = self.0.entry(schema).or_default();
+        let elements_by_path = self.0.entry(schema).or_default();
         // For each ancestor of the current element, track its allowed children and the children seen so far.
-        let mut open_groups: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
+        let mut open_groups: Vec<(&str, Vec<&str>)> = vec![(allowed_children_of(root), Vec::new())];
         for element in elements {
             let fault = |reason: &str| LineFault::new(&element.path, reason);
             open_groups.truncate(element.depth + 1);
             let Some((siblings, seen_children)) = open_groups.last_mut() else { continue };
             let name = element.path.rsplit('/').next().unwrap_or_default();
-            let known = Self::look_up_element(seen, treatments, &element.path, name, siblings);
-            let known =
-                known.ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is unknown: remove it")))?;
+            let definition = Self::look_up_element(elements_by_path, treatments, &element.path, name, siblings);
+            let definition = definition
+                .ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is unknown: remove it")))?;
             match seen_children.iter().find(|other| **other == name || siblings.contains('|')) {
                 Some(other) if *other != name => {
                     return Err(fault(&format!("cannot be combined with {other}: specify only one")));
                 }
-                Some(_) if !known.may_repeat => return Err(fault("appears twice")),
+                Some(_) if !definition.may_repeat => return Err(fault("appears twice")),
                 Some(_) => {}
                 None => seen_children.push(name),
             }
-            known.check(element).map_err(|reason| fault(&reason))?;
-            open_groups.push((known.members, Vec::new()));
+            definition.check(element).map_err(|reason| fault(&reason))?;
+            open_groups.push((definition.allowed_children, Vec::new()));
         }
         Ok(())
     }
 
     /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
-    pub(super) fn reading(&self) -> ReadingReport {
-        let mut reading = ReadingReport { lists_elements: true, ..ReadingReport::default() };
+    pub(super) fn interpretation_report(&self) -> InterpretationReport {
+        let mut report = InterpretationReport { lists_xml_elements: true, ..InterpretationReport::default() };
         for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
             match known.treatment {
-                ElementTreatment::Read(meaning) => reading.read.push((path.clone(), meaning)),
-                ElementTreatment::IgnoredIf(..) => reading.read.push((path.clone(), "condition")),
-                ElementTreatment::Ignored(reason) => reading.not_read.push(format!("{path} ({reason})")),
+                ElementTreatment::Read(meaning) => report.used_fields.push((path.clone(), meaning)),
+                ElementTreatment::IgnoredIfValueIn(..) => report.used_fields.push((path.clone(), "condition")),
+                ElementTreatment::Ignored(reason) => report.ignored_fields.push(format!("{path} ({reason})")),
                 ElementTreatment::Refused(_) => {}
             }
         }
-        reading
+        report
     }
 
     fn look_up_element(
         seen: &mut BTreeMap<String, KnownElement>,
-        treatments: Treatments,
+        treatments: ElementTreatmentTable,
         path: &str,
         name: &str,
         siblings: &'static str,
     ) -> Option<KnownElement> {
-        if let Some(known) = seen.get(path) {
-            return Some(*known);
+        if let Some(definition) = seen.get(path) {
+            return Some(*definition);
         }
         let mut members = siblings.split_whitespace().map(|member| member.split_once(':').unwrap_or((member, "")));
         let (schema_name, group) =
             members.find(|(schema_name, _)| schema_name.trim_end_matches('*') == name && name != "|")?;
-        let known = KnownElement {
-            treatment: treatments::for_path(treatments, path),
+        let definition = KnownElement {
+            treatment: treatments::treatment_for_path(treatments, path),
             may_repeat: schema_name.ends_with('*'),
-            members: members_of(group),
+            allowed_children: allowed_children_of(group),
         };
-        seen.insert(path.to_owned(), known);
-        Some(known)
+        seen.insert(path.to_owned(), definition);
+        Some(definition)
     }
 }
 
 impl KnownElement {
     fn has_text(&self) -> bool {
-        self.members.is_empty() || self.members.starts_with('@')
+        self.allowed_children.is_empty() || self.allowed_children.starts_with('@')
     }
 
     fn check(&self, element: &IsoElement) -> Result<(), String> {
@@ -108,15 +108,17 @@ impl KnownElement {
                 Err(format!("contains the text {} where child elements are expected", quoted(&element.text)))
             }
             ElementTreatment::Refused(reason) => Err(reason.to_owned()),
-            ElementTreatment::IgnoredIf(values, reason) if !values.split_whitespace().any(|it| it == element.text) => {
+            ElementTreatment::IgnoredIfValueIn(values, reason)
+                if !values.split_whitespace().any(|it| it == element.text) =>
+            {
                 Err(format!("{} {reason}", quoted(&element.text)))
             }
-            ElementTreatment::Read(_) | ElementTreatment::Ignored(_) | ElementTreatment::IgnoredIf(..) => Ok(()),
+            ElementTreatment::Read(_) | ElementTreatment::Ignored(_) | ElementTreatment::IgnoredIfValueIn(..) => Ok(()),
         }
     }
 }
 
-fn members_of(group: &str) -> &'static str {
+fn allowed_children_of(group: &str) -> &'static str {
     let mut groups = ELEMENT_GROUPS.lines().filter_map(|line| line.split_once(" = "));
     groups.find(|(name, _)| *name == group).map_or("", |(_, members)| members)
 }

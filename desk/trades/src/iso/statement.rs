@@ -6,7 +6,7 @@ use super::advice::{
     text_element, wrap_in_path,
 };
 use crate::currency;
-use crate::statement::{WrittenAccount, WrittenHead, WrittenMovement, WrittenStatement};
+use crate::statement::{FormattedAccount, FormattedLedgerHead, FormattedMovement, FormattedStatement};
 
 /// The maximum length of a name, in characters (ISO 20022 type `Max70Text`).
 const NAME_CHARACTERS_MAX: usize = 70;
@@ -23,7 +23,7 @@ const TOKEN_DIGITS_MAX: usize = 30;
 )]
 pub struct TooManyDigits(String);
 
-impl WrittenStatement {
+impl FormattedStatement {
     /// Writes the closing balances as a semt.002 message.
     ///
     /// # Errors
@@ -31,12 +31,12 @@ impl WrittenStatement {
     pub fn holdings_report(&self) -> Result<String, TooManyDigits> {
         let (mut balances, mut head) = (String::new(), Some(self.supplementary_data()));
         for account in &self.accounts {
-            let closing = &account.closing;
+            let closing_balance = &account.closing;
             let parts = [
                 instrument_id_element(account),
-                wrap_in_path("AggtBal", &signed_balance("Qty/Qty/Qty", &closing.total)?),
-                wrap_in_path("AvlblBal", &signed_balance("Qty/Qty", &closing.free)?),
-                quantity_element("NotAvlblBal/Qty", &closing.locked)?,
+                wrap_in_path("AggtBal", &balance_elements("Qty/Qty/Qty", &closing_balance.total)?),
+                wrap_in_path("AvlblBal", &balance_elements("Qty/Qty", &closing_balance.free)?),
+                quantity_element("NotAvlblBal/Qty", &closing_balance.locked)?,
                 head.take().unwrap_or_default(),
             ];
             balances += &(wrap_in_path("BalForAcct", &parts.concat()) + "\n");
@@ -44,7 +44,7 @@ impl WrittenStatement {
         let period = wrap_in_path("StmtDtTm/DtTm", &self.page.period[1])
             + &wrap_in_path("Frqcy/Cd", "ADHO")
             + &wrap_in_path("UpdTp/Cd", "COMP");
-        Ok(self.document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
+        Ok(self.wrap_in_document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
     }
 
     /// Writes the movements as a semt.017 message. Movements that only lock or unlock funds are omitted, because they
@@ -57,7 +57,8 @@ impl WrittenStatement {
         for account in &self.accounts {
             let mut postings = String::new();
             for movement in account.movements.iter().filter(|movement| !is_zero(&movement.change.total)) {
-                postings += &format!("\n<Tx>{}{}</Tx>", posting(account, movement)?, head.take().unwrap_or_default());
+                postings +=
+                    &format!("\n<Tx>{}{}</Tx>", posting_elements(account, movement)?, head.take().unwrap_or_default());
             }
             if postings.is_empty() {
                 continue;
@@ -66,14 +67,14 @@ impl WrittenStatement {
                 instrument_id_element(account),
                 wrap_in_path(
                     "OpngBal",
-                    &signed_balance(
+                    &balance_elements(
                         if self.page.number > 1 { "OpngBal/Intrmy/Qty" } else { "OpngBal/Frst/Qty" },
                         &account.opening.total,
                     )?,
                 ),
                 wrap_in_path(
                     "ClsgBal",
-                    &signed_balance(
+                    &balance_elements(
                         if self.has_more { "ClsgBal/Intrmy/Qty" } else { "ClsgBal/Fnl/Qty" },
                         &account.closing.total,
                     )?,
@@ -86,13 +87,13 @@ impl WrittenStatement {
             "StmtPrd/FrDtTmToDtTm",
             &(wrap_in_path("FrDtTm", &self.page.period[0]) + &wrap_in_path("ToDtTm", &self.page.period[1])),
         );
-        Ok(self.document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
+        Ok(self.wrap_in_document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
 
     /// Wraps `items` in an ISO 20022 statement (semt) document. The remarks and the signed ledger head are written as
     /// XML comments, because the standard has no suitable statement-level element.
-    fn document(&self, version: &str, root: &str, period: &str, items: &str) -> String {
-        let WrittenHead { batch, time, hash, canonical } = &self.head;
+    fn wrap_in_document(&self, version: &str, root: &str, period: &str, items: &str) -> String {
+        let FormattedLedgerHead { batch, time, hash, signed_head_hex: canonical } = &self.head;
         let head = format!("It holds for the head of batch {batch} at {time}: hash {hash} signed {canonical}");
         let comment = |text: &String| format!("<!-- {} -->\n", text.replace("--", "\u{2013}"));
         let comments: String = [&head].into_iter().chain(&self.remarks).map(comment).collect();
@@ -124,7 +125,7 @@ impl WrittenStatement {
     /// Returns the signed ledger head as a supplementary data (`SplmtryData`) element. The caller attaches it to the
     /// statement's first balance or posting.
     fn supplementary_data(&self) -> String {
-        let WrittenHead { batch, hash, canonical, .. } = &self.head;
+        let FormattedLedgerHead { batch, hash, signed_head_hex: canonical, .. } = &self.head;
         let head = format!("<Batch>{batch}</Batch><Hash>{hash}</Hash><Canonical>{canonical}</Canonical>");
         wrap_in_path(
             "SplmtryData/Envlp",
@@ -133,7 +134,7 @@ impl WrittenStatement {
     }
 }
 
-fn instrument_id_element(account: &WrittenAccount) -> String {
+fn instrument_id_element(account: &FormattedAccount) -> String {
     let name = match is_isin(&account.symbol) {
         true => wrap_in_path("ISIN", &account.symbol),
         false => wrap_in_path(
@@ -144,7 +145,7 @@ fn instrument_id_element(account: &WrittenAccount) -> String {
     wrap_in_path("FinInstrmId", &(name + &text_element("Desc", &account.identifier, DESCRIPTION_CHARACTERS_MAX)))
 }
 
-fn posting(account: &WrittenAccount, movement: &WrittenMovement) -> Result<String, TooManyDigits> {
+fn posting_elements(account: &FormattedAccount, movement: &FormattedMovement) -> Result<String, TooManyDigits> {
     let (direction, cash) = if movement.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
     // Report a securities movement as against payment if its other leg is cash. The cash leg also gets its own posting.
     let payment = movement.other_leg.as_ref().filter(|(symbol, amount)| {
@@ -185,7 +186,7 @@ fn posting(account: &WrittenAccount, movement: &WrittenMovement) -> Result<Strin
     // `NONREF` is the standard's placeholder for a missing reference.
     let reference = if movement.reference.is_empty() { "NONREF" } else { &movement.reference };
     let log_position =
-        (!movement.transaction.is_empty()).then(|| wrap_in_path("AcctSvcrTxId", &movement.sequence.to_string()));
+        (!movement.transaction.is_empty()).then(|| wrap_in_path("AcctSvcrTxId", &movement.log_position.to_string()));
     Ok(text_element("AcctOwnrTxId", reference, ID_CHARACTERS_MAX)
         + &log_position.unwrap_or_default()
         + &wrap_in_path("TxDtls", &details.concat()))
@@ -196,7 +197,7 @@ fn is_zero(number: &str) -> bool {
 }
 
 /// Writes a balance as a short/long indicator followed by an unsigned quantity.
-fn signed_balance(path: &str, number: &str) -> Result<String, TooManyDigits> {
+fn balance_elements(path: &str, number: &str) -> Result<String, TooManyDigits> {
     Ok(wrap_in_path("ShrtLngInd", if number.starts_with('-') { "SHOR" } else { "LONG" })
         + &quantity_element(path, number)?)
 }

@@ -1,6 +1,6 @@
 //! Defines whether each element of a settlement instruction or a cancellation is read, ignored or refused, and why.
 
-use ElementTreatment::{Ignored, IgnoredIf, Read, Refused};
+use ElementTreatment::{Ignored, IgnoredIfValueIn, Read, Refused};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ElementTreatment {
@@ -10,13 +10,13 @@ pub(super) enum ElementTreatment {
     Ignored(&'static str),
     /// The element is ignored if it has one of the listed values, which request only the default behaviour. Any other
     /// value causes the message to be refused with the given reason.
-    IgnoredIf(&'static str, &'static str),
+    IgnoredIfValueIn(&'static str, &'static str),
     /// A message that contains the element is refused with the given reason.
     Refused(&'static str),
 }
 
 const FALSE_VALUES: &str = "false 0";
-const LINKED_REFUSAL: &str =
+const LINKED_INSTRUCTION_REFUSAL: &str =
     "links the instruction to another, but each instruction settles independently: remove the link, or make it INFO";
 const CURRENCY_EXCHANGE_REFUSAL: &str =
     "requests a currency exchange, which is not supported: state only the amount to be paid";
@@ -29,16 +29,16 @@ const PROPRIETARY_CODE_REFUSAL: &str =
 
 /// A table that maps XML path patterns to whether the element is read, ignored or refused. `*` matches any prefix of an
 /// element name, including the whole name. The first pattern that matches an element or one of its ancestors applies.
-pub(super) type Treatments = &'static [(&'static str, ElementTreatment)];
+pub(super) type ElementTreatmentTable = &'static [(&'static str, ElementTreatment)];
 
-pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
+pub(super) const INSTRUCTION_TREATMENTS: ElementTreatmentTable = &[
     ("TxId", Read("reference of the instruction")),
     ("SttlmTpAndAddtlParams/CmonId", Read("reference of the trade")),
     ("SttlmTpAndAddtlParams/SctiesMvmntTp", Read("direction")),
     ("SttlmTpAndAddtlParams/Pmt", Read("against payment or free")),
     (
         "SttlmTpAndAddtlParams/RcncltnInd",
-        IgnoredIf(FALSE_VALUES, "marks the instruction as for reconciliation only, so it is not executed"),
+        IgnoredIfValueIn(FALSE_VALUES, "marks the instruction as for reconciliation only, so it is not executed"),
     ),
     (
         "SttlmTpAndAddtlParams TradDtls/TradId TradDtls/CollTxId *SttlmPties/*/PrcgId",
@@ -48,9 +48,9 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ("NbCounts/TtlNb/TtlOfLkdInstrs", Read("number of linked instructions")),
     (
         "Lnkgs/PrcgPos/Cd",
-        IgnoredIf("INFO", "requests linked settlement, but each instruction settles independently"),
+        IgnoredIfValueIn("INFO", "requests linked settlement, but each instruction settles independently"),
     ),
-    ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED_REFUSAL)),
+    ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED_INSTRUCTION_REFUSAL)),
     ("NbCounts Lnkgs", Ignored("a link for information")),
     // Elements that describe the trade and its settlement date.
     ("TradDtls/SttlmDt/Dt", Read("settlement date")),
@@ -109,11 +109,11 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ("SttlmParams/HldInd/Rsn", Ignored("the reason does not affect the hold")),
     ("SttlmParams/Prty", Ignored("instructions settle as soon as they can")),
     ("SttlmParams/RpTp", Refused(FINANCING_REFUSAL)),
-    ("SttlmParams/RtrLeg", IgnoredIf(FALSE_VALUES, FINANCING_REFUSAL)),
+    ("SttlmParams/RtrLeg", IgnoredIfValueIn(FALSE_VALUES, FINANCING_REFUSAL)),
     ("SttlmParams/*/Prtry", Refused(PROPRIETARY_CODE_REFUSAL)),
     (
         "SttlmParams/SctiesTxTp",
-        IgnoredIf(
+        IgnoredIfValueIn(
             "TRAD BYIY CLAI CNCB COLI COLO CONV CORP ETFT FCTA INSP ISSU NETT NSYN OWNE OWNI PLAC PORT REAL REDI REDM RELE \
              RODE SUBS SWIF SWIT SYND",
             "indicates a transaction that is not a single delivery, such as a repo, a loan or a pair-off: send \
@@ -122,26 +122,29 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ),
     (
         "SttlmParams/SttlmTxCond",
-        IgnoredIf(
+        IgnoredIfValueIn(
             "ADEA ASGN BUTC CLEN DIRT DLWM DRAW EXER EXPI FRCL KNOC NOMC PENS RESI RHYP SHOR TRAN UNEX",
             "is a condition that this ledger cannot enforce",
         ),
     ),
-    ("SttlmParams/PrtlSttlmInd", IgnoredIf("NPAR PART PARC PARQ", "is not a partial settlement code")),
+    (
+        "SttlmParams/PrtlSttlmInd",
+        IgnoredIfValueIn("NPAR PART PARC PARQ", "is not a partial settlement code"),
+    ),
     (
         "SttlmParams/BlckTrad",
-        IgnoredIf("BLCH", "is a block trade that settles through its child instructions: send those instead"),
+        IgnoredIfValueIn("BLCH", "is a block trade that settles through its child instructions: send those instead"),
     ),
-    ("SttlmParams/FxStgInstr", IgnoredIf(FALSE_VALUES, CURRENCY_EXCHANGE_REFUSAL)),
+    ("SttlmParams/FxStgInstr", IgnoredIfValueIn(FALSE_VALUES, CURRENCY_EXCHANGE_REFUSAL)),
     (
         "SttlmParams/LglRstrctns",
-        IgnoredIf("NRST", "restricts who may hold the security, which is not checked"),
+        IgnoredIfValueIn("NRST", "restricts who may hold the security, which is not checked"),
     ),
-    ("SttlmParams/SttlmSysMtd", IgnoredIf("NSET", "requests a different settlement system")),
-    ("SttlmParams/LttrOfGrnt", IgnoredIf(FALSE_VALUES, PHYSICAL_DELIVERY_REFUSAL)),
+    ("SttlmParams/SttlmSysMtd", IgnoredIfValueIn("NSET", "requests a different settlement system")),
+    ("SttlmParams/LttrOfGrnt", IgnoredIfValueIn(FALSE_VALUES, PHYSICAL_DELIVERY_REFUSAL)),
     (
         "SttlmParams/DlvrgSctiesSubBalTp/Id SttlmParams/RcvgSctiesSubBalTp/Id SttlmParams/CshSubBalTp/Id",
-        IgnoredIf("AWAS", SUB_BALANCE_REFUSAL),
+        IgnoredIfValueIn("AWAS", SUB_BALANCE_REFUSAL),
     ),
     (
         "SttlmParams/DlvrgSctiesSubBalTp SttlmParams/RcvgSctiesSubBalTp SttlmParams/CshSubBalTp",
@@ -163,7 +166,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ("SplmtryData", Refused("is an extension with an unknown meaning: remove it")),
 ];
 
-pub(super) const CANCELLATION_TREATMENTS: Treatments = &[
+pub(super) const CANCELLATION_TREATMENTS: ElementTreatmentTable = &[
     ("AcctOwnrTxId/SctiesSttlmTxId/TxId", Read("reference of the instruction")),
     ("AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp", Read("direction")),
     (
@@ -205,7 +208,7 @@ pub(super) const CANCELLATION_TREATMENTS: Treatments = &[
 ];
 
 /// Returns whether the element at `path` is read, ignored or refused. An element that matches no pattern is refused.
-pub(super) fn for_path(table: Treatments, path: &str) -> ElementTreatment {
+pub(super) fn treatment_for_path(table: ElementTreatmentTable, path: &str) -> ElementTreatment {
     let matches_path = |pattern: &str| {
         let mut names = path.split('/');
         let matches_name =

@@ -2,25 +2,25 @@
 //! agrees with the mapped columns or is irrelevant to them. An invalid row settles nothing, so its values are not
 //! compared.
 
-use super::columns::TableColumn::{
-    self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
-    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+use super::columns::ColumnKind::{
+    self, Action, AddedAmount, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
+    DeductedAmount, Deliver, ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, PriceFactor, Priority, Quantity,
+    Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, ValueForm};
+use super::columns::{ColumnHeading, ValueInterpretation};
 use super::facts::RowFacts;
 use super::figures::{NumericCell, RowFigures};
-use super::later_dates::is_period;
-use super::layout::RowShape;
+use super::later_dates::is_settlement_period;
+use super::layout::RecordKind;
 use super::status::{
-    RowStatus, is_blocking_remark, is_buy, is_dash, is_debit, is_marked_debit, is_ordinary_kind, may_block_settlement,
-    parse_flag,
+    RowStatus, is_blocking_remark, is_buy, is_debit, is_debit_in_direction_column, is_empty_placeholder,
+    is_ordinary_transaction_type, may_block_settlement, parse_flag,
 };
-use super::titles::{MINOR_UNITS, THOUSANDS_WORDS};
+use super::titles::{MINOR_UNIT_WORDS, THOUSANDS_WORDS};
 use super::unmapped_columns::{ColumnTopic, OWNER_WORDS, UnmappedColumn};
 use super::words::{WordList, normalised_key, normalised_words};
 use crate::decimal::Decimal;
-use crate::line::WrittenAmount;
+use crate::line::TextAmount;
 use crate::{currency, number};
 
 /// Headings of amount columns in which zero means that nothing is left to settle.
@@ -37,31 +37,33 @@ pub(super) type Ambiguity = (&'static str, &'static [&'static str]);
 pub(super) const LATER_SETTLEMENT_DATE: Ambiguity = ("may be a later settlement date", &["settlement_date"]);
 pub(super) const DUPLICATE_COLUMN_DIFFERS: Ambiguity =
     ("disagrees with another column, although the two mean the same", &[]);
-const OTHER_REFERENCE: Ambiguity = (
+const CONFLICTING_REFERENCE: Ambiguity = (
     "differs from the reference that is read. Always choose the same column, because a row sent under two \
      references settles twice",
     &["ignore", "reference"],
 );
 const MAY_CONTRADICT_ROW: Ambiguity = ("may contradict the columns that are read", &[]);
 const MAY_BLOCK_SETTLEMENT: Ambiguity = ("may mean that the row is not to be settled", &[]);
-const OTHER_STATUS: Ambiguity = (MAY_BLOCK_SETTLEMENT.0, &["status"]);
-const FLAG_IS_SET: Ambiguity = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
+const POSSIBLE_BLOCKING_STATUS: Ambiguity = (MAY_BLOCK_SETTLEMENT.0, &["status"]);
+const POSSIBLE_HOLD_OR_CANCEL_FLAG: Ambiguity =
+    ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
 const MAY_REPLACE_EARLIER_ROW: Ambiguity = ("may mean that the row replaces an earlier one", &[]);
-const OTHER_KIND: Ambiguity = ("may mean that the row is not an ordinary trade or payment", &[]);
+const UNUSUAL_TRANSACTION_TYPE: Ambiguity = ("may mean that the row is not an ordinary trade or payment", &[]);
 const FOREIGN_LANGUAGE_STATUS: Ambiguity = ("may be a status in an unrecognised language", &["ignore", "status"]);
 const SPREADSHEET_ERROR: Ambiguity = ("is a spreadsheet error, so its intended value is unknown", &[]);
-const MAY_BE_ROW_OWNER: Ambiguity = ("may be the party that the row belongs to", &["party"]);
-const OTHER_PARTY: Ambiguity = ("may be a party other than the row's parties", &["party", "counterparty"]);
-const OTHER_ASSET: Ambiguity = ("may be an asset other than the row's assets", &["security", "currency"]);
-const OTHER_CURRENCY: Ambiguity = ("may be the currency of the amount or the price", &["currency"]);
-const OTHER_AMOUNT: Ambiguity = ("is not the amount that would settle", &["net_amount"]);
-pub(super) const OTHER_NUMBER: Ambiguity = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+const POSSIBLE_ROW_OWNER: Ambiguity = ("may be the party that the row belongs to", &["party"]);
+const CONFLICTING_PARTY: Ambiguity = ("may be a party other than the row's parties", &["party", "counterparty"]);
+const CONFLICTING_ASSET: Ambiguity = ("may be an asset other than the row's assets", &["security", "currency"]);
+const CONFLICTING_CURRENCY: Ambiguity = ("may be the currency of the amount or the price", &["currency"]);
+const CONFLICTING_AMOUNT: Ambiguity = ("is not the amount that would settle", &["net_amount"]);
+pub(super) const POSSIBLE_AMOUNT: Ambiguity =
+    (CONFLICTING_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
 const NUMBER_FAR_FROM_AMOUNT: Ambiguity =
-    (OTHER_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
+    (CONFLICTING_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
 const NOTHING_LEFT_TO_SETTLE: Ambiguity = ("may mean that nothing is left to settle", &[]);
-const OTHER_QUANTITY: Ambiguity = ("is not the quantity that would settle", &["quantity"]);
-const OTHER_PRICE: Ambiguity = ("is not the price that would settle", &["price"]);
-const OTHER_DIRECTION: Ambiguity = ("may mean the opposite direction", &["debit_credit", "side"]);
+const CONFLICTING_QUANTITY: Ambiguity = ("is not the quantity that would settle", &["quantity"]);
+const CONFLICTING_PRICE: Ambiguity = ("is not the price that would settle", &["price"]);
+const CONFLICTING_DIRECTION: Ambiguity = ("may mean the opposite direction", &["debit_credit", "side"]);
 const POSSIBLE_CHARGE: Ambiguity =
     ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
 /// The ambiguity reported for a column that may contain accrued interest. The user cannot choose to read the column as
@@ -76,26 +78,28 @@ fn ambiguous_unless(is_harmless: bool, ambiguity: Ambiguity) -> Option<Ambiguity
 
 impl RowFacts<'_> {
     pub(super) fn find_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
-        use ColumnTopic::Known;
+        use ColumnTopic::RecognisedButUnused;
         let (index, heading) = (column.index, &*self.layout.header[column.index]);
         let is_zero = || self.numeric_cell(index).is_some_and(|it| it.equals(Decimal::ZERO));
         match column.topic {
-            ColumnTopic::Flag => ambiguous_unless(
-                parse_flag(value) == Some(false) || RowStatus::parse(value) == RowStatus::Agreed,
-                FLAG_IS_SET,
+            ColumnTopic::BlockingFlag => ambiguous_unless(
+                parse_flag(value) == Some(false) || RowStatus::parse(value) == RowStatus::Ready,
+                POSSIBLE_HOLD_OR_CANCEL_FLAG,
             ),
-            Known(SettlementDate | TradeDate) if self.is_later_date(value) == Some(true) => Some(LATER_SETTLEMENT_DATE),
-            _ if !matches!(column.topic, Known(_)) && self.may_be_later_date(column, value) => {
+            RecognisedButUnused(SettlementDate | TradeDate) if self.is_later_date(value) == Some(true) => {
+                Some(LATER_SETTLEMENT_DATE)
+            }
+            _ if !matches!(column.topic, RecognisedButUnused(_)) && self.may_be_later_date(column, value) => {
                 Some(LATER_SETTLEMENT_DATE)
             }
             ColumnTopic::OriginalReference => {
                 let is_own_reference = self.layout.value(self.row, Reference) == Some(value);
                 ambiguous_unless(is_own_reference || parse_flag(value) == Some(false), MAY_REPLACE_EARLIER_ROW)
             }
-            ColumnTopic::TransactionType => {
-                self.value_ambiguity(index, value).or_else(|| ambiguous_unless(is_ordinary_kind(value), OTHER_KIND))
-            }
-            ColumnTopic::Quantity | Known(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
+            ColumnTopic::TransactionType => self
+                .value_ambiguity(index, value)
+                .or_else(|| ambiguous_unless(is_ordinary_transaction_type(value), UNUSUAL_TRANSACTION_TYPE)),
+            ColumnTopic::Quantity | RecognisedButUnused(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
                 let is_other = column.topic == ColumnTopic::Amount && !OUTSTANDING_AMOUNT_HEADINGS.occurs_in(heading);
                 ambiguous_unless(
                     self.amounts.is_empty() || is_other || normalised_key(heading).contains("leaves"),
@@ -107,7 +111,9 @@ impl RowFacts<'_> {
                 None => ambiguous_unless(!may_block_settlement(value), MAY_BLOCK_SETTLEMENT)
                     .or_else(|| self.direction_ambiguity(index, value)),
             },
-            ColumnTopic::Status => ambiguous_unless(RowStatus::parse(value) == RowStatus::Agreed, OTHER_STATUS),
+            ColumnTopic::Status => {
+                ambiguous_unless(RowStatus::parse(value) == RowStatus::Ready, POSSIBLE_BLOCKING_STATUS)
+            }
             ColumnTopic::Version => {
                 let is_first = matches!(normalised_key(value).trim_start_matches(['v', '0']), "" | "1");
                 ambiguous_unless(
@@ -115,8 +121,8 @@ impl RowFacts<'_> {
                     MAY_REPLACE_EARLIER_ROW,
                 )
             }
-            ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_ambiguity(index, value),
-            ColumnTopic::Currency | Known(Currency) => self.currency_ambiguity(heading, value),
+            ColumnTopic::SettlementDate | RecognisedButUnused(SettlementDate) => self.date_ambiguity(index, value),
+            ColumnTopic::Currency | RecognisedButUnused(Currency) => self.currency_ambiguity(heading, value),
             ColumnTopic::Scale if THOUSANDS_WORDS.occurs_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
                 Some(POSSIBLE_SCALE)
             }
@@ -130,28 +136,32 @@ impl RowFacts<'_> {
                 let is_interest = WordList("accrued* interes* interets *zins couru corrido").occurs_in(heading);
                 Some(if ambiguity == POSSIBLE_CHARGE && is_interest { POSSIBLE_ACCRUED_INTEREST } else { ambiguity })
             }
-            ColumnTopic::Quantity | Known(Quantity) => {
-                self.number_ambiguity(index, value, OTHER_QUANTITY, |row, it| {
+            ColumnTopic::Quantity | RecognisedButUnused(Quantity) => {
+                self.number_ambiguity(index, value, CONFLICTING_QUANTITY, |row, it| {
                     it.equals(row.quantity.unwrap_or(row.cash))
                         && !(it.is_negative && self.party_pays_cash == Some(true))
                 })
             }
-            ColumnTopic::Price | Known(Price) => self.number_ambiguity(index, value, OTHER_PRICE, |row, it| {
-                row.prices().any(|price| it.equals(price)) || (!row.is_cash_computed && row.quantity.is_some())
-            }),
-            ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_ambiguity(column, value),
+            ColumnTopic::Price | RecognisedButUnused(Price) => {
+                self.number_ambiguity(index, value, CONFLICTING_PRICE, |row, it| {
+                    row.prices().any(|price| it.equals(price)) || (!row.is_cash_computed && row.quantity.is_some())
+                })
+            }
+            ColumnTopic::GrossAmount | ColumnTopic::Amount | RecognisedButUnused(Amount) => {
+                self.amount_ambiguity(column, value)
+            }
             ColumnTopic::Direction => {
-                let is_debit = is_marked_debit(value).filter(|_| !self.layout.names_both_sides());
+                let is_debit = is_debit_in_direction_column(value).filter(|_| !self.layout.has_buyer_and_seller());
                 ambiguous_unless(
                     self.amounts.is_empty() || is_zero() || (is_debit.is_some() && is_debit == self.party_pays_cash),
-                    OTHER_DIRECTION,
+                    CONFLICTING_DIRECTION,
                 )
             }
             ColumnTopic::Owner => self.owner_ambiguity(value),
-            Known(Terms) => self.value_ambiguity(index, value),
-            Known(known) if self.agrees_with_row(known, heading, value) => None,
-            Known(Reference) => Some(OTHER_REFERENCE),
-            Known(known) => Some(if self.layout.columns_of_kind(known).next().is_some() {
+            RecognisedButUnused(Terms) => self.value_ambiguity(index, value),
+            RecognisedButUnused(known) if self.agrees_with_row(known, heading, value) => None,
+            RecognisedButUnused(Reference) => Some(CONFLICTING_REFERENCE),
+            RecognisedButUnused(known) => Some(if self.layout.columns_of_kind(known).next().is_some() {
                 DUPLICATE_COLUMN_DIFFERS
             } else {
                 MAY_CONTRADICT_ROW
@@ -189,12 +199,14 @@ impl RowFacts<'_> {
         if value.starts_with('#') && number::describe_corruption(value).is_some() {
             Some(SPREADSHEET_ERROR)
         } else if may_block_settlement(value) {
-            Some(OTHER_STATUS)
+            Some(POSSIBLE_BLOCKING_STATUS)
         } else if parse_flag(value) == Some(true) && !matches!(value, "1" | "T") {
-            Some(FLAG_IS_SET)
+            Some(POSSIBLE_HOLD_OR_CANCEL_FLAG)
         } else if self.direction_ambiguity(index, value).is_some() {
-            Some(OTHER_DIRECTION)
-        } else if self.is_later_date(value) == Some(true) || (is_period(value) && !self.has_settlement_date()) {
+            Some(CONFLICTING_DIRECTION)
+        } else if self.is_later_date(value) == Some(true)
+            || (is_settlement_period(value) && !self.has_settlement_date())
+        {
             Some(LATER_SETTLEMENT_DATE)
         } else if THOUSANDS_WORDS.matches(&normalised_key(value))
             || self.indicates_minor_units(&self.layout.header[index], value)
@@ -212,19 +224,19 @@ impl RowFacts<'_> {
     fn indicates_minor_units(&self, heading: &str, value: &str) -> bool {
         let is_decimals = || WordList("decimal* exponent").occurs_in(heading) && !number::is_zero(value);
         self.figures.as_ref().is_some_and(|row| row.price.is_none())
-            && (MINOR_UNITS.matches(&normalised_key(value)) || is_decimals())
+            && (MINOR_UNIT_WORDS.matches(&normalised_key(value)) || is_decimals())
     }
 
     fn direction_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
-        let pays = self.party_pays_cash.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
-        ambiguous_unless(self.indicates_party_pays(index, value) != Some(!pays), OTHER_DIRECTION)
+        let pays = self.party_pays_cash.filter(|_| !self.layout.has_buyer_and_seller() && !self.amounts.is_empty())?;
+        ambiguous_unless(self.indicates_party_pays(index, value) != Some(!pays), CONFLICTING_DIRECTION)
     }
 
     /// Whether a value indicates that the row's party pays the cash. Returns `None` if it indicates no direction.
     fn indicates_party_pays(&self, index: usize, value: &str) -> Option<bool> {
         let (key, words) = (normalised_key(value), normalised_words(value));
-        let refers_to_securities =
-            self.layout.shape() == RowShape::Trades && !WordList("cash pay*").occurs_in(&self.layout.header[index]);
+        let refers_to_securities = self.layout.record_kind() == RecordKind::Trades
+            && !WordList("cash pay*").occurs_in(&self.layout.header[index]);
         let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
         match key.as_str() {
             // Infer no direction from `DVP`, which usually only means delivery versus payment.
@@ -242,7 +254,9 @@ impl RowFacts<'_> {
         let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
         match self.is_later_date(value) {
             Some(is_later) => ambiguous_unless(!is_later, LATER_SETTLEMENT_DATE),
-            None if is_period(value) || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) => {
+            None if is_settlement_period(value)
+                || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) =>
+            {
                 ambiguous_unless(self.has_settlement_date(), LATER_SETTLEMENT_DATE)
             }
             None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
@@ -274,19 +288,23 @@ impl RowFacts<'_> {
     fn amount_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         let (index, name) = (column.index, &self.layout.header[column.index]);
         let is_negative = self.numeric_cell(index).is_some_and(|it| it.is_negative && !it.equals(Decimal::ZERO));
-        if is_negative && self.layout.shape() == RowShape::Payments {
-            return Some(OTHER_DIRECTION);
+        if is_negative && self.layout.record_kind() == RecordKind::Payments {
+            return Some(CONFLICTING_DIRECTION);
         }
-        let is_gross =
-            |row: &RowFigures<'_>, it: &NumericCell<'_>| it.possible_values.iter().any(|number| row.is_gross(*number));
+        let is_gross = |row: &RowFigures<'_>, it: &NumericCell<'_>| {
+            it.possible_values.iter().any(|number| row.may_be_gross_amount(*number))
+        };
         match ColumnHeading::recognise(index, name) {
             // Accept a gross amount that is consistent with the row's cash amount, or a notional amount that equals the
             // quantity.
-            _ if column.topic == ColumnTopic::Gross => self.number_ambiguity(index, value, OTHER_AMOUNT, |row, it| {
-                is_gross(row, it) || (!row.is_cash_computed && row.quantity.is_some_and(|quantity| it.equals(quantity)))
-            }),
+            _ if column.topic == ColumnTopic::GrossAmount => {
+                self.number_ambiguity(index, value, CONFLICTING_AMOUNT, |row, it| {
+                    is_gross(row, it)
+                        || (!row.is_cash_computed && row.quantity.is_some_and(|quantity| it.equals(quantity)))
+                })
+            }
             Some(known)
-                if known.form != ValueForm::Net
+                if known.interpretation != ValueInterpretation::NetAmount
                     && self.layout.has_column(Amount)
                     && self.layout.uses_column(Amount) =>
             {
@@ -294,7 +312,7 @@ impl RowFacts<'_> {
                     it.equals(row.cash) || (row.is_net && is_gross(row, it))
                 })
             }
-            Some(_) | None => self.number_ambiguity(index, value, OTHER_AMOUNT, |row, it| {
+            Some(_) | None => self.number_ambiguity(index, value, CONFLICTING_AMOUNT, |row, it| {
                 it.equals(row.cash) || (row.is_net && row.has_other_currency)
             }),
         }
@@ -314,12 +332,15 @@ impl RowFacts<'_> {
         }
         let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
         match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.equals(number)) {
-            true => ambiguous_unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
-            false if self.figures.as_ref().is_some_and(|row| row.may_include_charge(figure)) => None,
+            true => ambiguous_unless(
+                !figure.is_negative || self.layout.record_kind() == RecordKind::Trades,
+                CONFLICTING_DIRECTION,
+            ),
+            false if self.figures.as_ref().is_some_and(|row| row.may_be_included_charge(figure)) => None,
             false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => {
                 Some(NUMBER_FAR_FROM_AMOUNT)
             }
-            false => Some(OTHER_NUMBER),
+            false => Some(POSSIBLE_AMOUNT),
         }
     }
 
@@ -328,20 +349,20 @@ impl RowFacts<'_> {
             return None;
         }
         if self.resolve_party(value).is_some() && !self.parties.iter().any(|party| self.is_same_party(party, value)) {
-            return Some(OTHER_PARTY);
+            return Some(CONFLICTING_PARTY);
         }
         ambiguous_unless(
             !self.is_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
-            OTHER_ASSET,
+            CONFLICTING_ASSET,
         )
     }
 
     fn owner_ambiguity(&self, value: &str) -> Option<Ambiguity> {
         let row_party = self.parties.first()?;
-        if self.layout.names_both_sides() || self.layout.has_column(Party) || self.layout.has_column(Payer) {
+        if self.layout.has_buyer_and_seller() || self.layout.has_column(Party) || self.layout.has_column(Payer) {
             return self.name_ambiguity(value);
         }
-        ambiguous_unless(is_dash(value) || self.is_same_party(row_party, value), MAY_BE_ROW_OWNER)
+        ambiguous_unless(is_empty_placeholder(value) || self.is_same_party(row_party, value), POSSIBLE_ROW_OWNER)
     }
 
     fn currency_ambiguity(&self, heading: &str, value: &str) -> Option<Ambiguity> {
@@ -351,35 +372,37 @@ impl RowFacts<'_> {
             let has_other =
                 self.amounts.is_empty() && (self.layout.has_column(Currency) || self.layout.has_column(Deliver));
             let matches_row = self.amounts.iter().any(|amount| currency::can_denote(value, &amount.asset));
-            return ambiguous_unless(has_other || matches_row || is_dash(value), OTHER_CURRENCY);
+            return ambiguous_unless(has_other || matches_row || is_empty_placeholder(value), CONFLICTING_CURRENCY);
         };
-        let in_hundredths = self.layout.columns_of_kind(Price).any(|price| price.form == ValueForm::Hundredths);
+        let in_hundredths =
+            self.layout.columns_of_kind(Price).any(|price| price.interpretation == ValueInterpretation::Hundredths);
         let agrees = match currency::code_for_subunit(value) {
             Some(whole) => in_hundredths && currency::can_denote(whole, &cash.asset),
             None => currency::can_denote(value, &cash.asset),
         };
         let mentions_settlement =
-            |column| self.layout.headings.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name));
+            |column| self.layout.heading_by_kind.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name));
         let applies_to_other_number = OTHER_CURRENCY_HEADINGS.occurs_in(heading)
             || (mentions_settlement(Amount) && mentions_settlement(Currency));
         ambiguous_unless(
             agrees
-                || is_dash(value)
+                || is_empty_placeholder(value)
                 || (!figures.is_cash_computed && applies_to_other_number && !SETTLEMENT_HEADINGS.occurs_in(heading)),
-            OTHER_CURRENCY,
+            CONFLICTING_CURRENCY,
         )
     }
 
     /// Returns whether a value agrees with the rest of its row. The value comes from a column whose heading is
     /// recognised but which is not read.
-    fn agrees_with_row(&self, known: TableColumn, heading: &str, value: &str) -> bool {
+    fn agrees_with_row(&self, column: ColumnKind, heading: &str, value: &str) -> bool {
         let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
-        let primary_value = self.layout.columns_of_kind(known).next().and_then(|heading| self.row.value(heading.index));
-        let names_both = self.layout.names_both_sides();
+        let primary_value =
+            self.layout.columns_of_kind(column).next().and_then(|heading| self.row.value(heading.index));
+        let names_both = self.layout.has_buyer_and_seller();
         // Accept an unknown value in a name column, because files often give a party's full name next to its code.
         let is_spelled_out = || self.resolve_party(value).is_none() && normalised_key(heading).ends_with("name");
-        match known {
-            _ if self.parties.is_empty() || is_dash(value) || primary_value == Some(value) => true,
+        match column {
+            _ if self.parties.is_empty() || is_empty_placeholder(value) || primary_value == Some(value) => true,
             // Allow an `id` or `ticket` column to differ from the reference, because files often contain both.
             Reference => matches!(&*normalised_key(heading), "id" | "ticket"),
             TradeDate => self.is_later_date(value) != Some(true),
@@ -388,14 +411,15 @@ impl RowFacts<'_> {
             Counterparty => other || is_spelled_out(),
             Buyer | Payer | Seller | Payee => {
                 is_spelled_out()
-                    || if self.party_pays_cash.unwrap_or(true) == matches!(known, Buyer | Payer) { own } else { other }
+                    || if self.party_pays_cash.unwrap_or(true) == matches!(column, Buyer | Payer) { own } else { other }
             }
             Side if names_both => is_buy(value).is_some_and(|buys| self.is_side_consistent(buys)),
             Side => is_buy(value).is_some() && is_buy(value) == self.party_pays_cash,
             Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
-            CounterpartyReference => self.layout.shape() == RowShape::Payments,
+            CounterpartyReference => self.layout.record_kind() == RecordKind::Payments,
             Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
-            | Priority | LastDay | Status | Hold | Cancelled | DebitCredit | Added | Deducted | Factor => false,
+            | Priority | LastDay | Status | Hold | Cancelled | DebitCredit | AddedAmount | DeductedAmount
+            | PriceFactor => false,
         }
     }
 
@@ -404,9 +428,11 @@ impl RowFacts<'_> {
     fn is_side_consistent(&self, buys: bool) -> bool {
         let [seller, buyer] = self.parties[..] else { return true };
         let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
-        let named = |column| self.layout.value(self.row, column);
-        named(Party).or(self.conventions.only_owner()).is_none_or(|party| !self.is_same_party(party, other))
-            && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
+        let party_in_column = |column| self.layout.value(self.row, column);
+        party_in_column(Party)
+            .or(self.conventions.sole_candidate_party())
+            .is_none_or(|party| !self.is_same_party(party, other))
+            && party_in_column(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
     }
 
     pub(super) fn numeric_cell(&self, index: usize) -> Option<NumericCell<'_>> {
@@ -419,7 +445,7 @@ impl RowFacts<'_> {
         currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.resolve_asset(value).is_some())
     }
 
-    fn is_asset_of(&self, amount: &WrittenAmount, name: &str) -> bool {
+    fn is_asset_of(&self, amount: &TextAmount, name: &str) -> bool {
         currency::can_denote(name, &amount.asset)
             || self.resolve_asset(name).is_some_and(|it| Some(it) == self.resolve_asset(&amount.asset))
     }

@@ -1,51 +1,56 @@
 //! Reads the amounts in a table row and determines their assets.
 
-use super::columns::TableColumn::{self, Added, Amount, Currency, Deducted, Factor, Price, Quantity, Security};
-use super::columns::{ColumnHeading, ValueForm};
-use super::layout::RowShape;
+use super::columns::ColumnKind::{
+    self, AddedAmount, Amount, Currency, DeductedAmount, Price, PriceFactor, Quantity, Security,
+};
+use super::columns::{ColumnHeading, ValueInterpretation};
+use super::layout::RecordKind;
 use super::meaning::RowReader;
-use super::status::{is_buy, is_dash, is_debit};
+use super::status::{is_buy, is_debit, is_empty_placeholder};
 use super::words::normalised_key;
 use crate::conventions::LocatedValue;
 use crate::decimal::Decimal;
 use crate::fault::LineFault;
-use crate::line::WrittenAmount;
+use crate::line::TextAmount;
 use crate::{currency, number};
 
 const TOO_MANY_DIGITS_MESSAGE: &str = "results in an amount with too many digits";
 
 impl<'a> RowReader<'a> {
-    pub(super) fn amount(
+    pub(super) fn parse_amount(
         &mut self,
-        column: TableColumn,
-        asset_column: Option<TableColumn>,
-    ) -> Result<WrittenAmount, LineFault> {
+        column: ColumnKind,
+        asset_column: Option<ColumnKind>,
+    ) -> Result<TextAmount, LineFault> {
         let (heading, value) = (self.heading(column)?, self.required_cell(column)?);
-        let (mut number, unit) = self.number_and_unit(heading, value)?;
-        if heading.form == ValueForm::Thousands {
+        let (mut number, unit) = self.parse_number_and_unit(heading, value)?;
+        if heading.interpretation == ValueInterpretation::Thousands {
             number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
-        let asset = self.asset(heading, value, [unit, heading.unit.as_deref()], asset_column)?;
-        Ok(WrittenAmount { number, asset })
+        let asset = self.determine_asset(heading, value, [unit, heading.unit.as_deref()], asset_column)?;
+        Ok(TextAmount { number, asset })
     }
 
     /// Returns the row's cash amount including charges. Without an amount cell, uses the quantity times the price.
-    pub(super) fn cash(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
+    pub(super) fn cash_amount(&mut self, quantity: &str) -> Result<TextAmount, LineFault> {
         let cash = match self.cell(Amount).is_none() && self.layout.has_column(Price) {
             true => self.quantity_times_price(quantity)?,
-            false => self.amount(Amount, Some(Currency))?,
+            false => self.parse_amount(Amount, Some(Currency))?,
         };
-        self.with_charges(cash)
+        self.apply_charges(cash)
     }
 
     /// Adjusts `cash` by the columns that are mapped as added or deducted amounts.
-    pub(super) fn with_charges(&mut self, mut cash: WrittenAmount) -> Result<WrittenAmount, LineFault> {
+    pub(super) fn apply_charges(&mut self, mut cash: TextAmount) -> Result<TextAmount, LineFault> {
         let layout = self.layout;
-        for heading in layout.columns_of_kind(Added).chain(layout.columns_of_kind(Deducted)) {
-            let is_zero_or_dash =
-                |text: &str| is_dash(text) || number::is_zero(&number::split_unit(text).0.replace(',', ""));
-            let Some(value) = self.cell_under(heading).filter(|value| !is_zero_or_dash(value.text)) else { continue };
-            let (charge, unit) = self.number_and_unit(heading, value)?;
+        for heading in layout.columns_of_kind(AddedAmount).chain(layout.columns_of_kind(DeductedAmount)) {
+            let is_zero_or_dash = |text: &str| {
+                is_empty_placeholder(text) || number::is_zero(&number::split_unit(text).0.replace(',', ""))
+            };
+            let Some(value) = self.cell_under_heading(heading).filter(|value| !is_zero_or_dash(value.text)) else {
+                continue;
+            };
+            let (charge, unit) = self.parse_number_and_unit(heading, value)?;
             if [unit, heading.unit.as_deref()]
                 .into_iter()
                 .flatten()
@@ -53,16 +58,16 @@ impl<'a> RowReader<'a> {
             {
                 return Err(self.cell_fault(heading, value, &format!("is not in {}", cash.asset)));
             }
-            let is_added = match (heading.form, layout.shape()) {
-                (ValueForm::Charge, RowShape::Trades) if layout.names_both_sides() => {
+            let is_added = match (heading.interpretation, layout.record_kind()) {
+                (ValueInterpretation::Charge, RecordKind::Trades) if layout.has_buyer_and_seller() => {
                     return Err(
                         value.fault("does not specify which party pays it: map it as added_amount or deducted_amount")
                     );
                 }
-                (ValueForm::Charge, RowShape::Trades) => {
+                (ValueInterpretation::Charge, RecordKind::Trades) => {
                     layout.value(self.row, layout.side_column()).and_then(is_buy) != Some(false)
                 }
-                _ => heading.column == Added,
+                _ => heading.kind == AddedAmount,
             };
             let pair = Decimal::parse(&cash.number).zip(Decimal::parse(&charge));
             let sum = match pair.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))? {
@@ -78,12 +83,15 @@ impl<'a> RowReader<'a> {
         Ok(cash)
     }
 
-    fn quantity_times_price(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
+    fn quantity_times_price(&mut self, quantity: &str) -> Result<TextAmount, LineFault> {
         let (layout, heading, value) = (self.layout, self.heading(Price)?, self.required_cell(Price)?);
-        let (mut price, unit) = self.number_and_unit(heading, value)?;
+        let (mut price, unit) = self.parse_number_and_unit(heading, value)?;
         let units = [unit, heading.unit.as_deref()];
-        let is_percentage = units.contains(&Some("%")) || heading.form == ValueForm::Percent;
-        if !is_percentage && heading.form == ValueForm::Plain && self.heading(Quantity)?.is_face_value() {
+        let is_percentage = units.contains(&Some("%")) || heading.interpretation == ValueInterpretation::Percent;
+        if !is_percentage
+            && heading.interpretation == ValueInterpretation::Plain
+            && self.heading(Quantity)?.is_face_value()
+        {
             let [percent, per_unit] =
                 ["price_in_percent", "price_per_unit"].map(|it| layout.mapping_entry(heading.index, it));
             return Err(value.fault(&format!(
@@ -91,23 +99,28 @@ impl<'a> RowReader<'a> {
                  columns={percent} or {per_unit}"
             )));
         }
-        for heading in layout.columns_of_kind(Factor) {
-            let factor = self.cell_under(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
-            let (number, None) = self.number_and_unit(heading, factor)? else {
+        for heading in layout.columns_of_kind(PriceFactor) {
+            let factor = self.cell_under_heading(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
+            let (number, None) = self.parse_number_and_unit(heading, factor)? else {
                 return Err(factor.fault("is not a number"));
             };
             price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
-        let shift = if is_percentage || heading.form == ValueForm::Hundredths { 2 } else { 0 };
-        Ok(WrittenAmount {
+        let shift = if is_percentage || heading.interpretation == ValueInterpretation::Hundredths { 2 } else { 0 };
+        Ok(TextAmount {
             number: number::product(quantity, &price, shift)
                 .ok_or_else(|| value.fault("times the quantity has too many digits"))?,
-            asset: self.asset(heading, value, units.map(|unit| unit.filter(|unit| *unit != "%")), Some(Currency))?,
+            asset: self.determine_asset(
+                heading,
+                value,
+                units.map(|unit| unit.filter(|unit| *unit != "%")),
+                Some(Currency),
+            )?,
         })
     }
 
     /// Parses a cell into a number and an optional unit.
-    fn number_and_unit(
+    fn parse_number_and_unit(
         &mut self,
         heading: &ColumnHeading,
         value: LocatedValue<'a>,
@@ -136,23 +149,23 @@ impl<'a> RowReader<'a> {
         let text = with_zeros.as_deref().filter(|_| unit.is_none()).unwrap_or(text);
         let digits = LocatedValue { text, ..value };
         let number = match self.row.is_number(heading.index) {
-            true => digits.exact_number()?,
-            false => self.conventions.number(digits)?,
+            true => digits.parse_exact_number()?,
+            false => self.conventions.parse_number(digits)?,
         };
         Ok((number, unit))
     }
 
     /// Determines the asset of an amount. The cell, its heading and other columns may each name the asset, and must
     /// agree.
-    fn asset(
+    fn determine_asset(
         &self,
         heading: &ColumnHeading,
         value: LocatedValue<'_>,
         units: [Option<&str>; 2],
-        column: Option<TableColumn>,
+        column: Option<ColumnKind>,
     ) -> Result<String, LineFault> {
         let in_column = match column {
-            Some(Security) => self.security()?.map(|(_, value)| value),
+            Some(Security) => self.select_security_cell()?.map(|(_, value)| value),
             other => other.and_then(|column| self.cell(column)),
         };
         if let Some((asset, corruption)) =
@@ -166,18 +179,21 @@ impl<'a> RowReader<'a> {
         let is_overridden = |other: &ColumnHeading| {
             mentions_settlement(heading)
                 && !mentions_settlement(other)
-                && self.layout.headings.get(&Currency).is_some_and(mentions_settlement)
+                && self.layout.heading_by_kind.get(&Currency).is_some_and(mentions_settlement)
         };
-        let others =
+        let currency_columns =
             self.layout.columns_of_kind(Currency).filter(|other| column == Some(Currency) && !is_overridden(other));
-        let stated = in_column.map(|asset| asset.text).or(units[1]).map(currency::code_for_sign);
-        let units =
-            [units[0].map(|unit| self.asset_of_unit(heading, value, unit, stated)).transpose()?.flatten(), units[1]];
+        let stated_asset = in_column.map(|asset| asset.text).or(units[1]).map(currency::code_for_sign);
+        let units = [
+            units[0].map(|unit| self.asset_of_unit(heading, value, unit, stated_asset)).transpose()?.flatten(),
+            units[1],
+        ];
         let candidates = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
-        let candidates =
-            candidates.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::code_for_sign);
+        let candidates = candidates
+            .chain(currency_columns.filter_map(|other| self.row.value(other.index)))
+            .map(currency::code_for_sign);
         let in_whole_units = |name| match currency::code_for_subunit(name) {
-            Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
+            Some(whole) if heading.interpretation == ValueInterpretation::Hundredths => Ok(whole),
             // Refuse a subunit code such as `GBX` (pence), unless it is the symbol of a known asset.
             Some(_) if name != name.to_ascii_uppercase() || self.resolve_asset(name).is_none() => {
                 Err(self.hundredths_fault(heading, value, name))
@@ -202,9 +218,11 @@ impl<'a> RowReader<'a> {
 
     /// Chooses the cell that identifies the row's security: the first security column with a name in the address book,
     /// or else the first non-empty security column. Fails if two columns identify different assets.
-    pub(super) fn security(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
-        let candidates =
-            self.layout.columns_of_kind(Security).filter_map(|heading| Some((heading, self.cell_under(heading)?)));
+    pub(super) fn select_security_cell(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
+        let candidates = self
+            .layout
+            .columns_of_kind(Security)
+            .filter_map(|heading| Some((heading, self.cell_under_heading(heading)?)));
         let candidates: Vec<_> = candidates.collect();
         if candidates.len() < 2 {
             return Ok(candidates.first().copied());
@@ -224,15 +242,15 @@ impl<'a> RowReader<'a> {
         {
             return Err(conflict(isin, cusip));
         }
-        let mut known = candidates.iter().filter_map(|it| Some((it, self.resolve_asset(it.1.text)?)));
-        let Some((first, asset)) = known.next() else { return Ok(candidates.first().copied()) };
-        match known.find(|(_, other)| *other != asset) {
+        let mut known_assets = candidates.iter().filter_map(|it| Some((it, self.resolve_asset(it.1.text)?)));
+        let Some((first, asset)) = known_assets.next() else { return Ok(candidates.first().copied()) };
+        match known_assets.find(|(_, other)| *other != asset) {
             Some((other, _)) => Err(conflict(first.1, other.1)),
             None => Ok(Some(*first)),
         }
     }
 
     pub(super) fn resolve_asset(&self, asset: &str) -> Option<String> {
-        self.layout.names.as_ref()?.asset(asset)
+        self.layout.name_resolver.as_ref()?.resolve_asset(asset)
     }
 }

@@ -1,19 +1,19 @@
 //! Finds columns whose values could change how a row settles, and asks the user what those columns mean. Cancelled and
 //! held rows are skipped.
 
-use super::ambiguity::{DUPLICATE_COLUMN_DIFFERS, LATER_SETTLEMENT_DATE, OTHER_NUMBER};
-use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
+use super::ambiguity::{DUPLICATE_COLUMN_DIFFERS, LATER_SETTLEMENT_DATE, POSSIBLE_AMOUNT};
+use super::columns::ColumnKind::{Price, Security, SettlementDate, TradeDate};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::meaning::RowReader;
 use super::rows::TableRow;
-use super::status::is_dash;
+use super::status::is_empty_placeholder;
 use super::unmapped_columns::ColumnTopic;
 use super::words::normalised_key;
 use crate::conventions::{Conventions, FileQuestion};
 use crate::decimal::Decimal;
 use crate::fault::quoted;
-use crate::line::LineDue;
+use crate::line::DueStatus;
 
 /// The maximum number of ambiguous columns reported to the user at a time. The rest are reported once these are
 /// resolved.
@@ -27,7 +27,7 @@ impl TableLayout {
     /// Returns whether the table has columns whose values [`ColumnAudit`] must check for ambiguities, such as unmapped
     /// columns or a price.
     pub(super) fn needs_audit(&self) -> bool {
-        !self.unmapped.is_empty()
+        !self.unmapped_columns.is_empty()
             || self.has_column(Price)
             || self.has_column(TradeDate)
             || self.columns_of_kind(Security).count() > 1
@@ -41,24 +41,25 @@ pub(super) struct ColumnAudit<'a> {
     /// The column index and the question for the user about the first price without a unit. The question is asked only
     /// if another row's price is a percentage.
     unitless_price_question: Option<(usize, FileQuestion)>,
-    shows_percentage: bool,
+    has_percentage_price: bool,
     /// The unmapped columns that may contain amounts, because their numbers were close to the cash amount in every row
     /// so far. Each entry is `(column index, question for the user)`. The question is `None` until a number differs
     /// from the cash amount.
-    near_cash_columns: Vec<(usize, Option<FileQuestion>)>,
+    possible_amount_columns: Vec<(usize, Option<FileQuestion>)>,
     questions: Vec<(usize, FileQuestion)>,
 }
 
 impl<'a> ColumnAudit<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
         let may_be_cash = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Irrelevant);
-        let near_cash_columns = layout.unmapped.iter().filter(|it| may_be_cash(it.topic) && !it.has_identifiers);
+        let near_cash_columns =
+            layout.unmapped_columns.iter().filter(|it| may_be_cash(it.topic) && !it.has_identifiers);
         Self {
             layout,
             bond_columns: layout.bond_columns(),
             unitless_price_question: None,
-            shows_percentage: false,
-            near_cash_columns: near_cash_columns.map(|column| (column.index, None)).collect(),
+            has_percentage_price: false,
+            possible_amount_columns: near_cash_columns.map(|column| (column.index, None)).collect(),
             questions: Vec::new(),
         }
     }
@@ -66,75 +67,84 @@ impl<'a> ColumnAudit<'a> {
     pub(super) fn check_row(&mut self, row: &TableRow, conventions: &mut Conventions) {
         let layout = self.layout;
         let line = layout.parse_line(row, conventions);
-        if matches!(line.due, LineDue::Held | LineDue::Cancelled) || self.questions.len() >= QUESTIONS_MAX {
+        if matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled) || self.questions.len() >= QUESTIONS_MAX {
             return;
         }
-        let chosen = RowReader { layout, row, conventions }.security().ok().flatten().map(|(heading, _)| heading.index);
+        let security_column = RowReader { layout, row, conventions }
+            .select_security_cell()
+            .ok()
+            .flatten()
+            .map(|(heading, _)| heading.index);
         let facts = RowFacts::new(layout, row, &line, conventions);
-        for column in &layout.unmapped {
-            let value = row.value(column.index).filter(|_| self.may_ask_about(column.index));
+        for column in &layout.unmapped_columns {
+            let value = row.value(column.index).filter(|_| self.can_add_question_for_column(column.index));
             if let Some((reason, meanings)) = value.and_then(|value| facts.find_ambiguity(column, value)) {
                 let known_meaning =
-                    if let ColumnTopic::Known(known) = column.topic { Some(known.name()) } else { None };
+                    if let ColumnTopic::RecognisedButUnused(known) = column.topic { Some(known.name()) } else { None };
                 let meanings = if reason == DUPLICATE_COLUMN_DIFFERS.0 { known_meaning.as_slice() } else { meanings };
                 self.add_question(row, column.index, &format!("is not read, and {reason}"), meanings);
             }
         }
-        self.check_read_columns(&facts, chosen);
-        self.check_near_cash_columns(&facts);
+        self.check_mapped_columns(&facts, security_column);
+        self.check_possible_amount_columns(&facts);
     }
 
     pub(super) fn finish(mut self) -> impl Iterator<Item = FileQuestion> {
         let near_cash_columns =
-            std::mem::take(&mut self.near_cash_columns).into_iter().filter_map(|(index, it)| Some((index, it?)));
-        for (index, question) in
-            self.unitless_price_question.take().filter(|_| self.shows_percentage).into_iter().chain(near_cash_columns)
+            std::mem::take(&mut self.possible_amount_columns).into_iter().filter_map(|(index, it)| Some((index, it?)));
+        for (index, question) in self
+            .unitless_price_question
+            .take()
+            .filter(|_| self.has_percentage_price)
+            .into_iter()
+            .chain(near_cash_columns)
         {
-            if self.may_ask_about(index) {
+            if self.can_add_question_for_column(index) {
                 self.questions.push((index, question));
             }
         }
         self.questions.into_iter().map(|(_, question)| question)
     }
 
-    fn may_ask_about(&self, index: usize) -> bool {
+    fn can_add_question_for_column(&self, index: usize) -> bool {
         self.questions.len() < QUESTIONS_MAX && self.questions.iter().all(|(column, _)| *column != index)
     }
 
-    fn check_near_cash_columns(&mut self, facts: &RowFacts<'_>) {
+    fn check_possible_amount_columns(&mut self, facts: &RowFacts<'_>) {
         let (layout, Some(row)) = (self.layout, &facts.figures) else { return };
-        let hundredth = facts.unitless_price().and_then(|_| row.cash.times_power_of_ten(-2));
-        self.near_cash_columns.retain_mut(|(index, question)| {
+        let hundredth = facts.unitless_price_column().and_then(|_| row.cash.times_power_of_ten(-2));
+        self.possible_amount_columns.retain_mut(|(index, question)| {
             let Some(figure) = facts.numeric_cell(*index) else { return facts.row.value(*index).is_none() };
             let is_near =
                 |cash: Decimal| cash >= Decimal::from_integer(100) && figure.is_near(cash, CASH_PROXIMITY_PERCENT);
-            let is_known =
-                figure.equals(row.cash) || row.is_net && figure.possible_values.iter().any(|it| row.is_gross(*it));
+            let is_known = figure.equals(row.cash)
+                || row.is_net && figure.possible_values.iter().any(|it| row.may_be_gross_amount(*it));
             let is_still_near = is_near(row.cash) || hundredth.is_some_and(is_near);
             if is_still_near && question.is_none() && !is_known {
-                let reason = format!("is not read, and {}", OTHER_NUMBER.0);
-                *question = Some(layout.question(facts.row, *index, &reason, OTHER_NUMBER.1));
+                let reason = format!("is not read, and {}", POSSIBLE_AMOUNT.0);
+                *question = Some(layout.column_question(facts.row, *index, &reason, POSSIBLE_AMOUNT.1));
             }
             is_still_near
         });
     }
 
-    fn check_read_columns(&mut self, facts: &RowFacts<'_>, security: Option<usize>) {
+    fn check_mapped_columns(&mut self, facts: &RowFacts<'_>, security: Option<usize>) {
         let (layout, row) = (self.layout, facts.row);
         let Some(figures) = &facts.figures else { return };
         if let Some(price) = layout.columns_of_kind(Price).next() {
-            if !figures.agrees_with_price() {
+            if !figures.cash_agrees_with_price() {
                 self.add_question(row, price.index, "times the quantity does not equal the amount", &[]);
-            } else if facts.unitless_price().is_some() && self.may_ask_about(price.index) {
-                if facts.may_be_percentage(&self.bond_columns) {
+            } else if facts.unitless_price_column().is_some() && self.can_add_question_for_column(price.index) {
+                if facts.price_may_be_percentage(&self.bond_columns) {
                     let reason = "may be in per cent or in hundredths, to judge by the rest of its row";
                     self.add_question(row, price.index, reason, PRICE_MEANINGS);
                 }
                 let reason = "may be in per cent or in hundredths, as it is in a row that has an amount";
-                self.unitless_price_question
-                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, reason, PRICE_MEANINGS)));
+                self.unitless_price_question.get_or_insert_with(|| {
+                    (price.index, layout.column_question(row, price.index, reason, PRICE_MEANINGS))
+                });
             }
-            self.shows_percentage |= figures.shows_percentage();
+            self.has_percentage_price |= figures.implies_percentage_price();
         }
         if let Some(trade_date) = layout.columns_of_kind(TradeDate).next()
             && layout.value(row, SettlementDate).is_none()
@@ -153,7 +163,9 @@ impl<'a> ColumnAudit<'a> {
             let is_as_reliable = (other.is_identifier() && !chosen.is_identifier())
                 || normalised_key(&other.name) == normalised_key(&chosen.name);
             if is_as_reliable
-                && row.value(other.index).is_some_and(|value| !is_dash(value) && facts.resolve_asset(value).is_none())
+                && row
+                    .value(other.index)
+                    .is_some_and(|value| !is_empty_placeholder(value) && facts.resolve_asset(value).is_none())
             {
                 let reason =
                     format!("is not in the address book, so it may be a different security from {}", quoted(name));
@@ -163,8 +175,8 @@ impl<'a> ColumnAudit<'a> {
     }
 
     fn add_question(&mut self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) {
-        if self.may_ask_about(index) {
-            self.questions.push((index, self.layout.question(row, index, reason, meanings)));
+        if self.can_add_question_for_column(index) {
+            self.questions.push((index, self.layout.column_question(row, index, reason, meanings)));
         }
     }
 }
@@ -172,7 +184,13 @@ impl<'a> ColumnAudit<'a> {
 impl TableLayout {
     /// Builds a question that asks the user what column `index` means, with `meanings` as the choices. Adds `ignore` as
     /// the last choice, unless it is already listed or the question is about a price's unit.
-    pub(super) fn question(&self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) -> FileQuestion {
+    pub(super) fn column_question(
+        &self,
+        row: &TableRow,
+        index: usize,
+        reason: &str,
+        meanings: &[&str],
+    ) -> FileQuestion {
         let value = row.value(index).unwrap_or_default();
         let ignore = (meanings != PRICE_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");
         let readings = meanings.iter().copied().chain(ignore).filter_map(|meaning| match meaning {

@@ -1,11 +1,11 @@
 //! Detects prices without a unit that may be in per cent or in hundredths. Reading such a price as a unit price would
 //! make the amount 100 times too large.
 
-use super::columns::TableColumn::{self, Price, Security};
-use super::columns::{ColumnHeading, ValueForm};
+use super::columns::ColumnKind::{self, Price, Security};
+use super::columns::{ColumnHeading, ValueInterpretation};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
-use super::status::is_dash;
+use super::status::is_empty_placeholder;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
 use super::words::{WordList, normalised_key, normalised_words};
 use crate::currency;
@@ -24,7 +24,7 @@ const BOND_WORDS: WordList = WordList(
 const BOND_CODES: WordList = WordList("corp corporate fi gov government sovereign muni municipal debt bill abs mbs");
 const HUNDREDTHS_WORDS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
 /// The maximum percentage by which accrued interest and charges are assumed to change an amount.
-const ACCRUED_PERCENT_MAX: u128 = 10;
+const ACCRUED_INTEREST_PERCENT_MAX: u128 = 10;
 
 impl TableLayout {
     /// Returns the indices of the columns with bond-specific headings, such as `Coupon` or `Maturity`, whether or not
@@ -38,16 +38,20 @@ impl TableLayout {
 impl RowFacts<'_> {
     /// Returns the price column if the cash amount is computed from the price and the row does not specify the price's
     /// scale.
-    pub(super) fn unitless_price(&self) -> Option<&ColumnHeading> {
-        let price = self.layout.columns_of_kind(Price).next().filter(|price| price.form == ValueForm::Plain)?;
+    pub(super) fn unitless_price_column(&self) -> Option<&ColumnHeading> {
+        let price = self
+            .layout
+            .columns_of_kind(Price)
+            .next()
+            .filter(|price| price.interpretation == ValueInterpretation::Plain)?;
         let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
         (self.figures.as_ref()?.is_cash_computed && !has_sign).then_some(price)
     }
 
     /// Whether the rest of the row suggests that the security is a bond, or that the price is not in whole currency
     /// units.
-    pub(super) fn may_be_percentage(&self, bond_columns: &[usize]) -> bool {
-        let value = |index: usize| self.row.value(index).filter(|value| !is_dash(value));
+    pub(super) fn price_may_be_percentage(&self, bond_columns: &[usize]) -> bool {
+        let value = |index: usize| self.row.value(index).filter(|value| !is_empty_placeholder(value));
         // An ISIN that starts with XS identifies an international debt security.
         let is_eurobond = |name: &str| name.len() == 12 && name.starts_with("XS");
         let mut names = self.layout.columns_of_kind(Security).filter_map(|heading| value(heading.index));
@@ -55,17 +59,20 @@ impl RowFacts<'_> {
             || names.any(|name| is_eurobond(name) || has_coupon(name))
             || self
                 .layout
-                .unmapped
+                .unmapped_columns
                 .iter()
                 .any(|it| value(it.index).is_some_and(|value| self.suggests_percentage(it, value)))
     }
 
     fn suggests_percentage(&self, column: &UnmappedColumn, value: &str) -> bool {
-        use ColumnTopic::{Currency, Flag, Known, Name, Quantity, Remark, Scale, TransactionType, Unknown, Version};
+        use ColumnTopic::{
+            BlockingFlag, Currency, Name, Quantity, RecognisedButUnused, Remark, Scale, TransactionType, Unknown,
+            Version,
+        };
         let has_topic = |topics: &[ColumnTopic]| topics.contains(&column.topic);
         let is_code = || BOND_CODES.matches(&normalised_key(value));
         let is_bond = || (BOND_WORDS.occurs_in(value) || is_code()) && !self.is_symbol(value);
-        !has_topic(&[Flag, Version, Quantity, Known(TableColumn::Quantity)])
+        !has_topic(&[BlockingFlag, Version, Quantity, RecognisedButUnused(ColumnKind::Quantity)])
             && ((has_topic(&[Currency]) && currency::code_for_subunit(value).is_some())
                 || (has_topic(&[Scale, Unknown, TransactionType])
                     && (value == "%" || HUNDREDTHS_WORDS.matches(&normalised_key(value))))
@@ -85,7 +92,7 @@ impl RowFacts<'_> {
             true => {
                 figure.equals(hundredth)
                     || is_rounded(2)
-                    || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT_MAX))
+                    || (is_large && figure.is_near(hundredth, ACCRUED_INTEREST_PERCENT_MAX))
             }
             false => is_large && is_rounded(0),
         }

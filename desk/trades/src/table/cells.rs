@@ -2,45 +2,52 @@
 
 use std::io::{Read, Seek};
 
-use super::columns::TableColumn::{Currency, SettlementDate};
+use super::columns::ColumnKind::{Currency, SettlementDate};
 use super::layout::TableLayout;
-use super::rows::{TableRow, TableRows};
+use super::rows::{TableReader, TableRow};
 use crate::currency;
 use crate::fault::UnreadableFile;
-use crate::mapping::{HiddenRows, NumberCells};
+use crate::mapping::{HiddenRows, NumericValueSource};
 use crate::text::{TextFormat, TextReader};
 use crate::workbook::CellKind;
 
 impl TableLayout {
-    pub(crate) fn rows<R: Read + Seek>(&self, source: R, form: &TextFormat) -> Result<TableRows<R>, UnreadableFile> {
-        Ok(TableRows::new(TextReader::new(source, form)?, self.delimiter, form))
+    pub(crate) fn row_reader<R: Read + Seek>(
+        &self,
+        source: R,
+        text_format: &TextFormat,
+    ) -> Result<TableReader<R>, UnreadableFile> {
+        Ok(TableReader::new(TextReader::new(source, text_format)?, self.delimiter, text_format))
     }
 
     /// Reads the next row. A number that is used as an identifier becomes text, including the zeros and letters that
     /// its format adds. A skipped hidden row is returned empty.
-    pub(crate) fn next_row<R: Read>(&self, rows: &mut TableRows<R>) -> Result<Option<TableRow>, UnreadableFile> {
+    pub(crate) fn next_row<R: Read>(&self, rows: &mut TableReader<R>) -> Result<Option<TableRow>, UnreadableFile> {
         let Some(mut row) = rows.next_row()? else { return Ok(None) };
         if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRows::Skip) {
-            (row.cells, row.kinds) = (Vec::new(), Vec::new());
+            (row.cells, row.cell_kinds) = (Vec::new(), Vec::new());
         }
         let names_currency = self.value(&row, Currency).is_some()
-            || self.read_columns.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
-        for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
-            let column = self.heading_at(index).map(|heading| heading.column);
+            || self.mapped_columns.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
+        for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.cell_kinds).enumerate() {
+            let column = self.heading_at(index).map(|heading| heading.kind);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
             // Use the displayed text only in numeric columns. A reference must keep its stored text, because the row
             // may already have settled under that text.
-            if let Some(CellKind::FormattedText { shown }) = kind
+            if let Some(CellKind::FormattedText { displayed_text: shown }) = kind
                 && has_numbers
                 && row.line > self.header_line
             {
                 cell.clone_from(shown);
             }
-            let Some(CellKind::Number { shown, label, local_currency }) = kind else { continue };
+            let Some(CellKind::Number { displayed_text: shown, identifier_text: label, local_currency }) = kind else {
+                continue;
+            };
             if has_numbers {
                 // Use the displayed number instead of the stored number if the `number_cells` option says so. If the
                 // option is not set, keep both, so that the user can later be asked which to use.
-                if let Some((NumberCells::Shown, Some(shown))) = self.mapping.number_cells.map(|it| (it, shown.take()))
+                if let Some((NumericValueSource::Shown, Some(shown))) =
+                    self.mapping.number_cells.map(|it| (it, shown.take()))
                 {
                     *cell = shown;
                 }

@@ -8,7 +8,7 @@ use crate::currency;
 
 /// The kind of data in a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TableColumn {
+pub(crate) enum ColumnKind {
     Reference,
     Action,
     Side,
@@ -39,9 +39,9 @@ pub(crate) enum TableColumn {
     DebitCredit,
     /// An amount that is added to the cash amount. This kind has no standard heading, so the user must assign it in a
     /// column mapping. The same applies to `DeductedAmount` and `PriceFactor`.
-    Added,
-    Deducted,
-    Factor,
+    AddedAmount,
+    DeductedAmount,
+    PriceFactor,
     /// The funding priority of a queued line. The headings for this column and for `LastDay` are recognised only in
     /// queued files.
     Priority,
@@ -50,10 +50,10 @@ pub(crate) enum TableColumn {
 
 /// How the values of a column are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ValueForm {
+pub(crate) enum ValueInterpretation {
     Plain,
     /// An amount that includes all charges.
-    Net,
+    NetAmount,
     Thousands,
     /// A charge borne by the row's party, which pays more when buying and receives less when selling.
     Charge,
@@ -62,7 +62,7 @@ pub(crate) enum ValueForm {
     Hundredths,
     PerUnit,
     /// A reference that is accepted even though it looks as if a spreadsheet altered it.
-    AsWritten,
+    ReferenceAsWritten,
 }
 
 /// The meaning that a mapping assigns to a column. [`Self::names`] lists the valid meanings.
@@ -70,115 +70,111 @@ pub(crate) enum ValueForm {
 pub struct ColumnMeaning {
     name: &'static str,
     /// How the column is read, or `None` if it is ignored.
-    pub(super) read_as: Option<(TableColumn, ValueForm)>,
+    pub(super) read_as: Option<(ColumnKind, ValueInterpretation)>,
 }
 
 /// The known columns, as `(kind, name in mappings, standard headings)`. The headings are normalised by
 /// [`normalised_key`]. If a file has several headings of one kind, the heading listed first is used. Add new reference
 /// headings at the end, so that existing files keep their references.
-const KNOWN_COLUMNS: [(TableColumn, &str, &str); 30] = [
+const KNOWN_COLUMNS: [(ColumnKind, &str, &str); 30] = [
     (
-        TableColumn::Reference,
+        ColumnKind::Reference,
         "reference",
         "commonreference commonid reference ref tradereference traderef tradeid tradeno tradenumber paymentreference \
          paymentid ourreference ourref referenceno referencenumber refno transactionreference transactionid txid dealid \
          dealno dealnumber ticket referenz id referencia referenznummer geschaftsnummer geschaeftsnummer",
     ),
-    (TableColumn::Action, "action", "action aktion accion"),
+    (ColumnKind::Action, "action", "action aktion accion"),
     (
-        TableColumn::Side,
+        ColumnKind::Side,
         "side",
         "side buysell bs direction kaufverkauf sens achatvente compraventa sentido",
     ),
-    (TableColumn::Party, "party", "party ourparty accountowner partei"),
+    (ColumnKind::Party, "party", "party ourparty accountowner partei"),
     (
-        TableColumn::Counterparty,
+        ColumnKind::Counterparty,
         "counterparty",
         "counterparty counterpartyname cpty ctpy cp contraparty kontrahent gegenpartei contrepartie contraparte \
          contrapartida",
     ),
     (
-        TableColumn::Buyer,
+        ColumnKind::Buyer,
         "buyer",
         "buyer buyername buyingparty purchaser kaufer kaeufer acheteur comprador",
     ),
+    (ColumnKind::Seller, "seller", "seller sellername sellingparty verkaufer verkaeufer vendeur vendedor"),
     (
-        TableColumn::Seller,
-        "seller",
-        "seller sellername sellingparty verkaufer verkaeufer vendeur vendedor",
-    ),
-    (
-        TableColumn::Payer,
+        ColumnKind::Payer,
         "payer",
         "payer debtor sender from zahler auftraggeber von payeur pagador ordenante",
     ),
     (
-        TableColumn::Payee,
+        ColumnKind::Payee,
         "payee",
         "payee creditor beneficiary recipient receiver to empfanger empfaenger beneficiaire an beneficiario",
     ),
-    (TableColumn::Deliver, "deliver", "deliver delivers"),
-    (TableColumn::Receive, "receive", "receive receives"),
+    (ColumnKind::Deliver, "deliver", "deliver delivers"),
+    (ColumnKind::Receive, "receive", "receive receives"),
     (
-        TableColumn::Quantity,
+        ColumnKind::Quantity,
         "quantity",
         "quantity qty units shares stuck stueck stuckzahl menge anzahl quantite cantidad nominal nominalamount \
          faceamount facevalue face nennwert nominale",
     ),
     (
-        TableColumn::Security,
+        ColumnKind::Security,
         "security",
         "isin isincode codeisin symbol ticker security securityid instrument asset cusip sedol wkn wertpapier titre",
     ),
     (
-        TableColumn::Amount,
+        ColumnKind::Amount,
         "amount",
         "settlementamount netsettlementamount netamount netconsideration netmoney netcash netproceeds nettobetrag \
          ausmachenderbetrag abrechnungsbetrag montantnet importeneto amount cashamount consideration amt cash betrag \
          montant importe totalamount total",
     ),
-    (TableColumn::Price, "price", "price unitprice tradeprice px preis kurs prix cours precio"),
+    (ColumnKind::Price, "price", "price unitprice tradeprice px preis kurs prix cours precio"),
     (
-        TableColumn::Currency,
+        ColumnKind::Currency,
         "currency",
         "settlementcurrency currency ccy curr cur wahrung waehrung devise divisa moneda",
     ),
     (
-        TableColumn::SettlementDate,
+        ColumnKind::SettlementDate,
         "settlement_date",
         "settlementdate settledate settldate intendedsettlementdate contractualsettlementdate valuedate paymentdate \
          duedate executiondate valuta valutadatum valutatag wertstellung erfullungstag datedevaleur datedereglement \
          fechavalor fechadevalor fechadeliquidacion settleson settlement date datum fecha",
     ),
     (
-        TableColumn::TradeDate,
+        ColumnKind::TradeDate,
         "trade_date",
         "tradedate dealdate handelstag handelsdatum schlusstag datedenegociation",
     ),
-    (TableColumn::ExpiresIn, "expires_in", "expiresin"),
+    (ColumnKind::ExpiresIn, "expires_in", "expiresin"),
     (
-        TableColumn::CounterpartyReference,
+        ColumnKind::CounterpartyReference,
         "counterparty_reference",
         "counterpartyreference counterpartyref theirreference theirref",
     ),
-    (TableColumn::Terms, "terms", "terms"),
+    (ColumnKind::Terms, "terms", "terms"),
     (
-        TableColumn::Status,
+        ColumnKind::Status,
         "status",
         "tradestatus status state settlementstatus paymentstatus statut estado",
     ),
-    (TableColumn::Hold, "hold", "hold onhold held holdflag holdindicator"),
+    (ColumnKind::Hold, "hold", "hold onhold held holdflag holdindicator"),
     (
-        TableColumn::Cancelled,
+        ColumnKind::Cancelled,
         "cancelled",
         "cancelled canceled cancelflag cancelledflag iscancelled storniert",
     ),
-    (TableColumn::DebitCredit, "debit_credit", ""),
-    (TableColumn::Added, "added_amount", ""),
-    (TableColumn::Deducted, "deducted_amount", ""),
-    (TableColumn::Factor, "price_factor", ""),
-    (TableColumn::Priority, "priority", ""),
-    (TableColumn::LastDay, "last_day", ""),
+    (ColumnKind::DebitCredit, "debit_credit", ""),
+    (ColumnKind::AddedAmount, "added_amount", ""),
+    (ColumnKind::DeductedAmount, "deducted_amount", ""),
+    (ColumnKind::PriceFactor, "price_factor", ""),
+    (ColumnKind::Priority, "priority", ""),
+    (ColumnKind::LastDay, "last_day", ""),
 ];
 /// Additional headings that are recognised in a queued file, each with its meaning.
 pub(super) const QUEUED_FILE_HEADINGS: [(&str, &str); 4] = [
@@ -187,19 +183,19 @@ pub(super) const QUEUED_FILE_HEADINGS: [(&str, &str); 4] = [
     ("lastday", "last_day"),
     ("lastsettlementdate", "last_day"),
 ];
-const SPECIAL_MEANINGS: [(&str, TableColumn, ValueForm); 8] = [
-    ("reference_as_written", TableColumn::Reference, ValueForm::AsWritten),
-    ("net_amount", TableColumn::Amount, ValueForm::Net),
-    ("amount_in_thousands", TableColumn::Amount, ValueForm::Thousands),
-    ("quantity_in_thousands", TableColumn::Quantity, ValueForm::Thousands),
-    ("charge", TableColumn::Added, ValueForm::Charge),
-    ("price_per_unit", TableColumn::Price, ValueForm::PerUnit),
-    ("price_in_percent", TableColumn::Price, ValueForm::Percent),
-    ("price_in_hundredths", TableColumn::Price, ValueForm::Hundredths),
+const SPECIAL_MEANINGS: [(&str, ColumnKind, ValueInterpretation); 8] = [
+    ("reference_as_written", ColumnKind::Reference, ValueInterpretation::ReferenceAsWritten),
+    ("net_amount", ColumnKind::Amount, ValueInterpretation::NetAmount),
+    ("amount_in_thousands", ColumnKind::Amount, ValueInterpretation::Thousands),
+    ("quantity_in_thousands", ColumnKind::Quantity, ValueInterpretation::Thousands),
+    ("charge", ColumnKind::AddedAmount, ValueInterpretation::Charge),
+    ("price_per_unit", ColumnKind::Price, ValueInterpretation::PerUnit),
+    ("price_in_percent", ColumnKind::Price, ValueInterpretation::Percent),
+    ("price_in_hundredths", ColumnKind::Price, ValueInterpretation::Hundredths),
 ];
 const NET_AMOUNT_HEADINGS: WordList = WordList("settlement* net* ausmachend* abrechnung* montantnet* importeneto*");
 
-impl TableColumn {
+impl ColumnKind {
     pub(super) fn name(self) -> &'static str {
         KNOWN_COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
     }
@@ -207,19 +203,19 @@ impl TableColumn {
     /// Returns whether several columns of this kind can be read from one table. If not, only one column is read, and
     /// its duplicates must agree with it.
     pub(super) const fn may_repeat(self) -> bool {
-        use TableColumn::{Added, Cancelled, Currency, Deducted, Factor, Hold, Security, Status};
-        matches!(self, Security | Currency | Status | Hold | Cancelled | Added | Deducted | Factor)
+        use ColumnKind::{AddedAmount, Cancelled, Currency, DeductedAmount, Hold, PriceFactor, Security, Status};
+        matches!(self, Security | Currency | Status | Hold | Cancelled | AddedAmount | DeductedAmount | PriceFactor)
     }
 
     pub(super) const fn has_numbers(self) -> bool {
-        use TableColumn::{Added, Amount, Deducted, Deliver, Factor, Price, Quantity, Receive};
-        matches!(self, Deliver | Receive | Quantity | Amount | Price | Added | Deducted | Factor)
+        use ColumnKind::{AddedAmount, Amount, DeductedAmount, Deliver, Price, PriceFactor, Quantity, Receive};
+        matches!(self, Deliver | Receive | Quantity | Amount | Price | AddedAmount | DeductedAmount | PriceFactor)
     }
 }
 
 impl ColumnMeaning {
     fn all() -> impl Iterator<Item = Self> {
-        let standard = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Plain));
+        let standard = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueInterpretation::Plain));
         let read =
             standard.chain(SPECIAL_MEANINGS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
         read.chain([Self { name: "ignore", read_as: None }])
@@ -251,8 +247,8 @@ impl FromStr for ColumnMeaning {
 /// A recognised column heading.
 #[derive(Debug, Clone)]
 pub(crate) struct ColumnHeading {
-    pub(crate) column: TableColumn,
-    pub(crate) form: ValueForm,
+    pub(crate) kind: ColumnKind,
+    pub(crate) interpretation: ValueInterpretation,
     /// The heading's precedence among columns of the same kind. The lowest rank wins, and rank 0 means that the user
     /// assigned the column's meaning explicitly.
     pub(crate) rank: usize,
@@ -270,29 +266,38 @@ impl ColumnHeading {
             let (column, rank) = KNOWN_COLUMNS.iter().find_map(|(column, _, names)| {
                 names.split(' ').position(|name| name == key).map(|rank| (*column, rank + 1))
             })?;
-            let is_net = column == TableColumn::Amount && NET_AMOUNT_HEADINGS.matches(&key);
-            let form = if is_net { ValueForm::Net } else { ValueForm::Plain };
-            Some(Self { column, form, rank, index, name: name.to_owned(), unit: unit.map(str::to_owned) })
+            let is_net = column == ColumnKind::Amount && NET_AMOUNT_HEADINGS.matches(&key);
+            let form = if is_net { ValueInterpretation::NetAmount } else { ValueInterpretation::Plain };
+            Some(Self {
+                kind: column,
+                interpretation: form,
+                rank,
+                index,
+                name: name.to_owned(),
+                unit: unit.map(str::to_owned),
+            })
         };
         look_up(name, find_unit_sign(name)).or_else(|| {
             let (before, code) = split_currency_code(name)?;
             let heading = look_up(before.trim().trim_end_matches(" in"), Some(code))?;
-            matches!(heading.column, TableColumn::Amount | TableColumn::Price).then_some(heading)
+            matches!(heading.kind, ColumnKind::Amount | ColumnKind::Price).then_some(heading)
         })
     }
 
-    pub(super) fn from_mapping(index: usize, name: &str, (column, form): (TableColumn, ValueForm)) -> Self {
-        let standard = Self::recognise(index, name).filter(|standard| standard.column == column);
-        let form = standard.filter(|_| form == ValueForm::Plain).map_or(form, |standard| standard.form);
+    pub(super) fn from_mapping(index: usize, name: &str, (column, form): (ColumnKind, ValueInterpretation)) -> Self {
+        let standard = Self::recognise(index, name).filter(|standard| standard.kind == column);
+        let form =
+            standard.filter(|_| form == ValueInterpretation::Plain).map_or(form, |standard| standard.interpretation);
         let unit = find_unit_sign(name)
             .or(split_currency_code(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
         let unit = unit.filter(|_| column.has_numbers()).map(str::to_owned);
-        Self { column, form, rank: 0, index, name: name.to_owned(), unit }
+        Self { kind: column, interpretation: form, rank: 0, index, name: name.to_owned(), unit }
     }
 
     pub(super) fn meaning(&self) -> &'static str {
-        let form = SPECIAL_MEANINGS.iter().find(|(_, column, form)| (*column, *form) == (self.column, self.form));
-        form.map_or_else(|| self.column.name(), |(name, ..)| name)
+        let form =
+            SPECIAL_MEANINGS.iter().find(|(_, column, form)| (*column, *form) == (self.kind, self.interpretation));
+        form.map_or_else(|| self.kind.name(), |(name, ..)| name)
     }
 
     /// Whether the column contains the face value of a bond, whose price is usually a percentage.

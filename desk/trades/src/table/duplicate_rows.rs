@@ -4,14 +4,14 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::columns::ColumnHeading;
-use super::columns::TableColumn::{Reference, SettlementDate, Status, TradeDate};
+use super::columns::ColumnKind::{Reference, SettlementDate, Status, TradeDate};
 use super::layout::TableLayout;
 use super::rows::TableRow;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
 use super::words::{WordList, normalised_key};
 use crate::conventions::FileQuestion;
 use crate::fault::{UnreadableFile, quoted};
-use crate::line::{FileLine, LineDue};
+use crate::line::{DueStatus, FileLine};
 
 /// The size of the hash table of seen rows. A row is evicted when another takes its slot, so memory use is fixed but
 /// duplicates that are far apart may be missed.
@@ -21,13 +21,13 @@ const COMPARED_COLUMNS_MAX: usize = 6;
 #[derive(Clone, Copy, Default)]
 struct SeenRow {
     /// The hash of the row's mapped cells, except its trade date, settlement date and status.
-    order_hash: u64,
+    operation_hash: u64,
     line: u64,
     /// The hash of each date or id cell that could distinguish otherwise identical rows, or 0 for an empty cell.
     cell_hashes: [u16; COMPARED_COLUMNS_MAX],
 }
 
-pub(super) struct DuplicateRows<'a> {
+pub(super) struct DuplicateRowDetector<'a> {
     layout: &'a TableLayout,
     /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
     compared_columns: Vec<usize>,
@@ -35,12 +35,12 @@ pub(super) struct DuplicateRows<'a> {
     question: Option<FileQuestion>,
 }
 
-impl<'a> DuplicateRows<'a> {
+impl<'a> DuplicateRowDetector<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
         let is_id = |column: &&UnmappedColumn| {
             let name = &layout.header[column.index];
             (column.has_identifiers
-                || column.topic == ColumnTopic::Known(Reference)
+                || column.topic == ColumnTopic::RecognisedButUnused(Reference)
                 || WordList("invoice time").occurs_in(name))
                 && !WordList("row line").occurs_in(name)
         };
@@ -48,22 +48,24 @@ impl<'a> DuplicateRows<'a> {
             .columns_of_kind(SettlementDate)
             .chain(layout.columns_of_kind(TradeDate))
             .map(|heading| heading.index);
-        let ids = layout.unmapped.iter().filter(is_id).map(|column| column.index);
+        let ids = layout.unmapped_columns.iter().filter(is_id).map(|column| column.index);
         // Also compare any ignored reference column, because different values in it still show that two rows are
         // distinct.
-        let recognised =
+        let recognised_headings =
             layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::recognise(index, name));
         let is_ignored = |index: &usize| layout.heading_at(*index).is_none() && !layout.is_unmapped(*index);
-        let ignored =
-            recognised.filter(|it| it.column == Reference && normalised_key(&it.name) != "id").map(|it| it.index);
+        let reference_columns = recognised_headings
+            .filter(|it| it.kind == Reference && normalised_key(&it.name) != "id")
+            .map(|it| it.index);
         let compared_columns: Vec<usize> =
-            dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_COLUMNS_MAX).collect();
+            dates.chain(reference_columns.filter(is_ignored)).chain(ids).take(COMPARED_COLUMNS_MAX).collect();
         let seen_rows = vec![SeenRow::default(); if compared_columns.is_empty() { 0 } else { SEEN_ROW_SLOTS }];
         Self { layout, compared_columns, seen_rows, question: None }
     }
 
     pub(super) fn check_row(&mut self, row: &TableRow, line: &FileLine) -> Result<(), UnreadableFile> {
-        let Some(reference) = line.reference.as_deref().filter(|_| line.due == LineDue::Now && line.order.is_ok())
+        let Some(reference) =
+            line.reference.as_deref().filter(|_| line.due_status == DueStatus::Now && line.operation.is_ok())
         else {
             return Ok(());
         };
@@ -71,10 +73,10 @@ impl<'a> DuplicateRows<'a> {
             return Ok(());
         }
         let mut hasher = DefaultHasher::new();
-        let order_columns =
-            self.layout.read_columns.iter().filter(|it| !matches!(it.column, SettlementDate | TradeDate | Status));
-        order_columns.for_each(|heading| row.value(heading.index).hash(&mut hasher));
-        let mut new = SeenRow { order_hash: hasher.finish(), line: row.line, ..SeenRow::default() };
+        let operation_columns =
+            self.layout.mapped_columns.iter().filter(|it| !matches!(it.kind, SettlementDate | TradeDate | Status));
+        operation_columns.for_each(|heading| row.value(heading.index).hash(&mut hasher));
+        let mut new = SeenRow { operation_hash: hasher.finish(), line: row.line, ..SeenRow::default() };
         for (cell, index) in new.cell_hashes.iter_mut().zip(&self.compared_columns) {
             *cell = row.value(*index).map_or(0, |value| {
                 let mut hasher = DefaultHasher::new();
@@ -82,9 +84,10 @@ impl<'a> DuplicateRows<'a> {
                 low_bits(hasher.finish()).max(1)
             });
         }
-        let old = std::mem::replace(&mut self.seen_rows[usize::from(low_bits(new.order_hash)) % SEEN_ROW_SLOTS], new);
+        let old =
+            std::mem::replace(&mut self.seen_rows[usize::from(low_bits(new.operation_hash)) % SEEN_ROW_SLOTS], new);
         let differs = |(one, other): (u16, u16)| one != other && one != 0 && other != 0;
-        let first_difference = (old.order_hash == new.order_hash)
+        let first_difference = (old.operation_hash == new.operation_hash)
             .then(|| old.cell_hashes.into_iter().zip(new.cell_hashes).position(differs));
         let Some(index) = first_difference.flatten().map(|first_difference| self.compared_columns[first_difference])
         else {
@@ -101,7 +104,7 @@ impl<'a> DuplicateRows<'a> {
             return Err(UnreadableFile::at_line(row.line, format!("the row {reason}")));
         }
         let reason = format!("is not read, so its row {reason}");
-        self.question.get_or_insert_with(|| self.layout.question(row, index, &reason, &["reference"]));
+        self.question.get_or_insert_with(|| self.layout.column_question(row, index, &reason, &["reference"]));
         Ok(())
     }
 

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
 
 use super::audit::ColumnAudit;
+use super::columns::ColumnKind::{Price, Quantity, Security, Side};
 use super::columns::ColumnMeaning;
-use super::columns::TableColumn::{Price, Quantity, Security, Side};
-use super::duplicate_rows::DuplicateRows;
-use super::layout::{RowShape, TableLayout, check_first_rows, find_in_first_rows};
+use super::duplicate_rows::DuplicateRowDetector;
+use super::layout::{RecordKind, TableLayout, check_first_rows, find_in_first_rows};
 use super::results::result_columns;
 use super::rows::cell_value;
-use super::survey::RowSurvey;
-use super::titles::TitleSurvey;
+use super::survey::RowChecker;
+use super::titles::TitleChecker;
 use super::unmapped_columns::UnmappedColumn;
 use super::words::normalised_key;
 use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::{UnreadableFile, quoted};
-use crate::mapping::{FileMapping, NamedMapping, ReadingReport};
+use crate::mapping::{FileMapping, InterpretationReport, NamedMapping};
 use crate::review::{FileQuestions, FileReview, ReviewFault};
 use crate::text::TextFormat;
 use crate::workbook::{MergedCells, UnpackedSheet};
@@ -35,17 +35,17 @@ const KNOWN_HEADINGS_MIN: usize = 3;
 struct ChosenMapping {
     settings: FileMapping,
     /// The settings supplied with this file, as opposed to those from the saved mapping.
-    explicit: FileMapping,
+    explicit_settings: FileMapping,
     name: Option<String>,
 }
 
 pub(crate) fn review_csv(
     mut source: impl Read + Seek,
-    form: TextFormat,
+    text_format: TextFormat,
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
-    let mapping = choose_mapping(&mut source, &[form], &options)?;
-    review_table(source, form, options, mapping, ReadingReport::default(), &[])
+    let mapping = choose_mapping(&mut source, &[text_format], &options)?;
+    review_table(source, text_format, options, mapping, InterpretationReport::default(), &[])
 }
 
 pub(crate) fn review_workbook(
@@ -53,16 +53,17 @@ pub(crate) fn review_workbook(
     sheets: &[UnpackedSheet],
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
-    let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::for_sheet(&sheet.bytes)).collect();
+    let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::for_sheet(&sheet.byte_range)).collect();
     let mapping = choose_mapping(&mut source, &forms, &options)?;
     let sheet = choose_sheet(&mut source, sheets, &mapping)?;
-    let others = sheets.iter().filter(|other| other.bytes != sheet.bytes).map(|other| other.name.clone());
-    let reading = ReadingReport {
+    let other_sheet_names =
+        sheets.iter().filter(|other| other.byte_range != sheet.byte_range).map(|other| other.name.clone());
+    let report = InterpretationReport {
         sheet: Some(sheet.name.clone()),
-        sheets_not_read: others.collect(),
-        ..ReadingReport::default()
+        sheets_not_read: other_sheet_names.collect(),
+        ..InterpretationReport::default()
     };
-    review_table(source, TextFormat::for_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged_ranges)
+    review_table(source, TextFormat::for_sheet(&sheet.byte_range), options, mapping, report, &sheet.merged_ranges)
 }
 
 /// Selects the requested mapping, or else the mapping that was saved for exactly this header.
@@ -71,31 +72,33 @@ fn choose_mapping(
     forms: &[TextFormat],
     options: &ReadingOptions,
 ) -> Result<ChosenMapping, ReviewFault> {
-    let mut matching: Vec<&NamedMapping> = options.mapping.iter().collect();
-    let unmatched = options.saved_mappings.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
-    let mut unmatched: Vec<_> = unmatched.map(|saved| (header_keys(&saved.header), saved)).collect();
+    let mut matching_mappings: Vec<&NamedMapping> = options.mapping.iter().collect();
+    let candidate_mappings =
+        options.saved_mappings.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
+    let mut candidate_mappings: Vec<_> = candidate_mappings.map(|saved| (header_keys(&saved.header), saved)).collect();
     for form in forms {
         find_in_first_rows(source, form, |_, row| {
             let keys = header_keys(&row.cells);
-            matching.extend(unmatched.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
-            unmatched.is_empty().then_some(())
+            matching_mappings
+                .extend(candidate_mappings.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
+            candidate_mappings.is_empty().then_some(())
         })?;
     }
-    if matching.len() > 1 {
-        let readings = matching.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
+    if matching_mappings.len() > 1 {
+        let readings = matching_mappings.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
         let subject = "several saved mappings match this header".to_owned();
-        return Err(question_fault(FileQuestion::with_description(1, "mapping", subject, readings), None));
+        return Err(ambiguity_fault(FileQuestion::with_description(1, "mapping", subject, readings), None));
     }
     let explicit =
         FileMapping { decimal_mark: options.decimal_mark, date_order: options.date_order, ..FileMapping::default() };
     let explicit = explicit.with_fallback(&options.overrides);
-    Ok(match matching.first() {
+    Ok(match matching_mappings.first() {
         Some(saved) => ChosenMapping {
             settings: explicit.with_fallback(&saved.settings),
-            explicit,
+            explicit_settings: explicit,
             name: Some(saved.name.clone()),
         },
-        None => ChosenMapping { settings: explicit.clone(), explicit, name: None },
+        None => ChosenMapping { settings: explicit.clone(), explicit_settings: explicit, name: None },
     })
 }
 
@@ -126,67 +129,69 @@ fn choose_sheet<'a>(
     }
     let mut candidates = Vec::new();
     for sheet in sheets {
-        let layout = TableLayout::find(source, &TextFormat::for_sheet(&sheet.bytes), &mapping.settings, false)?;
+        let layout = TableLayout::find(source, &TextFormat::for_sheet(&sheet.byte_range), &mapping.settings, false)?;
         candidates.extend(
-            layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= KNOWN_HEADINGS_MIN).map(|_| sheet),
+            layout
+                .filter(|it| it.missing_column().is_none() || it.heading_by_kind.len() >= KNOWN_HEADINGS_MIN)
+                .map(|_| sheet),
         );
     }
     if candidates.is_empty() {
         candidates.extend(sheets);
     }
     let subject = match candidates.as_slice() {
-        [] => return Err(UnreadableFile::Content("the workbook is empty".to_owned()).into()),
+        [] => return Err(UnreadableFile::InvalidContent("the workbook is empty".to_owned()).into()),
         [only] if !only.is_hidden => return Ok(only),
         [_] => "the only sheet that may have trades is hidden",
         _ => "several sheets may have trades, but only one sheet is settled at a time",
     };
-    let reading = |sheet: &&UnpackedSheet| {
+    let sheet_choice = |sheet: &&UnpackedSheet| {
         (
             sheet.name.clone(),
             format!("the {}sheet {}", if sheet.is_hidden { "hidden " } else { "" }, quoted(&sheet.name)),
         )
     };
-    Err(question_fault(
-        FileQuestion::with_description(1, "sheet", subject.to_owned(), candidates.iter().map(reading)),
+    Err(ambiguity_fault(
+        FileQuestion::with_description(1, "sheet", subject.to_owned(), candidates.iter().map(sheet_choice)),
         None,
     ))
 }
 
 fn review_table(
     mut source: impl Read + Seek,
-    form: TextFormat,
+    text_format: TextFormat,
     options: ReadingOptions,
     mapping: ChosenMapping,
-    reading: ReadingReport,
+    report: InterpretationReport,
     merged: &[MergedCells],
 ) -> Result<FileReview, ReviewFault> {
     let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
          quantity, security, amount, currency, separated by commas, semicolons or tabs. Use the columns option to \
          map other headings, as in Deal:reference,Who:payee";
-    let Some(mut layout) = TableLayout::find(&mut source, &form, &mapping.settings, options.is_queued)? else {
-        check_first_rows(&mut source, &form)?;
+    let Some(mut layout) = TableLayout::find(&mut source, &text_format, &mapping.settings, options.is_queued)? else {
+        check_first_rows(&mut source, &text_format)?;
         return Err(match mapping.name {
             Some(_) => mapping.mismatch_fault(no_header),
-            None => UnreadableFile::Content(no_header.to_owned()).into(),
+            None => UnreadableFile::InvalidContent(no_header.to_owned()).into(),
         });
     };
-    layout.names.clone_from(&options.names);
+    layout.name_resolver.clone_from(&options.name_resolver);
     mapping.check_matches_layout(&layout)?;
-    let reading = ReadingReport { mapping: mapping.name, ..layout.fill_report(reading) };
-    layout.check_required_columns(&reading)?;
+    let report = InterpretationReport { mapping_name: mapping.name, ..layout.fill_report(report) };
+    layout.check_required_columns(&report)?;
     let FileMapping { decimal_mark, date_order, .. } = mapping.settings;
     let is_matched_by_header = options.mapping.is_none();
     let mut conventions = Conventions::new(ReadingOptions { decimal_mark, date_order, ..options });
-    conventions.mark_saved_conventions(&mapping.explicit);
+    conventions.mark_saved_conventions(&mapping.explicit_settings);
 
-    let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today, merged), 0);
-    let mut titles = TitleSurvey::new(&layout, &mapping.explicit);
-    reading.sheet.iter().for_each(|name| titles.check_sheet_name(name));
-    let mut duplicates = DuplicateRows::new(&layout);
-    let mut rows = layout.rows(&mut source, &form)?;
+    let (mut row_checker, mut lines) = (RowChecker::new(&layout, conventions.today, merged), 0);
+    let mut titles = TitleChecker::new(&layout, &mapping.explicit_settings);
+    report.sheet.iter().for_each(|name| titles.check_sheet_name(name));
+    let mut duplicates = DuplicateRowDetector::new(&layout);
+    let mut rows = layout.row_reader(&mut source, &text_format)?;
     while let Some(row) = layout.next_row(&mut rows)? {
         let is_line = layout.is_data_row(&row);
-        survey.check_row(&row, is_line)?;
+        row_checker.check_row(&row, is_line)?;
         titles.check_row(&row, is_line, &conventions);
         if is_line {
             duplicates.check_row(&row, &layout.parse_line(&row, &mut conventions))?;
@@ -194,38 +199,45 @@ fn review_table(
         }
     }
     drop(rows);
-    if let Some(line) = survey.truncated_line()
-        && !form.is_sheet()
-        && !ends_with_line_end(&mut source)?
+    if let Some(line) = row_checker.truncated_line()
+        && !text_format.is_sheet()
+        && !ends_with_newline(&mut source)?
     {
         let reason = "the file may be truncated, because its last row has too few cells and no line ending: send the complete file";
         return Err(UnreadableFile::at_line(line, reason).into());
     }
     if lines == 0 {
-        return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
+        return Err(UnreadableFile::InvalidContent("the file has no row below its header".to_owned()).into());
     }
     // Check for ambiguous columns in a second scan, because the decimal mark and date order may not be known until the
     // last row.
     let mut audit = ColumnAudit::new(&layout);
-    let mut rows = layout.rows(&mut source, &form)?;
+    let mut rows = layout.row_reader(&mut source, &text_format)?;
     while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
         if layout.is_data_row(&row) {
             audit.check_row(&row, &mut conventions);
         }
     }
-    let mut questions = conventions.questions();
-    questions.extend(titles.finish(&conventions, is_matched_by_header).chain(survey.finish()).chain(audit.finish()));
+    let mut questions = conventions.unresolved_questions();
+    questions
+        .extend(titles.finish(&conventions, is_matched_by_header).chain(row_checker.finish()).chain(audit.finish()));
     if let Some(duplicates) = duplicates.finish() {
         questions.retain(|it| it.column != duplicates.column);
         questions.push(duplicates);
     }
     if !questions.is_empty() {
-        return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: Some(reading) })));
+        return Err(ReviewFault::Ambiguous(Box::new(FileQuestions { questions, interpretation_report: Some(report) })));
     }
-    Ok(FileReview { form, layout: Some(layout), conventions, lines, reading: Some(reading) })
+    Ok(FileReview {
+        text_format,
+        layout: Some(layout),
+        conventions,
+        line_count: lines,
+        interpretation_report: Some(report),
+    })
 }
 
-fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
+fn ends_with_newline(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
     // Read the last two bytes, so that a UTF-16 line ending is also found.
     let mut end = [0; 2];
     source.seek(SeekFrom::End(-2))?;
@@ -233,8 +245,11 @@ fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, Unreadabl
     Ok(end.iter().any(|byte| matches!(byte, b'\n' | b'\r')))
 }
 
-fn question_fault(question: FileQuestion, reading: Option<&ReadingReport>) -> ReviewFault {
-    ReviewFault::Questions(Box::new(FileQuestions { questions: vec![question], reading: reading.cloned() }))
+fn ambiguity_fault(question: FileQuestion, report: Option<&InterpretationReport>) -> ReviewFault {
+    ReviewFault::Ambiguous(Box::new(FileQuestions {
+        questions: vec![question],
+        interpretation_report: report.cloned(),
+    }))
 }
 
 impl ChosenMapping {
@@ -242,7 +257,7 @@ impl ChosenMapping {
     /// absent, as long as at least one of the mapping's columns exists.
     fn check_matches_layout(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
         let keys: BTreeSet<String> =
-            layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.keys.clone()).collect();
+            layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.column_keys.clone()).collect();
         let is_present = |heading: &str| keys.contains(&normalised_key(heading));
         let columns = &self.settings.columns;
         let has_any = columns.keys().any(|heading| is_present(heading));
@@ -257,9 +272,10 @@ impl ChosenMapping {
             )));
         }
         // Fail if the mapping assigns a meaning to a column that is not read, instead of silently ignoring the column.
-        let mapped: BTreeSet<String> = columns.keys().map(|heading| normalised_key(heading)).collect();
-        let unused = layout.unmapped.iter().find(|column| mapped.contains(&layout.keys[column.index]));
-        match unused.map(|column| quoted(&layout.column_label(column.index))) {
+        let mapped_keys: BTreeSet<String> = columns.keys().map(|heading| normalised_key(heading)).collect();
+        let unread_column =
+            layout.unmapped_columns.iter().find(|column| mapped_keys.contains(&layout.column_keys[column.index]));
+        match unread_column.map(|column| quoted(&layout.column_label(column.index))) {
             Some(title) => Err(self.mismatch_fault(&format!(
                 "the meaning assigned to column {title} does not apply to this kind of row, or another column \
                      has the same meaning"
@@ -270,18 +286,19 @@ impl ChosenMapping {
 
     fn mismatch_fault(&self, reason: &str) -> ReviewFault {
         let name = self.name.as_deref().map(|name| format!(" {}", quoted(name))).unwrap_or_default();
-        UnreadableFile::Content(format!("the mapping{name} does not fit the file: {reason}")).into()
+        UnreadableFile::InvalidContent(format!("the mapping{name} does not fit the file: {reason}")).into()
     }
 }
 
 impl TableLayout {
     /// Fails if a required column is missing. The error asks the user to choose it from the unrecognised columns.
-    fn check_required_columns(&self, reading: &ReadingReport) -> Result<(), ReviewFault> {
+    fn check_required_columns(&self, report: &InterpretationReport) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
-        let unknown = self.unmapped.iter().filter(|column| !cell_value(&self.header[column.index]).is_empty());
+        let unrecognised_columns =
+            self.unmapped_columns.iter().filter(|column| !cell_value(&self.header[column.index]).is_empty());
         let mut readings: Vec<(&UnmappedColumn, _)> =
-            unknown.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
+            unrecognised_columns.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
         readings.sort_by_cached_key(|(column, meaning)| column.rank_for_meaning(&self.header[column.index], meaning));
         let readings = readings.into_iter().take(CHOICES_MAX).map(|(&UnmappedColumn { index, .. }, meaning)| {
             (
@@ -300,10 +317,10 @@ impl TableLayout {
         });
         let readings: Vec<_> = direction.chain(readings).collect();
         Err(match readings.is_empty() {
-            true => UnreadableFile::Content(subject).into(),
-            false => question_fault(
+            true => UnreadableFile::InvalidContent(subject).into(),
+            false => ambiguity_fault(
                 FileQuestion::with_description(self.header_line, "columns", subject, readings),
-                Some(reading),
+                Some(report),
             ),
         })
     }
@@ -317,7 +334,7 @@ impl TableLayout {
             (self.mapping_entry(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
         if meaning == "charge" {
             "add it to buys and deduct it from sells".clone_into(&mut description);
-            if self.shape() != RowShape::Trades || self.names_both_sides() {
+            if self.record_kind() != RecordKind::Trades || self.has_buyer_and_seller() {
                 return None;
             }
         }
@@ -331,8 +348,8 @@ impl TableLayout {
         (replaced_columns.next().is_none() && self.would_use_column(column)).then_some((option_value, description))
     }
 
-    fn fill_report(&self, reading: ReadingReport) -> ReadingReport {
-        let mut read: Vec<_> = self.read_columns.iter().collect();
+    fn fill_report(&self, report: InterpretationReport) -> InterpretationReport {
+        let mut read: Vec<_> = self.mapped_columns.iter().collect();
         read.sort_by_key(|heading| heading.index);
         let results = self.existing_result_columns();
         // Leave trailing empty headings out of the report, because they are only padding.
@@ -340,11 +357,11 @@ impl TableLayout {
         let input_columns = (0..width).filter(|index| !results.contains(index));
         let not_read = input_columns.clone().filter(|index| self.heading_at(*index).is_none());
         let header = input_columns.map(|index| cell_value(&self.header[index]).to_owned()).collect();
-        ReadingReport {
-            read: read.iter().map(|heading| (self.column_label(heading.index), heading.meaning())).collect(),
-            not_read: not_read.map(|index| self.column_label(index)).collect(),
+        InterpretationReport {
+            used_fields: read.iter().map(|heading| (self.column_label(heading.index), heading.meaning())).collect(),
+            ignored_fields: not_read.map(|index| self.column_label(index)).collect(),
             mapping_to_save: NamedMapping { name: String::new(), header, settings: self.mapping.clone() },
-            ..reading
+            ..report
         }
     }
 }

@@ -2,24 +2,24 @@
 //! contradictions.
 
 use super::figures::RowFigures;
-use super::layout::{RowShape, TableLayout};
+use super::layout::{RecordKind, TableLayout};
 use super::rows::TableRow;
 use super::status::is_buy;
 use crate::conventions::Conventions;
-use crate::line::{FileLine, LineDue, LineOrder, WrittenAmount};
+use crate::line::{DueStatus, FileLine, LineOperation, TextAmount};
 
 pub(super) struct RowFacts<'a> {
     pub(super) layout: &'a TableLayout,
     pub(super) row: &'a TableRow,
     pub(super) conventions: &'a Conventions,
-    pub(super) due: LineDue,
+    pub(super) due_status: DueStatus,
     /// The row's party followed by its counterparty. If the row names a buyer and a seller, the seller is first. Empty
     /// if the row is invalid.
     pub(super) parties: Vec<&'a str>,
-    pub(super) amounts: Vec<&'a WrittenAmount>,
+    pub(super) amounts: Vec<&'a TextAmount>,
     /// Whether the row's own party, rather than its counterparty, pays the cash. `None` if the direction is unknown.
     pub(super) party_pays_cash: Option<bool>,
-    pub(super) cash: Option<&'a WrittenAmount>,
+    pub(super) cash: Option<&'a TextAmount>,
     pub(super) figures: Option<RowFigures<'a>>,
 }
 
@@ -30,41 +30,51 @@ impl<'a> RowFacts<'a> {
         line: &'a FileLine,
         conventions: &'a Conventions,
     ) -> Self {
-        let (parties, amounts) = match &line.order {
-            Ok(LineOrder::Trade(it)) => (vec![&*it.party, &*it.counterparty], vec![&it.deliver, &it.receive]),
-            Ok(LineOrder::Instruction(it)) => (
+        let (parties, amounts) = match &line.operation {
+            Ok(LineOperation::Trade(it)) => (vec![&*it.party, &*it.counterparty], vec![&it.deliver, &it.receive]),
+            Ok(LineOperation::Instruction(it)) => (
                 [&*it.party].into_iter().chain(it.counterparty.as_deref()).collect(),
                 it.deliver.iter().chain(&it.receive).collect(),
             ),
             Ok(_) | Err(_) => (Vec::new(), Vec::new()),
         };
-        let pays = match layout.shape() {
-            RowShape::Trades if layout.names_both_sides() => Some(false),
-            RowShape::Trades => layout.value(row, layout.side_column()).and_then(is_buy),
-            RowShape::Payments => Some(true),
-            RowShape::Instructions => (amounts.len() == 1).then_some(true),
+        let pays = match layout.record_kind() {
+            RecordKind::Trades if layout.has_buyer_and_seller() => Some(false),
+            RecordKind::Trades => layout.value(row, layout.side_column()).and_then(is_buy),
+            RecordKind::Payments => Some(true),
+            RecordKind::Instructions => (amounts.len() == 1).then_some(true),
         };
         let (cash, quantity) = match pays {
             Some(pays) => (amounts.get(usize::from(!pays)).copied(), amounts.get(usize::from(pays)).copied()),
             None => (None, None),
         };
         let figures = cash.and_then(|cash| RowFigures::new(layout, row, conventions, cash, quantity));
-        Self { layout, row, conventions, due: line.due, parties, amounts, party_pays_cash: pays, cash, figures }
+        Self {
+            layout,
+            row,
+            conventions,
+            due_status: line.due_status,
+            parties,
+            amounts,
+            party_pays_cash: pays,
+            cash,
+            figures,
+        }
     }
 
     /// Whether `value` may be a date after the row's settlement day. Returns `None` if it is not a date.
     pub(super) fn is_later_date(&self, value: &str) -> Option<bool> {
-        let day = if let LineDue::On(day) = self.due { day } else { self.conventions.today };
+        let day = if let DueStatus::OnDate(day) = self.due_status { day } else { self.conventions.today };
         let days = self.conventions.possible_days(value);
         (!days.is_empty()).then(|| days.iter().any(|other| *other > day))
     }
 
     pub(super) fn resolve_party(&self, name: &str) -> Option<String> {
-        self.layout.names.as_ref()?.party(name)
+        self.layout.name_resolver.as_ref()?.resolve_party(name)
     }
 
     pub(super) fn resolve_asset(&self, name: &str) -> Option<String> {
-        self.layout.names.as_ref()?.asset(name)
+        self.layout.name_resolver.as_ref()?.resolve_asset(name)
     }
 
     pub(super) fn is_same_party(&self, one: &str, other: &str) -> bool {

@@ -1,13 +1,13 @@
 //! Checks that the numbers in a row are consistent with the cash amount to be settled.
 
-use super::columns::TableColumn::{Added, Amount, Currency, Deducted, Factor, Price};
-use super::columns::ValueForm;
+use super::columns::ColumnKind::{AddedAmount, Amount, Currency, DeductedAmount, Price, PriceFactor};
+use super::columns::ValueInterpretation;
 use super::layout::TableLayout;
 use super::rows::TableRow;
 use super::unmapped_columns::ColumnTopic;
 use crate::conventions::Conventions;
 use crate::decimal::Decimal;
-use crate::line::WrittenAmount;
+use crate::line::TextAmount;
 use crate::{currency, number};
 
 /// The maximum number of charges considered per row. Each may be added, deducted or omitted, so the combinations grow
@@ -65,8 +65,8 @@ pub(super) struct RowFigures<'a> {
     /// Whether the row has a second currency besides the settlement currency, so that its numbers cannot be compared.
     pub(super) has_other_currency: bool,
     /// The possible gross amounts computed from the price, each with its rounding tolerance.
-    gross_from_price: Vec<(Decimal, Decimal)>,
-    stated_gross: Vec<Decimal>,
+    gross_amounts_from_price: Vec<(Decimal, Decimal)>,
+    stated_gross_amounts: Vec<Decimal>,
     charges: Vec<Decimal>,
 }
 
@@ -75,10 +75,11 @@ impl<'a> RowFigures<'a> {
         layout: &TableLayout,
         row: &'a TableRow,
         conventions: &Conventions,
-        cash: &WrittenAmount,
-        quantity: Option<&WrittenAmount>,
+        cash: &TextAmount,
+        quantity: Option<&TextAmount>,
     ) -> Option<Self> {
-        let columns_with_topic = |topic| layout.unmapped.iter().filter(move |it| it.topic == topic).map(|it| it.index);
+        let columns_with_topic =
+            |topic| layout.unmapped_columns.iter().filter(move |it| it.topic == topic).map(|it| it.index);
         let numbers = |topic| {
             let figures = columns_with_topic(topic).filter_map(|index| NumericCell::parse(row, index, conventions));
             figures
@@ -86,8 +87,8 @@ impl<'a> RowFigures<'a> {
                 .filter(|number| *number != Decimal::ZERO)
                 .take(CHARGES_MAX)
         };
-        let mapped = |columns: &[_]| {
-            let headings = layout.read_columns.iter().filter(|it| columns.contains(&it.column));
+        let numbers_in_columns = |columns: &[_]| {
+            let headings = layout.mapped_columns.iter().filter(|it| columns.contains(&it.kind));
             headings
                 .filter_map(|it| NumericCell::parse(row, it.index, conventions))
                 .flat_map(|it| it.possible_values)
@@ -99,7 +100,8 @@ impl<'a> RowFigures<'a> {
             .next()
             .and_then(|heading| NumericCell::parse(row, heading.index, conventions));
         let quantity = quantity.and_then(|quantity| Decimal::parse(&quantity.number));
-        let factors = numbers(ColumnTopic::Scale).chain(mapped(&[Factor])).chain([Decimal::from_integer(1)]);
+        let factors =
+            numbers(ColumnTopic::Scale).chain(numbers_in_columns(&[PriceFactor])).chain([Decimal::from_integer(1)]);
         let mut gross_from_price = Vec::new();
         for units in factors.filter_map(|factor| quantity?.times(factor)) {
             // Try the price both as a unit price and divided by 100, because it may be in per cent or in hundredths.
@@ -118,12 +120,21 @@ impl<'a> RowFigures<'a> {
             cash: Decimal::parse(&cash.number)?,
             quantity,
             is_cash_computed,
-            is_net: !is_cash_computed && layout.headings.get(&Amount).is_some_and(|it| it.form == ValueForm::Net),
+            is_net: !is_cash_computed
+                && layout
+                    .heading_by_kind
+                    .get(&Amount)
+                    .is_some_and(|it| it.interpretation == ValueInterpretation::NetAmount),
             has_other_currency: !is_cash_computed && currencies.any(is_other),
             price,
-            gross_from_price,
-            stated_gross: numbers(ColumnTopic::Gross).chain(numbers(ColumnTopic::Known(Amount))).collect(),
-            charges: numbers(ColumnTopic::Charge).chain(mapped(&[Added, Deducted])).take(CHARGES_MAX).collect(),
+            gross_amounts_from_price: gross_from_price,
+            stated_gross_amounts: numbers(ColumnTopic::GrossAmount)
+                .chain(numbers(ColumnTopic::RecognisedButUnused(Amount)))
+                .collect(),
+            charges: numbers(ColumnTopic::Charge)
+                .chain(numbers_in_columns(&[AddedAmount, DeductedAmount]))
+                .take(CHARGES_MAX)
+                .collect(),
         })
     }
 
@@ -131,33 +142,36 @@ impl<'a> RowFigures<'a> {
         self.price.iter().flat_map(|price| price.possible_values.iter().copied())
     }
 
-    pub(super) fn agrees_with_price(&self) -> bool {
+    pub(super) fn cash_agrees_with_price(&self) -> bool {
         let is_zero = self.price.as_ref().is_none_or(|price| price.equals(Decimal::ZERO));
         is_zero
             || self.is_cash_computed
             || self.has_other_currency
-            || self.gross_from_price.iter().any(|(gross, tolerance)| self.is_consistent_with_gross(*gross, *tolerance))
+            || self
+                .gross_amounts_from_price
+                .iter()
+                .any(|(gross, tolerance)| self.is_consistent_with_gross(*gross, *tolerance))
     }
 
     /// Whether the row's amount shows that the price is in per cent or in hundredths.
-    pub(super) fn shows_percentage(&self) -> bool {
+    pub(super) fn implies_percentage_price(&self) -> bool {
         let fifty_times = self.cash.times(Decimal::from_integer(50));
         let is_far_above = |price| self.quantity.and_then(|it| it.times(price)) > fifty_times;
         !self.is_cash_computed && !self.has_other_currency && self.prices().any(is_far_above)
     }
 
     /// Whether a number is small enough to be one of the charges in a net amount.
-    pub(super) fn may_include_charge(&self, figure: &NumericCell<'_>) -> bool {
+    pub(super) fn may_be_included_charge(&self, figure: &NumericCell<'_>) -> bool {
         let charge_max = self
             .cash
             .times(Decimal::from_integer(UNLISTED_CHARGES_PERCENT_MAX))
             .and_then(|it| it.times_power_of_ten(-2));
-        let has_gross = self.price.is_some() || !self.stated_gross.is_empty();
+        let has_gross = self.price.is_some() || !self.stated_gross_amounts.is_empty();
         self.is_net && has_gross && figure.possible_values.iter().all(|it| Some(*it) <= charge_max)
     }
 
     /// Returns whether `number` could be the row's gross amount, which is the cash amount before charges.
-    pub(super) fn is_gross(&self, number: Decimal) -> bool {
+    pub(super) fn may_be_gross_amount(&self, number: Decimal) -> bool {
         number == self.cash
             || self.has_other_currency
             || (!self.is_cash_computed && self.is_consistent_with_gross(number, Decimal::ZERO))
@@ -165,8 +179,11 @@ impl<'a> RowFigures<'a> {
 
     /// Whether the cash amount includes the row's charges.
     pub(super) fn includes_charges(&self) -> bool {
-        let mut gross =
-            self.gross_from_price.iter().copied().chain(self.stated_gross.iter().map(|it| (*it, Decimal::ZERO)));
+        let mut gross = self
+            .gross_amounts_from_price
+            .iter()
+            .copied()
+            .chain(self.stated_gross_amounts.iter().map(|it| (*it, Decimal::ZERO)));
         let matches_with_all_charges = |(gross, tolerance): (Decimal, Decimal)| {
             self.equals_gross_with_charges(gross, tolerance, false) && gross != self.cash
         };

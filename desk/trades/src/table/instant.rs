@@ -2,7 +2,7 @@
 
 use crate::conventions::Conventions;
 use crate::date::CalendarDay;
-use crate::line::LineDue;
+use crate::line::DueStatus;
 
 /// Unambiguous time zone abbreviations, with their offsets in minutes east of UTC.
 const ZONES: [(&str, i64); 19] = [
@@ -30,12 +30,12 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 const INVALID_TIME_MESSAGE: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
 /// Determines when a row is due from its settlement date cell. A time counts only if it has a time zone.
-pub(super) fn line_due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
+pub(super) fn due_status(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<DueStatus, &'static str> {
     let today = conventions.today;
-    let due_on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
+    let due_on = |day| if day > today { DueStatus::OnDate(day) } else { DueStatus::Now };
     match parse(text, day) {
         Ok(None) => Ok(due_on(day)),
-        Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(LineDue::At(instant)),
+        Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(DueStatus::AtTime(instant)),
         Ok(Some(instant)) => Ok(due_on(conventions.day_at(instant))),
         // Ignore an invalid time if the date is more than a day from today, because no time zone offset could then
         // change whether the row is due.

@@ -1,7 +1,7 @@
 //! Distinguishes data rows from titles, totals and additional headers.
 
 use super::columns::ColumnHeading;
-use super::columns::TableColumn::{
+use super::columns::ColumnKind::{
     Action, Buyer, Counterparty, Party, Payee, Payer, Reference, Security, Seller, Side, Terms,
 };
 use super::layout::{DELIMITERS, TableLayout};
@@ -17,11 +17,11 @@ impl TableLayout {
     /// Whether a row is a data row. An unclear row counts as data, so that it fails with a reason instead of being
     /// skipped.
     pub(crate) fn is_data_row(&self, row: &TableRow) -> bool {
-        let mut filled = row.values();
-        let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
+        let mut non_empty_values = row.values();
+        let Some(first) = non_empty_values.next().filter(|_| row.line > self.header_line) else { return false };
         let is_total = |value: &str| self.is_total_label(value);
         // Treat a single cell of text as a remark, unless it looks like a data row that uses a different delimiter.
-        let is_remark = filled.next().is_none()
+        let is_remark = non_empty_values.next().is_none()
             && (first.starts_with('#') || first.contains(' '))
             && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
         let identifying_columns = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
@@ -37,15 +37,15 @@ impl TableLayout {
     /// Whether `text` begins like the label of a total and is not a name in the address book.
     pub(super) fn is_total_label(&self, text: &str) -> bool {
         text.split_whitespace().next().is_some_and(|word| TOTAL_WORDS.matches(&normalised_key(word)))
-            && self.names.as_ref().is_none_or(|names| names.party(text).is_none())
+            && self.name_resolver.as_ref().is_none_or(|names| names.resolve_party(text).is_none())
     }
 
     pub(super) fn repeats_header(&self, row: &TableRow) -> bool {
-        self.headings.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
+        self.heading_by_kind.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
     }
 
     /// Whether a row below the header begins another table, whose columns may mean something else.
-    pub(super) fn is_other_header(&self, row: &TableRow, follows_gap: bool) -> bool {
+    pub(super) fn starts_another_table(&self, row: &TableRow, follows_title_or_blank_row: bool) -> bool {
         if self.repeats_header(row) {
             let is_same = |(index, cell): (usize, &String)| {
                 row.value(index).is_none()
@@ -54,22 +54,24 @@ impl TableLayout {
             return !row.cells.iter().enumerate().all(is_same);
         }
         let mut numbers =
-            self.read_columns.iter().filter(|it| it.column.has_numbers()).filter_map(|it| row.value(it.index));
+            self.mapped_columns.iter().filter(|it| it.kind.has_numbers()).filter_map(|it| row.value(it.index));
         let has_digit = |value: &str| value.contains(|it: char| it.is_ascii_digit());
         if numbers.any(|value| has_digit(value) || value.starts_with('#')) {
             return false;
         }
-        let known = row.values().filter(|value| ColumnHeading::recognise(0, value).is_some()).count();
+        let known_heading_count = row.values().filter(|value| ColumnHeading::recognise(0, value).is_some()).count();
         // Also look for headings within one cell, because a header that uses a different delimiter is parsed as a
         // single cell.
-        let in_one_cell = |value: &str| {
+        let has_headings_in_one_cell = |value: &str| {
             let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
             parts.filter(|part| ColumnHeading::recognise(0, part).is_some()).count() >= 3
         };
         let is_only_words = self.value(row, Reference).is_some()
-            && self.read_columns.iter().any(|it| it.column.has_numbers() && row.value(it.index).is_some())
+            && self.mapped_columns.iter().any(|it| it.kind.has_numbers() && row.value(it.index).is_some())
             && !row.values().any(has_digit);
-        known >= 3 || row.values().any(in_one_cell) || (is_only_words && (known >= 2 || follows_gap))
+        known_heading_count >= 3
+            || row.values().any(has_headings_in_one_cell)
+            || (is_only_words && (known_heading_count >= 2 || follows_title_or_blank_row))
     }
 }
 

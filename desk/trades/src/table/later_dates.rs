@@ -1,6 +1,6 @@
 //! Detects possible future settlement dates in unmapped columns, remarks and titles.
 
-use super::columns::TableColumn::SettlementDate;
+use super::columns::ColumnKind::SettlementDate;
 use super::facts::RowFacts;
 use super::unmapped_columns::{ColumnTopic, SETTLEMENT_WORDS, UnmappedColumn};
 use super::words::{WordList, normalised_words};
@@ -10,9 +10,9 @@ use crate::number::is_digits;
 /// The maximum number of words in a date, as in `15 de enero de 2027`.
 const DATE_WORDS_MAX: usize = 5;
 /// The maximum number of days into the future for which a plain number, such as `270120`, is treated as a date.
-const NUMERIC_DATE_DAYS_MAX: i64 = 60;
+const NUMERIC_DATE_DAYS_AHEAD_MAX: i64 = 60;
 /// The maximum number of days ahead (half a year) for which a date without a year is treated as a future date.
-const HALF_YEAR_DAYS: i64 = 183;
+const YEARLESS_DATE_DAYS_AHEAD_MAX: i64 = 183;
 const PERIOD_UNITS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
 
 /// Returns every sequence of up to `words_max` consecutive words in `text`, shortest first.
@@ -32,15 +32,15 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
     let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
     let mut candidates = phrases(&without_times.join(" "), DATE_WORDS_MAX);
     // Exclude phrases in which numbers are separated only by spaces, because they are not dates.
-    let is_joined = |phrase: &str| {
+    let has_date_separators = |phrase: &str| {
         phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
     };
-    candidates.retain(|phrase| has_digit(phrase) && is_joined(phrase));
+    candidates.retain(|phrase| has_digit(phrase) && has_date_separators(phrase));
     candidates
 }
 
 /// Whether a value is a settlement period, such as `T+2` or `30 days`.
-pub(super) fn is_period(value: &str) -> bool {
+pub(super) fn is_settlement_period(value: &str) -> bool {
     let cycle = value.strip_prefix(['T', 't', 'J', 'D']).and_then(|rest| rest.trim_start().strip_prefix('+'));
     let unit = value.trim_start_matches(|it: char| it.is_ascii_digit());
     let is_count = unit.len() < value.len() && !value.starts_with('0');
@@ -80,12 +80,13 @@ impl RowFacts<'_> {
     /// the row has a settlement date.
     fn is_period_or_partial_date(&self, value: &str) -> bool {
         let today = self.conventions.today;
-        let in_year = |year: i32| date::interpretations(&format!("{value} {year}"), today).ok()?[0];
+        let in_year = |year: i32| date::parse_in_both_date_orders(&format!("{value} {year}"), today).ok()?[0];
         let mut days = [today.year(), today.year() + 1].into_iter().filter_map(in_year);
         let has_month = value.contains(char::is_alphabetic) && value.len() <= "15 September".len();
         !self.has_settlement_date()
-            && (is_period(value)
-                || (has_month && days.any(|day| day > today && day.days_from(today) <= HALF_YEAR_DAYS)))
+            && (is_settlement_period(value)
+                || (has_month
+                    && days.any(|day| day > today && day.days_between(today) <= YEARLESS_DATE_DAYS_AHEAD_MAX)))
     }
 
     /// Whether `value` is a date in the near future, written as `270120` or as a spreadsheet's serial number.
@@ -94,9 +95,9 @@ impl RowFacts<'_> {
         let day = match value.len() {
             _ if self.has_settlement_date() || !is_digits(value) => None,
             5 => value.parse().ok().and_then(date::from_serial),
-            6 => date::interpretations(&format!("20{value}"), today).ok().and_then(|days| days[0]),
+            6 => date::parse_in_both_date_orders(&format!("20{value}"), today).ok().and_then(|days| days[0]),
             _ => None,
         };
-        day.is_some_and(|day| day > today && day.days_from(today) <= NUMERIC_DATE_DAYS_MAX)
+        day.is_some_and(|day| day > today && day.days_between(today) <= NUMERIC_DATE_DAYS_AHEAD_MAX)
     }
 }

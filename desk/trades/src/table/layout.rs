@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 use std::sync::Arc;
 
-use super::columns::TableColumn::{
-    self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
-    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+use super::columns::ColumnKind::{
+    self, Action, AddedAmount, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
+    DeductedAmount, Deliver, ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, PriceFactor, Priority, Quantity,
+    Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, ColumnMeaning, QUEUED_FILE_HEADINGS, ValueForm};
-use super::rows::{TableRow, TableRows, cell_value};
+use super::columns::{ColumnHeading, ColumnMeaning, QUEUED_FILE_HEADINGS, ValueInterpretation};
+use super::rows::{TableReader, TableRow, cell_value};
 use super::unmapped_columns::UnmappedColumn;
 use super::words::{WordList, normalised_key, normalised_words};
 use crate::fault::UnreadableFile;
@@ -19,14 +19,14 @@ use crate::text::{TextFormat, TextReader};
 
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The number of rows at the start of a table that are searched for the header.
-const TITLE_ROWS_MAX: usize = 100;
+const HEADER_SEARCH_ROWS_MAX: usize = 100;
 /// The maximum number of characters of a heading that reports and messages show.
 const HEADING_CHARACTERS_MAX: usize = 60;
 const ADDRESS_HEADINGS: WordList = WordList("city zip* postcode postalcode street address*");
 
 /// The kind of record in each row of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RowShape {
+pub(crate) enum RecordKind {
     Instructions,
     Trades,
     Payments,
@@ -41,39 +41,39 @@ pub(crate) struct TableLayout {
     pub(super) header: Vec<String>,
     /// The key that identifies each column in a column mapping: its normalised heading, or its column number if the
     /// heading is empty or repeated.
-    pub(super) keys: Vec<String>,
+    pub(super) column_keys: Vec<String>,
     /// The heading that takes precedence for each kind of column.
-    pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
+    pub(super) heading_by_kind: BTreeMap<ColumnKind, ColumnHeading>,
     /// All columns that are read, in order of precedence.
-    pub(super) read_columns: Vec<ColumnHeading>,
-    /// The indices into `read_columns` for each kind of column.
-    read_by_kind: BTreeMap<TableColumn, Vec<usize>>,
-    /// The index into `read_columns` for each column index.
-    read_by_index: BTreeMap<usize, usize>,
+    pub(super) mapped_columns: Vec<ColumnHeading>,
+    /// The indices into `mapped_columns` for each kind of column.
+    mapped_indices_by_kind: BTreeMap<ColumnKind, Vec<usize>>,
+    /// The index into `mapped_columns` for each column index.
+    mapped_index_by_column: BTreeMap<usize, usize>,
     /// The columns that are neither read nor explicitly ignored, in header order.
-    pub(super) unmapped: Vec<UnmappedColumn>,
+    pub(super) unmapped_columns: Vec<UnmappedColumn>,
     /// The index of the column that would have supplied the reference by default. Set only if the user's column mapping
     /// selects a different reference column.
     pub(super) default_reference_column: Option<usize>,
     pub(super) has_legacy_encoding: bool,
     pub(super) mapping: FileMapping,
-    pub(super) names: Option<Arc<dyn NameResolver>>,
+    pub(super) name_resolver: Option<Arc<dyn NameResolver>>,
 }
 
 /// Calls `visit` with each candidate header row, for each possible delimiter, until it returns `Some`.
 pub(super) fn find_in_first_rows<T>(
     source: &mut (impl Read + Seek),
-    form: &TextFormat,
+    text_format: &TextFormat,
     mut visit: impl FnMut(u8, TableRow) -> Option<T>,
 ) -> Result<Option<T>, UnreadableFile> {
-    for delimiter in delimiters(source, form)? {
-        let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
-        for _ in 0..TITLE_ROWS_MAX {
+    for delimiter in candidate_delimiters(source, text_format)? {
+        let mut rows = TableReader::new(TextReader::new(&mut *source, text_format)?, delimiter, text_format);
+        for _ in 0..HEADER_SEARCH_ROWS_MAX {
             match rows.next_row().map(|row| row.map(|row| visit(delimiter, row))) {
                 Ok(Some(Some(found))) => return Ok(Some(found)),
                 Ok(Some(None)) => {}
                 // Try the next delimiter, because a quoting error may occur only with this delimiter.
-                Ok(None) | Err(UnreadableFile::Content(_)) => break,
+                Ok(None) | Err(UnreadableFile::InvalidContent(_)) => break,
                 Err(fault @ UnreadableFile::Io(_)) => return Err(fault),
             }
         }
@@ -83,11 +83,14 @@ pub(super) fn find_in_first_rows<T>(
 
 /// Reports a parse error that prevented the header from being found. Fails if one of the first rows has too many
 /// columns, or if no delimiter can parse those rows.
-pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<(), UnreadableFile> {
+pub(super) fn check_first_rows(
+    source: &mut (impl Read + Seek),
+    text_format: &TextFormat,
+) -> Result<(), UnreadableFile> {
     let mut results = Vec::new();
-    for delimiter in delimiters(source, form)? {
-        let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
-        let result = (0..TITLE_ROWS_MAX).try_for_each(|_| rows.next_row().map(drop));
+    for delimiter in candidate_delimiters(source, text_format)? {
+        let mut rows = TableReader::new(TextReader::new(&mut *source, text_format)?, delimiter, text_format);
+        let result = (0..HEADER_SEARCH_ROWS_MAX).try_for_each(|_| rows.next_row().map(drop));
         if rows.has_too_many_columns {
             return result;
         }
@@ -101,7 +104,7 @@ impl TableLayout {
     /// Falls back to the row with the most recognised headings, if it has at least two.
     pub(super) fn find(
         source: &mut (impl Read + Seek),
-        form: &TextFormat,
+        text_format: &TextFormat,
         mapping: &FileMapping,
         is_queued: bool,
     ) -> Result<Option<Self>, UnreadableFile> {
@@ -113,18 +116,22 @@ impl TableLayout {
             .chain(mapping.columns.iter().map(|(heading, meaning)| (normalised_key(heading), *meaning)))
             .collect();
         let mut best_partial_match: Option<Self> = None;
-        let full_match = find_in_first_rows(source, form, |delimiter, row| {
+        let full_match = find_in_first_rows(source, text_format, |delimiter, row| {
             let layout = Self::with_header(delimiter, row, &meanings);
             if layout.missing_column().is_none() {
                 return Some(layout);
             }
-            if layout.headings.len() > best_partial_match.as_ref().map_or(1, |known| known.headings.len()) {
+            if layout.heading_by_kind.len() > best_partial_match.as_ref().map_or(1, |known| known.heading_by_kind.len())
+            {
                 best_partial_match = Some(layout);
             }
             None
         })?;
-        let complete =
-            |layout: Self| Self { has_legacy_encoding: form.has_legacy_encoding(), mapping: mapping.clone(), ..layout };
+        let complete = |layout: Self| Self {
+            has_legacy_encoding: text_format.has_legacy_encoding(),
+            mapping: mapping.clone(),
+            ..layout
+        };
         Ok(full_match.or(best_partial_match).map(|layout| complete(layout).with_unmapped_columns(&meanings)))
     }
 
@@ -142,9 +149,9 @@ impl TableLayout {
             delimiter,
             header_line: row.line,
             header: row.cells,
-            keys,
-            headings: read_columns.iter().rev().map(|heading| (heading.column, heading.clone())).collect(),
-            read_columns,
+            column_keys: keys,
+            heading_by_kind: read_columns.iter().rev().map(|heading| (heading.kind, heading.clone())).collect(),
+            mapped_columns: read_columns,
             ..Self::default()
         }
     }
@@ -153,91 +160,95 @@ impl TableLayout {
     /// record is unknown, so every recognised column is treated as read.
     fn with_unmapped_columns(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
         let is_primary =
-            |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
+            |it: &ColumnHeading| self.heading_by_kind.get(&it.kind).is_some_and(|first| first.index == it.index);
         let is_complete = self.missing_column().is_none();
         let is_read = |it: &ColumnHeading| {
-            !is_complete || (self.uses_column(it.column) && (it.column.may_repeat() || is_primary(it)))
+            !is_complete || (self.uses_column(it.kind) && (it.kind.may_repeat() || is_primary(it)))
         };
-        let known: BTreeMap<usize, &ColumnHeading> = self.read_columns.iter().map(|it| (it.index, it)).collect();
+        let heading_by_index: BTreeMap<usize, &ColumnHeading> =
+            self.mapped_columns.iter().map(|it| (it.index, it)).collect();
         let results = self.existing_result_columns();
         let unmapped = self.header.iter().enumerate().filter(|(index, cell)| {
-            let is_ignored = meaning_of(meanings, &self.keys[*index], cell).is_some_and(|it| it.read_as.is_none());
-            !is_ignored && !results.contains(index) && !known.get(index).is_some_and(|it| is_read(it))
+            let is_ignored =
+                meaning_of(meanings, &self.column_keys[*index], cell).is_some_and(|it| it.read_as.is_none());
+            !is_ignored && !results.contains(index) && !heading_by_index.get(index).is_some_and(|it| is_read(it))
         });
-        let unmapped =
-            unmapped.map(|(index, cell)| UnmappedColumn::new(index, cell_value(cell), known.get(&index).copied()));
+        let unmapped = unmapped
+            .map(|(index, cell)| UnmappedColumn::new(index, cell_value(cell), heading_by_index.get(&index).copied()));
         let defaults = self
             .header
             .iter()
             .enumerate()
             .filter_map(|(index, cell)| ColumnHeading::recognise(index, cell_value(cell)));
-        let defaults = defaults.filter(|it| it.column == Reference).min_by_key(|it| it.rank);
-        (self.default_reference_column, self.unmapped, self.read_columns) = (
+        let defaults = defaults.filter(|it| it.kind == Reference).min_by_key(|it| it.rank);
+        (self.default_reference_column, self.unmapped_columns, self.mapped_columns) = (
             defaults.filter(|it| !is_primary(it)).map(|it| it.index),
             unmapped.collect(),
-            self.read_columns.iter().filter(|it| is_read(it)).cloned().collect(),
+            self.mapped_columns.iter().filter(|it| is_read(it)).cloned().collect(),
         );
-        for (position, heading) in self.read_columns.iter().enumerate() {
-            self.read_by_kind.entry(heading.column).or_default().push(position);
-            self.read_by_index.insert(heading.index, position);
+        for (position, heading) in self.mapped_columns.iter().enumerate() {
+            self.mapped_indices_by_kind.entry(heading.kind).or_default().push(position);
+            self.mapped_index_by_column.insert(heading.index, position);
         }
         self
     }
 
-    pub(super) fn has_column(&self, column: TableColumn) -> bool {
-        self.headings.contains_key(&column)
+    pub(super) fn has_column(&self, column: ColumnKind) -> bool {
+        self.heading_by_kind.contains_key(&column)
     }
 
-    pub(super) fn columns_of_kind(&self, column: TableColumn) -> impl Iterator<Item = &ColumnHeading> {
-        self.read_by_kind.get(&column).into_iter().flatten().map(|position| &self.read_columns[*position])
+    pub(super) fn columns_of_kind(&self, column: ColumnKind) -> impl Iterator<Item = &ColumnHeading> {
+        self.mapped_indices_by_kind.get(&column).into_iter().flatten().map(|position| &self.mapped_columns[*position])
     }
 
     /// The heading of the column with this index, if the column is read.
     pub(super) fn heading_at(&self, index: usize) -> Option<&ColumnHeading> {
-        self.read_by_index.get(&index).map(|position| &self.read_columns[*position])
+        self.mapped_index_by_column.get(&index).map(|position| &self.mapped_columns[*position])
     }
 
     pub(super) fn is_unmapped(&self, index: usize) -> bool {
-        self.unmapped.binary_search_by_key(&index, |column| column.index).is_ok()
+        self.unmapped_columns.binary_search_by_key(&index, |column| column.index).is_ok()
     }
 
     /// Returns whether an additional column of this kind would be read without changing the table's kind of record, for
     /// example from payments to trades.
-    pub(super) fn would_use_column(&self, column: TableColumn) -> bool {
+    pub(super) fn would_use_column(&self, column: ColumnKind) -> bool {
         let placeholder =
-            |column: &TableColumn| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueForm::Plain)));
-        let changed =
-            Self { headings: self.headings.keys().chain([&column]).map(placeholder).collect(), ..Self::default() };
-        changed.shape() == self.shape() && changed.uses_column(column)
+            |column: &ColumnKind| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueInterpretation::Plain)));
+        let extended_layout = Self {
+            heading_by_kind: self.heading_by_kind.keys().chain([&column]).map(placeholder).collect(),
+            ..Self::default()
+        };
+        extended_layout.record_kind() == self.record_kind() && extended_layout.uses_column(column)
     }
 
     /// Returns a column's name for use in messages. Includes the column number if the heading is empty or repeated.
     pub(super) fn column_label(&self, index: usize) -> String {
-        let written = cell_value(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
-        let written: String = written.map(|it| if it.is_control() { ' ' } else { it }).collect();
-        match (self.is_numbered(index), written.is_empty()) {
+        let heading_text = cell_value(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
+        let heading_text: String = heading_text.map(|it| if it.is_control() { ' ' } else { it }).collect();
+        match (self.is_keyed_by_number(index), heading_text.is_empty()) {
             (true, true) => format!("column {}", index + 1),
-            (true, false) => format!("{written} (column {})", index + 1),
-            (false, _) => written,
+            (true, false) => format!("{heading_text} (column {})", index + 1),
+            (false, _) => heading_text,
         }
     }
 
     /// Returns the `columns` option entry that assigns `meaning` to a column. The entry needs no quoting in a URL or a
     /// shell.
     pub(super) fn mapping_entry(&self, index: usize, meaning: &str) -> String {
-        match self.is_numbered(index) {
+        match self.is_keyed_by_number(index) {
             true => format!("column_{}:{meaning}", index + 1),
             false => format!("{}:{meaning}", normalised_words(cell_value(&self.header[index])).join("_")),
         }
     }
 
-    fn is_numbered(&self, index: usize) -> bool {
-        self.keys[index] != normalised_key(&self.header[index])
+    fn is_keyed_by_number(&self, index: usize) -> bool {
+        self.column_keys[index] != normalised_key(&self.header[index])
     }
 
     /// Infers from the columns whether the rows are instructions, trades or payments. Any trade-specific column rules
     /// out payments, so that a misspelt heading never turns a sale into a free delivery.
-    pub(super) fn shape(&self) -> RowShape {
+    pub(super) fn record_kind(&self) -> RecordKind {
         let has = |column| self.has_column(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
             (true, false) => has(Payee),
@@ -246,43 +257,43 @@ impl TableLayout {
             (false, false) => !has(Security),
         };
         if has(Deliver) || (has(Action) && !has(Quantity) && !has(Amount)) {
-            RowShape::Instructions
+            RecordKind::Instructions
         } else if [Buyer, Seller, Side, Price].into_iter().any(has)
             || (has(Security) && has(Currency))
             || !moves_one_asset
         {
-            RowShape::Trades
+            RecordKind::Trades
         } else {
-            RowShape::Payments
+            RecordKind::Payments
         }
     }
 
-    pub(super) fn names_both_sides(&self) -> bool {
-        self.shape() == RowShape::Trades && self.has_column(Buyer) && self.has_column(Seller)
+    pub(super) fn has_buyer_and_seller(&self) -> bool {
+        self.record_kind() == RecordKind::Trades && self.has_column(Buyer) && self.has_column(Seller)
     }
 
     /// Returns the column that specifies buy or sell.
-    pub(super) fn side_column(&self) -> TableColumn {
+    pub(super) fn side_column(&self) -> ColumnKind {
         if self.has_column(Side) { Side } else { Action }
     }
 
     /// Returns whether this kind of column applies to the table's kind of record (instructions, trades or payments).
-    pub(super) fn uses_column(&self, column: TableColumn) -> bool {
-        match (self.shape(), column) {
+    pub(super) fn uses_column(&self, column: ColumnKind) -> bool {
+        match (self.record_kind(), column) {
             (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
                 true
             }
-            (RowShape::Instructions, _) => {
+            (RecordKind::Instructions, _) => {
                 matches!(column, Party | Counterparty | Deliver | Receive | ExpiresIn | CounterpartyReference | Terms)
             }
-            (_, Amount | Security | Currency | Added | Deducted) => true,
-            (RowShape::Trades, Quantity | Price | Factor | ExpiresIn | CounterpartyReference) => true,
-            (RowShape::Trades, Buyer | Seller) => self.names_both_sides(),
-            (RowShape::Trades, Side | Party | Counterparty | DebitCredit) => !self.names_both_sides(),
-            (RowShape::Payments, Payer | Payee | Quantity | DebitCredit) => true,
-            (RowShape::Payments, Party) => !self.has_column(Payer),
-            (RowShape::Payments, Counterparty) => !self.has_column(Payee),
-            (RowShape::Trades | RowShape::Payments, _) => false,
+            (_, Amount | Security | Currency | AddedAmount | DeductedAmount) => true,
+            (RecordKind::Trades, Quantity | Price | PriceFactor | ExpiresIn | CounterpartyReference) => true,
+            (RecordKind::Trades, Buyer | Seller) => self.has_buyer_and_seller(),
+            (RecordKind::Trades, Side | Party | Counterparty | DebitCredit) => !self.has_buyer_and_seller(),
+            (RecordKind::Payments, Payer | Payee | Quantity | DebitCredit) => true,
+            (RecordKind::Payments, Party) => !self.has_column(Payer),
+            (RecordKind::Payments, Counterparty) => !self.has_column(Payee),
+            (RecordKind::Trades | RecordKind::Payments, _) => false,
         }
     }
 
@@ -298,8 +309,8 @@ impl TableLayout {
             [.., true] => &["counterparty"],
             _ => &["counterparty", "buyer"],
         };
-        let requirements: Vec<(bool, &str, &[&str])> = match self.shape() {
-            RowShape::Instructions => vec![
+        let requirements: Vec<(bool, &str, &[&str])> = match self.record_kind() {
+            RecordKind::Instructions => vec![
                 (has(Reference) || has(Terms), "\"reference\"", &["reference"]),
                 (has(Action) || has(Counterparty), "\"action\" or \"counterparty\"", &["action", "counterparty"]),
                 (
@@ -308,7 +319,7 @@ impl TableLayout {
                     &["receive", "action"],
                 ),
             ],
-            RowShape::Trades => vec![
+            RecordKind::Trades => vec![
                 (has(Reference), "\"reference\", which ensures that a trade settles only once", &["reference"]),
                 (has_sides, "for the parties: \"buyer\" and \"seller\", or \"side\" and \"counterparty\"", sides),
                 (has(Quantity), "\"quantity\"", &["quantity", "quantity_in_thousands"]),
@@ -319,7 +330,7 @@ impl TableLayout {
                     &["amount", "amount_in_thousands", "price_per_unit", "price_in_percent", "price_in_hundredths"],
                 ),
             ],
-            RowShape::Payments => vec![
+            RecordKind::Payments => vec![
                 (has(Reference), "\"reference\", which ensures that a payment settles only once", &["reference"]),
                 (has(Payee) || has(Counterparty), "\"payee\"", &["payee"]),
                 (has(Amount) || has(Quantity), "\"amount\"", &["amount", "amount_in_thousands"]),
@@ -328,8 +339,8 @@ impl TableLayout {
         requirements.into_iter().find(|(is_met, ..)| !is_met).map(|(_, missing, meanings)| (missing, meanings))
     }
 
-    pub(super) fn value<'a>(&self, row: &'a TableRow, column: TableColumn) -> Option<&'a str> {
-        row.value(self.headings.get(&column)?.index)
+    pub(super) fn value<'a>(&self, row: &'a TableRow, column: ColumnKind) -> Option<&'a str> {
+        row.value(self.heading_by_kind.get(&column)?.index)
     }
 }
 
@@ -351,15 +362,15 @@ fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str)
 }
 
 /// Returns the delimiters to try: the file's own delimiter if it is known, or else all supported delimiters.
-fn delimiters(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
-    let stated = if form.is_sheet() { Some(b',') } else { declared_delimiter(source, form)? };
-    Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))
+fn candidate_delimiters(source: &mut (impl Read + Seek), text_format: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
+    let known_delimiter = if text_format.is_sheet() { Some(b',') } else { declared_delimiter(source, text_format)? };
+    Ok(known_delimiter.map_or(DELIMITERS.to_vec(), |known_delimiter| vec![known_delimiter]))
 }
 
 /// Returns the delimiter that an Excel-style first line such as `sep=;` declares.
-fn declared_delimiter(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Option<u8>, UnreadableFile> {
+fn declared_delimiter(source: &mut (impl Read + Seek), text_format: &TextFormat) -> Result<Option<u8>, UnreadableFile> {
     let mut start = Vec::new();
-    TextReader::new(source, form)?.take(8).read_to_end(&mut start)?;
+    TextReader::new(source, text_format)?.take(8).read_to_end(&mut start)?;
     Ok(match start.to_ascii_lowercase().strip_prefix(b"\"").unwrap_or(&start.to_ascii_lowercase()) {
         [b's', b'e', b'p', b'=', delimiter, ..] if delimiter.is_ascii_punctuation() || *delimiter == b'\t' => {
             Some(*delimiter)

@@ -1,19 +1,19 @@
 //! Interprets a table row as an instruction, trade or payment.
 
 use super::columns::ColumnHeading;
-use super::columns::TableColumn::{
+use super::columns::ColumnKind::{
     self, Action, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit, Deliver,
     ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive, Reference, Security, Seller,
     SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::instant;
 use super::kinds::is_subtotal_reference;
-use super::layout::{RowShape, TableLayout};
+use super::layout::{RecordKind, TableLayout};
 use super::rows::{TableRow, cell_value};
-use super::status::{RowStatus, is_amendment, is_buy, is_marked_debit, may_block_settlement, parse_flag};
+use super::status::{RowStatus, is_amendment, is_buy, is_debit_in_direction_column, may_block_settlement, parse_flag};
 use crate::conventions::{Conventions, LocatedValue};
 use crate::fault::LineFault;
-use crate::line::{FileLine, LineDue, LineOrder, QueuedTerms, TradeScope, WrittenInstruction, WrittenTrade};
+use crate::line::{DueStatus, FileLine, LineOperation, ParsedInstruction, ParsedTrade, QueuedTerms, TradeScope};
 use crate::{encoding, number};
 
 const PRIORITIES: std::ops::RangeInclusive<u8> = 1..=9;
@@ -23,59 +23,60 @@ impl TableLayout {
     pub(crate) fn parse_line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
         let mut queued_terms = QueuedTerms::default();
-        let order = reader.interpret().and_then(|order| reader.read_queued_terms(&mut queued_terms).map(|()| order));
-        let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
-        let (due, order) = match reader.status() {
+        let operation = reader
+            .parse_operation()
+            .and_then(|operation| reader.read_queued_terms(&mut queued_terms).map(|()| operation));
+        let parsed_due_status = if operation.is_ok() { reader.parse_due_status() } else { Ok(DueStatus::Now) };
+        let (parsed_due_status, operation) = match reader.blocking_status() {
             // If the row's cells are misaligned with the header, put the row on hold instead of acting on its status,
             // which could withdraw the wrong trade.
-            Some(_) if reader.check_alignment().is_err() => (LineDue::Held, order),
+            Some(_) if reader.check_alignment().is_err() => (DueStatus::Held, operation),
             Some((RowStatus::Cancelled, value)) => (
-                LineDue::Cancelled,
-                order.map_err(|_other| value.fault("marks the row as not to be settled: remove the row")),
+                DueStatus::Cancelled,
+                operation.map_err(|_other| value.fault("marks the row as not to be settled: remove the row")),
             ),
-            Some((RowStatus::Other, value)) => {
-                let index = self.read_columns.iter().find(|it| it.name == value.column).map_or(0, |it| it.index);
+            Some((RowStatus::Unrecognised, value)) => {
+                let index = self.mapped_columns.iter().find(|it| it.name == value.column).map_or(0, |it| it.index);
                 let reason = format!(
                     "may mean that the row is not to be settled: write confirmed, empty the cell, or remove the \
                      row. If the column never affects settlement, answer columns={}",
                     self.mapping_entry(index, "ignore")
                 );
-                (LineDue::Held, Err(value.fault(&reason)))
+                (DueStatus::Held, Err(value.fault(&reason)))
             }
             // Ignore an invalid settlement date on a held row, because the date is often not known yet.
-            Some((RowStatus::Held, _)) => (LineDue::Held, order),
-            Some((RowStatus::Agreed, _)) | None => {
-                due.map_or_else(|fault| (LineDue::Now, Err(fault)), |due| (due, order))
-            }
+            Some((RowStatus::Held, _)) => (DueStatus::Held, operation),
+            Some((RowStatus::Ready, _)) | None => parsed_due_status
+                .map_or_else(|fault| (DueStatus::Now, Err(fault)), |parsed_due_status| (parsed_due_status, operation)),
         };
         let reference = self.value(row, Reference);
         FileLine {
             number: row.line,
             reference: reference.map(str::to_owned),
-            earlier_references: self.earlier_references(row, reference),
-            due,
-            order,
-            message: None,
+            legacy_references: self.legacy_references(row, reference),
+            due_status: parsed_due_status,
+            operation,
+            iso_details: None,
             queued_terms,
         }
     }
 
     /// Returns other references that earlier Seriatim releases would have parsed from the row. Those releases used no
     /// mapping, decoded a file with mixed encodings as Windows-1252, and trimmed the cells after decoding.
-    fn earlier_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
-        let reference_column = self.headings.get(&Reference).map(|heading| heading.index);
+    fn legacy_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
+        let reference_column = self.heading_by_kind.get(&Reference).map(|heading| heading.index);
         let cells =
             self.default_reference_column.into_iter().chain(reference_column).filter_map(|index| row.cells.get(index));
-        let mut earlier = Vec::new();
+        let mut references = Vec::new();
         for cell in cells {
             let misread = (!cell.is_ascii()).then(|| encoding::decode_as_windows_1252(cell));
             for form in [cell].into_iter().chain(&misread).map(|form| cell_value(form)) {
-                if !form.is_empty() && Some(form) != reference && !earlier.iter().any(|known| known == form) {
-                    earlier.push(form.to_owned());
+                if !form.is_empty() && Some(form) != reference && !references.iter().any(|known| known == form) {
+                    references.push(form.to_owned());
                 }
             }
         }
-        earlier
+        references
     }
 }
 
@@ -86,21 +87,21 @@ pub(super) struct RowReader<'a> {
 }
 
 impl<'a> RowReader<'a> {
-    fn interpret(&mut self) -> Result<LineOrder, LineFault> {
+    fn parse_operation(&mut self) -> Result<LineOperation, LineFault> {
         self.check_alignment()?;
         self.infer_conventions();
         self.check_references()?;
-        match self.layout.shape() {
-            RowShape::Instructions => self.instruction(),
-            RowShape::Trades => self.required_cell(Reference).and_then(|_| self.trade()),
-            RowShape::Payments => self.required_cell(Reference).and_then(|_| self.payment()),
+        match self.layout.record_kind() {
+            RecordKind::Instructions => self.parse_instruction(),
+            RecordKind::Trades => self.required_cell(Reference).and_then(|_| self.parse_trade()),
+            RecordKind::Payments => self.required_cell(Reference).and_then(|_| self.parse_payment()),
         }
     }
 
-    fn due(&mut self) -> Result<LineDue, LineFault> {
-        let Some(value) = self.cell(SettlementDate) else { return Ok(LineDue::Now) };
-        let day = self.conventions.date(value)?;
-        instant::line_due(value.text, day, self.conventions).map_err(|reason| value.fault(reason))
+    fn parse_due_status(&mut self) -> Result<DueStatus, LineFault> {
+        let Some(value) = self.cell(SettlementDate) else { return Ok(DueStatus::Now) };
+        let day = self.conventions.parse_date(value)?;
+        instant::due_status(value.text, day, self.conventions).map_err(|reason| value.fault(reason))
     }
 
     fn read_queued_terms(&mut self, queued_terms: &mut QueuedTerms) -> Result<(), LineFault> {
@@ -109,10 +110,10 @@ impl<'a> RowReader<'a> {
             .layout
             .columns_of_kind(Status)
             .chain(self.layout.columns_of_kind(Action))
-            .filter_map(|it| self.cell_under(it))
+            .filter_map(|it| self.cell_under_heading(it))
             .any(|it| self.requests_amendment(it.text));
         if let Some(value) = self.cell(LastDay) {
-            let day = self.conventions.date(value)?;
+            let day = self.conventions.parse_date(value)?;
             let day = instant::parse(value.text, day).ok().flatten().map_or(day, |it| self.conventions.day_at(it));
             if day < self.conventions.today && !is_queued {
                 return Err(value.fault("has passed"));
@@ -127,11 +128,11 @@ impl<'a> RowReader<'a> {
         }
         // Report an invalid settlement date here only for a queued file. In other files, a held row's date is ignored,
         // and the remaining dates are validated when the due status is determined.
-        let Some(value) = self.cell(SettlementDate).filter(|_| is_queued || self.status().is_none()) else {
+        let Some(value) = self.cell(SettlementDate).filter(|_| is_queued || self.blocking_status().is_none()) else {
             return Ok(());
         };
-        let date = self.conventions.date(value).and_then(|day| {
-            queued_terms.date = Some(day);
+        let date = self.conventions.parse_date(value).and_then(|day| {
+            queued_terms.settlement_date = Some(day);
             instant::parse(value.text, day).map_err(|reason| value.fault(reason))
         });
         queued_terms.due_at_ms = if is_queued { date? } else { date.unwrap_or_default() };
@@ -170,13 +171,13 @@ impl<'a> RowReader<'a> {
         let (cells, width) = (&self.row.cells, self.layout.header.len());
         // Accept extra empty cells at the end as padding, unless an unquoted comma may have split a number and shifted
         // the cells.
-        let is_split = |column| {
-            let next = self.layout.headings.get(&column).and_then(|heading| cells.get(heading.index + 1));
+        let may_be_split_number = |column| {
+            let next = self.layout.heading_by_kind.get(&column).and_then(|heading| cells.get(heading.index + 1));
             self.layout.delimiter == b','
                 && next.is_some_and(|next| next.starts_with(|character: char| character.is_ascii_digit()))
         };
         if cells.iter().skip(width).any(|cell| !cell_value(cell).is_empty())
-            || (cells.len() > width && [Deliver, Receive, Quantity, Amount, Price].into_iter().any(is_split))
+            || (cells.len() > width && [Deliver, Receive, Quantity, Amount, Price].into_iter().any(may_be_split_number))
         {
             let reason = "has more cells than the header: put a value that contains the delimiter in quotation marks";
             return Err(LineFault::new("row", reason));
@@ -193,87 +194,92 @@ impl<'a> RowReader<'a> {
 
     /// Returns the most severe status in the row's status, flag and action columns, or `None` if they all allow
     /// settlement.
-    fn status(&self) -> Option<(RowStatus, LocatedValue<'a>)> {
+    fn blocking_status(&self) -> Option<(RowStatus, LocatedValue<'a>)> {
         let flag_status = |value, set| {
-            parse_flag(value).map_or(RowStatus::parse(value), |is_set| if is_set { set } else { RowStatus::Agreed })
+            parse_flag(value).map_or(RowStatus::parse(value), |is_set| if is_set { set } else { RowStatus::Ready })
         };
         let column_status = |heading: &'a ColumnHeading| {
-            let value =
-                [Status, Hold, Cancelled, Action].contains(&heading.column).then(|| self.cell_under(heading))??;
-            let status = match (heading.column == Hold, heading.column == Cancelled) {
+            let value = [Status, Hold, Cancelled, Action]
+                .contains(&heading.kind)
+                .then(|| self.cell_under_heading(heading))??;
+            let status = match (heading.kind == Hold, heading.kind == Cancelled) {
                 (true, _) => flag_status(value.text, RowStatus::Held),
                 (_, true) => flag_status(value.text, RowStatus::Cancelled),
-                _ if self.requests_amendment(value.text) => RowStatus::Agreed,
+                _ if self.requests_amendment(value.text) => RowStatus::Ready,
                 _ => RowStatus::parse(value.text),
             };
             // Do not treat an ordinary action, such as `pay`, as an unrecognised status. Actions are validated when the
             // operation is parsed.
-            let is_action = heading.column == Action && status == RowStatus::Other && !self.is_only_status(value.text);
-            (status != RowStatus::Agreed && !is_action).then_some((status, value))
+            let is_action = heading.kind == Action
+                && status == RowStatus::Unrecognised
+                && !self.is_status_in_action_column(value.text);
+            (status != RowStatus::Ready && !is_action).then_some((status, value))
         };
-        self.layout.read_columns.iter().filter_map(column_status).max_by_key(|(status, _)| *status)
+        self.layout.mapped_columns.iter().filter_map(column_status).max_by_key(|(status, _)| *status)
     }
 
     /// Whether the value of the action column is a status, such as `Amend`, and not an operation.
-    fn is_only_status(&self, action: &str) -> bool {
+    fn is_status_in_action_column(&self, action: &str) -> bool {
         let layout = self.layout;
         let is_new = ["trade", "add", "insert", "create"].iter().any(|word| action.eq_ignore_ascii_case(word));
-        let has_sides = layout.shape() == RowShape::Trades && (layout.has_column(Side) || layout.names_both_sides());
+        let has_sides =
+            layout.record_kind() == RecordKind::Trades && (layout.has_column(Side) || layout.has_buyer_and_seller());
         may_block_settlement(action) || (has_sides && !is_new && is_buy(action).is_none())
     }
 
     /// Infers the file's decimal mark and date order from the row, even from unused values or an invalid row. Workbook
     /// cells with a stored type, such as number or date, are skipped.
     fn infer_conventions(&mut self) {
-        for heading in &self.layout.read_columns {
-            let Some(value) = self.row.value(heading.index).filter(|_| self.row.kind(heading.index).is_none()) else {
+        for heading in &self.layout.mapped_columns {
+            let Some(value) = self.row.value(heading.index).filter(|_| self.row.cell_kind(heading.index).is_none())
+            else {
                 continue;
             };
-            if heading.column.has_numbers() {
+            if heading.kind.has_numbers() {
                 self.conventions.observe_number(number::split_unit(value).0);
-            } else if matches!(heading.column, SettlementDate | TradeDate | LastDay) {
+            } else if matches!(heading.kind, SettlementDate | TradeDate | LastDay) {
                 self.conventions.observe_date(value);
             }
         }
     }
 
-    fn instruction(&mut self) -> Result<LineOrder, LineFault> {
+    fn parse_instruction(&mut self) -> Result<LineOperation, LineFault> {
         let action = match self.layout.has_column(Action) {
             true if self.cell(Action).is_some_and(|it| self.requests_amendment(it.text)) => {
                 if self.cell(Receive).is_some() { "trade" } else { "pay" }
             }
-            true => self.action(&ACTIONS)?,
+            true => self.parse_action(&ACTIONS)?,
             false => "trade",
         };
-        let party = self.party(&[Party])?;
-        let (expires_in, counterparty_reference) = (self.text(ExpiresIn), self.text(CounterpartyReference));
+        let party = self.acting_party(&[Party])?;
+        let (expires_in, counterparty_reference) = (self.cell_text(ExpiresIn), self.cell_text(CounterpartyReference));
         if matches!(action, "trade" | "swap") {
             self.required_cell(Reference)?;
-            return Ok(LineOrder::Trade(WrittenTrade {
+            return Ok(LineOperation::Trade(ParsedTrade {
                 party,
                 counterparty: self.required_cell(Counterparty)?.text.to_owned(),
-                deliver: self.amount(Deliver, None)?,
-                receive: self.amount(Receive, None)?,
+                deliver: self.parse_amount(Deliver, None)?,
+                receive: self.parse_amount(Receive, None)?,
                 expires_in,
                 counterparty_reference,
                 scope: if action == "swap" { TradeScope::Swap } else { self.default_scope() },
             }));
         }
-        Ok(LineOrder::Instruction(WrittenInstruction {
+        Ok(LineOperation::Instruction(ParsedInstruction {
             action,
             party,
-            counterparty: self.text(Counterparty),
-            deliver: self.cell(Deliver).map(|_| self.amount(Deliver, None)).transpose()?,
-            receive: self.cell(Receive).map(|_| self.amount(Receive, None)).transpose()?,
+            counterparty: self.cell_text(Counterparty),
+            deliver: self.cell(Deliver).map(|_| self.parse_amount(Deliver, None)).transpose()?,
+            receive: self.cell(Receive).map(|_| self.parse_amount(Receive, None)).transpose()?,
             expires_in,
             counterparty_reference,
-            terms: self.text(Terms),
+            terms: self.cell_text(Terms),
         }))
     }
 
-    fn trade(&mut self) -> Result<LineOrder, LineFault> {
-        let securities = self.amount(Quantity, Some(Security))?;
-        let cash = self.cash(&securities.number)?;
+    fn parse_trade(&mut self) -> Result<LineOperation, LineFault> {
+        let securities = self.parse_amount(Quantity, Some(Security))?;
+        let cash = self.cash_amount(&securities.number)?;
         let (party, counterparty, deliver, receive) = if self.layout.has_column(Buyer) && self.layout.has_column(Seller)
         {
             (self.required_cell(Seller)?.text.to_owned(), self.required_cell(Buyer)?, securities, cash)
@@ -285,20 +291,20 @@ impl<'a> RowReader<'a> {
             }
             self.check_direction(buys)?;
             let (deliver, receive) = if buys { (cash, securities) } else { (securities, cash) };
-            (self.party(&[Party])?, self.required_cell(Counterparty)?, deliver, receive)
+            (self.acting_party(&[Party])?, self.required_cell(Counterparty)?, deliver, receive)
         };
-        Ok(LineOrder::Trade(WrittenTrade {
+        Ok(LineOperation::Trade(ParsedTrade {
             party,
             counterparty: counterparty.text.to_owned(),
             deliver,
             receive,
-            expires_in: self.text(ExpiresIn),
-            counterparty_reference: self.text(CounterpartyReference),
-            scope: if self.layout.names_both_sides() { TradeScope::BothSides } else { self.default_scope() },
+            expires_in: self.cell_text(ExpiresIn),
+            counterparty_reference: self.cell_text(CounterpartyReference),
+            scope: if self.layout.has_buyer_and_seller() { TradeScope::BothSides } else { self.default_scope() },
         }))
     }
 
-    fn payment(&mut self) -> Result<LineOrder, LineFault> {
+    fn parse_payment(&mut self) -> Result<LineOperation, LineFault> {
         let is_side = |cell: &String| ["buy", "sell"].iter().any(|side| cell_value(cell).eq_ignore_ascii_case(side));
         if self.row.cells.iter().any(is_side) {
             let reason = "indicates a buy or a sell, but the header describes payments: name the columns side, quantity \
@@ -309,30 +315,32 @@ impl<'a> RowReader<'a> {
         let (number, asset, payee) =
             (first_of(Amount, Quantity), first_of(Security, Currency), first_of(Payee, Counterparty));
         let action = match self.layout.has_column(Action)
-            && self
-                .cell(Action)
-                .is_none_or(|it| RowStatus::parse(it.text) == RowStatus::Other && !self.requests_amendment(it.text))
-        {
-            true => self.action(&["pay", "issue"])?,
+            && self.cell(Action).is_none_or(|it| {
+                RowStatus::parse(it.text) == RowStatus::Unrecognised && !self.requests_amendment(it.text)
+            }) {
+            true => self.parse_action(&["pay", "issue"])?,
             false => "pay",
         };
         self.check_direction(true)?;
-        Ok(LineOrder::Instruction(WrittenInstruction {
+        Ok(LineOperation::Instruction(ParsedInstruction {
             action,
-            party: self.party(&[Payer, Party])?,
+            party: self.acting_party(&[Payer, Party])?,
             counterparty: if action == "pay" {
                 Some(self.required_cell(payee)?.text.to_owned())
             } else {
-                self.text(payee)
+                self.cell_text(payee)
             },
-            deliver: Some(self.amount(number, Some(asset)).and_then(|amount| self.with_charges(amount))?),
-            ..WrittenInstruction::default()
+            deliver: Some(self.parse_amount(number, Some(asset)).and_then(|amount| self.apply_charges(amount))?),
+            ..ParsedInstruction::default()
         }))
     }
 
     fn check_direction(&self, pays: bool) -> Result<(), LineFault> {
         match self.layout.has_column(DebitCredit).then(|| self.required_cell(DebitCredit)).transpose()? {
-            Some(value) if is_marked_debit(value.text) != Some(pays) && value.text != if pays { "-" } else { "+" } => {
+            Some(value)
+                if is_debit_in_direction_column(value.text) != Some(pays)
+                    && value.text != if pays { "-" } else { "+" } =>
+            {
                 Err(value.fault(if pays {
                     "is not a debit, but the row would pay"
                 } else {
@@ -343,7 +351,7 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    fn action(&self, allowed: &[&'static str]) -> Result<&'static str, LineFault> {
+    fn parse_action(&self, allowed: &[&'static str]) -> Result<&'static str, LineFault> {
         let value = self.required_cell(Action)?;
         let found = allowed.iter().find(|action| value.text.eq_ignore_ascii_case(action));
         found.copied().ok_or_else(|| value.fault(&format!("is not one of {}", allowed.join(", "))))
@@ -351,35 +359,35 @@ impl<'a> RowReader<'a> {
 
     /// Returns the party from the first of `columns` that exists in the table. If none exists, returns the party for
     /// which the file was submitted.
-    fn party(&mut self, columns: &[TableColumn]) -> Result<String, LineFault> {
+    fn acting_party(&mut self, columns: &[ColumnKind]) -> Result<String, LineFault> {
         match columns.iter().find(|column| self.layout.has_column(**column)) {
             Some(column) => Ok(self.required_cell(*column)?.text.to_owned()),
-            None => self.conventions.owner(self.row.line),
+            None => self.conventions.default_party(self.row.line),
         }
     }
 
-    pub(super) fn heading(&self, column: TableColumn) -> Result<&'a ColumnHeading, LineFault> {
-        self.layout.headings.get(&column).ok_or_else(|| self.missing_value_fault(column))
+    pub(super) fn heading(&self, column: ColumnKind) -> Result<&'a ColumnHeading, LineFault> {
+        self.layout.heading_by_kind.get(&column).ok_or_else(|| self.missing_value_fault(column))
     }
 
-    pub(super) fn cell_under(&self, heading: &'a ColumnHeading) -> Option<LocatedValue<'a>> {
+    pub(super) fn cell_under_heading(&self, heading: &'a ColumnHeading) -> Option<LocatedValue<'a>> {
         Some(LocatedValue { line: self.row.line, column: &heading.name, text: self.row.value(heading.index)? })
     }
 
-    pub(super) fn cell(&self, column: TableColumn) -> Option<LocatedValue<'a>> {
-        self.cell_under(self.layout.headings.get(&column)?)
+    pub(super) fn cell(&self, column: ColumnKind) -> Option<LocatedValue<'a>> {
+        self.cell_under_heading(self.layout.heading_by_kind.get(&column)?)
     }
 
-    fn text(&self, column: TableColumn) -> Option<String> {
+    fn cell_text(&self, column: ColumnKind) -> Option<String> {
         self.cell(column).map(|value| value.text.to_owned())
     }
 
-    pub(super) fn required_cell(&self, column: TableColumn) -> Result<LocatedValue<'a>, LineFault> {
+    pub(super) fn required_cell(&self, column: ColumnKind) -> Result<LocatedValue<'a>, LineFault> {
         self.cell(column).ok_or_else(|| self.missing_value_fault(column))
     }
 
-    pub(super) fn missing_value_fault(&self, column: TableColumn) -> LineFault {
-        match self.layout.headings.get(&column) {
+    pub(super) fn missing_value_fault(&self, column: ColumnKind) -> LineFault {
+        match self.layout.heading_by_kind.get(&column) {
             Some(heading) => LineFault::new(&heading.name, "is empty"),
             None => LineFault::new(column.name(), "the header has no such column"),
         }

@@ -14,17 +14,17 @@ impl TableLayout {
     /// Formats a row with its outcome, without a line ending. If the input is itself a response file, the new results
     /// replace the old results.
     pub(crate) fn response_row(&self, row: TableRow, outcome: Option<&LineOutcome>, decimal_mark: char) -> String {
-        let numbers: Vec<usize> = (0..row.kinds.len()).filter(|index| row.is_number(*index)).collect();
+        let numbers: Vec<usize> = (0..row.cell_kinds.len()).filter(|index| row.is_number(*index)).collect();
         let TableRow { line, mut cells, .. } = row;
         for index in numbers {
-            let is_name = self.heading_at(index).is_some_and(|heading| !heading.column.has_numbers());
+            let is_name = self.heading_at(index).is_some_and(|heading| !heading.kind.has_numbers());
             if !is_name {
                 cells[index] = format_unambiguously(&cells[index], decimal_mark);
             }
         }
         let results = match outcome {
             Some(outcome) => Some([
-                outcome.queued.map_or(outcome.status.name(), |queued| queued.status.name()).to_owned(),
+                outcome.queued_outcome.map_or(outcome.status.name(), |queued| queued.status.name()).to_owned(),
                 outcome.code.map(|code| code.to_string()).unwrap_or_default(),
                 escape_formulas(&outcome.detail),
                 outcome.transaction.as_ref().map(|(id, _)| escape_formulas(id)).unwrap_or_default(),

@@ -6,7 +6,7 @@ use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
 use crate::fault::UnreadableFile;
 use crate::text::{TextFormat, TextReader};
-use crate::workbook::{CellKind, HIDDEN_ROW_MARKER, take_kind};
+use crate::workbook::{CellKind, HIDDEN_ROW_MARKER, strip_cell_type_markers};
 
 /// The maximum size of a row, in bytes. Prevents an unclosed quotation mark from exhausting memory.
 const ROW_BYTES_MAX: usize = 64 * 1024;
@@ -20,7 +20,7 @@ pub(crate) struct TableRow {
     /// The text of each cell. An empty line has no cells.
     pub(crate) cells: Vec<String>,
     /// The type of each cell, for a workbook row. Empty for CSV.
-    pub(crate) kinds: Vec<Option<CellKind>>,
+    pub(crate) cell_kinds: Vec<Option<CellKind>>,
     pub(crate) is_hidden: bool,
 }
 
@@ -35,55 +35,55 @@ impl TableRow {
         (0..self.cells.len()).filter_map(|index| self.value(index))
     }
 
-    pub(crate) fn kind(&self, index: usize) -> Option<&CellKind> {
-        self.kinds.get(index)?.as_ref()
+    pub(crate) fn cell_kind(&self, index: usize) -> Option<&CellKind> {
+        self.cell_kinds.get(index)?.as_ref()
     }
 
     /// Whether the workbook stored the cell as a number, which makes its value unambiguous.
     pub(crate) fn is_number(&self, index: usize) -> bool {
-        matches!(self.kind(index), Some(CellKind::Number { .. }))
+        matches!(self.cell_kind(index), Some(CellKind::Number { .. }))
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct TableRows<R> {
+pub(crate) struct TableReader<R> {
     text: TextReader<R>,
     parser: Reader,
     bytes: Vec<u8>,
     cell_ends: Vec<usize>,
     /// The number of sheet rows read so far. `None` for CSV, where rows are identified by their line in the text.
-    sheet_rows: Option<u64>,
+    sheet_row_count: Option<u64>,
     /// Whether reading has failed because of the column limit.
     pub(super) has_too_many_columns: bool,
 }
 
-impl<R: Read> TableRows<R> {
-    pub(crate) fn new(text: TextReader<R>, delimiter: u8, form: &TextFormat) -> Self {
+impl<R: Read> TableReader<R> {
+    pub(crate) fn new(text: TextReader<R>, delimiter: u8, text_format: &TextFormat) -> Self {
         let parser = ReaderBuilder::new().delimiter(delimiter).build();
         Self {
             text,
             parser,
             bytes: vec![0; ROW_BYTES_MAX],
             cell_ends: vec![0; CELLS_MAX],
-            sheet_rows: form.is_sheet().then_some(0),
+            sheet_row_count: text_format.is_sheet().then_some(0),
             has_too_many_columns: false,
         }
     }
 
     pub(crate) fn next_row(&mut self) -> Result<Option<TableRow>, UnreadableFile> {
-        let line = self.sheet_rows.map_or(self.text.line(), |rows| rows + 1);
+        let line = self.sheet_row_count.map_or(self.text.line(), |rows| rows + 1);
         let Some(mut cells) = self.next_cells(line)? else { return Ok(None) };
         let (mut kinds, mut is_hidden) = (Vec::new(), false);
-        if let Some(rows) = &mut self.sheet_rows {
+        if let Some(rows) = &mut self.sheet_row_count {
             *rows = line;
             is_hidden = cells
                 .first_mut()
                 .filter(|first| first.starts_with(HIDDEN_ROW_MARKER))
                 .map(|first| first.remove(0))
                 .is_some();
-            kinds = cells.iter_mut().map(take_kind).collect();
+            kinds = cells.iter_mut().map(strip_cell_type_markers).collect();
         }
-        Ok(Some(TableRow { line, cells, kinds, is_hidden }))
+        Ok(Some(TableRow { line, cells, cell_kinds: kinds, is_hidden }))
     }
 
     fn next_cells(&mut self, line: u64) -> Result<Option<Vec<String>>, UnreadableFile> {

@@ -2,7 +2,7 @@
 
 use super::words::{WordList, normalised_key, normalised_words};
 
-const AGREED_WORDS: WordList = WordList(
+const READY_STATUS_WORDS: WordList = WordList(
     "new newm newt open pending unsettled tosettle due ready released instructed booked executed filled done confirmed \
      affirmed matched agreed approved allocated verified active live valid ok neu offen bestatigt freigegeben ausgefuhrt \
      nouveau confirme valide execute nuevo nueva confirmado confirmada pendiente accepted mach confermato eseguito",
@@ -28,7 +28,7 @@ const BLOCKING_WORDS: WordList = WordList(
 /// Words that make a remark conditional, as in `unless cancelled`. A word such as `cancelled` does not block settlement
 /// if it follows one of these words, or directly precedes a word such as `fee` (`NON_BLOCKING_SUFFIX_WORDS`).
 const CONDITIONAL_WORDS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
-const HARMLESS_NEXT_WORDS: WordList = WordList("fee fees charge charges policy insurance");
+const NON_BLOCKING_SUFFIX_WORDS: WordList = WordList("fee fees charge charges policy insurance");
 /// Phrases that mark a remark as blocking settlement.
 const BLOCKING_PHRASES: WordList = WordList(
     "cancelled* canceled* voided* reversed* reversalof* duplicateof* onhold* holduntil* storniert* annule* anulad* \
@@ -47,22 +47,22 @@ const CREDIT_WORDS: WordList = WordList(
 /// The status that a row declares, ordered from least to most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RowStatus {
-    Agreed,
+    Ready,
     Held,
     /// An unrecognised status, which may mean that the row is not to be settled.
-    Other,
+    Unrecognised,
     Cancelled,
 }
 
 impl RowStatus {
     pub(super) fn parse(value: &str) -> Self {
         match normalised_key(value).as_str() {
-            _ if is_dash(value) => Self::Agreed,
-            word if AGREED_WORDS.matches(word) => Self::Agreed,
-            _ if is_agreed_phrase(value) => Self::Agreed,
+            _ if is_empty_placeholder(value) => Self::Ready,
+            word if READY_STATUS_WORDS.matches(word) => Self::Ready,
+            _ if is_ready_status_phrase(value) => Self::Ready,
             word if HOLD_WORDS.matches(word) => Self::Held,
             word if CANCELLATION_WORDS.matches(word) && !UNCERTAIN_CANCELLATION_WORDS.matches(word) => Self::Cancelled,
-            _ => Self::Other,
+            _ => Self::Unrecognised,
         }
     }
 }
@@ -75,25 +75,25 @@ pub(super) fn is_amendment(value: &str) -> bool {
 
 /// Returns whether a multi-word status means that the row is ready to settle. For example, `Fully filled` and
 /// `Ready to settle` match, but `Settlement done` does not.
-fn is_agreed_phrase(value: &str) -> bool {
+fn is_ready_status_phrase(value: &str) -> bool {
     let mut words = normalised_words(value);
     let mentions_settlement = words.pop_if(|last| WordList("settle settlement pay payment").matches(last)).is_some();
     let is_agreed = |word: &String| match mentions_settlement {
         true => WordList("pending awaiting ready open due approved released").matches(word),
-        false => AGREED_WORDS.matches(word) && word != "pending",
+        false => READY_STATUS_WORDS.matches(word) && word != "pending",
     };
     words.iter().any(is_agreed)
         && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").matches(word))
 }
 
 /// Whether a value consists only of dashes or dots, which are common placeholders for an empty cell.
-pub(super) fn is_dash(value: &str) -> bool {
+pub(super) fn is_empty_placeholder(value: &str) -> bool {
     value.chars().all(|character| matches!(character, '-' | '–' | '—' | '.'))
 }
 
 /// Parses a yes/no value. Returns `None` if it is neither.
 pub(super) fn parse_flag(value: &str) -> Option<bool> {
-    classify_word(&normalised_key(value), YES_WORDS, NO_WORDS).or(is_dash(value).then_some(false))
+    classify_word(&normalised_key(value), YES_WORDS, NO_WORDS).or(is_empty_placeholder(value).then_some(false))
 }
 
 pub(super) fn is_buy(value: &str) -> Option<bool> {
@@ -107,7 +107,7 @@ pub(super) fn is_debit(value: &str) -> Option<bool> {
 
 /// Returns whether a value in a debit/credit column means that the row's party pays. Accepts `P` (pay) and `R`
 /// (receive) in addition to the words that [`is_debit`] accepts.
-pub(super) fn is_marked_debit(value: &str) -> Option<bool> {
+pub(super) fn is_debit_in_direction_column(value: &str) -> Option<bool> {
     is_debit(value).or_else(|| classify_word(&normalised_key(value), WordList("p"), WordList("r")))
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn is_blocking_remark(value: &str) -> bool {
                 BLOCKING_WORDS.matches(word)
                     && !before.iter().any(|word| CONDITIONAL_WORDS.matches(word))
                     && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
-                    && !HARMLESS_NEXT_WORDS.matches(next)
+                    && !NON_BLOCKING_SUFFIX_WORDS.matches(next)
                     && !words[index..].concat().contains("tomaturity")
             };
             words.iter().enumerate().any(blocks)
@@ -144,7 +144,7 @@ pub(crate) fn is_blocking_remark(value: &str) -> bool {
 }
 
 /// Whether a transaction type denotes an ordinary new trade or payment. The effect of any other type is unknown.
-pub(super) fn is_ordinary_kind(value: &str) -> bool {
+pub(super) fn is_ordinary_transaction_type(value: &str) -> bool {
     let ordinary = WordList(
         "trade trad outright regular normal standard spot cash secondary principal agency block allocation fill execution \
          market limit mkt lmt otc equity equities stock share shares etf fund bond security securities dvp apmt against \
@@ -153,7 +153,7 @@ pub(super) fn is_ordinary_kind(value: &str) -> bool {
     );
     let is_ordinary = |word: &String| {
         ordinary.matches(word)
-            || AGREED_WORDS.matches(word)
+            || READY_STATUS_WORDS.matches(word)
             || BUY_WORDS.matches(word)
             || SELL_WORDS.matches(word)
             || (word.len() > 1 && is_debit(word).is_some())
@@ -164,11 +164,12 @@ pub(super) fn is_ordinary_kind(value: &str) -> bool {
 
 /// Whether a title says that the rows below it are not to be settled.
 pub(super) fn is_blocking_title(title: &str) -> bool {
-    let others = WordList("settled paid draft test rejected failed duplicates copy entwurf kopie proforma specimen");
+    let blocking_title_words =
+        WordList("settled paid draft test rejected failed duplicates copy entwurf kopie proforma specimen");
     let words = normalised_words(title);
     let blocks = |(index, word): (usize, &String)| {
         let is_qualifier = |word: &String| CONDITIONAL_WORDS.matches(word) || matches!(word.as_str(), "be" | "not");
-        (HOLD_WORDS.matches(word) || others.matches(word)) && !words[..index].iter().any(is_qualifier)
+        (HOLD_WORDS.matches(word) || blocking_title_words.matches(word)) && !words[..index].iter().any(is_qualifier)
     };
     words.iter().enumerate().any(blocks)
         || words.first().is_some_and(|it| CANCELLATION_WORDS.matches(it))

@@ -1,8 +1,8 @@
 //! Checks across all rows of a table for additional tables, references that a spreadsheet has altered, and hidden
 //! content.
 
-use super::columns::TableColumn::{Amount, Price, Reference};
-use super::columns::{ColumnHeading, ValueForm};
+use super::columns::ColumnKind::{Amount, Price, Reference};
+use super::columns::{ColumnHeading, ValueInterpretation};
 use super::layout::TableLayout;
 use super::rows::TableRow;
 use crate::conventions::FileQuestion;
@@ -16,11 +16,11 @@ const SHEET_DIGITS_MAX: usize = 15;
 
 /// Checks each row for altered references, hidden content and the start of another table. Records at most one question
 /// for the user per kind of problem.
-pub(super) struct RowSurvey<'a> {
+pub(super) struct RowChecker<'a> {
     layout: &'a TableLayout,
     today: CalendarDay,
-    merged: &'a [MergedCells],
-    follows_gap: bool,
+    merged_ranges: &'a [MergedCells],
+    follows_title_or_blank_row: bool,
     /// Whether every data row so far has as many cells as the header. `None` before the first data row.
     all_rows_complete: Option<bool>,
     /// The line number of the most recent row, if that row looks truncated: it is the first row with too few cells, and
@@ -31,43 +31,43 @@ pub(super) struct RowSurvey<'a> {
     rounded_reference: Option<(String, u64)>,
     has_unrounded_reference: bool,
     /// The length of the longest numeric reference with a leading zero.
-    padded_digits_max: usize,
+    zero_padded_reference_length_max: usize,
     /// The shortest numeric reference without a leading zero, and its line.
     shortest_reference: Option<(String, u64)>,
     questions: Vec<FileQuestion>,
 }
 
-impl<'a> RowSurvey<'a> {
-    pub(super) const fn new(layout: &'a TableLayout, today: CalendarDay, merged: &'a [MergedCells]) -> Self {
+impl<'a> RowChecker<'a> {
+    pub(super) const fn new(layout: &'a TableLayout, today: CalendarDay, merged_ranges: &'a [MergedCells]) -> Self {
         Self {
             layout,
             today,
-            merged,
-            follows_gap: false,
+            merged_ranges,
+            follows_title_or_blank_row: false,
             all_rows_complete: None,
             truncated_line: None,
             rounded_reference: None,
             has_unrounded_reference: false,
-            padded_digits_max: 0,
+            zero_padded_reference_length_max: 0,
             shortest_reference: None,
             questions: Vec::new(),
         }
     }
 
-    pub(super) fn check_row(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
+    pub(super) fn check_row(&mut self, row: &TableRow, is_data_row: bool) -> Result<(), UnreadableFile> {
         let layout = self.layout;
-        if row.line > layout.header_line && layout.is_other_header(row, self.follows_gap) {
+        if row.line > layout.header_line && layout.starts_another_table(row, self.follows_title_or_blank_row) {
             let reason = "another table begins here, or the header changes: send each table as a separate file";
             return Err(UnreadableFile::at_line(row.line, reason));
         }
         let is_title = row.line < layout.header_line || row.values().nth(1).is_none();
-        self.follows_gap = is_title;
+        self.follows_title_or_blank_row = is_title;
         self.truncated_line = None;
-        if is_line && !is_title {
-            self.check_merged(row)?;
+        if is_data_row && !is_title {
+            self.check_merged_cells(row)?;
             let is_complete = row.cells.len() >= layout.header.len();
             let ends_with_number =
-                layout.read_columns.iter().any(|it| it.index + 1 == row.cells.len() && it.column.has_numbers());
+                layout.mapped_columns.iter().any(|it| it.index + 1 == row.cells.len() && it.kind.has_numbers());
             self.truncated_line =
                 (self.all_rows_complete == Some(true) && !is_complete && ends_with_number).then_some(row.line);
             self.all_rows_complete = Some(is_complete && self.all_rows_complete != Some(false));
@@ -84,11 +84,11 @@ impl<'a> RowSurvey<'a> {
 
     /// Refuses vertically merged cells. Only the first row has the value, which could apply to each row or to all of
     /// them together.
-    fn check_merged(&self, row: &TableRow) -> Result<(), UnreadableFile> {
+    fn check_merged_cells(&self, row: &TableRow) -> Result<(), UnreadableFile> {
         let covers = |it: &&MergedCells| {
             it.rows.start >= self.layout.header_line && (it.rows.start + 2..=it.rows.end).contains(&row.line)
         };
-        for merged in self.merged.iter().filter(covers) {
+        for merged in self.merged_ranges.iter().filter(covers) {
             if let Some(heading) = usize::try_from(merged.column).ok().and_then(|index| self.layout.heading_at(index)) {
                 let reason = format!(
                     "the cell in column {} is merged with the one above: unmerge the cells, and enter a value in \
@@ -103,12 +103,20 @@ impl<'a> RowSurvey<'a> {
 
     pub(super) fn finish(mut self) -> Vec<FileQuestion> {
         let rounded_reference = self.rounded_reference.take().filter(|_| !self.has_unrounded_reference);
-        if let Some(((reference, line), heading)) = rounded_reference.zip(self.layout.headings.get(&Reference)) {
-            self.ask_about_reference(line, heading, &reference, "may have been rounded to 15 digits by a spreadsheet");
+        if let Some(((reference, line), heading)) = rounded_reference.zip(self.layout.heading_by_kind.get(&Reference)) {
+            self.add_reference_question(
+                line,
+                heading,
+                &reference,
+                "may have been rounded to 15 digits by a spreadsheet",
+            );
         }
-        let short = self.shortest_reference.take().filter(|(reference, _)| reference.len() < self.padded_digits_max);
-        if let Some(((reference, line), heading)) = short.zip(self.layout.headings.get(&Reference)) {
-            self.ask_about_reference(
+        let short = self
+            .shortest_reference
+            .take()
+            .filter(|(reference, _)| reference.len() < self.zero_padded_reference_length_max);
+        if let Some(((reference, line), heading)) = short.zip(self.layout.heading_by_kind.get(&Reference)) {
+            self.add_reference_question(
                 line,
                 heading,
                 &reference,
@@ -126,31 +134,36 @@ impl<'a> RowSurvey<'a> {
     }
 
     fn check_reference(&mut self, row: &TableRow) {
-        let Some(heading) = self.layout.headings.get(&Reference) else { return };
+        let Some(heading) = self.layout.heading_by_kind.get(&Reference) else { return };
         let Some(reference) = row.value(heading.index) else { return };
         if row.is_number(heading.index) {
-            self.ask_about_reference(row.line, heading, reference, "is a number whose CSV form depends on the locale");
-        } else if row.kind(heading.index) == Some(&CellKind::Date) || self.is_date(reference) {
-            self.ask_about_reference(
+            self.add_reference_question(
+                row.line,
+                heading,
+                reference,
+                "is a number whose CSV form depends on the locale",
+            );
+        } else if row.cell_kind(heading.index) == Some(&CellKind::Date) || self.looks_like_date(reference) {
+            self.add_reference_question(
                 row.line,
                 heading,
                 reference,
                 "may be a value such as 1-2 or MAR1 that a spreadsheet converted to a date",
             );
         } else if reference.split_once(['.', ',']).is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest)) {
-            self.ask_about_reference(
+            self.add_reference_question(
                 row.line,
                 heading,
                 reference,
                 "is a number whose trailing zeros a spreadsheet drops",
             );
         } else if reference.strip_prefix('\'').is_some_and(is_digits) {
-            self.ask_about_reference(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
+            self.add_reference_question(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
         } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
             self.has_unrounded_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
             self.rounded_reference.get_or_insert_with(|| (reference.to_owned(), row.line));
         } else if is_digits(reference) && reference.starts_with('0') {
-            self.padded_digits_max = self.padded_digits_max.max(reference.len());
+            self.zero_padded_reference_length_max = self.zero_padded_reference_length_max.max(reference.len());
         } else if is_digits(reference)
             && self.shortest_reference.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
         {
@@ -160,29 +173,32 @@ impl<'a> RowSurvey<'a> {
 
     /// Whether a reference looks like a spreadsheet date: `02-Jan`, `Mar-01`, `02. Jan`, `1/2/2027`, `02.01.27` or
     /// `2027-01-02`.
-    fn is_date(&self, reference: &str) -> bool {
+    fn looks_like_date(&self, reference: &str) -> bool {
         let is_month = |name: &str| {
             let is_capitalised = name.chars().skip(1).all(char::is_lowercase) && name.starts_with(char::is_uppercase);
             name.chars().count() == 3
                 && is_capitalised
-                && date::interpretations(&format!("1 {name} 2000"), self.today).is_ok()
+                && date::parse_in_both_date_orders(&format!("1 {name} 2000"), self.today).is_ok()
         };
         let is_short = |digits: &str| is_digits(digits) && digits.len() <= 2;
         let parts: Vec<&str> = reference.split(['-', '/', '.', ' ']).filter(|part| !part.is_empty()).take(4).collect();
         match parts.as_slice() {
             [one, other] => (is_short(one) && is_month(other)) || (is_month(one) && is_short(other)),
             [first, middle, last] if is_digits(first) && is_digits(last) && (is_short(middle) || is_month(middle)) => {
-                let is_near = |day: &CalendarDay| day.days_from(self.today) < 100 * 365;
+                let is_near = |day: &CalendarDay| day.days_between(self.today) < 100 * 365;
                 let is_spreadsheet_format = first.len() < 4 || (middle.len(), last.len()) == (2, 2);
                 is_spreadsheet_format
-                    && date::interpretations(reference, self.today).is_ok_and(|days| days.iter().flatten().any(is_near))
+                    && date::parse_in_both_date_orders(reference, self.today)
+                        .is_ok_and(|days| days.iter().flatten().any(is_near))
             }
             _ => false,
         }
     }
 
-    fn ask_about_reference(&mut self, line: u64, heading: &ColumnHeading, reference: &str, reason: &str) {
-        if heading.form == ValueForm::AsWritten || self.questions.iter().any(|it| it.column == heading.name) {
+    fn add_reference_question(&mut self, line: u64, heading: &ColumnHeading, reference: &str, reason: &str) {
+        if heading.interpretation == ValueInterpretation::ReferenceAsWritten
+            || self.questions.iter().any(|it| it.column == heading.name)
+        {
             return;
         }
         let subject = format!(
@@ -204,9 +220,9 @@ impl<'a> RowSurvey<'a> {
 
     fn check_sheet_row(&mut self, row: &TableRow) {
         let (line, layout) = (row.line, self.layout);
-        let reading = |option_value: &str, meaning: &str| (option_value.to_owned(), meaning.to_owned());
+        let choice = |option_value: &str, meaning: &str| (option_value.to_owned(), meaning.to_owned());
         if row.is_hidden && layout.mapping.hidden_rows.is_none() {
-            let readings = [reading("read", "settle hidden rows, too"), reading("skip", "leave them out")];
+            let readings = [choice("read", "settle hidden rows, too"), choice("skip", "leave them out")];
             self.add_question(Some(FileQuestion::with_description(
                 line,
                 "hidden_rows",
@@ -215,16 +231,16 @@ impl<'a> RowSurvey<'a> {
             )));
         }
         let has_amount = layout.value(row, Amount).is_some();
-        let affects_amount = |it: &&ColumnHeading| it.column.has_numbers() && !(has_amount && it.column == Price);
-        for heading in layout.read_columns.iter().filter(affects_amount) {
-            if let (Some(CellKind::Number { shown: Some(shown), .. }), Some(stored)) =
-                (row.kind(heading.index), row.value(heading.index))
+        let affects_amount = |it: &&ColumnHeading| it.kind.has_numbers() && !(has_amount && it.kind == Price);
+        for heading in layout.mapped_columns.iter().filter(affects_amount) {
+            if let (Some(CellKind::Number { displayed_text: Some(shown), .. }), Some(stored)) =
+                (row.cell_kind(heading.index), row.value(heading.index))
             {
                 let subject = format!(
                     "row {line}: column {} displays a number that differs from its stored value",
                     quoted(&heading.name)
                 );
-                let readings = [reading("stored", stored), reading("shown", shown)];
+                let readings = [choice("stored", stored), choice("shown", shown)];
                 self.add_question(Some(FileQuestion::with_description(line, "number_cells", subject, readings)));
             }
         }

@@ -1,10 +1,10 @@
 //! Checks titles, section headings and footers for signs that the rows are not to be settled, are due later, belong to
 //! another party, or use different units.
 
-use super::columns::TableColumn::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
-use super::columns::{ColumnHeading, ValueForm};
-use super::later_dates::{date_phrases, is_period, phrases};
-use super::layout::{RowShape, TableLayout};
+use super::columns::ColumnKind::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
+use super::columns::{ColumnHeading, ValueInterpretation};
+use super::later_dates::{date_phrases, is_settlement_period, phrases};
+use super::layout::{RecordKind, TableLayout};
 use super::rows::TableRow;
 use super::status::{is_blocking_remark, is_blocking_title};
 use super::totals::RunningTotals;
@@ -17,9 +17,9 @@ use crate::{currency, date};
 
 pub(super) const THOUSANDS_WORDS: WordList =
     WordList("thousand* million* 000s teur tusd tchf keur kusd tsd tausend* mio milliers miles millones");
-pub(super) const MINOR_UNITS: WordList =
+pub(super) const MINOR_UNIT_WORDS: WordList =
     WordList("cents ct pence minor minorunit* hundredths centimes rappen centimos");
-const OTHER_UNITS: WordList = WordList("lots bn billion* mn mm mln mrd lakh* crore*");
+const MULTIPLIER_WORDS: WordList = WordList("lots bn billion* mn mm mln mrd lakh* crore*");
 const PERCENT_WORDS: WordList = WordList("percent* pct prozent* par per100");
 const INCOMING_PAYMENT_WORDS: WordList =
     WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
@@ -29,86 +29,87 @@ const NAME_WORDS_MAX: usize = 6;
 
 /// Checks titles and footers for text that could change the meaning of the data rows. Records at most one question for
 /// the user per kind of problem.
-pub(super) struct TitleSurvey<'a> {
+pub(super) struct TitleChecker<'a> {
     layout: &'a TableLayout,
     /// The mapping settings supplied with this file, as opposed to saved settings.
     explicit_mapping: &'a FileMapping,
     /// The question for the user about a title that may forbid settlement, such as `Cancelled trades`. The question is
     /// asked only if a data row follows the title.
-    pending_blocking_question: Option<FileQuestion>,
-    blocking_question: Option<FileQuestion>,
+    pending_do_not_settle_question: Option<FileQuestion>,
+    do_not_settle_question: Option<FileQuestion>,
     /// The first future date found in a title, with the question to ask the user about it. Index 0 assumes day-first
     /// dates, and index 1 assumes month-first dates.
     later_date_questions: [Option<(String, FileQuestion)>; 2],
-    period_question: Option<FileQuestion>,
+    settlement_period_question: Option<FileQuestion>,
     other_party_question: Option<FileQuestion>,
     unit_question: Option<FileQuestion>,
     /// The currency named in a title, and the question to raise if a data row has a different currency.
     currency_question: Option<(String, FileQuestion)>,
-    thousands_title: Option<(u64, String)>,
+    title_indicating_thousands: Option<(u64, String)>,
     totals: RunningTotals,
     wrong_total_question: Option<FileQuestion>,
     has_line_without_date: bool,
 }
 
-impl<'a> TitleSurvey<'a> {
+impl<'a> TitleChecker<'a> {
     pub(super) const fn new(layout: &'a TableLayout, explicit_mapping: &'a FileMapping) -> Self {
         Self {
             layout,
             explicit_mapping,
-            pending_blocking_question: None,
-            blocking_question: None,
+            pending_do_not_settle_question: None,
+            do_not_settle_question: None,
             later_date_questions: [None, None],
-            period_question: None,
+            settlement_period_question: None,
             other_party_question: None,
             unit_question: None,
             currency_question: None,
-            thousands_title: None,
+            title_indicating_thousands: None,
             totals: RunningTotals::new(),
             wrong_total_question: None,
             has_line_without_date: false,
         }
     }
 
-    pub(super) fn check_row(&mut self, row: &TableRow, is_line: bool, conventions: &Conventions) {
+    pub(super) fn check_row(&mut self, row: &TableRow, is_data_row: bool, conventions: &Conventions) {
         let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
         let is_label = |first: &str| {
-            !is_line || first.contains(':') || OWNER_WORDS.occurs_in(first) || SETTLEMENT_WORDS.occurs_in(first)
+            !is_data_row || first.contains(':') || OWNER_WORDS.occurs_in(first) || SETTLEMENT_WORDS.occurs_in(first)
         };
         let layout = self.layout;
         // Treat a row with only a label and a value, such as `Account,carol`, as a title. The row may also be reported
         // as an invalid data row.
-        let is_labelled = || {
+        let is_label_value_row = || {
             let first = row.values().next().unwrap_or_default();
             let is_name = is_title || !first.contains(|it: char| it.is_ascii_digit());
             row.values().nth(2).is_none() && is_name && is_label(first)
         };
-        if row.line == layout.header_line || (!is_line && layout.repeats_header(row)) {
+        if row.line == layout.header_line || (!is_data_row && layout.repeats_header(row)) {
             return;
         }
         if is_title {
-            row.values().for_each(|title| self.check_words(row.line, title));
+            row.values().for_each(|title| self.check_blocking_words(row.line, title));
         }
         let title = || row.values().collect::<Vec<_>>().join(" ");
         if row.line > layout.header_line
-            && self.totals.is_wrong_total(layout, row, is_line)
+            && self.totals.update_and_detect_mismatch(layout, row, is_data_row)
             && self.wrong_total_question.is_none()
         {
-            self.wrong_total_question = self.question(
+            self.wrong_total_question = self.title_question(
                 row.line,
                 &title(),
                 "is skipped as a totals row, but does not equal the sum of the rows above",
                 false,
             );
         }
-        if is_title || !is_line {
+        if is_title || !is_data_row {
             self.check_units(row.line, &title());
         }
-        if row.line < layout.header_line || is_labelled() {
+        if row.line < layout.header_line || is_label_value_row() {
             self.check_dates(row.line, &title(), conventions);
             self.check_parties(row.line, &title(), conventions);
-        } else if is_line && !is_title {
-            self.blocking_question = self.blocking_question.take().or(self.pending_blocking_question.take());
+        } else if is_data_row && !is_title {
+            self.do_not_settle_question =
+                self.do_not_settle_question.take().or(self.pending_do_not_settle_question.take());
             self.has_line_without_date |= layout.value(row, SettlementDate).is_none();
             let is_other = |(code, _): &mut (String, _)| {
                 layout.value(row, Currency).is_some_and(|it| !currency::can_denote(it, code))
@@ -121,8 +122,8 @@ impl<'a> TitleSurvey<'a> {
     /// Checks the sheet's name as if it were a title.
     pub(super) fn check_sheet_name(&mut self, name: &str) {
         if is_blocking_remark(name) || WordList("settled rejected failed draft").matches(&normalised_key(name)) {
-            self.pending_blocking_question =
-                self.question(1, name, "is the sheet's name, and may mean that it is not to be settled", true);
+            self.pending_do_not_settle_question =
+                self.title_question(1, name, "is the sheet's name, and may mean that it is not to be settled", true);
         }
     }
 
@@ -133,26 +134,26 @@ impl<'a> TitleSurvey<'a> {
         conventions: &Conventions,
         is_matched_by_header: bool,
     ) -> impl Iterator<Item = FileQuestion> {
-        let scale = self.scale_question(is_matched_by_header);
+        let scale = self.thousands_scale_question(is_matched_by_header);
         let is_later = |(text, _): &(String, FileQuestion)| {
             conventions.possible_days(text).iter().any(|day| *day > conventions.today)
         };
-        let later = self
+        let later_date_question = self
             .later_date_questions
             .into_iter()
             .flatten()
             .find(is_later)
             .map(|(_, question)| question)
-            .or(self.period_question);
+            .or(self.settlement_period_question);
         // Combine the questions about titles into one, because the `titles` option resolves all of them at once.
-        let all = [
-            self.blocking_question,
-            later.filter(|_| self.has_line_without_date),
+        let title_questions = [
+            self.do_not_settle_question,
+            later_date_question.filter(|_| self.has_line_without_date),
             self.other_party_question,
             self.unit_question,
             self.wrong_total_question,
         ];
-        let titles = all.into_iter().flatten().reduce(|first, next| FileQuestion {
+        let titles = title_questions.into_iter().flatten().reduce(|first, next| FileQuestion {
             description: Some(format!("{}; {}", first.summary(), next.summary())),
             ..first
         });
@@ -162,7 +163,7 @@ impl<'a> TitleSurvey<'a> {
     /// Builds a question for the user about a title row, or returns `None` if the `titles=ignore` option is set. If
     /// `is_strong_hint` is true, a saved `titles=ignore` setting is not enough, because it was chosen for another
     /// file's titles.
-    fn question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<FileQuestion> {
+    fn title_question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<FileQuestion> {
         let is_ignored =
             if is_strong_hint { self.explicit_mapping.ignores_titles } else { self.layout.mapping.ignores_titles };
         let readings = [("ignore".to_owned(), "settle them anyway".to_owned())];
@@ -171,24 +172,24 @@ impl<'a> TitleSurvey<'a> {
         })
     }
 
-    fn check_words(&mut self, line: u64, title: &str) {
-        if self.pending_blocking_question.is_none() && is_blocking_title(title) {
+    fn check_blocking_words(&mut self, line: u64, title: &str) {
+        if self.pending_do_not_settle_question.is_none() && is_blocking_title(title) {
             let reason = "may mean that the rows below it are not to be settled";
             let is_strong_hint = is_blocking_remark(title) || WordList("settled rejected failed").occurs_in(title);
-            self.pending_blocking_question = self.question(line, title, reason, is_strong_hint);
+            self.pending_do_not_settle_question = self.title_question(line, title, reason, is_strong_hint);
         }
-        if self.pending_blocking_question.is_none()
-            && self.layout.shape() == RowShape::Payments
+        if self.pending_do_not_settle_question.is_none()
+            && self.layout.record_kind() == RecordKind::Payments
             && INCOMING_PAYMENT_WORDS.occurs_in(title)
         {
-            self.pending_blocking_question =
-                self.question(line, title, "may mean that the rows below it are to be received", true);
+            self.pending_do_not_settle_question =
+                self.title_question(line, title, "may mean that the rows below it are to be received", true);
         }
     }
 
     fn check_units(&mut self, line: u64, title: &str) {
-        if self.thousands_title.is_none() && indicates_thousands(title) {
-            self.thousands_title = Some((line, title.to_owned()));
+        if self.title_indicating_thousands.is_none() && indicates_thousands(title) {
+            self.title_indicating_thousands = Some((line, title.to_owned()));
         }
         let (layout, words) = (self.layout, normalised_words(title));
         let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
@@ -199,9 +200,10 @@ impl<'a> TitleSurvey<'a> {
             code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
         };
         let mentions_price = WordList("price* *kurs* *preis* prix cours quot*").occurs_in(title);
-        let has_bare_price = layout.columns_of_kind(Price).any(|price| price.form == ValueForm::Plain);
+        let has_bare_price =
+            layout.columns_of_kind(Price).any(|price| price.interpretation == ValueInterpretation::Plain);
         let has_unit = |word: &String| {
-            MINOR_UNITS.matches(word) || OTHER_UNITS.matches(word) || is_multiple(word) || word == "gbx"
+            MINOR_UNIT_WORDS.matches(word) || MULTIPLIER_WORDS.matches(word) || is_multiple(word) || word == "gbx"
         };
         let affects_numbers = match mentions_price {
             true => {
@@ -218,11 +220,13 @@ impl<'a> TitleSurvey<'a> {
             let suggestion =
                 suggestion.map(|suggestion| format!(", or answer columns={suggestion} or similar")).unwrap_or_default();
             let reason = format!("may change what the numbers mean: state them in whole units{suggestion}");
-            self.unit_question = self.question(line, title, &reason, true);
+            self.unit_question = self.title_question(line, title, &reason, true);
         }
-        let named = words.windows(2).find(|pair| matches!(&*pair[0], "in" | "currency" | "en") && is_code(&pair[1]));
-        if let Some([_, code]) = named.filter(|_| !layout.is_total_label(title)) {
-            let question = self.question(line, title, "specifies a different currency from a row below it", false);
+        let currency_phrase =
+            words.windows(2).find(|pair| matches!(&*pair[0], "in" | "currency" | "en") && is_code(&pair[1]));
+        if let Some([_, code]) = currency_phrase.filter(|_| !layout.is_total_label(title)) {
+            let question =
+                self.title_question(line, title, "specifies a different currency from a row below it", false);
             self.currency_question = question.map(|question| (code.clone(), question));
         }
     }
@@ -233,12 +237,12 @@ impl<'a> TitleSurvey<'a> {
             return;
         }
         let reason = "may be a later settlement date for the rows: add a settlement date column";
-        let Some(question) = self.question(line, title, reason, is_strong_hint) else { return };
+        let Some(question) = self.title_question(line, title, reason, is_strong_hint) else { return };
         for phrase in date_phrases(title) {
-            if is_strong_hint && is_period(&phrase) {
-                self.period_question.get_or_insert_with(|| question.clone());
+            if is_strong_hint && is_settlement_period(&phrase) {
+                self.settlement_period_question.get_or_insert_with(|| question.clone());
             }
-            let days = date::interpretations(&phrase, today).unwrap_or_default();
+            let days = date::parse_in_both_date_orders(&phrase, today).unwrap_or_default();
             // Ignore a date that could be today unless the title mentions settlement, because it is probably the
             // report's print date.
             let is_today = days.contains(&Some(today)) && !is_strong_hint;
@@ -252,30 +256,32 @@ impl<'a> TitleSurvey<'a> {
 
     fn check_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
         let layout = self.layout;
-        let Some((names, owner)) = layout.names.as_ref().zip(conventions.only_owner()) else { return };
+        let Some((names, owner)) = layout.name_resolver.as_ref().zip(conventions.sole_candidate_party()) else {
+            return;
+        };
         let is_strong_hint = OWNER_WORDS.occurs_in(title) && !COUNTERPARTY_WORDS.occurs_in(title);
-        let is_named_in_rows = layout.names_both_sides() || layout.has_column(Party) || layout.has_column(Payer);
+        let is_named_in_rows = layout.has_buyer_and_seller() || layout.has_column(Party) || layout.has_column(Payer);
         let has_other_role =
             !OWNER_WORDS.occurs_in(title) && (COUNTERPARTY_WORDS.occurs_in(title) || AUTHOR_WORDS.occurs_in(title));
         if self.other_party_question.is_some() || is_named_in_rows || has_other_role || layout.is_total_label(title) {
             return;
         }
-        let owner_id = names.party(owner);
-        let is_other = |name: &String| names.party(name).is_some_and(|party| Some(party) != owner_id);
+        let owner_id = names.resolve_party(owner);
+        let is_other = |name: &String| names.resolve_party(name).is_some_and(|party| Some(party) != owner_id);
         let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
         if let Some(name) = phrases(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
             let reason = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
-            self.other_party_question = self.question(line, title, &reason, is_strong_hint);
+            self.other_party_question = self.title_question(line, title, &reason, is_strong_hint);
         }
     }
 
-    fn scale_question(&self, is_matched_by_header: bool) -> Option<FileQuestion> {
+    fn thousands_scale_question(&self, is_matched_by_header: bool) -> Option<FileQuestion> {
         let layout = self.layout;
-        let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.headings.get(&column));
+        let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.heading_by_kind.get(&column));
         let is_explicit = |it: &ColumnHeading| {
-            self.explicit_mapping.columns.keys().any(|name| normalised_key(name) == layout.keys[it.index])
+            self.explicit_mapping.columns.keys().any(|name| normalised_key(name) == layout.column_keys[it.index])
         };
-        let (heading, line, reason) = match &self.thousands_title {
+        let (heading, line, reason) = match &self.title_indicating_thousands {
             Some((line, title)) => {
                 let heading = headings.next().filter(|it| it.rank > 0 && !self.explicit_mapping.ignores_titles)?;
                 (heading, *line, format!("{} may change the numbers", quoted(title)))
@@ -285,7 +291,10 @@ impl<'a> TitleSurvey<'a> {
                 // heading may itself indicate thousands.
                 let is_standard = |it: &ColumnHeading| ColumnHeading::recognise(it.index, &it.name).is_some();
                 let heading = headings.find(|it| {
-                    is_matched_by_header && it.form == ValueForm::Thousands && is_standard(it) && !is_explicit(it)
+                    is_matched_by_header
+                        && it.interpretation == ValueInterpretation::Thousands
+                        && is_standard(it)
+                        && !is_explicit(it)
                 })?;
                 (
                     heading,
@@ -294,12 +303,13 @@ impl<'a> TitleSurvey<'a> {
                 )
             }
         };
-        let name = heading.column.name();
-        let plain = if heading.form == ValueForm::Thousands { name } else { heading.meaning() };
+        let name = heading.kind.name();
+        let unscaled_meaning =
+            if heading.interpretation == ValueInterpretation::Thousands { name } else { heading.meaning() };
         let thousands = format!("{name}_in_thousands");
-        let mut readings = [(plain, "they are as written"), (&thousands, "they are in thousands")]
+        let mut readings = [(unscaled_meaning, "they are as written"), (&thousands, "they are in thousands")]
             .map(|(meaning, words)| (layout.mapping_entry(heading.index, meaning), words.to_owned()));
-        readings.rotate_left(usize::from(self.thousands_title.is_some()));
+        readings.rotate_left(usize::from(self.title_indicating_thousands.is_some()));
         let subject = format!("line {line}: {reason} in column {}", quoted(&heading.name));
         Some(FileQuestion {
             column: heading.name.clone(),

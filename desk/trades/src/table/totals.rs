@@ -1,8 +1,8 @@
 //! Verifies the totals rows of a payment file. If a total does not add up, the row may really be a payment, or other
 //! rows may be missing.
 
-use super::columns::TableColumn::{Amount, Currency};
-use super::layout::{RowShape, TableLayout};
+use super::columns::ColumnKind::{Amount, Currency};
+use super::layout::{RecordKind, TableLayout};
 use super::rows::TableRow;
 use crate::decimal::Decimal;
 use crate::number;
@@ -29,12 +29,18 @@ impl RunningTotals {
 
     /// Adds a data row to the running sums, or compares a totals row with them. Returns `true` if a totals row matches
     /// neither the subtotal nor the grand total.
-    pub(super) fn is_wrong_total(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
-        let amount =
-            layout.value(row, Amount).filter(|_| !self.has_mixed_currencies && layout.shape() == RowShape::Payments);
+    pub(super) fn update_and_detect_mismatch(
+        &mut self,
+        layout: &TableLayout,
+        row: &TableRow,
+        is_data_row: bool,
+    ) -> bool {
+        let amount = layout
+            .value(row, Amount)
+            .filter(|_| !self.has_mixed_currencies && layout.record_kind() == RecordKind::Payments);
         let Some((digits, unit)) = amount.map(number::split_unit) else { return false };
         let amount = ['.', ','].map(|mark| Decimal::parse(&number::normalise(digits, mark)?));
-        if is_line {
+        if is_data_row {
             let currency = layout.value(row, Currency).or(unit).unwrap_or_default();
             self.has_mixed_currencies = self.currency.get_or_insert_with(|| currency.to_owned()) != currency;
             for sums in [&mut self.grand_total, &mut self.subtotal] {

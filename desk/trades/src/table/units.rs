@@ -1,13 +1,13 @@
 //! Interprets the unit or currency sign next to a number.
 
-use super::columns::{ColumnHeading, ValueForm};
+use super::columns::{ColumnHeading, ValueInterpretation};
 use super::meaning::RowReader;
 use crate::conventions::LocatedValue;
 use crate::currency;
 use crate::fault::{LineFault, cell_name, quoted};
 
 /// Units that count individual securities. Lots and contracts are excluded because they contain several units.
-const COUNTING_WORDS: &str = "share shares share(s) sh shs shrs unit units pc pcs piece pieces bonds st stk stck stück aktien anteile \
+const QUANTITY_UNITS: &str = "share shares share(s) sh shs shrs unit units pc pcs piece pieces bonds st stk stck stück aktien anteile \
     actions titres parts acciones títulos azioni pz ações stuks aandelen aktier szt ks db шт 株 股 주";
 const CENT_UNITS: &str = "¢ c ct cts cent cents";
 
@@ -34,9 +34,9 @@ impl RowReader<'_> {
         let symbol = stated.and_then(|asset| asset.split('@').next());
         match currency::codes_for_local_name(unit)[..] {
             _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
-            _ if is_among(CENT_UNITS) && heading.form == ValueForm::Hundredths => Ok(None),
+            _ if is_among(CENT_UNITS) && heading.interpretation == ValueInterpretation::Hundredths => Ok(None),
             _ if is_among(CENT_UNITS) => Err(self.hundredths_fault(heading, value, unit)),
-            _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
+            _ if is_among(QUANTITY_UNITS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
             // Return an unknown unit in a text cell as the asset name, because it may be a mistyped symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
             [code] if word.len() > 1 || stated.is_some() => Ok(Some(code)),
@@ -66,7 +66,7 @@ impl RowReader<'_> {
 
     pub(super) fn hundredths_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
         let suggestion = self.layout.mapping_entry(heading.index, "price_in_hundredths");
-        let suggestion = if heading.column == super::columns::TableColumn::Price {
+        let suggestion = if heading.kind == super::columns::ColumnKind::Price {
             format!(", or answer columns={suggestion}")
         } else {
             String::new()
@@ -80,7 +80,7 @@ impl RowReader<'_> {
 
     /// Builds a fault that includes the cell's address if the file is a workbook.
     pub(super) fn cell_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, reason: &str) -> LineFault {
-        match u64::try_from(heading.index).ok().filter(|_| !self.row.kinds.is_empty()) {
+        match u64::try_from(heading.index).ok().filter(|_| !self.row.cell_kinds.is_empty()) {
             Some(column) => value.fault(&format!("in cell {} {reason}", cell_name(column, self.row.line))),
             None => value.fault(reason),
         }

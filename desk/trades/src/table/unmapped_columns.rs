@@ -1,6 +1,6 @@
 //! Classifies unmapped columns by their headings.
 
-use super::columns::{ColumnHeading, TableColumn};
+use super::columns::{ColumnHeading, ColumnKind};
 use super::words::{WordList, normalised_key, normalised_words};
 
 /// A column that is neither read nor explicitly ignored by the user.
@@ -19,9 +19,9 @@ pub(super) struct UnmappedColumn {
 pub(super) enum ColumnTopic {
     /// The heading is recognised, but the column is not read, because another column takes precedence or it does not
     /// apply to this kind of record.
-    Known(TableColumn),
+    RecognisedButUnused(ColumnKind),
     /// A flag that may mark the row as cancelled, held, corrected or duplicated.
-    Flag,
+    BlockingFlag,
     /// An approval flag. If it is false, the row may not be meant to settle.
     Approval,
     Status,
@@ -39,7 +39,7 @@ pub(super) enum ColumnTopic {
     Quantity,
     Price,
     /// An amount before charges.
-    Gross,
+    GrossAmount,
     Amount,
     Direction,
     /// The account or party that the row may belong to.
@@ -85,7 +85,7 @@ pub(super) const COUNTERPARTY_WORDS: WordList =
 const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
-        ColumnTopic::Flag,
+        ColumnTopic::BlockingFlag,
         WordList(
             "*cancel canc cxl void* delete* *storn annul* anula* revers* hold held onhold blocked *sperr bloque* suspend* \
              *duplic *duplik dup dupe possdup* doublon amend* correct* *korrekt rectif* replace* supersede* reject* \
@@ -136,7 +136,7 @@ const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
         ColumnTopic::Quantity,
         WordList("qty quantity nominal* face par shares units volume stuck* menge quantite cantidad"),
     ),
-    (ColumnTopic::Gross, WordList("gross* principal notional *brutto kurswert brut bruto")),
+    (ColumnTopic::GrossAmount, WordList("gross* principal notional *brutto kurswert brut bruto")),
     (ColumnTopic::Price, WordList("price px *preis *kurs prix cours precio")),
     (
         ColumnTopic::Amount,
@@ -170,8 +170,8 @@ impl UnmappedColumn {
     pub(super) fn new(index: usize, name: &str, known: Option<&ColumnHeading>) -> Self {
         let by_words = || TOPIC_KEYWORDS.iter().find(|(_, words)| words.occurs_in(name)).map(|(topic, _)| *topic);
         let topic = match (known, by_words()) {
-            (Some(known), _) => ColumnTopic::Known(known.column),
-            (None, Some(topic @ (ColumnTopic::Flag | ColumnTopic::Status))) => topic,
+            (Some(known), _) => ColumnTopic::RecognisedButUnused(known.kind),
+            (None, Some(topic @ (ColumnTopic::BlockingFlag | ColumnTopic::Status))) => topic,
             (None, _)
                 if DATE_WORDS.occurs_in(name)
                     && SETTLEMENT_WORDS.occurs_in(name)
@@ -208,7 +208,7 @@ impl UnmappedColumn {
             (ColumnTopic::Price, "price*"),
             (ColumnTopic::Scale, "price*"),
             (ColumnTopic::Amount, "amount*"),
-            (ColumnTopic::Gross, "amount*"),
+            (ColumnTopic::GrossAmount, "amount*"),
             (ColumnTopic::Quantity, "quantity*"),
             (ColumnTopic::TransactionType, "side action"),
             (ColumnTopic::Direction, "side action"),

@@ -17,7 +17,7 @@ use crate::fault::UnreadableFile;
 /// The maximum number of bytes read to list the archive's files, which bounds the memory used by the list.
 const DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
 /// The maximum size of a single XML tag or text node, in bytes.
-const EVENT_BYTES_MAX: u64 = MIB / 4;
+const XML_EVENT_BYTES_MAX: u64 = MIB / 4;
 const DEPTH_MAX: usize = 64;
 
 /// An event from the XML parser. Element names have no namespace prefix.
@@ -46,7 +46,7 @@ impl XmlAttributes<'_> {
             .any(|it| it.key.local_name().as_ref() == name.as_bytes() && *it.value == *value.as_bytes())
     }
 
-    pub(super) fn is_set(&self, name: &str) -> bool {
+    pub(super) fn is_true(&self, name: &str) -> bool {
         matches!(self.get(name).as_deref(), Some("1" | "true"))
     }
 
@@ -125,7 +125,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
         let (mut buffer, mut depth) = (Vec::new(), 0);
         loop {
             buffer.clear();
-            event_budget.set(EVENT_BYTES_MAX);
+            event_budget.set(XML_EVENT_BYTES_MAX);
             let event = reader.read_event_into(&mut buffer).map_err(|fault| match (event_budget.get(), fault) {
                 (0, _) => too_large_error(format!("{name} has a string of more than 256 KiB")),
                 (_, fault) => corruption_error(format!("{name}: {fault}")),
@@ -157,7 +157,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
 }
 
 /// Appends to the text of a cell, and fails if the cell becomes too large.
-pub(super) fn append(text: &mut String, more: &str) -> Result<(), UnreadableFile> {
+pub(super) fn append_cell_text(text: &mut String, more: &str) -> Result<(), UnreadableFile> {
     text.push_str(more);
     if text.len() > ROW_BYTES_MAX { Err(too_large_error("a cell has more than 64 KiB")) } else { Ok(()) }
 }

@@ -34,8 +34,8 @@ pub(super) struct FormatSection {
     pattern: Vec<Option<char>>,
     /// The minimum number of integer digits displayed.
     integer_digits_min: usize,
-    has_groups: bool,
-    has_point: bool,
+    has_thousands_separator: bool,
+    has_decimal_point: bool,
     /// Whether the section displays an exponent or a fraction.
     has_exponent_or_fraction: bool,
 }
@@ -46,7 +46,7 @@ pub(super) struct FormatUnit {
     /// The unit's text, such as `EUR` or `%`. Empty if the format has no unit.
     pub(super) name: String,
     /// Whether dashes stand for zero decimals, as in `300.--`.
-    pub(super) has_dashes: bool,
+    pub(super) has_dashes_for_decimals: bool,
 }
 
 impl NumberFormat {
@@ -86,7 +86,7 @@ impl NumberFormat {
 
     /// Returns the section of the format that applies to `value`. Unless they have explicit conditions, the sections
     /// apply to positive, negative and zero values, in that order.
-    pub(super) fn section(&self, value: f64) -> &FormatSection {
+    pub(super) fn section_for_value(&self, value: f64) -> &FormatSection {
         let applies = |(index, section): &(usize, &FormatSection)| match (&section.condition, index, self.0.len()) {
             (Some((results, bound)), ..) => value.partial_cmp(bound).is_some_and(|it| results.contains(&it)),
             (None, 0, 2) => value >= 0.0,
@@ -105,7 +105,7 @@ impl NumberFormat {
 
     /// Whether this format produces all the letters and currency signs in `displayed`.
     pub(super) fn matches_displayed_text(&self, value: f64, displayed: &str) -> bool {
-        let section = self.section(value);
+        let section = self.section_for_value(value);
         let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_sign(*it));
         signs.all(|sign| section.pattern.contains(&Some(sign)) || (sign == 'E' && section.decimals.is_none()))
     }
@@ -115,13 +115,13 @@ impl FormatSection {
     /// Returns the unit that this format section displays. Returns `None` if the section's literal text is not a single
     /// unit, or changes the meaning of the digits.
     pub(super) fn unit(&self) -> Option<FormatUnit> {
-        let first = self.pattern.iter().position(Option::is_none)?;
-        let last = self.pattern.iter().rposition(Option::is_none)?;
-        let [before, after] = [&self.pattern[..first], &self.pattern[last..]]
-            .map(|text| text.iter().flatten().filter(|it| !is_direction_mark(**it)).collect::<String>());
+        let first_placeholder = self.pattern.iter().position(Option::is_none)?;
+        let last_placeholder = self.pattern.iter().rposition(Option::is_none)?;
+        let [before, after] = [&self.pattern[..first_placeholder], &self.pattern[last_placeholder..]]
+            .map(|text| text.iter().flatten().filter(|it| !is_bidi_control(**it)).collect::<String>());
         let after_mark = after
             .strip_prefix(['.', ',', '/', ':', '٫'])
-            .or((self.has_point && self.decimals == Some(0)).then_some(&after));
+            .or((self.has_decimal_point && self.decimals == Some(0)).then_some(&after));
         let after_dashes = after_mark.filter(|it| it.starts_with(DASHES)).map(|it| it.trim_start_matches(DASHES));
         let after_dashes = after_dashes
             .or_else(|| after.strip_prefix(['.', ','])?.strip_prefix("00").filter(|_| self.decimals == Some(0)));
@@ -139,16 +139,16 @@ impl FormatSection {
             [asset, ..] if asset.contains('@') && before.trim().is_empty() => after.trim().to_owned(),
             _ => return None,
         };
-        self.has_only_separators(&self.pattern[first..=last])
-            .then_some(FormatUnit { name, has_dashes: after_dashes.is_some() })
+        self.has_only_group_separators(&self.pattern[first_placeholder..=last_placeholder])
+            .then_some(FormatUnit { name, has_dashes_for_decimals: after_dashes.is_some() })
     }
 
     /// Formats a number for use as an identifier. Returns `None` if the result would depend on the locale.
-    pub(super) fn label(&self, digits: &str) -> Option<String> {
-        let depends_on_locale = self.has_point
+    pub(super) fn format_as_identifier(&self, digits: &str) -> Option<String> {
+        let depends_on_locale = self.has_decimal_point
             || self.is_percentage
             || self.has_exponent_or_fraction
-            || (self.has_groups && digits.len() > 3);
+            || (self.has_thousands_separator && digits.len() > 3);
         (!depends_on_locale)
             .then(|| if self.pattern.contains(&None) { self.fill_placeholders(digits) } else { digits.to_owned() })
     }
@@ -174,7 +174,7 @@ impl FormatSection {
 
     /// Whether all literals between the digits are group separators, for groups of three digits or Indian groups of
     /// two.
-    fn has_only_separators(&self, digits: &[Option<char>]) -> bool {
+    fn has_only_group_separators(&self, digits: &[Option<char>]) -> bool {
         let mut placeholders = 0;
         digits.iter().rev().all(|part| {
             placeholders += usize::from(part.is_none());
@@ -193,7 +193,7 @@ impl FormatSection {
     /// Whether the digit placeholders are valid in a date format, which uses them only for fractions of a second.
     fn has_only_date_placeholders(&self) -> bool {
         self.integer_digits_min == 0
-            && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
+            && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_decimal_point)
     }
 
     /// Parses the first token of a format code into this section, and returns the remaining code.
@@ -214,7 +214,7 @@ impl FormatSection {
             '\\' => self.pattern.extend(characters.next().map(Some)),
             '_' | '*' => drop(characters.next()),
             '[' => self.parse_bracket(&characters.by_ref().take_while(|it| *it != ']').collect::<String>()),
-            '0' | '#' | '?' if self.has_point => self.decimals = self.decimals.map(|decimals| decimals + 1),
+            '0' | '#' | '?' if self.has_decimal_point => self.decimals = self.decimals.map(|decimals| decimals + 1),
             '0' | '#' | '?' => {
                 self.integer_digits_min += usize::from(first == '0');
                 (self.decimals, self.thousands_scale) = (Some(0), 0);
@@ -224,11 +224,13 @@ impl FormatSection {
                 self.is_for_text = true;
                 self.pattern.push(None);
             }
-            '.' | '٫' if !self.has_point && (follows_digit || rest.starts_with(PLACEHOLDERS)) => {
+            '.' | '٫' if !self.has_decimal_point && (follows_digit || rest.starts_with(PLACEHOLDERS)) => {
                 self.pattern.extend((!follows_digit).then_some(None));
-                (self.has_point, self.decimals) = (true, Some(0));
+                (self.has_decimal_point, self.decimals) = (true, Some(0));
             }
-            ',' if follows_digit => (self.thousands_scale, self.has_groups) = (self.thousands_scale + 1, true),
+            ',' if follows_digit => {
+                (self.thousands_scale, self.has_thousands_separator) = (self.thousands_scale + 1, true)
+            }
             'E' | 'e' | '/' if follows_digit && rest.trim_start_matches(['+', '-']).starts_with(is_placeholder) => {
                 (self.decimals, self.has_exponent_or_fraction) = (None, true);
                 return rest.trim_start_matches(['+', '-']).trim_start_matches(is_placeholder);
@@ -267,7 +269,7 @@ const fn is_placeholder(character: char) -> bool {
     matches!(character, '0'..='9' | '#' | '?')
 }
 
-const fn is_direction_mark(character: char) -> bool {
+const fn is_bidi_control(character: char) -> bool {
     matches!(character, '\u{200e}' | '\u{200f}' | '\u{61c}' | '\u{202a}'..='\u{202e}')
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
 
 use super::archive::XmlItem::{Close, Open, Text};
-use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append};
+use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append_cell_text};
 use super::format::NumberFormat;
 use super::numbers::{DateSystem, exact_decimal, number_cell};
 use super::sheets::{COLUMNS_MAX, MISSING_FORMULA_VALUE, ROW_BYTES_MAX, SheetCell, SheetWriter, check_sheet_count};
@@ -25,7 +25,7 @@ pub(super) fn unpack<R: Read + Seek>(
         Open(..) | Text(_) | Close(_) => Ok(()),
     };
     archive.visit_xml("META-INF/manifest.xml", refuse_encryption)?;
-    let mut content = OdsContent::default();
+    let mut content = OdsContentParser::default();
     if archive.has_file("styles.xml") {
         archive.visit_xml("styles.xml", |item| content.styles.handle_item(&item))?;
     }
@@ -33,7 +33,7 @@ pub(super) fn unpack<R: Read + Seek>(
 }
 
 #[derive(Default)]
-struct OdsContent {
+struct OdsContentParser {
     styles: OdsStyles,
     /// The default cell style of each range of columns, keyed by the exclusive end of the range.
     column_styles: BTreeMap<u64, Option<String>>,
@@ -43,26 +43,26 @@ struct OdsContent {
     /// The nesting depth of comments and drawings, whose text is not cell content.
     annotation_depth: usize,
     row: u64,
-    row_repeats: u64,
-    is_hidden: bool,
+    row_repeat_count: u64,
+    is_row_hidden: bool,
     column: u64,
     cell: Option<OdsCell>,
 }
 
 struct OdsCell {
-    column_repeats: u64,
-    kind: Option<String>,
+    column_repeat_count: u64,
+    value_type: Option<String>,
     value: Option<String>,
     currency: Option<String>,
     style: Option<String>,
     has_formula: bool,
     is_error: bool,
     displayed_text: String,
-    paragraphs: usize,
+    paragraph_count: usize,
     in_paragraph: bool,
 }
 
-impl OdsContent {
+impl OdsContentParser {
     fn handle_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         self.styles.handle_item(&item)?;
         match item {
@@ -93,13 +93,13 @@ impl OdsContent {
                 }
             }
             Open(b"table-row", it) => {
-                (self.row_repeats, self.column) = (repeat_count(&it, "number-rows-repeated")?, 0);
+                (self.row_repeat_count, self.column) = (repeat_count(&it, "number-rows-repeated")?, 0);
                 self.row_style = style_name(&it, "default-cell-style-name");
-                self.is_hidden = it.get("visibility").is_some_and(|visibility| visibility != "visible");
+                self.is_row_hidden = it.get("visibility").is_some_and(|visibility| visibility != "visible");
             }
             Close(b"table-row") => {
-                self.row += self.row_repeats;
-                writer.end_rows(self.row - self.row_repeats..self.row, self.is_hidden)?;
+                self.row += self.row_repeat_count;
+                writer.write_pending_row(self.row - self.row_repeat_count..self.row, self.is_row_hidden)?;
             }
             Open(b"table-cell" | b"covered-table-cell", it) => {
                 writer.add_merged_range(self.row..self.row + repeat_count(&it, "number-rows-spanned")?, self.column);
@@ -107,12 +107,12 @@ impl OdsContent {
             }
             Close(b"table-cell" | b"covered-table-cell") => {
                 let cell = self.cell.take().ok_or_else(|| corruption_error("a cell is inside another one"))?;
-                let columns = self.column..self.column + cell.column_repeats;
+                let columns = self.column..self.column + cell.column_repeat_count;
                 self.column = columns.end;
                 for column in columns {
                     let column_style = || self.column_styles.range(column + 1..).next()?.1.as_deref();
                     let style = cell.style.as_deref().or(self.row_style.as_deref()).or_else(column_style);
-                    let cell = cell.finish(style.and_then(|style| self.styles.format(style)))?;
+                    let cell = cell.finish(style.and_then(|style| self.styles.number_format(style)))?;
                     if cell.text.is_empty() {
                         break;
                     }
@@ -135,8 +135,8 @@ impl OdsCell {
             other => other.and_then(|kind| cell.get(&format!("{kind}-value"))),
         };
         Ok(Self {
-            column_repeats: repeat_count(cell, "number-columns-repeated")?,
-            kind,
+            column_repeat_count: repeat_count(cell, "number-columns-repeated")?,
+            value_type: kind,
             value,
             style: style_name(cell, "style-name"),
             is_error: cell.has_value("value-type", "error"),
@@ -144,7 +144,7 @@ impl OdsCell {
             currency: cell.get("currency"),
             has_formula: cell.get("formula").is_some(),
             displayed_text: String::new(),
-            paragraphs: 0,
+            paragraph_count: 0,
             in_paragraph: false,
         })
     }
@@ -152,8 +152,8 @@ impl OdsCell {
     fn handle_item(&mut self, item: XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
             Open(b"p", _) => {
-                (self.paragraphs, self.in_paragraph) = (self.paragraphs + 1, true);
-                append(&mut self.displayed_text, if self.paragraphs > 1 { "\n" } else { "" })
+                (self.paragraph_count, self.in_paragraph) = (self.paragraph_count + 1, true);
+                append_cell_text(&mut self.displayed_text, if self.paragraph_count > 1 { "\n" } else { "" })
             }
             Close(b"p") => {
                 self.in_paragraph = false;
@@ -161,11 +161,11 @@ impl OdsCell {
             }
             Open(b"s", it) => {
                 let spaces = usize::try_from(repeat_count(&it, "c")?).map_err(corruption_error)?;
-                append(&mut self.displayed_text, &" ".repeat(spaces.min(ROW_BYTES_MAX + 1)))
+                append_cell_text(&mut self.displayed_text, &" ".repeat(spaces.min(ROW_BYTES_MAX + 1)))
             }
-            Open(b"tab", _) => append(&mut self.displayed_text, "\t"),
-            Open(b"line-break", _) => append(&mut self.displayed_text, "\n"),
-            Text(text) if self.in_paragraph => append(&mut self.displayed_text, text),
+            Open(b"tab", _) => append_cell_text(&mut self.displayed_text, "\t"),
+            Open(b"line-break", _) => append_cell_text(&mut self.displayed_text, "\n"),
+            Text(text) if self.in_paragraph => append_cell_text(&mut self.displayed_text, text),
             Open(..) | Text(_) | Close(_) => Ok(()),
         }
     }
@@ -179,34 +179,34 @@ impl OdsCell {
                 && number::describe_corruption(&self.displayed_text).is_some());
         let is_error = self.is_error
             || (self.has_formula && looks_like_error && self.value.as_ref() != Some(&self.displayed_text));
-        Ok(match (self.kind.as_deref(), &self.value) {
+        Ok(match (self.value_type.as_deref(), &self.value) {
             _ if is_error => SheetCell::error(&self.displayed_text),
             (Some("float" | "percentage" | "currency"), Some(value)) => {
-                self.number(value.parse().map_err(corruption_error)?, format)
+                self.to_number_cell(value.parse().map_err(corruption_error)?, format)
             }
             (Some("date"), Some(value)) => SheetCell::date(value),
             (Some("boolean"), Some(value)) => SheetCell::boolean(!matches!(value.as_str(), "false" | "0")),
             (Some("string"), Some(value)) if self.displayed_text.is_empty() => SheetCell::text(value),
-            (kind, _) if self.has_formula && self.paragraphs == 0 && kind != Some("string") => {
+            (kind, _) if self.has_formula && self.paragraph_count == 0 && kind != Some("string") => {
                 SheetCell::text(MISSING_FORMULA_VALUE)
             }
             _ => SheetCell::text(&self.displayed_text),
         })
     }
 
-    fn number(&self, value: f64, format: Option<&NumberFormat>) -> SheetCell {
+    fn to_number_cell(&self, value: f64, format: Option<&NumberFormat>) -> SheetCell {
         let cell = |format: &NumberFormat| number_cell(value, format, DateSystem::From1900, self.currency.as_deref());
-        let is_percentage = self.kind.as_deref() == Some("percentage");
+        let is_percentage = self.value_type.as_deref() == Some("percentage");
         match format.filter(|it| {
             it.matches_displayed_text(value, &self.displayed_text)
-                && it.section(value.abs()).is_percentage == is_percentage
+                && it.section_for_value(value.abs()).is_percentage == is_percentage
         }) {
             Some(format) => cell(format),
             None => {
-                let displayed =
+                let unsigned_text =
                     if value < 0.0 { self.displayed_text.replacen('-', "", 1) } else { self.displayed_text.clone() };
                 cell(&infer_format(
-                    &displayed,
+                    &unsigned_text,
                     exact_decimal(value, is_percentage).unwrap_or(Decimal::ZERO),
                     is_percentage,
                 ))

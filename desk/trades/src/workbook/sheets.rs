@@ -32,7 +32,7 @@ pub(super) const MISSING_FORMULA_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!"
 pub(crate) struct UnpackedSheet {
     pub(crate) name: String,
     pub(crate) is_hidden: bool,
-    pub(crate) bytes: Range<u64>,
+    pub(crate) byte_range: Range<u64>,
     /// The merged ranges that span several rows. Only the first few in each column are recorded.
     pub(crate) merged_ranges: Vec<MergedCells>,
 }
@@ -53,14 +53,14 @@ pub(crate) enum CellKind {
     Number {
         /// The number as the spreadsheet displays it, with a decimal point and no group separators. `None` if it equals
         /// the stored number.
-        shown: Option<String>,
+        displayed_text: Option<String>,
         /// The number formatted as an identifier, such as `T-0012`. `None` if that would depend on the locale.
-        label: Option<String>,
+        identifier_text: Option<String>,
         /// The currency that a sign such as `$` stands for in the format's locale.
         local_currency: Option<String>,
     },
     /// A text cell whose format adds characters, such as a prefix, when the cell is displayed.
-    FormattedText { shown: String },
+    FormattedText { displayed_text: String },
     /// A date, written in ISO 8601 format.
     Date,
 }
@@ -94,7 +94,7 @@ impl SheetCell {
         Self { text: text.trim_end_matches("T00:00:00").to_owned(), kind: Some(CellKind::Date) }
     }
 
-    fn with_markers(&self) -> String {
+    fn encode_with_type_markers(&self) -> String {
         let sanitise = |text: &str| {
             text.replace([NUMBER_MARKER, DATE_MARKER, FORMATTED_TEXT_MARKER, HIDDEN_ROW_MARKER], "\u{fffd}")
         };
@@ -102,10 +102,10 @@ impl SheetCell {
         match &self.kind {
             None => text,
             Some(CellKind::Date) => format!("{DATE_MARKER}{text}"),
-            Some(CellKind::FormattedText { shown }) => {
+            Some(CellKind::FormattedText { displayed_text: shown }) => {
                 format!("{FORMATTED_TEXT_MARKER}{text}{FORMATTED_TEXT_MARKER}{}", sanitise(shown))
             }
-            Some(CellKind::Number { shown, label, local_currency }) => {
+            Some(CellKind::Number { displayed_text: shown, identifier_text: label, local_currency }) => {
                 let [shown, label, currency] =
                     [shown, label, local_currency].map(|form| sanitise(form.as_deref().unwrap_or_default()));
                 format!("{NUMBER_MARKER}{text}{NUMBER_MARKER}{shown}{NUMBER_MARKER}{label}{NUMBER_MARKER}{currency}")
@@ -115,23 +115,23 @@ impl SheetCell {
 }
 
 /// Removes the type markers from an unpacked cell and returns the cell's type.
-pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
+pub(crate) fn strip_cell_type_markers(cell: &mut String) -> Option<CellKind> {
     if cell.starts_with(DATE_MARKER) {
         cell.remove(0);
         return Some(CellKind::Date);
     }
-    if let Some((text, shown)) =
+    if let Some((text, displayed_text)) =
         cell.strip_prefix(FORMATTED_TEXT_MARKER).and_then(|rest| rest.split_once(FORMATTED_TEXT_MARKER))
     {
-        let shown = shown.to_owned();
+        let displayed_text = displayed_text.to_owned();
         *cell = text.to_owned();
-        return Some(CellKind::FormattedText { shown });
+        return Some(CellKind::FormattedText { displayed_text });
     }
     let mut forms =
         cell.strip_prefix(NUMBER_MARKER)?.split(NUMBER_MARKER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
-    let (text, shown, label, local_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
+    let (text, displayed_text, label, local_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
     *cell = text;
-    Some(CellKind::Number { shown, label, local_currency })
+    Some(CellKind::Number { displayed_text, identifier_text: label, local_currency })
 }
 
 /// Writes a workbook's sheets in the intermediate CSV format. Sheets, rows and cells must be supplied in order, and
@@ -142,15 +142,23 @@ pub(super) struct SheetWriter<'a> {
     written_bytes: u64,
     bytes_max: u64,
     /// The number of rows written for the current sheet.
-    rows: u64,
-    row: String,
+    row_count: u64,
+    pending_row: String,
     /// The number of columns in the row that is being built.
-    columns: u64,
+    column_count: u64,
 }
 
 impl<'a> SheetWriter<'a> {
     pub(super) fn new(output: &'a mut dyn Write, bytes_max: u64) -> Self {
-        Self { output, sheets: Vec::new(), written_bytes: 0, bytes_max, rows: 0, row: String::new(), columns: 0 }
+        Self {
+            output,
+            sheets: Vec::new(),
+            written_bytes: 0,
+            bytes_max,
+            row_count: 0,
+            pending_row: String::new(),
+            column_count: 0,
+        }
     }
 
     pub(super) fn begin_sheet(&mut self, name: &str, is_hidden: bool) -> Result<(), UnreadableFile> {
@@ -159,10 +167,10 @@ impl<'a> SheetWriter<'a> {
         self.sheets.push(UnpackedSheet {
             name,
             is_hidden,
-            bytes: self.written_bytes..self.written_bytes,
+            byte_range: self.written_bytes..self.written_bytes,
             merged_ranges: Vec::new(),
         });
-        self.rows = 0;
+        self.row_count = 0;
         Ok(())
     }
 
@@ -173,15 +181,15 @@ impl<'a> SheetWriter<'a> {
         if column >= COLUMNS_MAX {
             return Err(too_large_error(format!("{} has a value beyond column {COLUMNS_MAX}", self.sheet_name())));
         }
-        if column < self.columns {
+        if column < self.column_count {
             return Err(corruption_error("its cells are out of order"));
         }
-        self.row.extend((self.columns.max(1)..=column).map(|_| ','));
-        self.columns = column + 1;
-        self.row.push('"');
-        self.row.push_str(&cell.with_markers().replace('"', "\"\""));
-        self.row.push('"');
-        if self.row.len() > ROW_BYTES_MAX {
+        self.pending_row.extend((self.column_count.max(1)..=column).map(|_| ','));
+        self.column_count = column + 1;
+        self.pending_row.push('"');
+        self.pending_row.push_str(&cell.encode_with_type_markers().replace('"', "\"\""));
+        self.pending_row.push('"');
+        if self.pending_row.len() > ROW_BYTES_MAX {
             return Err(too_large_error(format!("{} has a row of more than 64 KiB", self.sheet_name())));
         }
         Ok(())
@@ -199,15 +207,16 @@ impl<'a> SheetWriter<'a> {
     }
 
     /// Writes the pending row, repeated for every row index in `rows`. Does nothing if the pending row has no cells.
-    pub(super) fn end_rows(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
-        if std::mem::take(&mut self.columns) == 0 {
+    pub(super) fn write_pending_row(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
+        if std::mem::take(&mut self.column_count) == 0 {
             return Ok(());
         }
         if rows.end > ROWS_MAX {
             return Err(too_large_error(format!("{} has a value beyond row {ROWS_MAX}", self.sheet_name())));
         }
-        let gap = rows.start.checked_sub(self.rows).ok_or_else(|| corruption_error("its rows are out of order"))?;
-        let mut row = std::mem::take(&mut self.row) + "\n";
+        let gap =
+            rows.start.checked_sub(self.row_count).ok_or_else(|| corruption_error("its rows are out of order"))?;
+        let mut row = std::mem::take(&mut self.pending_row) + "\n";
         if is_hidden {
             row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW_MARKER);
         }
@@ -216,9 +225,9 @@ impl<'a> SheetWriter<'a> {
             return Err(too_large_error(format!("its cells unpack to more than {} MiB", self.bytes_max / MIB)));
         }
         (0..gap).try_for_each(|_| self.output.write_all(b"\n"))?;
-        self.rows = rows.end;
+        self.row_count = rows.end;
         rows.into_iter().try_for_each(|_| self.output.write_all(row.as_bytes()))?;
-        self.sheets.last_mut().ok_or_else(|| corruption_error("a row is outside of any sheet"))?.bytes.end =
+        self.sheets.last_mut().ok_or_else(|| corruption_error("a row is outside of any sheet"))?.byte_range.end =
             self.written_bytes;
         Ok(())
     }
@@ -226,7 +235,7 @@ impl<'a> SheetWriter<'a> {
     /// Flushes the output and returns the non-empty sheets.
     pub(super) fn finish(mut self) -> Result<Vec<UnpackedSheet>, UnreadableFile> {
         self.output.flush()?;
-        self.sheets.retain(|sheet| !sheet.bytes.is_empty());
+        self.sheets.retain(|sheet| !sheet.byte_range.is_empty());
         Ok(self.sheets)
     }
 
@@ -236,6 +245,10 @@ impl<'a> SheetWriter<'a> {
 }
 
 /// Fails if the workbook already has [`SHEETS_MAX`] sheets, so that no further sheet can be added.
-pub(super) fn check_sheet_count(sheets: usize) -> Result<(), UnreadableFile> {
-    if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large_error(format!("it has more than {SHEETS_MAX} sheets"))) }
+pub(super) fn check_sheet_count(sheet_count: usize) -> Result<(), UnreadableFile> {
+    if sheet_count < SHEETS_MAX {
+        Ok(())
+    } else {
+        Err(too_large_error(format!("it has more than {SHEETS_MAX} sheets")))
+    }
 }

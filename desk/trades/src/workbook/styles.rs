@@ -16,23 +16,28 @@ const FORMATS_MAX: usize = 4_096;
 #[derive(Default)]
 pub(super) struct CellStyles {
     formats: BTreeMap<u32, NumberFormat>,
-    styles: Vec<u32>,
+    format_ids_by_style: Vec<u32>,
 }
 
 impl CellStyles {
     pub(super) fn add_format(&mut self, id: u32, code: &str) -> Result<(), UnreadableFile> {
         self.formats.insert(id, NumberFormat::parse(code));
-        check_style_count(self.styles.len(), self.formats.len())
+        check_style_count(self.format_ids_by_style.len(), self.formats.len())
     }
 
     pub(super) fn add_style(&mut self, format: u32) -> Result<(), UnreadableFile> {
         self.formats.entry(format).or_insert_with(|| NumberFormat::built_in(format));
-        self.styles.push(format);
-        check_style_count(self.styles.len(), self.formats.len())
+        self.format_ids_by_style.push(format);
+        check_style_count(self.format_ids_by_style.len(), self.formats.len())
     }
 
-    pub(super) fn cell(&self, style: usize, value: f64, system: DateSystem) -> Result<SheetCell, UnreadableFile> {
-        match self.styles.get(style).and_then(|format| self.formats.get(format)) {
+    pub(super) fn numeric_cell(
+        &self,
+        style: usize,
+        value: f64,
+        system: DateSystem,
+    ) -> Result<SheetCell, UnreadableFile> {
+        match self.format_ids_by_style.get(style).and_then(|format| self.formats.get(format)) {
             Some(format) => Ok(number_cell(value, format, system, None)),
             None if style == 0 => Ok(number_cell(value, &NumberFormat::built_in(0), system, None)),
             None => Err(corruption_error("the style of a cell is missing")),
@@ -40,8 +45,12 @@ impl CellStyles {
     }
 
     pub(super) fn text_cell(&self, style: usize, text: &str) -> SheetCell {
-        let shown = self.styles.get(style).and_then(|format| self.formats.get(format)?.format_text(text));
-        SheetCell { text: text.to_owned(), kind: shown.map(|shown| CellKind::FormattedText { shown }) }
+        let displayed_text =
+            self.format_ids_by_style.get(style).and_then(|format| self.formats.get(format)?.format_text(text));
+        SheetCell {
+            text: text.to_owned(),
+            kind: displayed_text.map(|displayed_text| CellKind::FormattedText { displayed_text }),
+        }
     }
 }
 

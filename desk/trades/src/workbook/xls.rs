@@ -15,9 +15,9 @@ use crate::fault::UnreadableFile;
 pub(super) const FILE_BYTES_MAX: u64 = 32 * MIB;
 /// The maximum number of cells in a sheet. A sheet's cells are held in memory because they may be stored in any order.
 pub(super) const CELLS_MAX: usize = 2_000_000;
-const BIFF8: u16 = 0x0600;
+const BIFF8_VERSION: u16 = 0x0600;
 /// The encoding of the empty string `""` in a compiled formula.
-const EMPTY_TEXT: [u8; 2] = [0x17, 0];
+const EMPTY_STRING_TOKEN: [u8; 2] = [0x17, 0];
 
 const FORMULA_RECORD: u16 = 0x0006;
 const END_RECORD: u16 = 0x000A;
@@ -25,7 +25,7 @@ const DATE_1904_RECORD: u16 = 0x0022;
 const PASSWORD_RECORD: u16 = 0x002F;
 const CONTINUE_RECORD: u16 = 0x003C;
 const SHEET_RECORD: u16 = 0x0085;
-const MULTIPLE_RK_RECORD: u16 = 0x00BD;
+const MULTIPLE_RK_NUMBERS_RECORD: u16 = 0x00BD;
 const STYLE_RECORD: u16 = 0x00E0;
 const MERGED_CELLS_RECORD: u16 = 0x00E5;
 const STRING_TABLE_RECORD: u16 = 0x00FC;
@@ -41,9 +41,9 @@ const FORMAT_RECORD: u16 = 0x041E;
 const BEGIN_RECORD: u16 = 0x0809;
 
 pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
-    let stream = workbook_stream(source, bytes)?;
-    let (mut book, mut records) = (XlsBook::default(), XlsRecords(&stream));
-    if !matches!(records.next()?, (BEGIN_RECORD, record) if record.clone().u16()? == BIFF8) {
+    let stream = read_workbook_stream(source, bytes)?;
+    let (mut book, mut records) = (XlsWorkbook::default(), XlsRecords(&stream));
+    if !matches!(records.next()?, (BEGIN_RECORD, record) if record.clone().read_u16()? == BIFF8_VERSION) {
         return Err(old_version_error());
     }
     while book.apply_record(records.next()?)? {}
@@ -59,7 +59,7 @@ pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWri
     Ok(())
 }
 
-fn workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, UnreadableFile> {
+fn read_workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, UnreadableFile> {
     if bytes > FILE_BYTES_MAX {
         return Err(too_large_error("it is an xls, or encrypted, and larger than 32 MiB"));
     }
@@ -90,7 +90,7 @@ struct XlsRecords<'a>(&'a [u8]);
 #[derive(Clone)]
 struct XlsRecord<'a> {
     data: &'a [u8],
-    following: &'a [u8],
+    remaining_stream: &'a [u8],
 }
 
 impl<'a> XlsRecords<'a> {
@@ -99,59 +99,59 @@ impl<'a> XlsRecords<'a> {
         let (data, following) =
             rest.split_at_checked(usize::from(u16::from_le_bytes([*c, *d]))).ok_or_else(truncation_error)?;
         self.0 = following;
-        Ok((u16::from_le_bytes([*a, *b]), XlsRecord { data, following }))
+        Ok((u16::from_le_bytes([*a, *b]), XlsRecord { data, remaining_stream: following }))
     }
 }
 
 impl XlsRecord<'_> {
-    fn enter_continuation(&mut self) -> Result<(), UnreadableFile> {
-        let (CONTINUE_RECORD, next) = XlsRecords(self.following).next()? else { return Err(truncation_error()) };
+    fn advance_to_continuation_record(&mut self) -> Result<(), UnreadableFile> {
+        let (CONTINUE_RECORD, next) = XlsRecords(self.remaining_stream).next()? else { return Err(truncation_error()) };
         *self = next;
         Ok(())
     }
 
-    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], UnreadableFile> {
+    fn read_bytes<const N: usize>(&mut self) -> Result<[u8; N], UnreadableFile> {
         if self.data.is_empty() {
-            self.enter_continuation()?;
+            self.advance_to_continuation_record()?;
         }
         let (bytes, rest) = self.data.split_first_chunk().ok_or_else(truncation_error)?;
         self.data = rest;
         Ok(*bytes)
     }
 
-    fn u16(&mut self) -> Result<u16, UnreadableFile> {
-        self.bytes().map(u16::from_le_bytes)
+    fn read_u16(&mut self) -> Result<u16, UnreadableFile> {
+        self.read_bytes().map(u16::from_le_bytes)
     }
 
-    fn index(&mut self) -> Result<usize, UnreadableFile> {
-        usize::try_from(u32::from_le_bytes(self.bytes()?)).map_err(corruption_error)
+    fn read_u32_as_usize(&mut self) -> Result<usize, UnreadableFile> {
+        usize::try_from(u32::from_le_bytes(self.read_bytes()?)).map_err(corruption_error)
     }
 
-    fn text(&mut self) -> Result<String, UnreadableFile> {
-        let length = self.u16()?;
-        self.text_with_length(length)
+    fn read_text(&mut self) -> Result<String, UnreadableFile> {
+        let length = self.read_u16()?;
+        self.read_text_with_length(length)
     }
 
     /// Reads a string of `length` characters, which may span continuation records. Each continuation record states its
     /// own character width (one or two bytes).
-    fn text_with_length(&mut self, length: u16) -> Result<String, UnreadableFile> {
-        let [mut flags] = self.bytes()?;
-        let runs = if flags & 8 == 0 { 0 } else { usize::from(self.u16()?) };
-        let phonetics = if flags & 4 == 0 { 0 } else { self.index()? };
+    fn read_text_with_length(&mut self, length: u16) -> Result<String, UnreadableFile> {
+        let [mut flags] = self.read_bytes()?;
+        let runs = if flags & 8 == 0 { 0 } else { usize::from(self.read_u16()?) };
+        let phonetics = if flags & 4 == 0 { 0 } else { self.read_u32_as_usize()? };
         let mut units = Vec::new();
         for _ in 0..length {
             if self.data.is_empty() {
-                [flags] = self.bytes()?;
+                [flags] = self.read_bytes()?;
             }
-            units.push(if flags & 1 == 0 { u16::from(self.bytes::<1>()?[0]) } else { self.u16()? });
+            units.push(if flags & 1 == 0 { u16::from(self.read_bytes::<1>()?[0]) } else { self.read_u16()? });
         }
-        (0..4 * runs + phonetics).try_for_each(|_| self.bytes::<1>().map(drop))?;
+        (0..4 * runs + phonetics).try_for_each(|_| self.read_bytes::<1>().map(drop))?;
         Ok(String::from_utf16_lossy(&units))
     }
 
     /// Reads an RK number: a 30-bit integer or truncated float, optionally divided by 100.
-    fn rk_number(&mut self) -> Result<f64, UnreadableFile> {
-        let bytes = self.bytes()?;
+    fn read_rk_number(&mut self) -> Result<f64, UnreadableFile> {
+        let bytes = self.read_bytes()?;
         let value = match bytes[0] & 2 {
             0 => f64::from_bits(u64::from(u32::from_le_bytes(bytes) & !3) << 32),
             _ => f64::from(i32::from_le_bytes(bytes) >> 2),
@@ -162,7 +162,7 @@ impl XlsRecord<'_> {
 
 /// The workbook-level data that all sheets share.
 #[derive(Default)]
-struct XlsBook {
+struct XlsWorkbook {
     uses_1904_dates: bool,
     styles: CellStyles,
     shared_strings: Vec<Box<str>>,
@@ -170,26 +170,26 @@ struct XlsBook {
     sheets: Vec<(usize, String, bool)>,
 }
 
-impl XlsBook {
+impl XlsWorkbook {
     /// Applies a workbook-level record, and returns whether more records follow.
     fn apply_record(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
         match kind {
             PASSWORD_RECORD => return Err(encrypted_error()),
-            DATE_1904_RECORD => self.uses_1904_dates = record.u16()? == 1,
-            FORMAT_RECORD => self.styles.add_format(u32::from(record.u16()?), &record.text()?)?,
-            STYLE_RECORD => self.styles.add_style(u32::from(record.u16().and_then(|_font| record.u16())?))?,
+            DATE_1904_RECORD => self.uses_1904_dates = record.read_u16()? == 1,
+            FORMAT_RECORD => self.styles.add_format(u32::from(record.read_u16()?), &record.read_text()?)?,
+            STYLE_RECORD => self.styles.add_style(u32::from(record.read_u16().and_then(|_font| record.read_u16())?))?,
             SHEET_RECORD => {
                 check_sheet_count(self.sheets.len())?;
-                let (start, [visibility, kind, length]) = (record.index()?, record.bytes()?);
-                let name = record.text_with_length(u16::from(length))?;
+                let (start, [visibility, kind, length]) = (record.read_u32_as_usize()?, record.read_bytes()?);
+                let name = record.read_text_with_length(u16::from(length))?;
                 self.sheets.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
             }
             STRING_TABLE_RECORD => {
-                let count = record.index().and_then(|_uses| record.index())?;
+                let count = record.read_u32_as_usize().and_then(|_uses| record.read_u32_as_usize())?;
                 if self.shared_strings.len() + count > CELLS_MAX {
                     return Err(too_large_error(format!("it has more than {CELLS_MAX} strings")));
                 }
-                (0..count).try_for_each(|_| record.text().map(|text| self.shared_strings.push(text.into())))?;
+                (0..count).try_for_each(|_| record.read_text().map(|text| self.shared_strings.push(text.into())))?;
             }
             _ => {}
         }
@@ -199,9 +199,9 @@ impl XlsBook {
 
 enum XlsValue {
     Number(f64),
-    Shared(usize),
+    SharedString(usize),
     Text(Box<str>),
-    EmptyResult,
+    EmptyFormulaResult,
 }
 
 #[derive(Default)]
@@ -211,7 +211,7 @@ struct XlsSheet {
     hidden_rows: BTreeSet<u16>,
     /// The first row, last row and first column of each merged range.
     merged_ranges: Vec<[u16; 3]>,
-    last_formula: (u16, u16),
+    last_cell_position: (u16, u16),
     /// Whether the sheet's formulas appear to have been evaluated: at least one has a non-empty result or contains the
     /// literal `""`. Libraries that do not evaluate formulas save every result as empty.
     has_evaluated_formulas: bool,
@@ -239,23 +239,24 @@ impl XlsSheet {
     fn apply_record(&mut self, kind: u16, mut record: XlsRecord<'_>) -> Result<(), UnreadableFile> {
         match kind {
             ROW_RECORD => {
-                let (row, [.., flags]) = (record.u16()?, record.bytes::<11>()?);
+                let (row, [.., flags]) = (record.read_u16()?, record.read_bytes::<11>()?);
                 self.hidden_rows.extend((flags & 0x20 != 0).then_some(row));
             }
             MERGED_CELLS_RECORD => {
-                for _ in 0..record.u16()? {
-                    let [top, bottom, left, _right] = [record.u16()?, record.u16()?, record.u16()?, record.u16()?];
+                for _ in 0..record.read_u16()? {
+                    let [top, bottom, left, _right] =
+                        [record.read_u16()?, record.read_u16()?, record.read_u16()?, record.read_u16()?];
                     self.merged_ranges.push([top, bottom, left]);
                 }
             }
             FORMULA_TEXT_RECORD => {
-                let text = XlsValue::Text(record.text()?.into());
-                self.cells.entry(self.last_formula).and_modify(|(_, value)| *value = text);
+                let text = XlsValue::Text(record.read_text()?.into());
+                self.cells.entry(self.last_cell_position).and_modify(|(_, value)| *value = text);
             }
-            MULTIPLE_RK_RECORD => {
-                let (row, first) = (record.u16()?, record.u16()?);
+            MULTIPLE_RK_NUMBERS_RECORD => {
+                let (row, first) = (record.read_u16()?, record.read_u16()?);
                 for column in (first..=u16::MAX).take(record.data.len() / 6) {
-                    self.cells.insert((row, column), (record.u16()?, XlsValue::Number(record.rk_number()?)));
+                    self.cells.insert((row, column), (record.read_u16()?, XlsValue::Number(record.read_rk_number()?)));
                 }
             }
             NUMBER_RECORD
@@ -265,21 +266,21 @@ impl XlsSheet {
             | RICH_TEXT_RECORD
             | BOOLEAN_OR_ERROR_RECORD
             | FORMULA_RECORD => {
-                let (position, style) = ((record.u16()?, record.u16()?), record.u16()?);
+                let (position, style) = ((record.read_u16()?, record.read_u16()?), record.read_u16()?);
                 let has_empty_text =
-                    record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_TEXT));
+                    record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_STRING_TOKEN));
                 let value = read_cell_value(kind, record)?;
                 self.has_evaluated_formulas |=
-                    kind == FORMULA_RECORD && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
+                    kind == FORMULA_RECORD && (has_empty_text || !matches!(value, XlsValue::EmptyFormulaResult));
                 self.cells.insert(position, (style, value));
-                self.last_formula = position;
+                self.last_cell_position = position;
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn write(self, book: &XlsBook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+    fn write(self, book: &XlsWorkbook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         let system = if book.uses_1904_dates { DateSystem::From1904 } else { DateSystem::From1900 };
         for [top, bottom, left] in self.merged_ranges {
             writer.add_merged_range(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
@@ -287,19 +288,19 @@ impl XlsSheet {
         let mut cells = self.cells.into_iter().peekable();
         while let Some(((row, column), (style, value))) = cells.next() {
             let cell = match value {
-                XlsValue::Number(value) => book.styles.cell(usize::from(style), value, system)?,
-                XlsValue::Shared(index) => book.styles.text_cell(
+                XlsValue::Number(value) => book.styles.numeric_cell(usize::from(style), value, system)?,
+                XlsValue::SharedString(index) => book.styles.text_cell(
                     usize::from(style),
                     book.shared_strings.get(index).ok_or_else(|| corruption_error("the text of a cell is missing"))?,
                 ),
                 XlsValue::Text(text) => book.styles.text_cell(usize::from(style), &text),
-                XlsValue::EmptyResult => {
+                XlsValue::EmptyFormulaResult => {
                     SheetCell::text(if self.has_evaluated_formulas { "" } else { MISSING_FORMULA_VALUE })
                 }
             };
             writer.add_cell(u64::from(column), &cell)?;
             if cells.peek().is_none_or(|((next, _), _)| *next != row) {
-                writer.end_rows(u64::from(row)..u64::from(row) + 1, self.hidden_rows.contains(&row))?;
+                writer.write_pending_row(u64::from(row)..u64::from(row) + 1, self.hidden_rows.contains(&row))?;
             }
         }
         Ok(())
@@ -317,13 +318,13 @@ fn read_cell_value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, Unr
         _ => "#VALUE!",
     };
     Ok(match kind {
-        RK_NUMBER_RECORD => XlsValue::Number(record.rk_number()?),
-        SHARED_STRING_RECORD => XlsValue::Shared(record.index()?),
-        TEXT_RECORD | RICH_TEXT_RECORD => XlsValue::Text(record.text()?.into()),
-        BOOLEAN_OR_ERROR_RECORD => XlsValue::Text(flag(record.bytes()?).into()),
-        _ => match record.bytes::<8>()? {
+        RK_NUMBER_RECORD => XlsValue::Number(record.read_rk_number()?),
+        SHARED_STRING_RECORD => XlsValue::SharedString(record.read_u32_as_usize()?),
+        TEXT_RECORD | RICH_TEXT_RECORD => XlsValue::Text(record.read_text()?.into()),
+        BOOLEAN_OR_ERROR_RECORD => XlsValue::Text(flag(record.read_bytes()?).into()),
+        _ => match record.read_bytes::<8>()? {
             [result @ (1 | 2), _, value, .., 0xFF, 0xFF] => XlsValue::Text(flag([value, result - 1]).into()),
-            [3, .., 0xFF, 0xFF] => XlsValue::EmptyResult,
+            [3, .., 0xFF, 0xFF] => XlsValue::EmptyFormulaResult,
             // The formula's string result follows in a separate record.
             [.., 0xFF, 0xFF] => XlsValue::Text(MISSING_FORMULA_VALUE.into()),
             bytes => XlsValue::Number(f64::from_le_bytes(bytes)),

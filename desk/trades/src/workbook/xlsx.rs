@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
 use super::archive::XmlItem::{Close, Open, Text};
-use super::archive::{WorkbookArchive, XmlItem, append};
+use super::archive::{WorkbookArchive, XmlItem, append_cell_text};
 use super::numbers::DateSystem;
 use super::sheets::{MISSING_FORMULA_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::styles::CellStyles;
@@ -21,17 +21,18 @@ pub(super) fn unpack<R: Read + Seek>(
     archive: &mut WorkbookArchive<R>,
     writer: &mut SheetWriter<'_>,
 ) -> Result<(), UnreadableFile> {
-    let bounded = |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
+    let discard_if_too_long =
+        |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
     let (mut sheets, mut system) = (Vec::new(), DateSystem::From1900);
     let mut has_evaluated_formulas = true;
     archive.visit_xml("xl/workbook.xml", |item| {
         match item {
-            Open(b"workbookPr", it) if it.is_set("date1904") => system = DateSystem::From1904,
-            Open(b"calcPr", it) if it.is_set("fullCalcOnLoad") => has_evaluated_formulas = false,
+            Open(b"workbookPr", it) if it.is_true("date1904") => system = DateSystem::From1904,
+            Open(b"calcPr", it) if it.is_true("fullCalcOnLoad") => has_evaluated_formulas = false,
             Open(b"sheet", it) => {
                 check_sheet_count(sheets.len())?;
                 let is_hidden = it.get("state").is_some_and(|state| state != "visible");
-                sheets.push((bounded(it.get("name")), bounded(it.get("id")), is_hidden));
+                sheets.push((discard_if_too_long(it.get("name")), discard_if_too_long(it.get("id")), is_hidden));
             }
             Open(..) | Text(_) | Close(_) => {}
         }
@@ -40,9 +41,9 @@ pub(super) fn unpack<R: Read + Seek>(
     let (mut paths, mut strings, mut styles) = (BTreeMap::new(), None, None);
     archive.visit_xml("xl/_rels/workbook.xml.rels", |item| {
         if let Open(b"Relationship", it) = item {
-            let (id, target) = (bounded(it.get("Id")), bounded(it.get("Target")));
+            let (id, target) = (discard_if_too_long(it.get("Id")), discard_if_too_long(it.get("Target")));
             let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
-            match bounded(it.get("Type")).rsplit('/').next() {
+            match discard_if_too_long(it.get("Type")).rsplit('/').next() {
                 Some("sharedStrings") => strings = Some(path),
                 Some("styles") => styles = Some(path),
                 _ if sheets.iter().any(|(_, sheet_id, _)| *sheet_id == id) => drop(paths.insert(id, path)),
@@ -59,7 +60,7 @@ pub(super) fn unpack<R: Read + Seek>(
         let mut sheet = XlsxSheet {
             strings: &strings,
             styles: &styles,
-            system,
+            date_system: system,
             has_evaluated_formulas,
             cursor: XlsxCursor::default(),
         };
@@ -74,16 +75,16 @@ pub(super) fn unpack<R: Read + Seek>(
 #[derive(Default)]
 struct CellText {
     text: String,
-    is_open: bool,
+    is_in_text_element: bool,
     is_phonetic: bool,
 }
 
 impl CellText {
     fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
-            Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_open = matches!(item, Open(..)),
+            Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_in_text_element = matches!(item, Open(..)),
             Open(b"rPh", _) | Close(b"rPh") => self.is_phonetic = matches!(item, Open(..)),
-            Text(text) if self.is_open && !self.is_phonetic => append(&mut self.text, text)?,
+            Text(text) if self.is_in_text_element && !self.is_phonetic => append_cell_text(&mut self.text, text)?,
             Open(..) | Text(_) | Close(_) => {}
         }
         Ok(())
@@ -158,7 +159,7 @@ struct XlsxCursor {
     row: u64,
     is_hidden: bool,
     column: u64,
-    kind: Option<String>,
+    cell_type: Option<String>,
     style: usize,
     has_formula: bool,
     text: CellText,
@@ -170,7 +171,7 @@ struct XlsxCursor {
 struct XlsxSheet<'a> {
     strings: &'a SharedStrings,
     styles: &'a CellStyles,
-    system: DateSystem,
+    date_system: DateSystem,
     /// Whether the saved formula results were actually computed. Some libraries instead save 0 for every formula and
     /// request recalculation on load.
     has_evaluated_formulas: bool,
@@ -183,16 +184,16 @@ impl XlsxSheet<'_> {
         match item {
             Open(b"row", it) => {
                 cursor.row = it.number("r")?.map_or(cursor.row, |row| u64::from(row.saturating_sub(1)));
-                (cursor.column, cursor.is_hidden) = (0, it.is_set("hidden"));
+                (cursor.column, cursor.is_hidden) = (0, it.is_true("hidden"));
             }
             Close(b"row") => {
                 cursor.row += 1;
-                writer.end_rows(cursor.row - 1..cursor.row, cursor.is_hidden)?;
+                writer.write_pending_row(cursor.row - 1..cursor.row, cursor.is_hidden)?;
             }
             Open(b"c", it) => {
                 cursor.column = it.get("r").and_then(|name| column_index(&name)).unwrap_or(cursor.column);
                 cursor.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(corruption_error)?;
-                (cursor.kind, cursor.has_formula, cursor.text) = (it.get("t"), false, CellText::default());
+                (cursor.cell_type, cursor.has_formula, cursor.text) = (it.get("t"), false, CellText::default());
             }
             Open(b"mergeCell", it) => {
                 let range = it.get("ref").unwrap_or_default();
@@ -213,7 +214,7 @@ impl XlsxSheet<'_> {
             }
             Open(b"f", _) => cursor.has_formula = true,
             Close(b"c") => {
-                let cell = self.cell()?;
+                let cell = self.finish_cell()?;
                 writer.add_cell(self.cursor.column, &cell)?;
                 self.cursor.column += 1;
             }
@@ -222,9 +223,9 @@ impl XlsxSheet<'_> {
         Ok(())
     }
 
-    fn cell(&mut self) -> Result<SheetCell, UnreadableFile> {
+    fn finish_cell(&mut self) -> Result<SheetCell, UnreadableFile> {
         let (kind, text) =
-            match (self.cursor.kind.as_deref(), self.cursor.value.take(), self.cursor.inline_string.take()) {
+            match (self.cursor.cell_type.as_deref(), self.cursor.value.take(), self.cursor.inline_string.take()) {
                 (Some("inlineStr"), _, Some(text)) | (None | Some("str"), None, Some(text)) => (Some("str"), text),
                 (_, None, Some(_)) => return Ok(SheetCell::error("INLINE TEXT IN A CELL OF ANOTHER TYPE")),
                 (kind, value, _) => (kind, value.unwrap_or_default()),
@@ -238,19 +239,21 @@ impl XlsxSheet<'_> {
                 SheetCell::text(if self.cursor.has_formula { MISSING_FORMULA_VALUE } else { "" })
             }
             Some("s") => {
-                let shared = text.trim().parse().ok().and_then(|index| self.strings.get(index));
+                let shared_string = text.trim().parse().ok().and_then(|index| self.strings.get(index));
                 self.styles.text_cell(
                     self.cursor.style,
-                    shared.ok_or_else(|| corruption_error("the text of a cell is missing"))?,
+                    shared_string.ok_or_else(|| corruption_error("the text of a cell is missing"))?,
                 )
             }
             Some("b") => SheetCell::boolean(!matches!(text.trim(), "0" | "false")),
             Some("d") => SheetCell::date(&text),
             Some("e") => SheetCell::error(&text),
 
-            Some("n") | None => {
-                self.styles.cell(self.cursor.style, text.trim().parse().map_err(corruption_error)?, self.system)?
-            }
+            Some("n") | None => self.styles.numeric_cell(
+                self.cursor.style,
+                text.trim().parse().map_err(corruption_error)?,
+                self.date_system,
+            )?,
             Some(other) => return Err(corruption_error(format!("a cell has the type {other}"))),
         })
     }

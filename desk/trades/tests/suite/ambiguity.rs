@@ -4,7 +4,7 @@ use crate::columns::{
     PAYMENT, TRADE_WITH_AMOUNT, TRADE_WITH_NET_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, assert_all_contain,
     with_columns,
 };
-use crate::reading::{MESSAGES, read, read_with_settings};
+use crate::reading::{SAMPLE_MESSAGES, read, read_with_settings};
 
 const BOND_TRADE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10000;X;103.05;EUR"];
 
@@ -15,7 +15,7 @@ fn assert_each_column_gives(base: [&str; 2], columns: &str, expected: &'static s
     );
 }
 
-fn first_choice(file: &str) -> String {
+fn first_suggested_mapping(file: &str) -> String {
     read(file)[0].split("(columns=").nth(1).unwrap_or_default().split(')').next().unwrap().to_owned()
 }
 
@@ -39,7 +39,7 @@ fn a_price_without_a_unit_is_ambiguous_if_the_row_looks_like_a_bond() {
 }
 
 #[test]
-fn a_row_without_its_amount_is_questioned_if_another_has_a_price_in_per_cent() {
+fn a_row_without_an_amount_is_ambiguous_if_another_row_has_a_percentage_price() {
     let file = |amount| {
         format!(
             "ref;side;cpty;qty;isin;price;net amount;ccy\nA;buy;bob;5000;X;103.05;;EUR\nB;buy;bob;5000;X;103.05;{amount};EUR"
@@ -59,7 +59,7 @@ fn a_cancellation_or_hold_anywhere_in_a_remark_blocks_the_row() {
 }
 
 #[test]
-fn a_later_date_is_questioned_under_any_heading() {
+fn a_future_date_in_an_unmapped_column_is_reported_as_ambiguous() {
     let dates = "Release Date=2099-01-01|Market Settlement=2099-01-01|Trader=2099-01-01|Name=2099-01-01|Settlement Cycle=2|\
         Settlement Days=30|Due=30 days|ISD=270115|ISD=72700|Settles=Jan 15|Kiedy=270120|Kiedy=46407|Kiedy=Jan 20|Kiedy=30 days|\
         Note=please settle on 20 January 2027|Note=value T+2";
@@ -67,7 +67,7 @@ fn a_later_date_is_questioned_under_any_heading() {
 }
 
 #[test]
-fn a_column_that_contradicts_its_row_is_questioned() {
+fn a_column_that_contradicts_its_row_is_reported_as_ambiguous() {
     let nothing = "Remaining Qty=0|Open Quantity=0|Filled Qty=0|Unsettled Amount=0.00";
     assert_each_column_gives(TRADE_WITH_NET_AMOUNT, nothing, "nothing is left to settle");
     assert_each_column_gives(
@@ -119,7 +119,7 @@ fn the_most_likely_meaning_is_offered_first() {
         (with_columns(TRADE_WITH_AMOUNT, "Accrued=5.00"), "accrued:added_amount"),
         (with_columns(TRADE_WITH_AMOUNT, "Beta=1.25"), "beta:ignore"),
     ] {
-        assert_eq!(first_choice(&file), choice);
+        assert_eq!(first_suggested_mapping(&file), choice);
     }
 }
 
@@ -146,17 +146,17 @@ fn a_held_row_needs_no_valid_settlement_date() {
 }
 
 #[test]
-fn money_that_is_to_be_received_is_not_paid() {
+fn a_row_for_an_incoming_payment_is_not_read_as_an_outgoing_payment() {
     let incoming = "Pay/Receive=Receive|Pay/Receive=R|Pay/Rec=Rec|P/R=R|Type=Receivable|Type=Collection|Pay Leg=Receive|Note=Incoming";
     assert_each_column_gives(PAYMENT, incoming, "may mean the opposite direction");
     assert_each_column_gives(PAYMENT, "Pay/Receive=Pay|P/R=P|Type=Payable|Capacity=P", "P: alice pay bob");
     let directed = with_columns(PAYMENT, "Direction=Out").replace("to;", "cpty;");
-    assert_eq!(first_choice(&directed), "direction:debit_credit");
+    assert_eq!(first_suggested_mapping(&directed), "direction:debit_credit");
     assert_eq!(read_with_settings(directed, "columns=direction:debit_credit"), ["P: alice pay bob 1000.00 EUR"]);
 }
 
 #[test]
-fn an_amount_in_minor_units_is_questioned() {
+fn a_column_that_suggests_minor_units_is_reported_as_ambiguous() {
     assert_each_column_gives(PAYMENT, "Unit=cents|Decimals=2|X=pence", "may change what the numbers of the row mean");
 }
 
@@ -174,7 +174,7 @@ fn rows_with_the_same_reference_are_not_duplicates_if_a_date_or_an_id_differs() 
         assert!(read_repeated(heading, values).starts_with("R: alice pay"), "{heading}");
     }
     let split = "TxId;Common ID;to;amount\nS1;B;bob;1 EUR\nS2;B;bob;1 EUR";
-    assert_eq!(first_choice(split), "tx_id:reference,common_id:ignore");
+    assert_eq!(first_suggested_mapping(split), "tx_id:reference,common_id:ignore");
     assert!(read_with_settings(split, "columns=txid:ignore")[0].contains("would repeat line 2"));
     assert_each_column_gives(
         PAYMENT,
@@ -184,7 +184,7 @@ fn rows_with_the_same_reference_are_not_duplicates_if_a_date_or_an_id_differs() 
 }
 
 #[test]
-fn a_reference_that_a_spreadsheet_changes_is_questioned() {
+fn a_reference_that_a_spreadsheet_may_have_altered_is_reported_as_ambiguous() {
     let read_references = |references: &str| {
         read(references.split('|').fold("ref;to;amount".to_owned(), |file, it| file + "\n" + it + ";bob;1 EUR"))
     };
@@ -212,10 +212,10 @@ fn a_dash_after_the_decimal_mark_means_zero_cents() {
 fn a_cancellation_remark_blocks_an_iso_message() {
     let read_with_remark = |text: &str| {
         let remark = format!("<SttlmInstrPrcgAddtlDtls>{text}</SttlmInstrPrcgAddtlDtls></TradDtls>");
-        read(MESSAGES.replace("</TradDtls>", &remark))
+        read(SAMPLE_MESSAGES.replace("</TradDtls>", &remark))
     };
     assert!(
         read_with_remark("DO NOT SETTLE - cancelled")[0].contains("may mean that the instruction is not to be settled")
     );
-    assert_eq!(read_with_remark("with thanks"), read(MESSAGES));
+    assert_eq!(read_with_remark("with thanks"), read(SAMPLE_MESSAGES));
 }

@@ -3,7 +3,7 @@
 
 use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 
-use crate::reading::{options, read, read_with, read_with_settings, review_file};
+use crate::reading::{options, read, read_with_options, read_with_settings, review_file};
 
 pub(crate) const TRADE_WITH_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
 pub(crate) const TRADE_WITH_NET_AMOUNT: [&str; 2] =
@@ -130,7 +130,7 @@ fn an_ambiguous_column_raises_a_question_and_every_offered_choice_resolves_it() 
     cases.extend(["Amount=5", "Currency=USD"].map(|extra| (INSTRUCTION, extra)));
     let mut failures = Vec::new();
     for file in cases.into_iter().map(|(base, extra)| with_columns(base, extra)) {
-        let Err(ReviewFault::Questions(raised)) = review_file(file.as_bytes(), options()) else {
+        let Err(ReviewFault::Ambiguous(raised)) = review_file(file.as_bytes(), options()) else {
             failures.push(format!("{file}  {:?}", read(&file)));
             continue;
         };
@@ -261,12 +261,12 @@ fn a_saved_mapping_is_used_for_its_header_and_named_in_the_list_of_columns() {
     };
     let (review, _) = review_file(file.as_bytes(), with_saved(&[&other, &bank])).unwrap();
     assert_eq!(
-        review.reading().unwrap().to_string(),
+        review.interpretation_report().unwrap().to_string(),
         "Columns read: ref as reference | to as payee | amount as amount | ccy as currency. Not read: Fee | Note. Mapping: bank."
     );
-    assert!(read_with(&file, with_saved(&[&other]))[0].contains("(columns=fee:ignore)"));
-    assert!(read_with(&file, with_saved(&[&bank, &bank]))[0].contains("(mapping=bank)"));
+    assert!(read_with_options(&file, with_saved(&[&other]))[0].contains("(columns=fee:ignore)"));
+    assert!(read_with_options(&file, with_saved(&[&bank, &bank]))[0].contains("(mapping=bank)"));
     let named = ReadingOptions { mapping: Some(other), ..options() };
-    assert_eq!(read_with(&file, named.clone()), ["P: alice pay bob 1000.00 EUR"]);
-    assert!(read_with(PAYMENT.join("\n"), named)[0].contains("the mapping \"other\" does not fit the file"));
+    assert_eq!(read_with_options(&file, named.clone()), ["P: alice pay bob 1000.00 EUR"]);
+    assert!(read_with_options(PAYMENT.join("\n"), named)[0].contains("the mapping \"other\" does not fit the file"));
 }

@@ -71,12 +71,12 @@ fn a_garbled_reference_fails() {
 }
 
 #[test]
-fn a_line_names_the_references_that_it_may_have_settled_under() {
+fn a_line_lists_alternative_references_that_an_earlier_upload_may_have_used() {
     let earlier = |file: &str, columns: &str| {
         let mut options = options();
         options.overrides.set_option("columns", columns).unwrap();
         let (review, text) = review_file(file.as_bytes(), options).unwrap();
-        review.read(Cursor::new(text)).unwrap().next().unwrap().unwrap().earlier_references
+        review.read(Cursor::new(text)).unwrap().next().unwrap().unwrap().legacy_references
     };
     assert_eq!(earlier("ref,to,amount\nMüller-1,bob,1 USD", ""), ["MÃ¼ller-1"]);
     assert_eq!(earlier("ref,deal,to,amount\nA,B,bob,1 USD", "deal:reference,ref:ignore"), ["A"]);

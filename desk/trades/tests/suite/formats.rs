@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::reading::{read, read_with_settings};
-use crate::workbooks::{ods, one_sheet, xlsx_rows};
+use crate::workbooks::{ods, single_sheet_xlsx, xlsx_rows};
 
 /// Reads the checked-in workbooks, unless `SERIATIM_FORMATS` specifies another directory.
 /// `scripts/nightly spreadsheets` uses that variable to test more formats.
@@ -39,7 +39,7 @@ fn an_xlsx_cell_is_read_by_its_declared_type() {
         ("<c><v>2</v><v>5</v></c>", "cell C2 has more than one value"),
         ("<c t=\"e\"><v>7</v></c>", "a spreadsheet error"),
     ] {
-        let found = read(one_sheet(&xlsx_rows(&format!("ref;to;amount;ccy\n#1001#;bob;{cell};USD")))).concat();
+        let found = read(single_sheet_xlsx(&xlsx_rows(&format!("ref;to;amount;ccy\n#1001#;bob;{cell};USD")))).concat();
         assert!(found.contains(expected), "{cell}: {found}");
     }
 }

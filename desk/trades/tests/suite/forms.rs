@@ -3,12 +3,14 @@
 
 use trades::LineStatus;
 
-use crate::reading::{TRADES, encoding_variants, line_numbers, outcome, read, read_with_settings, write_response};
+use crate::reading::{
+    SAMPLE_TRADES, encoding_variants, line_numbers, outcome, read, read_with_settings, write_response,
+};
 use crate::workbooks::{WORKBOOKS, settled_response};
 
 const SAMPLES: [(&str, &[&str]); 4] = [
     (
-        TRADES,
+        SAMPLE_TRADES,
         &[
             "T-1001: bob 5 BOND <> alice 502.50 USD",
             "T-1002: bob 2 BOND <> alice 201.10 USD",
@@ -37,7 +39,7 @@ const SAMPLES: [(&str, &[&str]); 4] = [
     ),
 ];
 
-fn layouts(sample: &str) -> Vec<String> {
+fn layout_variants(sample: &str) -> Vec<String> {
     let each_row = |change: &dyn Fn(&str) -> String| sample.lines().map(|row| change(row) + "\n").collect::<String>();
     let (header, rows) = sample.split_once('\n').unwrap();
     let european = sample.replace(',', ";").replace('.', ",");
@@ -65,7 +67,7 @@ fn samples_and_their_responses_are_read_identically_in_every_layout_and_encoding
         // Each layout is tested in every fifth encoding variant, so the layouts together cover all variants.
         let forms =
             |(index, layout): (usize, String)| encoding_variants(&layout).into_iter().skip(index % 5).step_by(5);
-        for file in layouts(sample).into_iter().enumerate().flat_map(forms) {
+        for file in layout_variants(sample).into_iter().enumerate().flat_map(forms) {
             assert_eq!(read(&file), expected, "{}", String::from_utf8_lossy(&file));
             let response = write_response(&file, &outcome(LineStatus::Settled, "one, \"two\"; three"));
             assert_eq!(read(&response), expected, "{}", String::from_utf8_lossy(&response));

@@ -2,32 +2,36 @@
 
 use trades::LineStatus;
 
-use crate::reading::{MESSAGES, encoding_variants, line_numbers, outcome, read, write_response};
+use crate::reading::{SAMPLE_MESSAGES, encoding_variants, line_numbers, outcome, read, write_response};
 
-const EXPECTED: [&str; 3] =
+const EXPECTED_SUMMARIES: [&str; 3] =
     ["S-5001: bob 5 BOND <> alice 502.50 USD", "S-5001: alice 502.50 USD <> bob 5 BOND", "BOB-2: bob pay alice 1 BOND"];
 
 fn first_message() -> &'static str {
-    &MESSAGES[MESSAGES.find("<Document").unwrap()..MESSAGES.find("</Document>").unwrap() + "</Document>".len()]
+    &SAMPLE_MESSAGES
+        [SAMPLE_MESSAGES.find("<Document").unwrap()..SAMPLE_MESSAGES.find("</Document>").unwrap() + "</Document>".len()]
 }
 
 #[test]
 fn version_prefix_envelope_and_encoding_do_not_matter() {
     let header = "<Message><AppHdr><BizMsgIdr>1</BizMsgIdr></AppHdr><!-- one --><Document ";
     for text in [
-        MESSAGES.to_owned(),
-        MESSAGES.replace("001.11", "001.09"),
-        MESSAGES.replace('<', "<s:").replace("<s:/", "</s:").replace("<s:?", "<?").replace("xmlns", "xmlns:s"),
-        MESSAGES.replace("<Document ", header).replace("</Document>", "</Document></Message>"),
-        MESSAGES.replace("<Messages>", "").replace("</Messages>", "").replace("<Doc", "<?xml version=\"1.0\"?><Doc"),
-        MESSAGES.replace("S-5001", "\n S&#45;<![CDATA[50]]>01 "),
-        MESSAGES.replace('\n', ""),
+        SAMPLE_MESSAGES.to_owned(),
+        SAMPLE_MESSAGES.replace("001.11", "001.09"),
+        SAMPLE_MESSAGES.replace('<', "<s:").replace("<s:/", "</s:").replace("<s:?", "<?").replace("xmlns", "xmlns:s"),
+        SAMPLE_MESSAGES.replace("<Document ", header).replace("</Document>", "</Document></Message>"),
+        SAMPLE_MESSAGES
+            .replace("<Messages>", "")
+            .replace("</Messages>", "")
+            .replace("<Doc", "<?xml version=\"1.0\"?><Doc"),
+        SAMPLE_MESSAGES.replace("S-5001", "\n S&#45;<![CDATA[50]]>01 "),
+        SAMPLE_MESSAGES.replace('\n', ""),
     ] {
         for file in encoding_variants(&text) {
-            assert_eq!(read(file), EXPECTED, "{text}");
+            assert_eq!(read(file), EXPECTED_SUMMARIES, "{text}");
         }
     }
-    assert_eq!(line_numbers(MESSAGES)[..2], [4, 24]);
+    assert_eq!(line_numbers(SAMPLE_MESSAGES)[..2], [4, 24]);
 }
 
 #[test]
@@ -98,7 +102,7 @@ fn each_outcome_produces_the_matching_response_message() {
         (LineStatus::Open, ["sese.024", "<Umtchd><Rsn><Cd><Cd>CMIS"]),
         (LineStatus::NotDue, ["sese.024", "<Cd>FUTU</Cd>"]),
         (LineStatus::Failed, ["<Rjctd>", "<AddtlRsnInf>307 a &lt; b</AddtlRsnInf>"]),
-        (LineStatus::Understood, ["sese.024", "<Id>DRYR</Id>"]),
+        (LineStatus::DryRunPassed, ["sese.024", "<Id>DRYR</Id>"]),
     ] {
         let response = String::from_utf8(write_response(first_message(), &outcome(status, "a < b"))).unwrap();
         assert!(
@@ -106,7 +110,7 @@ fn each_outcome_produces_the_matching_response_message() {
             "{response}"
         );
         assert!(!response.contains("<Messages>"));
-        let reread = read(write_response(MESSAGES, &outcome(status, "a < b")));
+        let reread = read(write_response(SAMPLE_MESSAGES, &outcome(status, "a < b")));
         assert_eq!(reread.iter().filter(|line| line.contains("only sese.023")).count(), 3, "{reread:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::io::{Cursor, sink};
 use trades::{LineStatus, review, unpack};
 use zip::CompressionMethod;
 
-use crate::reading::{MESSAGES, TRADES, options, outcome};
+use crate::reading::{SAMPLE_MESSAGES, SAMPLE_TRADES, options, outcome};
 use crate::workbooks::{oversized_workbooks, xlsx, xlsx_rows};
 
 /// Returns the peak allocation, in bytes, while a file is reviewed and read and its response is written.
@@ -15,7 +15,7 @@ fn peak_bytes(file: &str) -> u64 {
         let review = review(Cursor::new(file), options()).unwrap();
         let mut response = review.response_writer(Cursor::new(file)).unwrap();
         for line in review.read(Cursor::new(file)).unwrap() {
-            line.unwrap().order.unwrap();
+            line.unwrap().operation.unwrap();
             response.write_line(&settled, &mut sink()).unwrap();
         }
         response.finish(&mut sink()).unwrap();
@@ -25,10 +25,10 @@ fn peak_bytes(file: &str) -> u64 {
 
 #[test]
 fn a_long_file_needs_no_more_memory_than_a_short_one() {
-    let (header, rows) = TRADES.split_once('\n').unwrap();
+    let (header, rows) = SAMPLE_TRADES.split_once('\n').unwrap();
     let table = |times| format!("{header}\n{}{}", rows.repeat(times), "\n".repeat(times));
     assert!(peak_bytes(&table(5_000)) <= peak_bytes(&table(250)));
-    assert!(peak_bytes(&MESSAGES.repeat(500)) <= peak_bytes(&MESSAGES.repeat(25)) + 1_024);
+    assert!(peak_bytes(&SAMPLE_MESSAGES.repeat(500)) <= peak_bytes(&SAMPLE_MESSAGES.repeat(25)) + 1_024);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_long_workbook_needs_no_more_memory_than_a_short_one() {
 }
 
 #[test]
-fn a_workbook_that_unpacks_to_too_much_is_refused_within_two_mebibytes() {
+fn a_decompression_bomb_is_refused_using_less_than_two_mebibytes_of_memory() {
     for (file, cause) in oversized_workbooks() {
         let allocations = allocation_counter::measure(|| {
             let found = unpack(Cursor::new(&file), sink()).unwrap_err().to_string();

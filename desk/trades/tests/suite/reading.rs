@@ -4,22 +4,22 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use trades::{
-    CalendarDay, FileLine, FileReview, LineDue, LineOrder, LineOutcome, LineStatus, NameResolver, ReadingOptions,
+    CalendarDay, DueStatus, FileLine, FileReview, LineOperation, LineOutcome, LineStatus, NameResolver, ReadingOptions,
     ReviewFault,
 };
 
-pub(crate) const TRADES: &str = include_str!("../../samples/trades.csv");
-pub(crate) const MESSAGES: &str = include_str!("../../samples/sese.023.xml");
+pub(crate) const SAMPLE_TRADES: &str = include_str!("../../samples/trades.csv");
+pub(crate) const SAMPLE_MESSAGES: &str = include_str!("../../samples/sese.023.xml");
 
 #[derive(Debug)]
 struct TestNames;
 
 impl NameResolver for TestNames {
-    fn party(&self, name: &str) -> Option<String> {
+    fn resolve_party(&self, name: &str) -> Option<String> {
         Some(name.to_lowercase()).filter(|name| ["alice", "bob", "carol", "total se"].contains(&name.as_str()))
     }
 
-    fn asset(&self, name: &str) -> Option<String> {
+    fn resolve_asset(&self, name: &str) -> Option<String> {
         Some(name.to_uppercase()).filter(|name| ["USD", "EUR", "BOND", "DE0001102580"].contains(&name.as_str()))
     }
 }
@@ -41,17 +41,17 @@ pub(crate) fn read_with_settings(file: impl AsRef<[u8]>, settings: &str) -> Vec<
     for (option, value) in settings.split('&').filter_map(|setting| setting.split_once('=')) {
         options.overrides.set_option(option, value).unwrap();
     }
-    read_with(file, options)
+    read_with_options(file, options)
 }
 
 /// Returns the options for a file that Alice uploads on 15 January 2027.
 pub(crate) fn options() -> ReadingOptions {
     let today = CalendarDay::from_unix_millis(1_800_000_000_000);
-    ReadingOptions { names: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
+    ReadingOptions { name_resolver: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
 }
 
 /// Returns a summary of each line, or a single error message if the file is refused.
-pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
+pub(crate) fn read_with_options(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
     match review_file(file.as_ref(), options) {
         Ok((review, file)) => {
             review.read(Cursor::new(&file)).unwrap().map(|line| describe_line(line.unwrap())).collect()
@@ -61,7 +61,7 @@ pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<
 }
 
 pub(crate) fn read(file: impl AsRef<[u8]>) -> Vec<String> {
-    read_with(file, options())
+    read_with_options(file, options())
 }
 
 pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
@@ -70,23 +70,25 @@ pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
 }
 
 fn describe_line(line: FileLine) -> String {
-    let order = match line.order {
-        Ok(LineOrder::Trade(it)) => format!("{} {} <> {} {}", it.party, it.deliver, it.counterparty, it.receive),
-        Ok(LineOrder::Receipt { party, counterparty, receive }) => format!("{party} awaits {counterparty} {receive}"),
-        Ok(LineOrder::Instruction(it)) => {
+    let order = match line.operation {
+        Ok(LineOperation::Trade(it)) => format!("{} {} <> {} {}", it.party, it.deliver, it.counterparty, it.receive),
+        Ok(LineOperation::ReceiveFreeOfPayment { party, counterparty, receive }) => {
+            format!("{party} awaits {counterparty} {receive}")
+        }
+        Ok(LineOperation::Instruction(it)) => {
             let amounts = [it.deliver, it.receive].into_iter().flatten().map(|amount| amount.to_string());
             let words = [it.party, it.action.to_owned()].into_iter().chain(it.counterparty).chain(amounts);
             words.collect::<Vec<_>>().join(" ")
         }
-        Ok(LineOrder::Cancellation { party }) => party.unwrap_or_default(),
+        Ok(LineOperation::Cancellation { party }) => party.unwrap_or_default(),
         Err(fault) => fault.to_string(),
     };
-    let due = match line.due {
-        LineDue::Now => String::new(),
-        LineDue::On(day) => format!(" on {day}"),
-        LineDue::Held => " held".to_owned(),
-        LineDue::At(millis) => format!(" at {millis}"),
-        LineDue::Cancelled => " cancelled".to_owned(),
+    let due = match line.due_status {
+        DueStatus::Now => String::new(),
+        DueStatus::OnDate(day) => format!(" on {day}"),
+        DueStatus::Held => " held".to_owned(),
+        DueStatus::AtTime(millis) => format!(" at {millis}"),
+        DueStatus::Cancelled => " cancelled".to_owned(),
     };
     format!("{}: {order}{due}", line.reference.unwrap_or_default())
 }
@@ -94,8 +96,8 @@ fn describe_line(line: FileLine) -> String {
 pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
     let transaction = ("ab".repeat(32), "2027-01-15T08:00:00.000Z".to_owned());
     LineOutcome {
-        queued: None,
-        settled: (status == LineStatus::Settled).then(|| settled_amounts("5 BOND", "502.50 USD")),
+        queued_outcome: None,
+        settled_amounts: (status == LineStatus::Settled).then(|| settled_amounts("5 BOND", "502.50 USD")),
         status,
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),
@@ -110,7 +112,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
 pub(crate) fn write_response(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
     let (review, file) = review_file(file.as_ref(), options()).unwrap();
     let (mut writer, mut bytes) = (review.response_writer(Cursor::new(&file)).unwrap(), Vec::new());
-    (0..review.lines()).for_each(|_| writer.write_line(outcome, &mut bytes).unwrap());
+    (0..review.line_count()).for_each(|_| writer.write_line(outcome, &mut bytes).unwrap());
     writer.finish(&mut bytes).unwrap();
     bytes
 }
@@ -132,7 +134,7 @@ pub(crate) fn encoding_variants(text: &str) -> Vec<Vec<u8>> {
 pub(crate) fn settled_amounts(delivered: &str, received: &str) -> trades::SettledAmounts {
     let [delivered, received] = [delivered, received].map(|text| {
         text.split_once(' ')
-            .map(|(number, asset)| trades::WrittenAmount { number: number.to_owned(), asset: asset.to_owned() })
+            .map(|(number, asset)| trades::TextAmount { number: number.to_owned(), asset: asset.to_owned() })
     });
     trades::SettledAmounts { delivered, received }
 }

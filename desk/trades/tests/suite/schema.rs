@@ -6,9 +6,9 @@ use std::io::Cursor;
 use std::process::Command;
 
 use quick_xml::events::Event;
-use trades::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, review};
+use trades::{LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason, review};
 
-use crate::reading::{MESSAGES, options, outcome, read, settled_amounts, write_response};
+use crate::reading::{SAMPLE_MESSAGES, options, outcome, read, settled_amounts, write_response};
 
 const ORDINARY_MESSAGE: &str = include_str!("ordinary.sese.023.xml");
 
@@ -20,9 +20,9 @@ pub(crate) fn schema_path(name: &str) -> String {
 
 /// Maps each XML schema type to its children, as pairs of child name and child type. A `*` suffix on the name marks a
 /// repeatable child, and a `|` suffix marks an alternative in a choice.
-type Groups = BTreeMap<String, Vec<(String, String)>>;
+type SchemaTypes = BTreeMap<String, Vec<(String, String)>>;
 
-fn derived_groups() -> Groups {
+fn derived_schema_types() -> SchemaTypes {
     let group = |(name, members): (&str, &str)| {
         let choice = if members.contains('|') { "|" } else { "" };
         let members =
@@ -36,15 +36,15 @@ fn derived_groups() -> Groups {
 }
 
 /// Returns the paths of all elements and attributes that contain a value, starting from the schema type `group`.
-fn paths(groups: &Groups, group: &str, parent_path: &str) -> BTreeSet<String> {
+fn value_paths(groups: &SchemaTypes, group: &str, parent_path: &str) -> BTreeSet<String> {
     let members = groups.get(group).map(Vec::as_slice).unwrap_or_default();
-    let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{parent_path}/{name}")));
+    let below = members.iter().flat_map(|(name, group)| value_paths(groups, group, &format!("{parent_path}/{name}")));
     let has_value = members.iter().all(|(name, _)| name.starts_with('@'));
     below.chain(has_value.then(|| parent_path[1..].to_owned())).collect()
 }
 
 /// Builds a message that contains only the element or attribute at `path`.
-fn message_with(root: &str, path: &str) -> String {
+fn message_with_element(root: &str, path: &str) -> String {
     let (elements, attribute) =
         path.split_once("/@").map_or((path, String::new()), |(it, name)| (it, format!(" {name}=\"1\"")));
     let mut names = elements.rsplit('/');
@@ -55,7 +55,8 @@ fn message_with(root: &str, path: &str) -> String {
 
 #[test]
 fn every_element_is_read_ignored_or_refused_with_its_path() {
-    let message_paths = |(group, root)| paths(&derived_groups(), group, "").into_iter().map(move |path| (root, path));
+    let message_paths =
+        |(group, root)| value_paths(&derived_schema_types(), group, "").into_iter().map(move |path| (root, path));
     let all: Vec<_> = [("instruction", "SctiesSttlmTxInstr"), ("cancellation", "SctiesTxCxlReq")]
         .into_iter()
         .flat_map(message_paths)
@@ -63,19 +64,19 @@ fn every_element_is_read_ignored_or_refused_with_its_path() {
     assert!(all.len() > 1_000);
     let mut read_paths = BTreeSet::new();
     for (root, path) in all.iter().map(|(root, path)| (root, path.replace(['*', '|'], ""))) {
-        let (message, element) = (message_with(root, &path), path.split("/@").next().unwrap());
+        let (message, element) = (message_with_element(root, &path), path.split("/@").next().unwrap());
         let (result, reviewed) = (read(&message).concat(), review(Cursor::new(&message), options()).unwrap());
         assert!(!result.contains("is not understood") && !result.contains("is not in sese"), "{result}");
-        let reading = reviewed.reading().unwrap();
-        let is_read = reading.read.iter().any(|(listed, _)| *listed == path);
-        let is_harmless = reading.not_read.iter().any(|listed| listed.starts_with(&format!("{path} (")));
+        let reading = reviewed.interpretation_report().unwrap();
+        let is_read = reading.used_fields.iter().any(|(listed, _)| *listed == path);
+        let is_harmless = reading.ignored_fields.iter().any(|listed| listed.starts_with(&format!("{path} (")));
         assert!(is_read || is_harmless || result.contains(&format!(" {element}: ")), "{path}: {result}");
         read_paths.extend(is_read.then(|| path.clone()));
         for (unknown_path, reason) in
             [(format!("{element}/New"), "is not in sese"), (format!("{element}/@new"), "is not in sese")]
         {
             // The unknown child is reported, unless its parent element already caused a refusal.
-            let result = read(message_with(root, &unknown_path)).concat();
+            let result = read(message_with_element(root, &unknown_path)).concat();
             assert!(
                 result.contains(&format!("{unknown_path}: {reason}")) || result.contains(&format!(" {element}: ")),
                 "{result}"
@@ -127,7 +128,7 @@ fn unsupported_messages_are_reported_instead_of_skipped() {
         ),
         ("<SctiesTxCxlReq><AcctSvcrTxId>1</AcctSvcrTxId></SctiesTxCxlReq>", "TxId: is missing"),
     ] {
-        let lines = read(MESSAGES.replace("</Messages>", &format!("{other}</Messages>")));
+        let lines = read(SAMPLE_MESSAGES.replace("</Messages>", &format!("{other}</Messages>")));
         assert!(lines.len() == 4 && lines[3].contains(expected), "{lines:?}");
     }
 }
@@ -139,13 +140,16 @@ fn the_element_list_matches_the_published_schema() {
         ("023.001.11", "SecuritiesSettlementTransactionInstructionV11", "instruction"),
         ("020.001.07", "SecuritiesTransactionCancellationRequestV07", "cancellation"),
     ] {
-        assert_eq!(paths(&published_groups(version), root, ""), paths(&derived_groups(), group, ""));
+        assert_eq!(
+            value_paths(&published_schema_types(version), root, ""),
+            value_paths(&derived_schema_types(), group, "")
+        );
     }
 }
 
-fn published_groups(version: &str) -> Groups {
+fn published_schema_types(version: &str) -> SchemaTypes {
     let schema = std::fs::read_to_string(schema_path(&format!("sese.{version}"))).unwrap();
-    let (mut reader, mut groups) = (quick_xml::Reader::from_str(&schema), Groups::new());
+    let (mut reader, mut groups) = (quick_xml::Reader::from_str(&schema), SchemaTypes::new());
     let (mut group, mut choice) = (String::new(), "");
     loop {
         let tag = match reader.read_event().unwrap() {
@@ -185,35 +189,35 @@ fn published_groups(version: &str) -> Groups {
 #[ignore = "needs iso20022-schemas, xmllint"]
 fn responses_are_valid_against_the_published_schema() {
     use TradeDifference::{
-        BothQuantities, Counterparty, Date, Direction, GivenAsset, GivenQuantity, Payment, ReceivedAsset,
+        BothQuantities, Counterparty, Date, DeliveredAsset, DeliveredQuantity, Direction, PaymentType, ReceivedAsset,
         ReceivedQuantity,
     };
     let differences = [
         Counterparty,
-        Payment,
+        PaymentType,
         Direction,
-        GivenAsset,
+        DeliveredAsset,
         ReceivedAsset,
         BothQuantities,
-        GivenQuantity,
+        DeliveredQuantity,
         ReceivedQuantity,
         Date,
     ];
     let reasons = [
-        LineReason::FutureDate,
-        LineReason::Held,
-        LineReason::Cancelled,
-        LineReason::Reference,
-        LineReason::PartyInsufficientFunds,
+        UnsettledReason::FutureDate,
+        UnsettledReason::Held,
+        UnsettledReason::Cancelled,
+        UnsettledReason::InvalidReference,
+        UnsettledReason::PartyInsufficientFunds,
     ];
     let reasons = reasons
         .into_iter()
-        .chain([LineReason::CounterpartyInsufficientFunds, LineReason::OtherReference])
-        .chain(differences.map(LineReason::Mismatch));
-    let reasons: Vec<Option<LineReason>> = reasons.map(Some).chain([None]).collect();
+        .chain([UnsettledReason::CounterpartyInsufficientFunds, UnsettledReason::ReferenceMismatch])
+        .chain(differences.map(UnsettledReason::Mismatch));
+    let reasons: Vec<Option<UnsettledReason>> = reasons.map(Some).chain([None]).collect();
     let detail = "<a & \u{1}> ".repeat(50);
     let mut outcomes = vec![
-        outcome(LineStatus::Understood, ""),
+        outcome(LineStatus::DryRunPassed, ""),
         LineOutcome { is_outcome_unknown: true, ..outcome(LineStatus::Failed, &detail) },
     ];
     for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
@@ -222,18 +226,21 @@ fn responses_are_valid_against_the_published_schema() {
     for (status, is_caused_by_counterparty) in
         QueuedStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)])
     {
-        for (is_matched, reason) in
-            [(None, None), (Some(true), None), (Some(false), None), (Some(false), Some(LineReason::OtherReference))]
-        {
+        for (is_matched, reason) in [
+            (None, None),
+            (Some(true), None),
+            (Some(false), None),
+            (Some(false), Some(UnsettledReason::ReferenceMismatch)),
+        ] {
             let queued = QueuedOutcome {
                 status,
                 is_matched: is_matched.or((status == QueuedStatus::Unmatched).then_some(false)),
                 is_caused_by_counterparty,
             };
-            outcomes.push(LineOutcome { queued: Some(queued), reason, ..outcome(LineStatus::Open, &detail) });
+            outcomes.push(LineOutcome { queued_outcome: Some(queued), reason, ..outcome(LineStatus::Open, &detail) });
         }
     }
-    let mut responses: Vec<Vec<u8>> = outcomes.iter().map(|outcome| write_response(MESSAGES, outcome)).collect();
+    let mut responses: Vec<Vec<u8>> = outcomes.iter().map(|outcome| write_response(SAMPLE_MESSAGES, outcome)).collect();
     responses.push(write_response("<Document><Other/></Document>", &outcome(LineStatus::Failed, "no")));
     for (from, to) in [
         ("", ""),
@@ -247,14 +254,17 @@ fn responses_are_valid_against_the_published_schema() {
             Some(settled_amounts(&"250000 DE0001102580".replace(from, to), &"251234.56 EUR".replace(from, to)));
         responses.push(write_response(
             ORDINARY_MESSAGE.replace(from, to),
-            &LineOutcome { settled, ..outcome(LineStatus::Settled, "") },
+            &LineOutcome { settled_amounts: settled, ..outcome(LineStatus::Settled, "") },
         ));
     }
     for settled in [None, Some(settled_amounts("1 BOND", ""))] {
-        let cancellation = message_with("SctiesTxCxlReq", "AcctOwnrTxId/SctiesSttlmTxId/TxId");
-        responses.push(write_response(cancellation, &LineOutcome { settled, ..outcome(LineStatus::Failed, &detail) }));
+        let cancellation = message_with_element("SctiesTxCxlReq", "AcctOwnrTxId/SctiesSttlmTxId/TxId");
+        responses.push(write_response(
+            cancellation,
+            &LineOutcome { settled_amounts: settled, ..outcome(LineStatus::Failed, &detail) },
+        ));
     }
-    responses.push(write_response(MESSAGES, &outcome(LineStatus::Settled, "")));
+    responses.push(write_response(SAMPLE_MESSAGES, &outcome(LineStatus::Settled, "")));
     let directory = tempfile::tempdir().unwrap();
     let responses = String::from_utf8(responses.concat()).unwrap();
     let mut documents: Vec<&str> = responses.lines().filter(|line| line.starts_with("<Document")).collect();

@@ -2,19 +2,19 @@
 
 use std::process::Command;
 
-use trades::{WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
+use trades::{FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedMovement, FormattedStatement};
 
 use crate::schema::schema_path;
 
-fn balance(total: &str, free: &str, locked: &str) -> WrittenBalance {
-    WrittenBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
+fn balance(total: &str, free: &str, locked: &str) -> FormattedBalance {
+    FormattedBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
 }
 
 /// Builds a statement in which Alice locks `amount` of an asset and delivers it against dollars. `text` is the
 /// untrusted reference.
-fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
+fn statement(symbol: &str, amount: &str, text: &str) -> FormattedStatement {
     let (time, negated) = ("2027-01-04T10:00:00.000Z".to_owned(), format!("-{amount}"));
-    let lock = WrittenMovement {
+    let lock = FormattedMovement {
         kind: "lock",
         time: time.clone(),
         local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
@@ -24,36 +24,36 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
         counterparty: "bob".to_owned(),
         transaction: "cd".repeat(32),
         batch: 6,
-        ..WrittenMovement::default()
+        ..FormattedMovement::default()
     };
-    let swap = WrittenMovement {
+    let swap = FormattedMovement {
         kind: "swap",
         change: balance(&negated, "0", &negated),
         balance: "0".to_owned(),
         other_leg: Some(("USD".to_owned(), "100.50".to_owned())),
         ..lock.clone()
     };
-    let gap = WrittenMovement {
+    let gap = FormattedMovement {
         kind: "gap",
         time: time.clone(),
         local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
         change: balance("-1", "-1", "0"),
         balance: "-1".to_owned(),
-        ..WrittenMovement::default()
+        ..FormattedMovement::default()
     };
-    WrittenStatement {
+    FormattedStatement {
         party: "alice".to_owned(),
         address: "party1".repeat(11),
-        from: "2027-01-04T00:00:00.000Z".to_owned(),
-        to: "2027-01-05T00:00:00.000Z".to_owned(),
+        opening_time: "2027-01-04T00:00:00.000Z".to_owned(),
+        closing_time: "2027-01-05T00:00:00.000Z".to_owned(),
         dates: ["2027-01-04"; 2].map(str::to_owned),
         page: trades::StatementPage {
             id: "7-abab".to_owned(),
             number: 1,
             period: ["2027-01-04T00:00:00.000Z", "2027-01-04T23:59:59.999Z"].map(str::to_owned),
         },
-        head: WrittenHead { batch: 7, time, hash: "ab".repeat(32), canonical: "0123".to_owned() },
-        accounts: vec![WrittenAccount {
+        head: FormattedLedgerHead { batch: 7, time, hash: "ab".repeat(32), signed_head_hex: "0123".to_owned() },
+        accounts: vec![FormattedAccount {
             asset: symbol.to_owned(),
             symbol: symbol.to_owned(),
             identifier: format!("{symbol}@ef"),
@@ -68,7 +68,7 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
 
 #[test]
 fn a_csv_statement_has_plain_numbers_and_escapes_formulas_in_text() {
-    let file = statement("BOND", "5", "=1+1,@x\"").csv();
+    let file = statement("BOND", "5", "=1+1,@x\"").to_csv();
     let rows: Vec<&str> = file.split_terminator("\r\n").collect();
     assert_eq!(rows[1], "opening,2027-01-04T00:00:00.000Z,alice,BOND,5,5,0,5,,,,,,BOND@ef,2027-01-04");
     assert!(
@@ -79,8 +79,8 @@ fn a_csv_statement_has_plain_numbers_and_escapes_formulas_in_text() {
         rows[7],
         format!("head,2027-01-04T10:00:00.000Z,alice,,,,,,,,,,7,hash {} signed 0123,", "ab".repeat(32))
     );
-    assert!(statement("BOND", "5", "plain").csv().lines().all(|row| row.split(',').count() == 15));
-    assert!(rows[0].starts_with("kind,") && statement("BOND", "5", "Zürich").csv().starts_with("\u{feff}kind,"));
+    assert!(statement("BOND", "5", "plain").to_csv().lines().all(|row| row.split(',').count() == 15));
+    assert!(rows[0].starts_with("kind,") && statement("BOND", "5", "Zürich").to_csv().starts_with("\u{feff}kind,"));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn postings_exclude_locks_and_include_the_cash_leg() {
 }
 
 #[test]
-fn a_number_that_the_standard_cannot_hold_is_refused_and_never_rounded() {
+fn a_number_that_iso_20022_cannot_represent_is_refused_instead_of_rounded() {
     let report = |amount: &str| statement("X", amount, "T").postings_report();
     assert!(report(&"9".repeat(30)).unwrap().contains(&format!("<DgtlTknUnit>{}<", "9".repeat(30))));
     assert!(report(&format!("10.5{}", "0".repeat(37))).unwrap().contains("<Unit>10.5<"));
@@ -114,9 +114,9 @@ fn statements_are_valid_against_the_published_schema() {
     let hostile_text = "<a & \u{1}> ]]> ü".repeat(30);
     let statements = [
         statement("DE0001102580", "250000.00", "T-1"),
-        WrittenStatement { has_more: true, ..statement("USD", "0.000000000000000001", "") },
+        FormattedStatement { has_more: true, ..statement("USD", "0.000000000000000001", "") },
         statement("x", &"9".repeat(20), &hostile_text),
-        WrittenStatement {
+        FormattedStatement {
             party: hostile_text.clone(),
             accounts: Vec::new(),
             has_more: true,
@@ -144,7 +144,8 @@ fn statements_are_valid_against_the_published_schema() {
 fn a_workbook_has_references_as_text_and_rounds_no_number() {
     for (amount, is_number) in [("1250.50", true), ("1234567890123456.78", false)] {
         let mut cells = Vec::new();
-        trades::unpack(std::io::Cursor::new(statement("USD", amount, "000123").xlsx().unwrap()), &mut cells).unwrap();
+        trades::unpack(std::io::Cursor::new(statement("USD", amount, "000123").to_xlsx().unwrap()), &mut cells)
+            .unwrap();
         let cells = String::from_utf8(cells).unwrap();
         // `trades::unpack` surrounds the value of each numeric cell with the control character U+0001.
         assert!(cells.contains(",\"000123\",") && cells.contains(amount), "{cells}");

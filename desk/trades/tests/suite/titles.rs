@@ -3,7 +3,7 @@
 use trades::{FileMapping, NamedMapping, ReadingOptions};
 
 use crate::columns::assert_all_contain;
-use crate::reading::{options, read, read_with, read_with_settings};
+use crate::reading::{options, read, read_with_options, read_with_settings};
 
 const HEADER: &str = "ref,to,amount,ccy";
 const EXPECTED_PAYMENT: &str = "P: alice pay bob 10.00 EUR";
@@ -55,33 +55,35 @@ fn an_ordinary_title_raises_no_question() {
 fn a_saved_mapping_does_not_suppress_a_clear_warning_in_a_title() {
     let ignoring = || options_with_saved_mapping(HEADER, "titles", "ignore");
     for title in ["Draft v2", "Carol statement", "Period to 31.01.2027"] {
-        assert_eq!(read_with(file_with_title(title), ignoring()), [EXPECTED_PAYMENT]);
+        assert_eq!(read_with_options(file_with_title(title), ignoring()), [EXPECTED_PAYMENT]);
     }
     for title in ["Cancelled trades", "Account: carol", "Value date: 2099-01-15", "in thousands"] {
-        assert!(read_with(file_with_title(title), ignoring())[0].starts_with("refused: line 1"), "{title}");
+        assert!(read_with_options(file_with_title(title), ignoring())[0].starts_with("refused: line 1"), "{title}");
     }
 }
 
 #[test]
 fn a_saved_thousands_scale_needs_a_confirming_title_or_explicit_selection() {
     let thousands = || options_with_saved_mapping(HEADER, "columns", "amount:amount_in_thousands");
-    assert!(read_with(file_with_title("in thousands"), thousands())[0].contains("bob 10000"));
-    assert!(read_with(file_with_title(""), thousands())[0].contains("they are as written (columns=amount:amount)"));
+    assert!(read_with_options(file_with_title("in thousands"), thousands())[0].contains("bob 10000"));
+    assert!(
+        read_with_options(file_with_title(""), thousands())[0].contains("they are as written (columns=amount:amount)")
+    );
     let named = ReadingOptions { mapping: thousands().saved_mappings.pop(), ..options() };
-    assert!(read_with(file_with_title(""), named)[0].contains("bob 10000"));
+    assert!(read_with_options(file_with_title(""), named)[0].contains("bob 10000"));
 }
 
 #[test]
 fn a_file_that_contradicts_a_saved_convention_raises_a_question() {
     let numbers = |second| format!("{HEADER}\nA,bob,1.500,EUR\nB,bob,{second},EUR");
     let mut comma = options_with_saved_mapping(HEADER, "decimal_mark", "comma");
-    assert_eq!(read_with(numbers("2"), comma.clone())[0], "A: alice pay bob 1500 EUR");
-    assert!(read_with(numbers("2.50"), comma.clone())[0].contains("saved mapping: 1.5 (decimal_mark=point)"));
+    assert_eq!(read_with_options(numbers("2"), comma.clone())[0], "A: alice pay bob 1500 EUR");
+    assert!(read_with_options(numbers("2.50"), comma.clone())[0].contains("saved mapping: 1.5 (decimal_mark=point)"));
     comma.overrides.set_option("decimal_mark", "point").unwrap();
-    assert_eq!(read_with(numbers("2.50"), comma).len(), 2);
+    assert_eq!(read_with_options(numbers("2.50"), comma).len(), 2);
     let dates = "ref,to,amount,date\nA,bob,1 EUR,12/01/2026\nB,bob,1 EUR,12/28/2026";
     assert!(
-        read_with(dates, options_with_saved_mapping("ref,to,amount,date", "date_order", "dmy"))[0]
+        read_with_options(dates, options_with_saved_mapping("ref,to,amount,date", "date_order", "dmy"))[0]
             .contains("contradict the saved")
     );
 }

@@ -2,7 +2,7 @@
 
 use trades::{DateOrder, DecimalMark, ReadingOptions};
 
-use crate::reading::{options, read, read_with};
+use crate::reading::{options, read, read_with_options};
 
 fn payments(amounts: &[&str]) -> String {
     let rows: String = amounts.iter().map(|amount| format!("P;bob;{amount};USD\n")).collect();
@@ -53,7 +53,7 @@ fn a_number_is_exact_or_refused_with_its_cause() {
 }
 
 #[test]
-fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
+fn an_ambiguous_number_is_refused_unless_other_rows_or_an_option_resolve_it() {
     let question = "refused: line 2: \"1,500\" in column \"amount\" is ambiguous: \
                     1500 (decimal_mark=point) or 1.5 (decimal_mark=comma)";
     assert_eq!(read(payments(&["1,500", "7"])), [question]);
@@ -61,7 +61,7 @@ fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
     assert_eq!(read(payments(&["1,500", "2.50"]))[0], "P: alice pay bob 1500 USD");
     assert_eq!(read(payments(&["1,500", "1.000.000"]))[0], "P: alice pay bob 1.500 USD");
     let explicit = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
-    let found = read_with(payments(&["1.500", "2.50"]), explicit);
+    let found = read_with_options(payments(&["1.500", "2.50"]), explicit);
     assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not match decimal_mark=comma"]);
 }
 
@@ -86,12 +86,12 @@ fn common_date_formats_are_recognised() {
 }
 
 #[test]
-fn an_ambiguous_date_is_decided_by_the_file_or_an_option_or_asked_about() {
+fn an_ambiguous_date_is_refused_unless_other_rows_or_an_option_resolve_it() {
     let question = read(payments_with_dates(&["03/04/2027"])).concat();
     assert!(question.ends_with("3 April 2027 (date_order=dmy) or 4 March 2027 (date_order=mdy)"), "{question}");
     assert!(read(payments_with_dates(&["03/04/2027", "13/04/2027"]))[0].ends_with("2027-04-03"));
     let explicit = ReadingOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
-    assert!(read_with(payments_with_dates(&["03/04/2027"]), explicit)[0].ends_with("2027-03-04"));
+    assert!(read_with_options(payments_with_dates(&["03/04/2027"]), explicit)[0].ends_with("2027-03-04"));
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(crate) fn xlsx_rows(csv: &str) -> String {
     csv.lines().map(|row| format!("<row>{}</row>", row.split(';').map(cell).collect::<String>())).collect()
 }
 
-pub(crate) fn one_sheet(rows: &str) -> Vec<u8> {
+pub(crate) fn single_sheet_xlsx(rows: &str) -> Vec<u8> {
     xlsx(&[("", rows)], "", CompressionMethod::Deflated)
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn ods(rows: &str) -> Vec<u8> {
 pub(crate) fn oversized_workbooks() -> Vec<(Vec<u8>, &'static str)> {
     let cell = "<table-cell number-columns-repeated=\"1000\"><p>x</p></table-cell>";
     let spaces = " ".repeat(1000) + "<a/>";
-    let mut understated = one_sheet(&spaces.repeat(1000));
+    let mut understated = single_sheet_xlsx(&spaces.repeat(1000));
     let declared_size = u32::try_from(spaces.len() * 1000 + 78).unwrap().to_le_bytes();
     let offsets: Vec<usize> =
         (0..understated.len()).filter(|at| understated[*at..].starts_with(&declared_size)).collect();
@@ -73,12 +73,12 @@ pub(crate) fn oversized_workbooks() -> Vec<(Vec<u8>, &'static str)> {
     offsets.into_iter().for_each(|at| understated[at + 2] = 0);
     let shared = format!("<si><t>{}</t></si>", "x".repeat(30_000));
     vec![
-        (one_sheet(&spaces.repeat(17_000)), "unpacks to more than 16 MiB"),
+        (single_sheet_xlsx(&spaces.repeat(17_000)), "unpacks to more than 16 MiB"),
         (understated, "larger than its declared"),
-        (one_sheet(&xlsx_rows(&"x".repeat(1_000_000))), "a string of more than 256 KiB"),
-        (one_sheet(&"<a>".repeat(100_000)), "nested too deeply"),
-        (one_sheet(r#"<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#), "beyond column 1024"),
-        (one_sheet(r#"<row r="4000000000"><c><v>1</v></c></row>"#), "beyond row 1048576"),
+        (single_sheet_xlsx(&xlsx_rows(&"x".repeat(1_000_000))), "a string of more than 256 KiB"),
+        (single_sheet_xlsx(&"<a>".repeat(100_000)), "nested too deeply"),
+        (single_sheet_xlsx(r#"<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#), "beyond column 1024"),
+        (single_sheet_xlsx(r#"<row r="4000000000"><c><v>1</v></c></row>"#), "beyond row 1048576"),
         (
             xlsx(&[("", &r#"<row><c t="s"><v>0</v></c></row>"#.repeat(1000))], &shared, CompressionMethod::Deflated),
             "cells unpack to more than 16 MiB",
@@ -150,7 +150,7 @@ fn the_one_visible_sheet_with_trades_is_read() {
     let book = |sheets: &[(&str, &str)]| xlsx(sheets, "", CompressionMethod::Stored);
     let file = book(&[("", &notes), ("", ""), ("", &payment)]);
     assert_eq!(read(&file), ["P: alice pay bob 1 USD"]);
-    let listed = review_file(&file, options()).unwrap().0.reading().unwrap().to_string();
+    let listed = review_file(&file, options()).unwrap().0.interpretation_report().unwrap().to_string();
     assert!(listed.ends_with("Sheet: S2. Sheets not read: S0."), "{listed}");
     assert!(read(book(&[("", &notes), ("state=\"hidden\"", &payment)]))[0].contains("is hidden"));
     assert!(read(book(&[("", &payment), ("state=\"veryHidden\"", &payment)]))[0].contains("the hidden sheet \"S1\""));
@@ -158,10 +158,10 @@ fn the_one_visible_sheet_with_trades_is_read() {
 }
 
 #[test]
-fn number_cells_do_not_decide_how_text_is_read_and_errors_are_named() {
-    let file = one_sheet(&xlsx_rows("ref;to;amount;ccy\nP;bob;<c><v>2.5</v></c>;USD\nQ;bob;1,500;USD"));
+fn numeric_cells_do_not_disambiguate_text_cells_and_cell_errors_are_reported() {
+    let file = single_sheet_xlsx(&xlsx_rows("ref;to;amount;ccy\nP;bob;<c><v>2.5</v></c>;USD\nQ;bob;1,500;USD"));
     assert!(read(&file)[0].contains("\"1,500\" in column \"amount\" is ambiguous"));
-    let file = one_sheet(&xlsx_rows(
+    let file = single_sheet_xlsx(&xlsx_rows(
         "ref;to;amount;status\nP;bob;<c t=\"e\"><v>#DIV/0!</v></c>\nQ;bob;1 USD;<c><f>A1</f></c>",
     ));
     let found = read(file);
@@ -177,7 +177,8 @@ pub(crate) fn settled_response(file: &[u8], settings: &[(&str, &str)]) -> Vec<u8
     settings.iter().for_each(|(option, value)| options.overrides.set_option(option, value).unwrap());
     let (review, text) = review_file(file, options).unwrap();
     let (mut writer, mut bytes) = (review.response_writer(Cursor::new(text)).unwrap(), Vec::new());
-    (0..review.lines()).for_each(|_| writer.write_line(&outcome(LineStatus::Settled, "done"), &mut bytes).unwrap());
+    (0..review.line_count())
+        .for_each(|_| writer.write_line(&outcome(LineStatus::Settled, "done"), &mut bytes).unwrap());
     writer.finish(&mut bytes).unwrap();
     bytes
 }
@@ -216,7 +217,7 @@ fn an_encrypted_or_unsupported_container_is_refused_with_a_reason() {
 }
 
 #[test]
-fn a_workbook_that_is_cut_off_or_changed_anywhere_never_panics() {
+fn unpacking_a_truncated_or_corrupt_workbook_never_panics() {
     for (kind, file) in [WORKBOOKS[0], WORKBOOKS[2], WORKBOOKS[4]] {
         let unpack = |file: &[u8]| trades::unpack(Cursor::new(file), std::io::sink());
         for at in (4..file.len() / 2).step_by(file.len() / 20) {
@@ -241,7 +242,7 @@ fn named_sheet(name: &str, in_workbook: &str, csv: &str, after_rows: &str) -> Ve
 }
 
 #[test]
-fn a_cell_that_is_merged_over_several_lines_refuses_the_sheet() {
+fn a_sheet_is_refused_if_a_mapped_cell_is_merged_across_rows() {
     let csv = "ref;to;amount;status;note\nA;bob;1 EUR;Cancelled;x\nB;bob;1 EUR;;";
     let merged = |range| read(named_sheet("S", "", csv, &format!(r#"<mergeCell ref="{range}"/>"#)));
     let cause = "refused: line 3: the cell in column \"status\" is merged";

@@ -13,12 +13,12 @@ use std::process::Command;
 
 type CrateDependencies = BTreeMap<String, BTreeSet<String>>;
 
-fn root() -> &'static Path {
+fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-fn cargo(arguments: &[&str]) -> String {
-    let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
+fn run_cargo(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(workspace_root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -26,13 +26,13 @@ fn cargo(arguments: &[&str]) -> String {
 /// Parses the dependencies from the crate table, whose rows are
 /// `| [name](directory/) | sentence | uses | must not know |`.
 fn documented_dependencies() -> CrateDependencies {
-    let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let map = std::fs::read_to_string(workspace_root().join("ARCHITECTURE.md")).unwrap();
     let rows = map.lines().filter(|line| line.starts_with("| ["));
     rows.map(|row| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let name = cells[1].trim_start_matches('[').split(']').next().unwrap().to_owned();
         let directory = cells[1].split(['(', ')']).nth(1).unwrap();
-        let manifest = std::fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(workspace_root().join(directory).join("Cargo.toml")).unwrap();
         assert!(manifest.contains(&format!("name = \"{name}\"")), "the directory of another crate: {row}");
         assert!(cells.len() >= 5 && !cells[2].is_empty() && !cells[4].is_empty(), "incomplete row: {row}");
         let uses = cells[3].split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned);
@@ -43,7 +43,7 @@ fn documented_dependencies() -> CrateDependencies {
 
 /// Returns each crate's dependencies on other workspace crates, excluding test dependencies.
 fn actual_dependencies() -> CrateDependencies {
-    let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
+    let metadata = run_cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
     let name = |value: &serde_json::Value| value["name"].as_str().unwrap().to_owned();
@@ -62,9 +62,9 @@ fn the_crate_table_matches_the_cargo_dependencies() {
 }
 
 #[test]
-fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
+fn the_shared_libraries_depend_only_on_each_other_and_the_ledger_crate() {
     let uses = actual_dependencies();
-    let is_shared = |name: &String| root().join("crates").join(name).is_dir();
+    let is_shared = |name: &String| workspace_root().join("crates").join(name).is_dir();
     let shared: Vec<_> = uses.iter().filter(|(name, _)| is_shared(name)).collect();
     assert!(shared.len() > 10, "{shared:?}");
     for (name, used) in shared {
@@ -75,7 +75,7 @@ fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
 
 #[test]
 fn these_tests_build_no_other_crate_of_the_workspace() {
-    let tree = cargo(&["tree", "--locked", "--prefix", "none", "--package", "architecture"]);
+    let tree = run_cargo(&["tree", "--locked", "--prefix", "none", "--package", "architecture"]);
     // Count the workspace crates, which `cargo tree` prints with their directory in parentheses.
     assert_eq!(tree.lines().filter(|line| line.contains("(/")).count(), 1, "{tree}");
 }
@@ -90,7 +90,7 @@ fn a_crate_has_one_integration_test_binary_and_no_disabled_unit_tests() {
             Err(_) => std::fs::read_to_string(path).is_ok_and(|text| text.contains("#[cfg(test)]")),
         }
     }
-    let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
+    let metadata = run_cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     for package in metadata["packages"].as_array().unwrap() {
         let (name, targets) = (&package["name"], package["targets"].as_array().unwrap());
@@ -109,7 +109,7 @@ fn a_crate_has_one_integration_test_binary_and_no_disabled_unit_tests() {
 fn the_product_contains_no_test_harness_code() {
     let tree = |package| {
         let arguments = ["tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", package];
-        let packages = cargo(&[&arguments[..], &["--format", "{p}|{f}"]].concat());
+        let packages = run_cargo(&[&arguments[..], &["--format", "{p}|{f}"]].concat());
         let packages = packages.lines().map(|line| line.trim_end_matches(" (*)").split_once('|').unwrap());
         let package = |(name, features): (&str, &str)| {
             (
@@ -142,18 +142,19 @@ fn the_paths_in_the_architecture_and_contributing_guides_exist() {
     for page in
         ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/contributing/recipes.md", "docs/contributing/test-harness.md"]
     {
-        let text = std::fs::read_to_string(root().join(page)).unwrap();
+        let text = std::fs::read_to_string(workspace_root().join(page)).unwrap();
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|text| text.contains('/') && !text.contains(['{', ' ', ':', '*', '>']));
         // Skip `log/`, which is a path in a node's data directory and not in the repository.
-        let missing: Vec<&str> = paths.filter(|path| *path != "log/" && !root().join(path).exists()).collect();
+        let missing: Vec<&str> =
+            paths.filter(|path| *path != "log/" && !workspace_root().join(path).exists()).collect();
         assert!(missing.is_empty(), "in {page}, not in the tree: {missing:?}");
     }
 }
 
 /// Returns the name and source file of each test that a documentation page cites in the form `` `name` in `path` ``.
-fn tests_named_on(page: &str) -> Vec<(String, String)> {
-    let text = std::fs::read_to_string(root().join(page)).unwrap();
+fn tests_cited_in_page(page: &str) -> Vec<(String, String)> {
+    let text = std::fs::read_to_string(workspace_root().join(page)).unwrap();
     let parts: Vec<&str> = text.split('`').collect();
     let is_name = |text: &str| text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
     let mut found = Vec::new();
@@ -189,7 +190,7 @@ fn is_test_run(source: &str, test: &str) -> bool {
 
 fn tests_not_run(named: &[(String, String)]) -> Vec<&(String, String)> {
     let is_not_run = |(test, file): &&(String, String)| {
-        let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
+        let source = std::fs::read_to_string(workspace_root().join(file)).unwrap_or_default();
         !is_test_run(&source, test)
     };
     named.iter().filter(is_not_run).collect()
@@ -217,7 +218,7 @@ fn only_enabled_or_tiered_tests_count_as_run() {
 
 #[test]
 fn the_tests_named_in_the_testing_guide_run() {
-    let named = tests_named_on("docs/contributing/test-harness.md");
+    let named = tests_cited_in_page("docs/contributing/test-harness.md");
     assert!(named.len() >= 4, "{named:?}");
     assert_eq!(tests_not_run(&named), Vec::<&(String, String)>::new());
 }
@@ -225,10 +226,10 @@ fn the_tests_named_in_the_testing_guide_run() {
 /// The threat model lists what each role cannot do, and each such row must name the test that proves it.
 #[test]
 fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
-    let named = tests_named_on("docs/concepts/threat-model.md");
+    let named = tests_cited_in_page("docs/concepts/threat-model.md");
     assert!(named.len() > 50, "{named:?}");
     assert_eq!(tests_not_run(&named), Vec::<&(String, String)>::new());
-    let page = std::fs::read_to_string(root().join("docs/concepts/threat-model.md")).unwrap();
+    let page = std::fs::read_to_string(workspace_root().join("docs/concepts/threat-model.md")).unwrap();
     let (_, guarantees) = page.split_once("## Guarantees by role").unwrap();
     let rows = guarantees.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| The attacker cannot"));
     let unproven: Vec<&str> = rows.filter(|row| !row.contains("` in `")).collect();
@@ -237,11 +238,12 @@ fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
 
 /// Reads the source files of a module and its submodules, without comments and unit tests. Returns each file's nesting
 /// depth and code.
-fn code_of(module: &Path, depth: usize) -> Vec<(usize, String)> {
+fn read_module_sources(module: &Path, depth: usize) -> Vec<(usize, String)> {
     let source = std::fs::read_to_string(module.with_extension("rs")).unwrap();
     let lines = source.lines().take_while(|line| *line != "#[cfg(test)]");
     let module_code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    let nested = submodules(&module_code).into_iter().flat_map(|name| code_of(&module.join(name), depth + 1));
+    let nested =
+        submodules(&module_code).into_iter().flat_map(|name| read_module_sources(&module.join(name), depth + 1));
     nested.chain([(depth, module_code.clone())]).collect()
 }
 
@@ -255,7 +257,7 @@ fn submodules(code: &str) -> Vec<String> {
 fn forward_imports(directory: &Path, path: &str, order: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for (index, module) in order.iter().enumerate() {
-        for (depth, code) in code_of(&directory.join(module), 1) {
+        for (depth, code) in read_module_sources(&directory.join(module), 1) {
             let code = code.replace(&"super::".repeat(depth), path);
             for rest in code.split(path).skip(1) {
                 let used: String = rest.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect();
@@ -268,7 +270,7 @@ fn forward_imports(directory: &Path, path: &str, order: &[String]) -> Vec<String
 
 #[test]
 fn a_module_of_the_desk_engine_imports_only_those_declared_before_it() {
-    let source = root().join("desk/engine/src");
+    let source = workspace_root().join("desk/engine/src");
     let declared = |name: &str| submodules(&std::fs::read_to_string(source.join(name).with_extension("rs")).unwrap());
     let mut layers = declared("lib");
     assert_eq!(
@@ -286,14 +288,14 @@ fn a_module_of_the_desk_engine_imports_only_those_declared_before_it() {
 
 #[test]
 fn a_layer_of_the_sdk_or_the_replica_imports_only_those_declared_before_it() {
-    let source = root().join("client/src");
+    let source = workspace_root().join("client/src");
     let mut layers = submodules(&std::fs::read_to_string(source.join("lib.rs")).unwrap());
     assert_eq!(layers, ["transaction", "connection", "verification", "funding", "testkit", "settle", "example"]);
     assert_eq!(forward_imports(&source, "crate::", &layers[..5]), Vec::<String>::new());
     layers.swap(0, 1);
     assert!(forward_imports(&source, "crate::", &layers).contains(&"connection uses crate::transaction".to_owned()));
 
-    let source = root().join("node/src");
+    let source = workspace_root().join("node/src");
     let mut modules = submodules(&std::fs::read_to_string(source.join("lib.rs")).unwrap());
     let layers =
         ["stop_reason", "replica_options", "connectivity", "state_transfer", "leadership", "integrity", "replica"];

@@ -6,14 +6,14 @@ use std::process::Command;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use super::root;
+use super::workspace_root;
 
 /// The repository's text files that match a git pathspec, with their contents.
 pub(crate) fn tracked_files(pathspec: &str) -> Vec<(PathBuf, String)> {
-    let listed = Command::new("git").args(["ls-files", pathspec]).current_dir(root()).output().unwrap();
+    let listed = Command::new("git").args(["ls-files", pathspec]).current_dir(workspace_root()).output().unwrap();
     let names = String::from_utf8(listed.stdout).unwrap();
     assert!(!names.is_empty(), "git lists no files for {pathspec}: run the tests in a clone");
-    let paths = names.lines().map(|name| root().join(name));
+    let paths = names.lines().map(|name| workspace_root().join(name));
     paths.filter_map(|path| fs::read_to_string(&path).ok().map(|text| (path, text))).collect()
 }
 
@@ -54,7 +54,7 @@ fn link_resolves(page: &Path, link: &str) -> bool {
 
 #[test]
 fn missing_pages_and_headings_are_detected() {
-    let readme = root().join("README.md");
+    let readme = workspace_root().join("README.md");
     let found = links("[a](#limits) [b](LICENSE) [c](#missing) ![d](missing.png) `[e](code)`");
     assert_eq!(
         found.iter().map(|link| link_resolves(&readme, link)).collect::<Vec<_>>(),
@@ -75,7 +75,7 @@ fn every_link_resolves() {
 
 #[test]
 fn every_page_that_the_source_mentions_exists() {
-    let readme = root().join("README.md");
+    let readme = workspace_root().join("README.md");
     let mut broken = Vec::new();
     for (path, text) in tracked_files(":!*/released/*") {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.#".contains(letter));
@@ -88,8 +88,8 @@ fn every_page_that_the_source_mentions_exists() {
 
 #[test]
 fn the_readme_links_to_every_page() {
-    let readme = fs::read_to_string(root().join("README.md")).unwrap();
-    let linked: Vec<PathBuf> = links(&readme).iter().map(|link| root().join(link)).collect();
+    let readme = fs::read_to_string(workspace_root().join("README.md")).unwrap();
+    let linked: Vec<PathBuf> = links(&readme).iter().map(|link| workspace_root().join(link)).collect();
     for (path, _) in tracked_files("docs/*.md") {
         assert!(linked.iter().any(|link| path.starts_with(link)), "{} is not in the index", path.display());
     }

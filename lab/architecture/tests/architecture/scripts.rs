@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::root;
+use super::workspace_root;
 
 /// Creates an empty scratch directory for one test, deleting any content from an earlier run.
-fn directory(name: &str) -> PathBuf {
+fn create_test_directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("scripts-{name}"));
     if path.exists() {
         fs::remove_dir_all(&path).unwrap();
@@ -24,9 +24,10 @@ fn write(directory: &Path, file: &str, text: &str) {
 
 /// Runs shell commands after sourcing `scripts/prepare.sh`. Returns their standard output, or their standard error if
 /// they fail.
-fn run(directory: &Path, commands: &str) -> Result<String, String> {
+fn run_with_prepare_script(directory: &Path, commands: &str) -> Result<String, String> {
     let mut bash = Command::new("bash");
-    bash.args(["-euo", "pipefail", "-c", &format!(". \"$0\"; {commands}")]).arg(root().join("scripts/prepare.sh"));
+    bash.args(["-euo", "pipefail", "-c", &format!(". \"$0\"; {commands}")])
+        .arg(workspace_root().join("scripts/prepare.sh"));
     let output = bash.current_dir(directory).env_remove("CARGO_BUILD_JOBS").output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
@@ -34,14 +35,14 @@ fn run(directory: &Path, commands: &str) -> Result<String, String> {
 
 #[test]
 fn a_checkout_never_converts_line_endings() {
-    let converted = run(root(), "git ls-files --eol | grep -v 'attr/-text' || true");
+    let converted = run_with_prepare_script(workspace_root(), "git ls-files --eol | grep -v 'attr/-text' || true");
     assert_eq!(converted.unwrap(), "");
 }
 
 #[test]
 fn available_memory_respects_the_limits_of_control_groups() {
-    let machine = directory("memory");
-    let gib = || run(&machine, "available_gib .").unwrap();
+    let machine = create_test_directory("memory");
+    let gib = || run_with_prepare_script(&machine, "available_gib .").unwrap();
     write(&machine, "proc/meminfo", "MemTotal:       33554432 kB\nMemAvailable:   17000000 kB\n");
     assert_eq!(gib(), "16");
     write(&machine, "proc/self/cgroup", "4:memory:/old\n0::/user/session\n");
@@ -58,7 +59,8 @@ fn available_memory_respects_the_limits_of_control_groups() {
 fn at_most_one_compiler_runs_for_each_two_gib() {
     for (cores, gib, expected) in [(8, 5, "2 8"), (2, 20, "2 2"), (2, 3, "1 8"), (4, 0, "1 8"), (32, 64, "32 8")] {
         let machine = format!("nproc() {{ echo {cores}; }}; available_gib() {{ echo {gib}; }}");
-        let chosen = run(root(), &format!("{machine}; echo $(compilers) $(rocksdb_pieces)"));
+        let chosen =
+            run_with_prepare_script(workspace_root(), &format!("{machine}; echo $(compilers) $(rocksdb_pieces)"));
         assert_eq!(chosen.unwrap(), expected, "{cores} cores, {gib} GiB");
     }
 }
@@ -67,7 +69,10 @@ fn at_most_one_compiler_runs_for_each_two_gib() {
 fn a_system_without_apt_needs_only_the_build_tools() {
     let without = |programs: &str| {
         let machine = "dpkg-query() { return 127; }; has_libclang() { :; }; python3() { :; }; clang_compiles() { :; }";
-        run(root(), &format!("{machine}; has_program() {{ [[ $1 != @({programs}) ]]; }}; install_packages"))
+        run_with_prepare_script(
+            workspace_root(),
+            &format!("{machine}; has_program() {{ [[ $1 != @({programs}) ]]; }}; install_packages"),
+        )
     };
     assert_eq!(without("apt-get"), Ok(String::new()));
     assert!(without("apt-get|clang++").unwrap_err().contains("are missing: clang\n"));
@@ -78,22 +83,30 @@ fn the_headers_of_the_gcc_that_clang_selects_are_installed() {
     let machine = r#"has_package() { :; }; headers=
         clang++() { echo "Selected GCC installation: /usr/bin/../lib/gcc/x86_64-linux-gnu/12" >&2; [ "$1" = -v ]; }
         clang_compiles() { [ -n "$headers" ]; }; install_with_apt() { headers=$*; }"#;
-    assert_eq!(run(root(), &format!("{machine}; install_packages; echo $headers")).unwrap(), "libstdc++-12-dev");
+    assert_eq!(
+        run_with_prepare_script(workspace_root(), &format!("{machine}; install_packages; echo $headers")).unwrap(),
+        "libstdc++-12-dev"
+    );
 }
 
 #[test]
-fn a_mac_is_pointed_to_compose() {
-    let error = run(root(), "uname() { echo Darwin; }; install_packages").unwrap_err();
+fn installation_on_macos_fails_and_suggests_docker_compose() {
+    let error = run_with_prepare_script(workspace_root(), "uname() { echo Darwin; }; install_packages").unwrap_err();
     assert!(error.contains("deploy/compose/README.md"), "{error}");
 }
 
 #[test]
-fn old_and_new_versions_of_cargo_are_given_the_libraries() {
-    let checkout = directory("configuration");
-    write(&checkout, ".cargo/config.toml", &fs::read_to_string(root().join(".cargo/config.toml")).unwrap());
+fn native_library_paths_are_configured_for_old_and_new_cargo_versions() {
+    let checkout = create_test_directory("configuration");
+    write(
+        &checkout,
+        ".cargo/config.toml",
+        &fs::read_to_string(workspace_root().join(".cargo/config.toml")).unwrap(),
+    );
     let configure = |version: &str| {
         let machine = r#"compilers() { echo 3; }; CARGO_BUILD_JOBS=3 ROCKSDB_LIB_DIR='/a "b"'"#;
-        run(&checkout, &format!("cargo() {{ echo cargo {version}; }}; {machine}; configure_cargo")).unwrap();
+        run_with_prepare_script(&checkout, &format!("cargo() {{ echo cargo {version}; }}; {machine}; configure_cargo"))
+            .unwrap();
     };
     let (read, library) =
         (|file| fs::read_to_string(checkout.join(file)), "[env]\nROCKSDB_LIB_DIR = \"/a \\\"b\\\"\"\n");
@@ -110,8 +123,11 @@ fn old_and_new_versions_of_cargo_are_given_the_libraries() {
 
 #[test]
 fn the_demo_replaces_only_its_own_link_in_the_release_directory() {
-    let checkout = directory("link");
-    let link = || run(&checkout, "target_dir=target; link_as_release seriatim; cat target/release/seriatim").unwrap();
+    let checkout = create_test_directory("link");
+    let link = || {
+        run_with_prepare_script(&checkout, "target_dir=target; link_as_release seriatim; cat target/release/seriatim")
+            .unwrap()
+    };
     let rebuild = |file: &str, text: &str| {
         write(&checkout, "new", text);
         fs::rename(checkout.join("new"), checkout.join(file)).unwrap();

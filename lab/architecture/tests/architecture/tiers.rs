@@ -4,11 +4,11 @@
 use std::fs;
 
 use super::manual::tracked_files;
-use super::root;
+use super::workspace_root;
 
 /// Returns the test requirements that `scripts/needs.sh` can check for, read from the labels of its `case` statement.
 fn known_requirements() -> Vec<String> {
-    let script = fs::read_to_string(root().join("scripts/needs.sh")).unwrap();
+    let script = fs::read_to_string(workspace_root().join("scripts/needs.sh")).unwrap();
     let (_, cases) = script.split_once("case \"$1\" in").unwrap();
     let labels = cases.lines().map(str::trim).take_while(|line| *line != "esac");
     let labels = labels.filter_map(|line| Some(line.split_once(") ")?.0)).filter(|label| *label != "*");
@@ -29,7 +29,7 @@ pub(crate) fn declares_a_tier(attribute: &str) -> bool {
 }
 
 #[test]
-fn only_known_tiers_are_accepted() {
+fn only_known_test_tiers_are_accepted_as_ignore_reasons() {
     for reason in ["long", "needs nginx", "long; exclusive; needs curl, root"] {
         assert!(declares_a_tier(&format!("#[ignore = \"{reason}\"]")), "{reason}");
     }

@@ -41,11 +41,11 @@ pub(crate) async fn run(command: ChaosCommand) -> anyhow::Result<ExitCode> {
         }
         ChaosCommand::Run(arguments) => live::run(*arguments).await,
         ChaosCommand::Check(arguments) => check::run(*arguments).await,
-        ChaosCommand::Report(arguments) => report(&arguments),
+        ChaosCommand::Report(arguments) => write_html_report(&arguments),
     }
 }
 
-fn report(arguments: &ChaosReportArguments) -> anyhow::Result<ExitCode> {
+fn write_html_report(arguments: &ChaosReportArguments) -> anyhow::Result<ExitCode> {
     let file = arguments.directory.join("report.json");
     let text = std::fs::read_to_string(&file)
         .with_context(|| format!("reading {}: `seriatim chaos run --out DIRECTORY` writes it", file.display()))?;

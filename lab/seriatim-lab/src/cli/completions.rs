@@ -9,7 +9,7 @@ use seriatim::cli::completions::CompletionsArguments;
 use super::LabCli;
 
 /// Returns the product's command tree, extended with the test harness's commands and their options.
-fn full_command() -> Command {
+fn full_command_tree() -> Command {
     let product = seriatim::cli::command_tree();
     let harness = LabCli::command();
     ["bench", "replay", "chaos"].into_iter().fold(product, |product, name| {
@@ -23,7 +23,7 @@ fn full_command() -> Command {
 }
 
 pub(super) fn run(arguments: &CompletionsArguments) -> ExitCode {
-    arguments.print(full_command());
+    arguments.print(full_command_tree());
     ExitCode::SUCCESS
 }
 
@@ -34,8 +34,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_full_command_line_has_the_options_of_every_command() {
-        let full_command = full_command();
+    fn the_completion_tree_includes_the_options_of_product_and_harness_commands() {
+        let full_command = full_command_tree();
         for path in [&["bench", "load"][..], &["bench", "strategies"], &["chaos", "sim"], &["replay"], &["wallet"]] {
             let found = path.iter().fold(&full_command, |command, name| command.find_subcommand(name).unwrap());
             assert!(found.get_arguments().any(|argument| argument.get_long() == Some("json")), "{path:?}");

@@ -8,11 +8,11 @@ use anyhow::Context as _;
 use client::strategy::CostModel;
 use seriatim::cli::node::NodeArgs;
 
-use crate::costs::ModelledCosts;
+use crate::costs::CostModelDelays;
 
 pub(super) async fn run(arguments: NodeArgs) -> anyhow::Result<ExitCode> {
     let Some(config) = arguments.config()? else { return Ok(ExitCode::SUCCESS) };
     let model = config.cost_model.as_deref().map(str::parse::<CostModel>).transpose().context("--cost-model")?;
-    let delays = model.map(|model| -> Arc<dyn SubmissionDelays> { Arc::new(ModelledCosts::new(model)) });
+    let delays = model.map(|model| -> Arc<dyn SubmissionDelays> { Arc::new(CostModelDelays::new(model)) });
     arguments.serve(config, delays).await
 }

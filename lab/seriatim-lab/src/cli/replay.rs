@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::block;
-use crate::replay::{BlockReplay, ReplayOrder, replay};
+use crate::replay::{BlockReplayResult, ReplayOrder, replay};
 use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
 use ::bench::report::{GraphShape, Report};
 use anyhow::Context as _;
 use client::{Access, Client, Context};
-use launcher::{LocalCluster, LocalOptions, healthy_validators};
+use launcher::{LocalCluster, LocalClusterOptions, count_healthy_validators};
 
 use seriatim::cli::demo::per_node_clients;
 use seriatim::cli::endpoints::TlsArgs;
@@ -43,7 +43,7 @@ pub(crate) struct ReplayArguments {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Nodes of a running cluster, separated by commas
-    #[arg(long, alias = "endpoint", value_parser = parsers::address, value_delimiter = ',')]
+    #[arg(long, alias = "endpoint", value_parser = parsers::parse_address, value_delimiter = ',')]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls: TlsArgs,
@@ -61,10 +61,10 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
     let block = block::parse(&bytes)?;
     let cluster = if arguments.endpoints.is_empty() {
         eprintln!("Starting 3 nodes and 2 validators");
-        let options = LocalOptions {
-            nodes: 3,
-            validators: 2,
-            provers: 0,
+        let options = LocalClusterOptions {
+            node_count: 3,
+            validator_count: 2,
+            prover_count: 0,
             name: "replay".to_owned(),
             prefers_default_ports: false,
             directory: None,
@@ -80,13 +80,13 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
     };
     let orders = [
         ("replay in block order", ReplayOrder::Block),
-        ("replay shuffled", ReplayOrder::Shuffled { clients: arguments.clients, seed: arguments.seed }),
+        ("replay shuffled", ReplayOrder::Shuffled { client_count: arguments.clients, seed: arguments.seed }),
     ];
     let overall_meter = Arc::new(Meter::default());
     let mut runs = Vec::new();
     for (name, order) in orders {
         let report = replay_in_order(&block, name, order, &access, &overall_meter).await?;
-        output::print_run(&report, arguments.json);
+        output::print_run_report(&report, arguments.json);
         runs.push(report);
     }
     if let Some(cluster) = cluster {
@@ -106,7 +106,7 @@ async fn replay_in_order(
 ) -> anyhow::Result<Report> {
     let clients = match order {
         ReplayOrder::Block => 1,
-        ReplayOrder::Shuffled { clients, .. } => clients.max(1),
+        ReplayOrder::Shuffled { client_count: clients, .. } => clients.max(1),
     };
     let connect = || nodes.client().validity(TRANSACTION_VALIDITY).connect();
     let connections: Vec<Client> = (0..clients).map(|_| connect()).collect::<Result<_, _>>()?;
@@ -120,21 +120,21 @@ async fn replay_in_order(
     })?;
     let meter = Arc::new(Meter::with_parent(overall_meter));
     let display_task = tokio::spawn(view::draw(nodes.clone(), Arc::clone(&meter), None));
-    let replayed: BlockReplay = replay(&connections, &plan, order, &meter).await;
+    let replayed: BlockReplayResult = replay(&connections, &plan, order, &meter).await;
     display_task.abort();
     let mut report = Report { workload: name.to_owned(), quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
     meter.fill_report(&mut report, replayed.elapsed.as_secs_f64());
-    report.validators = healthy_validators(nodes).await;
+    report.validators = count_healthy_validators(nodes).await;
     let shape: GraphShape = plan.shape.clone();
     let expected_count = shape.ledger_transactions + shape.funding_transactions;
-    if replayed.acknowledged.len() != expected_count {
-        let committed_count = replayed.acknowledged.len();
+    if replayed.committed_ids.len() != expected_count {
+        let committed_count = replayed.committed_ids.len();
         report.problems.push(format!("{committed_count} of {expected_count} transactions committed"));
     }
     report.problems.extend(replayed.problems.iter().take(20).cloned());
     report.graph = Some(shape);
     let supply = [(plan.asset, plan.supply)];
-    let expected = ExpectedState { acknowledged: &replayed.acknowledged, supply: &supply };
-    audit(&per_node_clients(nodes)?, &expected, &progress::audit(), &mut report).await;
+    let expected = ExpectedState { acknowledged_transactions: &replayed.committed_ids, supply: &supply };
+    audit(&per_node_clients(nodes)?, &expected, &progress::audit_callback(), &mut report).await;
     Ok(report)
 }

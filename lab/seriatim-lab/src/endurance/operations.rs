@@ -19,7 +19,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Maintenance {
+pub(crate) enum MaintenanceOperation {
     NodeRestart,
     NodeReplacement,
     Backup,
@@ -29,18 +29,18 @@ pub(crate) enum Maintenance {
 
 /// The start time of each maintenance operation, as a percentage of the run's duration. Pruning deletes data only after
 /// the retention period, which is a fifth of the run.
-const SCHEDULE: [(u32, Maintenance); 5] = [
-    (10, Maintenance::NodeRestart),
-    (20, Maintenance::NodeReplacement),
-    (35, Maintenance::Backup),
-    (45, Maintenance::Pruning),
-    (85, Maintenance::ProverRestart),
+const MAINTENANCE_SCHEDULE: [(u32, MaintenanceOperation); 5] = [
+    (10, MaintenanceOperation::NodeRestart),
+    (20, MaintenanceOperation::NodeReplacement),
+    (35, MaintenanceOperation::Backup),
+    (45, MaintenanceOperation::Pruning),
+    (85, MaintenanceOperation::ProverRestart),
 ];
 
 /// The timing of one maintenance operation, from its start until the cluster had fully recovered.
 #[derive(Debug, Serialize)]
-pub(super) struct MaintenanceTime {
-    pub(super) what: Maintenance,
+pub(super) struct MaintenanceTiming {
+    pub(super) what: MaintenanceOperation,
     /// The operation's start time, in seconds since the measurement began.
     pub(super) at: f64,
     pub(super) seconds: f64,
@@ -49,35 +49,35 @@ pub(super) struct MaintenanceTime {
 }
 
 /// Returns the size of a node's ledger database in bytes, excluding the Raft log and the snapshot directory.
-pub(super) fn ledger_bytes(cluster: &LocalCluster, position: usize) -> u64 {
-    let entries = std::fs::read_dir(cluster.directory().join(format!("node-{}/ledger", position + 1)))
+pub(super) fn ledger_bytes(cluster: &LocalCluster, node_index: usize) -> u64 {
+    let entries = std::fs::read_dir(cluster.directory().join(format!("node-{}/ledger", node_index + 1)))
         .into_iter()
         .flatten()
         .flatten();
     entries.filter(|entry| entry.file_name() != "snapshots").map(|entry| disk_bytes(&entry.path())).sum()
 }
 
-pub(super) async fn perform(
+pub(super) async fn run_scheduled_maintenance(
     cluster: &mut LocalCluster,
     plan: &EndurancePlan,
     started_at: Instant,
     processes: &watch::Sender<Vec<MonitoredProcess>>,
-    completed_operations: &mut Vec<MaintenanceTime>,
+    completed_operations: &mut Vec<MaintenanceTiming>,
 ) -> anyhow::Result<()> {
     for (percent, operation) in
-        SCHEDULE.into_iter().filter(|(_, operation)| !plan.skipped_operations.contains(operation))
+        MAINTENANCE_SCHEDULE.into_iter().filter(|(_, operation)| !plan.skipped_operations.contains(operation))
     {
         sleep_until(started_at + plan.duration * percent / 100).await;
         let at = started_at.elapsed().as_secs_f64();
         let bytes = operation.perform(cluster, plan, processes).await.context(operation.name())?;
         let seconds = started_at.elapsed().as_secs_f64() - at;
         eprintln!("{} at {at:.0} s took {seconds:.1} s", operation.name());
-        completed_operations.push(MaintenanceTime { what: operation, at, seconds, bytes });
+        completed_operations.push(MaintenanceTiming { what: operation, at, seconds, bytes });
     }
     Ok(())
 }
 
-impl Maintenance {
+impl MaintenanceOperation {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::NodeRestart => "Restart of a node",
@@ -103,8 +103,8 @@ impl Maintenance {
                 processes.send_replace(cluster.monitored_processes());
                 // Wait twice: for the entries that the node missed while it was down, then for those committed while it
                 // started.
-                await_applied(cluster).await?;
-                await_applied(cluster).await?;
+                await_nodes_caught_up(cluster).await?;
+                await_nodes_caught_up(cluster).await?;
             }
             Self::NodeReplacement => {
                 cluster.kill_node(follower).await;
@@ -117,7 +117,7 @@ impl Maintenance {
             }
             Self::Backup => {
                 // Wait for all nodes to catch up, because a backup cannot be taken from a lagging node.
-                await_applied(cluster).await?;
+                await_nodes_caught_up(cluster).await?;
                 let repository = cluster.directory().join("backups");
                 run_cli(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
                 return Ok(disk_bytes(&repository));
@@ -138,7 +138,7 @@ impl Maintenance {
 }
 
 async fn run_cli(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(launcher::binaries::product_path()?);
+    let mut command = Command::new(launcher::binaries::seriatim_binary_path()?);
     let output =
         command.args(arguments).args(["--endpoint", endpoints]).env_clear().kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
@@ -150,7 +150,7 @@ async fn take_leader_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await else { return Ok(()) };
     let status = async || cluster.status().await.swap_remove(leader).status;
     let goal = status().await.map_or(0, |status| status.applied_index);
-    await_goal("the leader's snapshot", goal, async || {
+    poll_until_at_least("the leader's snapshot", goal, async || {
         let reached = status().await?.snapshot_index;
         // repeat the request, because it has no effect while an older snapshot is being taken
         if reached < goal {
@@ -163,7 +163,7 @@ async fn take_leader_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 /// Polls `read` until its value reaches `goal`. Fails if the value does not increase for `STALL_TIMEOUT`.
-async fn await_goal(description: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
+async fn poll_until_at_least(description: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
     let (mut reached, mut last_progress) = (None, Instant::now());
     while reached < Some(goal) {
         ensure!(
@@ -181,16 +181,16 @@ async fn await_goal(description: &str, goal: u64, read: impl AsyncFn() -> Option
 }
 
 /// Waits until every node reaches the highest log index that any node has applied so far.
-async fn await_applied(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn await_nodes_caught_up(cluster: &LocalCluster) -> anyhow::Result<()> {
     let indexes = async || cluster.status().await.into_iter().map(|view| Some(view.status?.applied_index));
     let goal = indexes().await.flatten().max().context("no node responds")?;
-    await_goal("a node's log", goal, async || indexes().await.min()?).await
+    poll_until_at_least("a node's log", goal, async || indexes().await.min()?).await
 }
 
 /// Waits until the newest batch is attested. Returns the ledger's transaction count at the end of that batch.
 pub(super) async fn await_proofs(client: &Client) -> anyhow::Result<u64> {
     let head = client.position(Consistency::Linearizable).await?;
-    await_goal("the prover", head.batch, async || {
+    poll_until_at_least("the prover", head.batch, async || {
         Some(client.proof_status(Consistency::Local).await.ok()?.attested_batch)
     })
     .await?;
@@ -200,7 +200,7 @@ pub(super) async fn await_proofs(client: &Client) -> anyhow::Result<u64> {
 /// Checks that every batch is proved and that all nodes report the same head. Returns the number of transactions.
 pub(super) async fn check_final_state(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let transactions = await_proofs(&cluster.client()?).await?;
-    await_applied(cluster).await?;
+    await_nodes_caught_up(cluster).await?;
     let mut heads: Vec<_> = cluster.status().await.into_iter().map(|view| Some(view.status?.head)).collect();
     heads.dedup();
     ensure!(matches!(heads.as_slice(), [Some(_)]), "the nodes report different heads");

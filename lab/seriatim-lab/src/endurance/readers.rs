@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep_until};
 const READS_IN_FLIGHT_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ReaderPlan {
+pub(crate) struct ReadLoadOptions {
     /// How long the load runs with readers. Zero skips this phase.
     pub(crate) duration: Duration,
-    pub(crate) subscribers: usize,
+    pub(crate) subscriber_count: usize,
     pub(crate) reads_per_second: u32,
 }
 
@@ -36,33 +36,34 @@ pub(super) struct ReaderReport {
 }
 
 /// The running subscriber and reader tasks. A task exits only if it fails.
-pub(super) struct Readers {
+pub(super) struct ReaderTasks {
     tasks: JoinSet<anyhow::Result<()>>,
-    subscribers: usize,
-    updates: Arc<AtomicU64>,
-    reads: Arc<AtomicU64>,
+    subscriber_count: usize,
+    update_count: Arc<AtomicU64>,
+    read_count: Arc<AtomicU64>,
 }
 
-impl Readers {
+impl ReaderTasks {
     /// Starts the subscriber and reader tasks. Each subscriber watches one of `parties`, and each read looks up a
     /// random transaction from `history`.
     pub(super) async fn start(
-        plan: ReaderPlan,
+        plan: ReadLoadOptions,
         clients: Vec<Client>,
         parties: &[Party],
         history: Vec<TransactionId>,
     ) -> anyhow::Result<Self> {
         let mut readers = Self {
             tasks: JoinSet::new(),
-            subscribers: plan.subscribers,
-            updates: Arc::default(),
-            reads: Arc::default(),
+            subscriber_count: plan.subscriber_count,
+            update_count: Arc::default(),
+            read_count: Arc::default(),
         };
-        for (number, client) in (0..plan.subscribers).zip(clients.iter().cycle()) {
+        for (number, client) in (0..plan.subscriber_count).zip(clients.iter().cycle()) {
             // Spread the subscribers evenly over the parties. Adjacent parties trade one after another, so watching
             // them would deliver the updates in bursts.
-            let watch = Watch { parties: vec![parties[number * parties.len() / plan.subscribers]], ..Watch::default() };
-            let (mut updates, count) = (client.updates(&watch).await?, Arc::clone(&readers.updates));
+            let watch =
+                Watch { parties: vec![parties[number * parties.len() / plan.subscriber_count]], ..Watch::default() };
+            let (mut updates, count) = (client.updates(&watch).await?, Arc::clone(&readers.update_count));
             readers.tasks.spawn(async move {
                 while let Some(update) = updates.try_next().await.context("a subscription failed")? {
                     count.fetch_add(u64::from(update.created.len() + update.proposals.len() > 0), Ordering::Relaxed);
@@ -71,15 +72,15 @@ impl Readers {
             });
         }
         if let Some(interval) = Duration::from_secs(1).checked_div(plan.reads_per_second) {
-            readers.tasks.spawn(read_history(clients, history, interval, Arc::clone(&readers.reads)));
+            readers.tasks.spawn(read_history(clients, history, interval, Arc::clone(&readers.read_count)));
         }
         Ok(readers)
     }
 
     pub(super) fn stop(mut self, latency_ms: Vec<Latency>) -> anyhow::Result<ReaderReport> {
         self.tasks.try_join_next().transpose()?.transpose()?;
-        let [updates, reads] = [self.updates, self.reads].map(|count| count.load(Ordering::Relaxed));
-        Ok(ReaderReport { subscribers: self.subscribers, updates, reads, latency_ms })
+        let [updates, reads] = [self.update_count, self.read_count].map(|count| count.load(Ordering::Relaxed));
+        Ok(ReaderReport { subscribers: self.subscriber_count, updates, reads, latency_ms })
     }
 }
 

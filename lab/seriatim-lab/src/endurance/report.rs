@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bench::html::{Chart, ChartLine, Page};
+use bench::html::{Chart, ChartLine, HtmlPage};
 use bench::report::{Latency, u64_to_f64};
 use serde::Serialize;
 
-use super::operations::{Maintenance, MaintenanceTime};
+use super::operations::{MaintenanceOperation, MaintenanceTiming};
 use super::readers::ReaderReport;
 
 const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
@@ -26,7 +26,7 @@ pub(crate) struct EnduranceReport {
     pub(super) proved_transactions: u64,
     pub(super) longest_pause_seconds: f64,
     pub(super) longest_pause_at: f64,
-    pub(super) operations: Vec<MaintenanceTime>,
+    pub(super) operations: Vec<MaintenanceTiming>,
     pub(super) bars: Vec<EnduranceTarget>,
     pub(crate) problems: Vec<String>,
     pub(super) period_seconds: u64,
@@ -60,7 +60,7 @@ fn megabytes(bytes: u64) -> f64 {
 }
 
 /// Returns the peak memory use in the last third of a run, divided by the peak in the first third.
-fn memory_growth(samples: &[ResourceSample]) -> Option<f64> {
+fn memory_growth_ratio(samples: &[ResourceSample]) -> Option<f64> {
     let peak = |part: &[ResourceSample]| part.iter().map(|sample| sample.memory_bytes).max().map(u64_to_f64);
     let third = samples.len() / 3;
     Some(peak(&samples[samples.len() - third..])? / peak(&samples[..third])?)
@@ -74,7 +74,9 @@ impl EnduranceReport {
             let [from, until] = [period, period + 1].map(|period| u64_to_f64(period * self.period_seconds));
             let mut overlapping =
                 self.operations.iter().filter(|timing| timing.at < until && from < timing.at + timing.seconds);
-            overlapping.any(|timing| matches!(timing.what, Maintenance::NodeReplacement | Maintenance::Backup))
+            overlapping.any(|timing| {
+                matches!(timing.what, MaintenanceOperation::NodeReplacement | MaintenanceOperation::Backup)
+            })
         };
         let periods = (0..).zip(&self.latency_ms).filter(|(period, _)| has_transfer(*period) == during_transfer);
         periods.map(|(_, latency)| latency.p99).reduce(f64::max)
@@ -85,7 +87,7 @@ impl EnduranceReport {
         let operation = |what| self.operations.iter().find(|timing| timing.what == what);
         let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);
         let catch_up_rate =
-            operation(Maintenance::NodeReplacement).map(|timing| megabytes(timing.bytes) / timing.seconds);
+            operation(MaintenanceOperation::NodeReplacement).map(|timing| megabytes(timing.bytes) / timing.seconds);
         let at_most = |limit: f64, what, measured: Option<f64>| EnduranceTarget {
             what,
             measured,
@@ -101,17 +103,17 @@ impl EnduranceReport {
             at_most(
                 1.25,
                 "largest growth of a process's memory, last third against first (at most 1.25)",
-                self.resources.values().filter_map(|samples| memory_growth(samples)).reduce(f64::max),
+                self.resources.values().filter_map(|samples| memory_growth_ratio(samples)).reduce(f64::max),
             ),
             at_most(
                 10.0,
                 "restart of a node, in seconds (at most 10)",
-                operation(Maintenance::NodeRestart).map(|timing| timing.seconds),
+                operation(MaintenanceOperation::NodeRestart).map(|timing| timing.seconds),
             ),
             at_most(
                 10.0,
                 "restart of the prover, in seconds (at most 10)",
-                operation(Maintenance::ProverRestart).map(|timing| timing.seconds),
+                operation(MaintenanceOperation::ProverRestart).map(|timing| timing.seconds),
             ),
             EnduranceTarget {
                 what: "a new node catches up, in MB/s (at least 100)",
@@ -180,7 +182,8 @@ impl EnduranceReport {
     }
 
     pub(crate) fn to_html(&self) -> String {
-        let mut page = Page::new("bench endurance", "three nodes, a validator, a prover and the load on one machine");
+        let mut page =
+            HtmlPage::new("bench endurance", "three nodes, a validator, a prover and the load on one machine");
         let (passed, met) = (self.problems.is_empty(), self.bars.iter().filter(|target| target.met).count());
         let verdict = if passed {
             "Every batch is proved, and the nodes agree."
@@ -202,7 +205,7 @@ impl EnduranceReport {
             )
         };
         let resource = |title, value: fn(&ResourceSample) -> u64| {
-            Chart::new(title, TIME_AXIS_LABEL, "MB").lines(self.resources.iter().map(|(name, samples)| {
+            Chart::new(title, TIME_AXIS_LABEL, "MB").with_lines(self.resources.iter().map(|(name, samples)| {
                 ChartLine::new(
                     name,
                     samples.iter().map(|sample| (sample.seconds / 60.0, megabytes(value(sample)))).collect(),
@@ -213,13 +216,13 @@ impl EnduranceReport {
             .zip(&self.settlements_by_second)
             .map(|(second, count)| (u64_to_f64(second) / 60.0, u64_to_f64(*count)));
         page.add_charts(&[
-            Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms").logarithmic().lines([
+            Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms").with_log_scale().with_lines([
                 latency("p50", |it| it.p50),
                 latency("p99", |it| it.p99),
                 latency("longest", |it| it.max),
             ]),
             Chart::new("Throughput", TIME_AXIS_LABEL, "per second")
-                .line(ChartLine::new("settlements", settled.collect())),
+                .with_line(ChartLine::new("settlements", settled.collect())),
             resource("Memory", |sample| sample.memory_bytes),
             resource("Disk", |sample| sample.disk_bytes),
         ]);
@@ -232,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn high_latency_memory_growth_or_a_missing_measurement_misses_a_target() {
+    fn a_target_is_missed_on_high_latency_memory_growth_or_a_missing_measurement() {
         let met = |p99: [f64; 3], memory: [u64; 3]| {
             let samples = memory.map(|memory_bytes| ResourceSample { seconds: 0.0, memory_bytes, disk_bytes: 0 });
             let latency_ms = p99.map(|p99| Latency { p99, ..Latency::default() }).to_vec();
@@ -240,7 +243,12 @@ mod tests {
                 latency_ms,
                 period_seconds: 60,
                 control_latency_ms: Some(Latency { p99: 10.0, ..Latency::default() }),
-                operations: vec![MaintenanceTime { what: Maintenance::Backup, at: 60.0, seconds: 60.0, bytes: 1 }],
+                operations: vec![MaintenanceTiming {
+                    what: MaintenanceOperation::Backup,
+                    at: 60.0,
+                    seconds: 60.0,
+                    bytes: 1,
+                }],
                 resources: [("node".to_owned(), samples.to_vec())].into(),
                 ..Default::default()
             };

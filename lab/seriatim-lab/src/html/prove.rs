@@ -1,7 +1,7 @@
 //! The HTML report of the proving benchmark.
 
-use crate::prove::{MemoryFit, ProveReport, ProveRow, ProvingMode};
-use bench::html::{Chart, ChartLine, Page};
+use crate::prove::{MemoryUseFit, ProveReport, ProvingMeasurement, ProvingMode};
+use bench::html::{Chart, ChartLine, HtmlPage};
 
 const MODES: [ProvingMode; 5] = [
     ProvingMode::FreshSolver,
@@ -13,14 +13,14 @@ const MODES: [ProvingMode; 5] = [
 
 /// Renders the proving benchmark's report as HTML.
 #[must_use]
-pub fn prove_page(report: &ProveReport) -> String {
-    let mut page = Page::new(report.workload, &format!("{}; single-thread CPU time", report.solver));
-    let verdict = if report.passed() {
+pub fn render_prove_report(report: &ProveReport) -> String {
+    let mut page = HtmlPage::new(report.workload, &format!("{}; single-thread CPU time", report.solver));
+    let verdict = if report.has_passed() {
         "All valid evidence was proved, and no invalid evidence was."
     } else {
         "Valid evidence was not proved, or an injected violation was missed; see the report."
     };
-    page.add_verdict(report.passed(), verdict);
+    page.add_verdict(report.has_passed(), verdict);
     let mut facts = vec![("Transactions proved", report.transactions.to_string())];
     for fit in &report.fits {
         let text = format!(
@@ -71,7 +71,7 @@ pub fn prove_page(report: &ProveReport) -> String {
 
 /// Describes how memory use grows with the number of transactions, for HTML and terminal output.
 #[must_use]
-pub fn memory_growth(fit: &MemoryFit) -> String {
+pub fn memory_growth(fit: &MemoryUseFit) -> String {
     format!(
         "{:.0} bytes per transaction plus a fixed {:.0} MiB; the measurements lie within {:.0} % of that line",
         fit.bytes_per_transaction, fit.constant_mib, fit.largest_deviation_percent
@@ -94,7 +94,7 @@ pub const COLUMNS: [&str; 10] = [
 
 /// Formats one measurement as table cells, in the order of `COLUMNS`.
 #[must_use]
-pub fn cells(row: &ProveRow) -> [String; 10] {
+pub fn cells(row: &ProvingMeasurement) -> [String; 10] {
     let lookups = row.pattern_hits + row.pattern_misses;
     let percent = |value: f64| if lookups == 0 { String::new() } else { format!("{value:.2} %") };
     let measured = if row.transactions < row.size { format!(" (first {})", row.transactions) } else { String::new() };
@@ -117,29 +117,31 @@ fn percentage(part: u64, total: u64) -> f64 {
 }
 
 fn charts(report: &ProveReport) -> [Chart; 3] {
-    let size = |row: &ProveRow| bench::report::usize_to_f64(row.size);
-    let is_in_size_sweep = |row: &&ProveRow| row.workload == "mixed" && row.contention_percent == 5 && row.depth == 1;
-    let by_size = |value: &dyn Fn(&ProveRow) -> f64| {
+    let size = |row: &ProvingMeasurement| bench::report::usize_to_f64(row.size);
+    let is_in_size_sweep =
+        |row: &&ProvingMeasurement| row.workload == "mixed" && row.contention_percent == 5 && row.depth == 1;
+    let by_size = |value: &dyn Fn(&ProvingMeasurement) -> f64| {
         MODES.map(|proving_mode| {
             let rows = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == proving_mode);
             // Plot the logarithm of the size, so that the x axis has one tick per power of ten.
             ChartLine::new(proving_mode.name(), rows.map(|row| (size(row).log10(), value(row))).collect())
         })
     };
-    let per_transaction =
-        |row: &ProveRow| row.seconds * 1e6 / bench::report::u64_to_f64(u64::try_from(row.transactions).unwrap_or(1));
+    let per_transaction = |row: &ProvingMeasurement| {
+        row.seconds * 1e6 / bench::report::u64_to_f64(u64::try_from(row.transactions).unwrap_or(1))
+    };
 
     let time = Chart::new("Time per transaction by size", "transactions, powers of ten", "µs per transaction")
-        .logarithmic()
-        .lines(by_size(&per_transaction));
+        .with_log_scale()
+        .with_lines(by_size(&per_transaction));
     let warm = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == ProvingMode::WarmCache);
     let points = warm.map(|row| (size(row).log10(), row.resident_mib)).collect();
     let memory = Chart::new("Resident memory by size", "transactions, powers of ten", "MiB")
-        .logarithmic()
-        .line(ChartLine::new("evidence, replay and prover", points));
+        .with_log_scale()
+        .with_line(ChartLine::new("evidence, replay and prover", points));
     let contention = MODES.map(|proving_mode| {
         let rows = report.rows.iter().filter(|row| row.workload == "mixed" && row.depth == 1 && row.size == 10_000);
-        let point = |row: &ProveRow| {
+        let point = |row: &ProvingMeasurement| {
             let percent = bench::report::usize_to_f64(row.contention_percent);
             (percent, row.transactions_per_second)
         };
@@ -152,7 +154,7 @@ fn charts(report: &ProveReport) -> [Chart; 3] {
         "transactions that lose a race, %",
         "transactions per second",
     )
-    .logarithmic()
-    .lines(contention);
+    .with_log_scale()
+    .with_lines(contention);
     [time, memory, contention]
 }

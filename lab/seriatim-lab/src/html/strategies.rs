@@ -1,8 +1,8 @@
 //! The HTML report of the contention strategy benchmark.
 
 use crate::strategies::load::ScenarioResult;
-use crate::strategies::report::{Curve, ExpectedRelation, FigureRow, StrategiesReport, caption};
-use bench::html::{Chart, ChartLine, Page};
+use crate::strategies::report::{Curve, ExpectedRelation, FigureRow, StrategiesReport, display_name};
+use bench::html::{Chart, ChartLine, HtmlPage};
 use bench::report::u64_to_f64;
 
 /// The column names of the table that compares measured and predicted values, for HTML and terminal output.
@@ -10,12 +10,12 @@ pub const STRATEGY_COLUMNS: [&str; 6] = ["strategy", "figure", "model", "measure
 
 /// Renders the strategy benchmark's report as HTML.
 #[must_use]
-pub fn strategies_page(report: &StrategiesReport) -> String {
+pub fn render_strategies_report(report: &StrategiesReport) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let title = format!("{}, {}", report.workload, report.mode);
-    let mut page = Page::new(&title, &settings.join(", "));
-    page.add_verdict(report.failing_rows().count() == 0, &figures_verdict(report));
-    page.add_verdict(report.passed(), state_verdict(report));
+    let mut page = HtmlPage::new(&title, &settings.join(", "));
+    page.add_verdict(report.failing_rows().count() == 0, &describe_target_results(report));
+    page.add_verdict(report.has_passed(), describe_audit_result(report));
     let remarks: Vec<(&str, String)> = report.remarks.iter().map(|remark| ("Remark", remark.clone())).collect();
     let problems = report.audit.problems.iter().map(|problem| ("Problem", problem.clone()));
     page.add_summary_table(&remarks.into_iter().chain(problems).collect::<Vec<_>>());
@@ -41,7 +41,7 @@ fn figure_rows(report: &StrategiesReport) -> Vec<Vec<String>> {
     rows
 }
 
-fn figures_verdict(report: &StrategiesReport) -> String {
+fn describe_target_results(report: &StrategiesReport) -> String {
     let target_count = report.rows.iter().filter(|row| row.wanted != ExpectedRelation::Beside).count();
     match report.failing_rows().count() {
         0 => format!("All {target_count} figures that have a target meet it."),
@@ -49,7 +49,7 @@ fn figures_verdict(report: &StrategiesReport) -> String {
     }
 }
 
-fn state_verdict(report: &StrategiesReport) -> &'static str {
+fn describe_audit_result(report: &StrategiesReport) -> &'static str {
     match (report.audit.audit_skipped, report.audit.has_passed()) {
         (true, true) => "The final state was not audited.",
         (true, false) => "The run failed; see the problems listed.",
@@ -77,7 +77,7 @@ pub fn row_cells(row: &FigureRow) -> [String; 6] {
     };
     [
         row.strategy.clone(),
-        caption(&row.figure).to_owned(),
+        display_name(&row.figure).to_owned(),
         model,
         value(row.measured),
         ratio.map_or_else(String::new, |ratio| format!("{ratio:.3}")),
@@ -130,12 +130,12 @@ fn run_cells(run: &ScenarioResult) -> Vec<String> {
 }
 
 fn charts(report: &StrategiesReport) -> Vec<Chart> {
-    let mut charts = vec![latency_by_rate(report)];
+    let mut charts = vec![latency_by_throughput_chart(report)];
     charts.extend(report.curves.iter().map(curve_chart));
     let mut unspent = Chart::new("Unspent positions of the hot parties", "time, s", "positions");
     for run in POOLING_STRATEGIES.iter().filter_map(|kind| run_with_most_positions(report, kind)) {
         let points = run.live_positions.iter().map(|(at, unspent)| (*at, u64_to_f64(*unspent)));
-        unspent = unspent.line(ChartLine::new(run.scenario.clone(), points.collect()));
+        unspent = unspent.with_line(ChartLine::new(run.scenario.clone(), points.collect()));
     }
     charts.push(unspent);
     charts
@@ -151,7 +151,7 @@ fn run_with_most_positions<'a>(report: &'a StrategiesReport, kind: &str) -> Opti
     runs.filter(|run| peak_positions(run).is_some()).max_by_key(|run| peak_positions(run))
 }
 
-fn latency_by_rate(report: &StrategiesReport) -> Chart {
+fn latency_by_throughput_chart(report: &StrategiesReport) -> Chart {
     let mut kinds: Vec<&str> = Vec::new();
     for run in &report.runs {
         let kind = run.strategy.split(':').next().unwrap_or_default();
@@ -161,10 +161,13 @@ fn latency_by_rate(report: &StrategiesReport) -> Chart {
     }
     let chart =
         Chart::new("Latency by throughput, one point per run", "settlements per second", "settlement latency p50, ms");
-    kinds.into_iter().fold(chart.logarithmic().scattered(), |chart, kind| {
+    kinds.into_iter().fold(chart.with_log_scale().into_scatter_plot(), |chart, kind| {
         let runs = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));
         let timed = runs.filter(|run| run.burst_seconds == 0.0);
-        chart.line(ChartLine::new(kind, timed.map(|run| (run.settlements_per_second, run.latency_ms.p50)).collect()))
+        chart.with_line(ChartLine::new(
+            kind,
+            timed.map(|run| (run.settlements_per_second, run.latency_ms.p50)).collect(),
+        ))
     })
 }
 
@@ -172,6 +175,6 @@ fn curve_chart(curve: &Curve) -> Chart {
     let model = curve.points.iter().filter_map(|point| point.model.map(|model| (point.at, model)));
     let measured = curve.points.iter().map(|point| (point.at, point.measured));
     Chart::new(curve.title.clone(), curve.along.clone(), curve.value.clone())
-        .line(ChartLine::new("model", model.collect()))
-        .line(ChartLine::new("measured", measured.collect()))
+        .with_line(ChartLine::new("model", model.collect()))
+        .with_line(ChartLine::new("measured", measured.collect()))
 }

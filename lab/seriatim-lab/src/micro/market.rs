@@ -23,7 +23,7 @@ pub(crate) const NOW: LogTime = LogTime::from_unix_millis(1_000_000);
 const EXPIRY: LogTime = LogTime::from_unix_millis(2_000_000);
 
 /// Returns the identity of the ledger that the microbenchmarks use.
-pub(crate) fn identity() -> LedgerIdentity {
+pub(crate) fn ledger_identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("micro"), group: 0 }
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn validator_key() -> SigningKey {
 
 /// Returns the [`TransactionBuilder`] context for a transaction with the given nonce.
 pub(crate) fn context(nonce: u64) -> Context {
-    Context { identity: identity(), limits: Limits::V1, valid_until: EXPIRY, nonce }
+    Context { identity: ledger_identity(), limits: Limits::V1, valid_until: EXPIRY, nonce }
 }
 
 /// Prepares and signs a transaction.
@@ -67,21 +67,21 @@ pub(crate) fn certified_bundle_from_bytes<B: AsRef<[u8]>>(
 }
 
 /// Signed two-party settlement transactions, together with a ledger state that already contains their proposals.
-pub(crate) struct MicroMarket {
+pub(crate) struct SettlementFixture {
     /// The settling transactions, one for each pair of parties.
     pub(crate) settlements: Vec<SignedTransaction>,
     /// The unspent outputs before the settlements are applied.
-    pub(crate) state: MemoryView,
+    pub(crate) state: MemoryLedgerView,
 }
 
-impl MicroMarket {
+impl SettlementFixture {
     pub(crate) fn new(pairs: u64) -> Self {
-        let mut market = Self { settlements: Vec::new(), state: MemoryView::default() };
-        (0..pairs).for_each(|pair| market.add_pair(pair));
+        let mut market = Self { settlements: Vec::new(), state: MemoryLedgerView::default() };
+        (0..pairs).for_each(|pair| market.add_trading_pair(pair));
         market
     }
 
-    fn add_pair(&mut self, pair: u64) {
+    fn add_trading_pair(&mut self, pair: u64) {
         let keys = [derive_party_key(pair, "alice"), derive_party_key(pair, "bob")];
         let assets = keys.clone().map(|key| AssetType { issuer: key.party(), symbol: "X".parse().expect("a letter") });
         let [cash, bond] = [0, 1].map(|side: usize| {
@@ -126,22 +126,22 @@ pub(crate) fn admit_bundle(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
 
 /// An in-memory view of the ledger that contains only unspent outputs.
 #[derive(Default)]
-pub(crate) struct MemoryView {
-    unspent: HashMap<OutputId, Place>,
+pub(crate) struct MemoryLedgerView {
+    unspent_outputs: HashMap<OutputId, Place>,
 }
 
-impl MemoryView {
+impl MemoryLedgerView {
     /// Adds the outputs of a transaction, and returns them.
     fn add_outputs(&mut self, transaction: &SignedTransaction) -> Vec<LiveOutput> {
         let created = expected_outputs(&transaction.id(), &decode_signed(transaction).transaction().body);
-        self.unspent.extend(created.iter().map(|output| (output.id, output.place)));
+        self.unspent_outputs.extend(created.iter().map(|output| (output.id, output.place)));
         created
     }
 }
 
-impl LedgerView for MemoryView {
+impl LedgerView for MemoryLedgerView {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.unspent.get(id).copied())
+        Ok(self.unspent_outputs.get(id).copied())
     }
 
     fn spender(&self, _: &OutputId, _: &Origin) -> Result<Option<TransactionId>, ViewFault> {

@@ -6,7 +6,9 @@ mod generator;
 
 use std::time::Duration;
 
-use crate::prove::{BlockResults, ProveReport, ProveRow, ProveWorkload, ProvingMode, memory_fit, time_fit};
+use crate::prove::{
+    BlockResults, ProveReport, ProveWorkload, ProvingMeasurement, ProvingMode, fit_memory_use, fit_proving_time,
+};
 use bench::report::u64_to_f64;
 use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
@@ -30,8 +32,8 @@ const MEASUREMENT_TIME_MIN: Duration = Duration::from_millis(60);
 const REPETITIONS_MAX: u32 = 5_000;
 /// The number of chunks to prove in [`ProvingMode::FreshSolver`] mode. Without a cache, more chunks would take minutes
 /// and give the same result.
-const FRESH_SOLVER_CHUNKS: usize = 5;
-const ONE_SOLVER_CHUNKS: usize = 5;
+const FRESH_SOLVER_CHUNKS_MAX: usize = 5;
+const REUSED_SOLVER_CHUNKS_MAX: usize = 5;
 
 /// Selects the inputs and modes of the proving benchmark.
 #[derive(Debug, Clone)]
@@ -55,9 +57,9 @@ pub struct ProveCase {
     /// The percentage of transactions that are rejected because their input is already spent.
     pub contention_percent: usize,
     /// The length of each chain of dependent transactions. A length of 1 generates no chains.
-    pub depth: usize,
+    pub chain_length: usize,
     /// The number of transactions to generate.
-    pub size: usize,
+    pub transaction_count: usize,
 }
 
 /// Runs the proving benchmark. Calls `progress` with the number of finished cases and the total number of cases.
@@ -83,9 +85,12 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
     for (done, case) in options.cases.iter().enumerate() {
         progress(done, case_count);
         let evidence = generate_evidence(case);
-        let labels =
-            RowLabels { name: case.workload.name(), contention_percent: case.contention_percent, depth: case.depth };
-        measure(&labels, &evidence, options.checker_only, &mut report);
+        let labels = RowLabels {
+            workload_name: case.workload.name(),
+            contention_percent: case.contention_percent,
+            chain_length: case.chain_length,
+        };
+        measure_proving_modes(&labels, &evidence, options.checker_only, &mut report);
     }
     if let Some(bytes) = &options.block {
         progress(options.cases.len(), case_count);
@@ -96,49 +101,52 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
         let mut totals = SolverTotals::default();
         let recorded = report.recorded.insert(recorded::measure(&options.recorded_batches, &mut totals)?);
         report.transactions += saturating::to_u64(recorded.transactions);
-        report.refuted += totals.refuted;
-        report.inconclusive += totals.inconclusive;
+        report.refuted += totals.refuted_count;
+        report.inconclusive += totals.inconclusive_count;
     }
     progress(case_count, case_count);
     for proving_mode in [ProvingMode::ColdCache, ProvingMode::WarmCache, ProvingMode::Checker] {
         let size_sweep = report.rows.iter().filter(|row| row.proving_mode == proving_mode && row.workload == "mixed");
         let size_sweep = size_sweep.filter(|row| row.contention_percent == 5 && row.depth == 1);
         let points: Vec<(f64, f64)> = size_sweep.map(|row| (count_as_f64(row.transactions), row.seconds)).collect();
-        report.fits.extend(time_fit(proving_mode, &points));
+        report.fits.extend(fit_proving_time(proving_mode, &points));
     }
     let size_sweep =
         report.rows.iter().filter(|row| row.proving_mode == ProvingMode::WarmCache && row.workload == "mixed");
     let size_sweep = size_sweep.filter(|row| row.contention_percent == 5 && row.depth == 1);
     let points: Vec<(f64, f64)> = size_sweep.map(|row| (count_as_f64(row.transactions), row.resident_mib)).collect();
-    report.memory_fit = memory_fit(&points);
+    report.memory_fit = fit_memory_use(&points);
     Ok(report)
 }
 
 /// The evidence chunks whose proving time is measured, with the checker's replay state from before those chunks.
 struct MeasuredChunks {
-    replay_before: Replay,
-    /// Chunks that are replayed after `replay_before` and before the measurement. A freshly cloned replay has no spare
+    initial_replay: Replay,
+    /// Chunks that are replayed after `initial_replay` and before the measurement. A freshly cloned replay has no spare
     /// capacity, so without them the measurement would include a reallocation, which is rare in a long-running replay.
     warm_up_chunks: Vec<Chunk>,
     chunks: Vec<Chunk>,
-    transactions: usize,
+    transaction_count: usize,
 }
 
 impl MeasuredChunks {
     /// Returns a replay positioned immediately before the first measured chunk, warmed up to resemble a long-running
     /// replay.
     fn warmed_up_replay(&self) -> Replay {
-        let mut replay = self.replay_before.clone();
+        let mut replay = self.initial_replay.clone();
         let totals = replay_chunks(&self.warm_up_chunks, &mut replay);
-        assert!(totals.refuted + totals.inconclusive == 0, "the warm-up chunks were already accepted once");
+        assert!(
+            totals.refuted_count + totals.inconclusive_count == 0,
+            "the warm-up chunks were already accepted once"
+        );
         replay
     }
 }
 
 struct RowLabels<'a> {
-    name: &'a str,
+    workload_name: &'a str,
     contention_percent: usize,
-    depth: usize,
+    chain_length: usize,
 }
 
 /// The CPU time of the current thread, which is unaffected by other work on the machine.
@@ -151,54 +159,57 @@ impl ThreadCpuTime {
         Self(Duration::try_from(now).unwrap_or_default())
     }
 
-    fn since(self, earlier: Self) -> Duration {
+    fn duration_since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 
     fn elapsed(self) -> Duration {
-        Self::now().since(self)
+        Self::now().duration_since(self)
     }
 }
 
-fn resident_mib() -> f64 {
-    bench::processes::usage(std::process::id()).map_or(0.0, |(_, bytes)| u64_to_f64(bytes) / 1024.0 / 1024.0)
+fn resident_memory_mib() -> f64 {
+    bench::processes::cpu_and_memory_usage(std::process::id())
+        .map_or(0.0, |(_, bytes)| u64_to_f64(bytes) / 1024.0 / 1024.0)
 }
 
 fn count_as_f64(count: usize) -> f64 {
     u64_to_f64(saturating::to_u64(count))
 }
 
-fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
+fn percent_proved_without_solver(solved: usize, transactions: usize) -> f64 {
     100.0 - 100.0 * count_as_f64(solved) / count_as_f64(transactions.max(1))
 }
 
 fn generate_evidence(case: &ProveCase) -> MeasuredChunks {
     let mut generator = WorkloadGenerator::new();
-    let mut replay = Replay::genesis(generator::cluster(), 0, 42);
+    let mut replay = Replay::genesis(generator::cluster_id(), 0, 42);
     // issue twice as many positions as the transactions need, so that inputs can be chosen at random
-    let issues = (case.size * 8).div_ceil(OUTPUTS_PER_ISSUANCE * TRANSACTIONS_PER_BATCH).max(1);
+    let issues = (case.transaction_count * 8).div_ceil(OUTPUTS_PER_ISSUANCE * TRANSACTIONS_PER_BATCH).max(1);
     for _ in 0..issues {
-        let issued = generator.generate_batch(TRANSACTIONS_PER_BATCH, &mut WorkloadGenerator::issue);
+        let issued = generator.generate_batch(TRANSACTIONS_PER_BATCH, &mut WorkloadGenerator::generate_issuance);
         replay_batch(&issued, &mut replay);
     }
     let replay_before = replay.clone();
-    let warm_up_chunks =
-        replay_batch(&generator.generate_batch(WARM_UP_ISSUANCES, &mut WorkloadGenerator::issue), &mut replay);
-    let (mut chunks, mut remaining) = (Vec::new(), case.size);
+    let warm_up_chunks = replay_batch(
+        &generator.generate_batch(WARM_UP_ISSUANCES, &mut WorkloadGenerator::generate_issuance),
+        &mut replay,
+    );
+    let (mut chunks, mut remaining) = (Vec::new(), case.transaction_count);
     while remaining > 0 {
         let size = remaining.min(TRANSACTIONS_PER_BATCH);
         let make = &mut |generator: &mut WorkloadGenerator| {
-            generator.next_transaction(case.workload, case.contention_percent, case.depth)
+            generator.next_transaction(case.workload, case.contention_percent, case.chain_length)
         };
         chunks.extend(replay_batch(&generator.generate_batch(size, make), &mut replay));
         remaining -= size;
     }
-    MeasuredChunks { replay_before, warm_up_chunks, chunks, transactions: case.size }
+    MeasuredChunks { initial_replay: replay_before, warm_up_chunks, chunks, transaction_count: case.transaction_count }
 }
 
 /// Splits a batch into chunks, applies them to the replay, and returns them.
-fn replay_batch(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
-    let chunks = collect::chunks(testimony, replay);
+fn replay_batch(claims: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
+    let chunks = collect::chunks(claims, replay);
     for chunk in &chunks {
         if let Err(finding) = replay.accept(chunk) {
             panic!("the generated workload is invalid: {finding}");
@@ -207,7 +218,12 @@ fn replay_batch(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
     chunks
 }
 
-fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool, report: &mut ProveReport) {
+fn measure_proving_modes(
+    labels: &RowLabels<'_>,
+    evidence: &MeasuredChunks,
+    checker_only: bool,
+    report: &mut ProveReport,
+) {
     let mut row = |proving_mode: ProvingMode,
                    chunks: &[Chunk],
                    fresh_solver_rate: Option<f64>,
@@ -225,24 +241,24 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         let seconds = time.as_secs_f64() / f64::from(repetitions);
         let transactions: usize = chunks.iter().map(|chunk| chunk.entries.len()).sum();
         report.transactions += saturating::to_u64(transactions);
-        report.refuted += totals.refuted;
-        report.inconclusive += totals.inconclusive;
+        report.refuted += totals.refuted_count;
+        report.inconclusive += totals.inconclusive_count;
         let rate = count_as_f64(transactions) / seconds.max(1e-9);
-        report.rows.push(ProveRow {
-            workload: labels.name.to_owned(),
+        report.rows.push(ProvingMeasurement {
+            workload: labels.workload_name.to_owned(),
             contention_percent: labels.contention_percent,
-            depth: labels.depth,
-            size: evidence.transactions,
+            depth: labels.chain_length,
+            size: evidence.transaction_count,
             proving_mode,
             transactions,
             seconds,
             transactions_per_second: rate,
             times_faster_than_fresh: fresh_solver_rate.map(|fresh_solver_rate| rate / fresh_solver_rate),
-            resident_mib: resident_mib(),
+            resident_mib: resident_memory_mib(),
             pattern_hits: totals.pattern_hits,
             pattern_misses: totals.pattern_misses,
             solver_checks: totals.solver_checks,
-            without_solver_percent: without_solver_percent(totals.solved_transactions, transactions),
+            without_solver_percent: percent_proved_without_solver(totals.solved_transaction_count, transactions),
         });
         rate
     };
@@ -252,8 +268,8 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         for chunk in chunks {
             // Clone the chunk to load it into the CPU cache, as in a real prover that has just read the chunk.
             let chunk = chunk.clone();
-            let (chunk_totals, elapsed) = timed(|| replay_chunks(std::slice::from_ref(&chunk), &mut replay));
-            (totals, time) = (totals.plus(chunk_totals), time + elapsed);
+            let (chunk_totals, elapsed) = measure_cpu_time(|| replay_chunks(std::slice::from_ref(&chunk), &mut replay));
+            (totals, time) = (totals.merge(chunk_totals), time + elapsed);
         }
         (totals, time)
     });
@@ -263,28 +279,31 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
     let with_cache = ProverSettings::default();
     let without_cache = ProverSettings { cache_bytes_max: 0, ..with_cache };
     let first_chunks = |count: usize| evidence.chunks.get(..count).unwrap_or(&evidence.chunks);
-    let fresh_solver_rate = row(ProvingMode::FreshSolver, first_chunks(FRESH_SOLVER_CHUNKS), None, &mut |chunks| {
-        timed(|| {
+    let fresh_solver_rate = row(ProvingMode::FreshSolver, first_chunks(FRESH_SOLVER_CHUNKS_MAX), None, &mut |chunks| {
+        measure_cpu_time(|| {
             let each =
                 chunks.iter().map(|chunk| prove_chunks(std::slice::from_ref(chunk), &mut Prover::new(without_cache)));
-            each.fold(SolverTotals::default(), SolverTotals::plus)
+            each.fold(SolverTotals::default(), SolverTotals::merge)
         })
     });
     let mut uncached_prover = Prover::new(without_cache);
-    row(ProvingMode::OneSolver, first_chunks(ONE_SOLVER_CHUNKS), Some(fresh_solver_rate), &mut |chunks| {
-        timed(|| prove_chunks(chunks, &mut uncached_prover))
-    });
+    row(
+        ProvingMode::OneSolver,
+        first_chunks(REUSED_SOLVER_CHUNKS_MAX),
+        Some(fresh_solver_rate),
+        &mut |chunks| measure_cpu_time(|| prove_chunks(chunks, &mut uncached_prover)),
+    );
     let mut caching_prover = Prover::new(with_cache);
     row(ProvingMode::ColdCache, &evidence.chunks, Some(fresh_solver_rate), &mut |chunks| {
         caching_prover = Prover::new(with_cache);
-        timed(|| prove_chunks(chunks, &mut caching_prover))
+        measure_cpu_time(|| prove_chunks(chunks, &mut caching_prover))
     });
     row(ProvingMode::WarmCache, &evidence.chunks, Some(fresh_solver_rate), &mut |chunks| {
-        timed(|| prove_chunks(chunks, &mut caching_prover))
+        measure_cpu_time(|| prove_chunks(chunks, &mut caching_prover))
     });
 }
 
-fn timed(work: impl FnOnce() -> SolverTotals) -> (SolverTotals, Duration) {
+fn measure_cpu_time(work: impl FnOnce() -> SolverTotals) -> (SolverTotals, Duration) {
     let started_at = ThreadCpuTime::now();
     let totals = work();
     (totals, started_at.elapsed())
@@ -295,32 +314,32 @@ struct SolverTotals {
     pattern_hits: u64,
     pattern_misses: u64,
     solver_checks: u64,
-    solved_transactions: usize,
-    refuted: u64,
-    inconclusive: u64,
+    solved_transaction_count: usize,
+    refuted_count: u64,
+    inconclusive_count: u64,
 }
 
 impl SolverTotals {
-    fn plus(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         Self {
             pattern_hits: self.pattern_hits + other.pattern_hits,
             pattern_misses: self.pattern_misses + other.pattern_misses,
             solver_checks: self.solver_checks + other.solver_checks,
-            solved_transactions: self.solved_transactions + other.solved_transactions,
-            refuted: self.refuted + other.refuted,
-            inconclusive: self.inconclusive + other.inconclusive,
+            solved_transaction_count: self.solved_transaction_count + other.solved_transaction_count,
+            refuted_count: self.refuted_count + other.refuted_count,
+            inconclusive_count: self.inconclusive_count + other.inconclusive_count,
         }
     }
 }
 
 fn prove_chunks(chunks: &[Chunk], prover: &mut Prover) -> SolverTotals {
     let mut totals = SolverTotals::default();
-    for batch in prover::batches(chunks) {
+    for batch in prover::group_by_batch(chunks) {
         let report = prover.solve_batch(&batch, true);
         totals.pattern_hits += report.statistics.pattern_hits;
         totals.pattern_misses += report.statistics.pattern_misses;
         totals.solver_checks += report.statistics.solver_checks;
-        totals.solved_transactions += report.solved_entries.len();
+        totals.solved_transaction_count += report.solved_transaction_indexes.len();
         count_verdict(&report.verdict, &mut totals);
     }
     totals
@@ -339,16 +358,16 @@ fn replay_chunks(chunks: &[Chunk], replay: &mut Replay) -> SolverTotals {
 fn count_verdict(verdict: &Verdict, totals: &mut SolverTotals) {
     match verdict {
         Verdict::Proved => {}
-        Verdict::Refuted(_) => totals.refuted += 1,
-        Verdict::Inconclusive(_) => totals.inconclusive += 1,
+        Verdict::Refuted(_) => totals.refuted_count += 1,
+        Verdict::Inconclusive(_) => totals.inconclusive_count += 1,
     }
 }
 
 fn measure_block(bytes: &[u8], checker_only: bool, report: &mut ProveReport) -> anyhow::Result<BlockResults> {
     let block = block::build_evidence(bytes)?;
-    let labels = RowLabels { name: "block", contention_percent: 0, depth: block.depth };
+    let labels = RowLabels { workload_name: "block", contention_percent: 0, chain_length: block.dependency_depth };
     let failures_before = report.refuted + report.inconclusive;
-    measure(&labels, &block.evidence, checker_only, report);
+    measure_proving_modes(&labels, &block.evidence, checker_only, report);
     let proved = report.refuted + report.inconclusive == failures_before;
     let mut prover = Prover::new(ProverSettings::default());
     let mut replay = block.replay_before_forgery;
@@ -363,7 +382,7 @@ fn measure_block(bytes: &[u8], checker_only: bool, report: &mut ProveReport) -> 
         Verdict::Proved | Verdict::Inconclusive(_) => false,
     };
     Ok(BlockResults {
-        transactions: block.evidence.transactions,
+        transactions: block.evidence.transaction_count,
         proved,
         planted_refuted: verdicts.iter().all(|verdict| matches!(verdict, Verdict::Refuted(_))),
         planted_named: verdicts.iter().all(names_both_spenders),

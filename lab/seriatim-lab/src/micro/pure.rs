@@ -14,7 +14,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Hash, Limits, OutputId, Sequence};
 use seams::saturating;
 
-use crate::micro::market::{MicroMarket, NOW, admit_bundle, certified_bundle, identity};
+use crate::micro::market::{NOW, SettlementFixture, admit_bundle, certified_bundle, ledger_identity};
 
 /// The batch sizes, in transactions, at which verification is measured.
 const VERIFY_BATCH_SIZES: [usize; 3] = [1, 64, 1_024];
@@ -24,14 +24,14 @@ const SETTLEMENTS_PER_BUNDLE: usize = 200;
 const INITIAL_LEAF_COUNT: u64 = 1 << 20;
 
 pub(crate) fn measure(criterion: &mut Criterion) {
-    let market = MicroMarket::new(1_024);
+    let market = SettlementFixture::new(1_024);
     measure_encoding(criterion, &market);
     measure_verification(criterion, &market);
     measure_apply(criterion, &market);
     measure_commitments(criterion);
 }
 
-fn measure_encoding(criterion: &mut Criterion, market: &MicroMarket) {
+fn measure_encoding(criterion: &mut Criterion, market: &SettlementFixture) {
     let bytes = market.settlements[0].bytes();
     let transaction = market.decoded_settlements()[0].transaction().clone();
     let mut group = criterion.benchmark_group("transaction");
@@ -41,12 +41,12 @@ fn measure_encoding(criterion: &mut Criterion, market: &MicroMarket) {
     group.finish();
 }
 
-fn measure_verification(criterion: &mut Criterion, market: &MicroMarket) {
+fn measure_verification(criterion: &mut Criterion, market: &SettlementFixture) {
     let received = market.decoded_settlements();
     let mut group = criterion.benchmark_group("verify");
     for count in VERIFY_BATCH_SIZES {
         let submissions: Vec<&[ReceivedTransaction]> = received.chunks(1).take(count).collect();
-        let check = || check_submissions(black_box(&submissions), &identity(), &Limits::V1);
+        let check = || check_submissions(black_box(&submissions), &ledger_identity(), &Limits::V1);
         assert!(check().iter().flatten().all(Result::is_ok), "the measured transactions are valid");
         group.throughput(Throughput::Elements(saturating::to_u64(count)));
         group.bench_function(format!("{count} transactions"), |bencher| bencher.iter(check));
@@ -54,7 +54,7 @@ fn measure_verification(criterion: &mut Criterion, market: &MicroMarket) {
     group.finish();
 }
 
-fn measure_apply(criterion: &mut Criterion, market: &MicroMarket) {
+fn measure_apply(criterion: &mut Criterion, market: &SettlementFixture) {
     let bundle = certified_bundle(&market.settlements[..SETTLEMENTS_PER_BUNDLE], Sequence::default(), 1);
     let admitted = admit_bundle(&bundle);
     let context = BatchContext {

@@ -17,7 +17,7 @@ use state::{EntryResult, LedgerState};
 use storage::{KvOptions, KvStore, RocksKv};
 
 use crate::micro::market::{
-    NOW, certified_bundle, certified_bundle_from_bytes, context, identity, sign, validator_key,
+    NOW, certified_bundle, certified_bundle_from_bytes, context, ledger_identity, sign, validator_key,
 };
 
 /// Number of new outputs per write.
@@ -40,22 +40,22 @@ pub(crate) fn measure(criterion: &mut Criterion) {
 /// A RocksDB-backed ledger replica for benchmarks, which applies log entries directly, without Raft.
 pub(crate) struct StoredReplica {
     state: LedgerState,
-    applied_entries: u64,
+    applied_entry_count: u64,
 }
 
 impl StoredReplica {
     pub(crate) fn new(kv: Arc<dyn KvStore>) -> Self {
-        let state = LedgerState::open(kv, identity(), Limits::V1).expect("an empty store opens");
-        let mut replica = Self { state, applied_entries: 0 };
+        let state = LedgerState::open(kv, ledger_identity(), Limits::V1).expect("an empty store opens");
+        let mut replica = Self { state, applied_entry_count: 0 };
         replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![validator_key().party()])));
         replica
     }
 
     fn apply(&mut self, payload: LogPayload) -> EntryResult {
-        self.applied_entries += 1;
+        self.applied_entry_count += 1;
         let entry = LogEntry { log_time: NOW, payload }.encode();
-        let position = Bytes::copy_from_slice(&self.applied_entries.to_le_bytes());
-        self.state.apply(&Serial, self.applied_entries, Some(&entry), position).expect("the entry is valid").result
+        let position = Bytes::copy_from_slice(&self.applied_entry_count.to_le_bytes());
+        self.state.apply(&Serial, self.applied_entry_count, Some(&entry), position).expect("the entry is valid").result
     }
 
     /// Applies a bundle of these transactions, and returns the resulting batch.
@@ -70,18 +70,18 @@ impl StoredReplica {
         let epoch = self.state.configuration().validators.epoch;
         let bundle = certified_bundle_from_bytes(transactions, self.state.head().size, epoch);
         match self.apply(LogPayload::Bundle(bundle)) {
-            EntryResult::Applied { batch: Some(batch), .. } => batch,
-            other @ (EntryResult::Applied { batch: None, .. }
-            | EntryResult::NotAdmitted(_)
-            | EntryResult::Configured { .. }
-            | EntryResult::Attested(_)
+            EntryResult::BundleApplied { batch: Some(batch), .. } => batch,
+            other @ (EntryResult::BundleApplied { batch: None, .. }
+            | EntryResult::BundleNotAdmitted(_)
+            | EntryResult::ConfigurationProcessed { .. }
+            | EntryResult::AttestationProcessed(_)
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing) => panic!("the bundle produced no batch: {other:?}"),
+            | EntryResult::NothingToReport) => panic!("the bundle produced no batch: {other:?}"),
         }
     }
 
     /// Returns the given batch as prover evidence.
-    pub(crate) fn testimony(&self, batch: u64) -> anyhow::Result<BatchClaims> {
+    pub(crate) fn batch_claims(&self, batch: u64) -> anyhow::Result<BatchClaims> {
         let record = self.state.batch(batch)?.context("there is no such batch")?;
         Ok(BatchClaims::from_record(&record)?)
     }
@@ -92,7 +92,7 @@ impl StoredReplica {
         let issuer = derive_party_key(0, "issuer");
         let asset = AssetType { issuer: issuer.party(), symbol: "X".parse().expect("a letter") };
         let issue = |number: u64| {
-            let mut builder = TransactionBuilder::new(context(self.applied_entries * OUTPUTS_PER_FLUSH + number));
+            let mut builder = TransactionBuilder::new(context(self.applied_entry_count * OUTPUTS_PER_FLUSH + number));
             for _ in 0..OUTPUTS_PER_TRANSACTION {
                 builder.issue(asset, issuer.party(), Quantity::new(1));
             }

@@ -25,12 +25,13 @@ pub(super) fn scenario(name: impl Into<String>, strategy: StrategyConfig) -> Sce
 pub(super) fn scenario_with_large_last_request(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
     let ones = saturating::to_u64(SETTLEMENT_COUNT - 1);
     let total = saturating::to_u64(Participants::initial_stock());
-    scenario(name, strategy).with_sizes(SizeDistribution::OnesThenAll { unit_requests: ones, holding: total })
+    scenario(name, strategy)
+        .with_size_distribution(SizeDistribution::OnesThenAll { unit_request_count: ones, initial_balance: total })
 }
 
 /// Returns the report rows for a burst under the `naive` strategy, in which all requests spend the same position and
 /// exactly one should commit.
-pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 3] {
+pub(super) fn naive_strategy_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 3] {
     let losers = u64_to_f64(measured.winners.values().sum());
     let row = |figure, expected, actual| FigureRow::new(label, figure, "", ExpectedRelation::About, expected, actual);
     [
@@ -46,7 +47,7 @@ pub(super) const PLANNED_BURST_LABEL: &str = "1,000, the planner's plan";
 
 /// Computes the fastest way to split one position for a burst of settlements, and describes the resulting plan in the
 /// report.
-pub(super) fn fastest_plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
+pub(super) fn plan_fastest_split(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
     let bounds = PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: model.settlements_max };
     let plan = SplitPlan::fastest(SETTLEMENT_COUNT, model, &bounds);
     let tree = plan.fan_outs.iter().map(usize::to_string).collect::<Vec<_>>().join(" × ");

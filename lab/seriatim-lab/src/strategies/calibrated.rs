@@ -7,7 +7,7 @@ use client::strategy::{CostModel, SplitPlan, StrategyConfig};
 use seams::saturating;
 
 use super::load::{ScenarioResult, run};
-use super::model::{Costs, SETTLEMENTS_MAX};
+use super::model::{SETTLEMENTS_PER_TRANSACTION_MAX, TransactionCosts};
 use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, StrategiesReport};
 use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
@@ -26,12 +26,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// model's most expensive transaction.
 const NETTING_COST_UNITS: f64 = 3.0;
 /// How long the `split` strategy collects requests before it starts to settle them.
-const GATHER_TIME: Duration = Duration::from_millis(2);
+const REQUEST_GATHER_DURATION: Duration = Duration::from_millis(2);
 
 /// A separately runnable section of the calibrated benchmark, which compares strategies with the cost model's
 /// predictions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CalibratedPart {
+pub enum CalibratedSection {
     /// Measures the `naive` strategy, in which all requests try to spend the same position at once.
     Naive,
     /// Measures the `serial` strategy, which runs one settlement at a time.
@@ -55,7 +55,7 @@ pub enum CalibratedPart {
     Command,
 }
 
-impl CalibratedPart {
+impl CalibratedSection {
     /// All sections of the benchmark, in the order in which the report lists them.
     pub const ALL: [Self; 10] = [
         Self::Naive,
@@ -89,23 +89,24 @@ impl CalibratedPart {
 }
 
 /// Runs one section of the calibrated benchmark, and adds its results to the report.
-pub async fn run_part(
+pub async fn run_section(
     testbed: &Testbed,
-    part: CalibratedPart,
+    part: CalibratedSection,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut benchmark = CalibratedBenchmark { testbed, costs: Costs::from(model_without_slowdown(testbed)), report };
+    let mut benchmark =
+        CalibratedBenchmark { testbed, costs: TransactionCosts::from(model_without_slowdown(testbed)), report };
     match part {
-        CalibratedPart::Naive => benchmark.measure_naive().await,
-        CalibratedPart::Serial => benchmark.measure_serial().await,
-        CalibratedPart::Split => benchmark.measure_split().await,
-        CalibratedPart::Command => benchmark.measure_command("command lane, 10 CPUs").await,
-        CalibratedPart::Batching => benchmark.measure_batching().await,
-        CalibratedPart::PerPosition => benchmark.measure_per_position().await,
-        CalibratedPart::Bookkeeping => benchmark.measure_bookkeeping().await,
-        CalibratedPart::Shards => benchmark.measure_shards().await,
-        CalibratedPart::P99 => benchmark.measure_p99_pool().await,
-        CalibratedPart::Large => benchmark.measure_large_requests().await,
+        CalibratedSection::Naive => benchmark.measure_naive().await,
+        CalibratedSection::Serial => benchmark.measure_serial().await,
+        CalibratedSection::Split => benchmark.measure_split().await,
+        CalibratedSection::Command => benchmark.measure_command("command lane, 10 CPUs").await,
+        CalibratedSection::Batching => benchmark.measure_batching().await,
+        CalibratedSection::PerPosition => benchmark.measure_per_position().await,
+        CalibratedSection::Bookkeeping => benchmark.measure_bookkeeping().await,
+        CalibratedSection::Shards => benchmark.measure_shards().await,
+        CalibratedSection::P99 => benchmark.measure_p99_pool().await,
+        CalibratedSection::Large => benchmark.measure_large_requests().await,
     }
 }
 
@@ -115,7 +116,8 @@ pub async fn run_command_strategy(
     cpus: usize,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut benchmark = CalibratedBenchmark { testbed, costs: Costs::from(model_without_slowdown(testbed)), report };
+    let mut benchmark =
+        CalibratedBenchmark { testbed, costs: TransactionCosts::from(model_without_slowdown(testbed)), report };
     benchmark.measure_command(&format!("command lane, {cpus} CPU{}", if cpus == 1 { "" } else { "s" })).await
 }
 
@@ -126,16 +128,16 @@ fn model_without_slowdown(testbed: &Testbed) -> CostModel {
 
 struct CalibratedBenchmark<'a> {
     testbed: &'a Testbed,
-    costs: Costs,
+    costs: TransactionCosts,
     report: &'a mut StrategiesReport,
 }
 
-type PartResult = Result<(), participants::ScenarioFault>;
+type SectionResult = Result<(), participants::ScenarioFault>;
 
 impl CalibratedBenchmark<'_> {
     async fn measure(&mut self, scenario: &Scenario) -> Result<ScenarioResult, participants::ScenarioFault> {
         let measured = run(self.testbed, scenario).await?;
-        self.report.add(measured.clone());
+        self.report.add_run(measured.clone());
         Ok(measured)
     }
 
@@ -149,7 +151,7 @@ impl CalibratedBenchmark<'_> {
         label: &str,
         scenario: Scenario,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let model = self.costs.predicted_rate(&scenario.strategy, scenario.parties).unwrap_or_default();
+        let model = self.costs.predicted_rate(&scenario.strategy, scenario.seller_count).unwrap_or_default();
         let measured = self.measure(&scenario).await?;
         let rate = measured.settlements_per_second;
         let row = FigureRow::new(
@@ -164,13 +166,13 @@ impl CalibratedBenchmark<'_> {
         Ok(measured)
     }
 
-    async fn measure_naive(&mut self) -> PartResult {
+    async fn measure_naive(&mut self) -> SectionResult {
         let measured = self.measure(&burst::scenario("1,000 at once", StrategyConfig::Naive)).await?;
-        self.report.rows.extend(burst::naive_rows("naive parallel", &measured));
+        self.report.rows.extend(burst::naive_strategy_rows("naive parallel", &measured));
         Ok(())
     }
 
-    async fn measure_serial(&mut self) -> PartResult {
+    async fn measure_serial(&mut self) -> SectionResult {
         let scenario = Scenario::new("one at a time", StrategyConfig::Serial, closed_loop(1, SECOND, 5 * SECOND));
         let measured = self.measure(&scenario).await?;
         let model = self.costs.latency(0) + self.costs.latency(1);
@@ -184,10 +186,10 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn measure_split(&mut self) -> PartResult {
+    async fn measure_split(&mut self) -> SectionResult {
         let model = model_without_slowdown(self.testbed);
         let tree = SplitPlan { fan_outs: vec![10, 10, 10], batch: 1 };
-        let single_transaction = SplitPlan { fan_outs: Vec::new(), batch: SETTLEMENTS_MAX };
+        let single_transaction = SplitPlan { fan_outs: Vec::new(), batch: SETTLEMENTS_PER_TRANSACTION_MAX };
         self.report.remarks.push(format!(
             "With no size limit, the model completes 1,000 settlements in one transaction in {:.2} s. A Seriatim \
              transaction holds at most {}, so the benchmark settles that many and compares the result with the \
@@ -195,16 +197,16 @@ impl CalibratedBenchmark<'_> {
             SplitPlan { batch: burst::SETTLEMENT_COUNT, ..single_transaction.clone() }
                 .predict(burst::SETTLEMENT_COUNT, &model)
                 .as_secs_f64(),
-            SETTLEMENTS_MAX,
+            SETTLEMENTS_PER_TRANSACTION_MAX,
         ));
-        let fastest = burst::fastest_plan(&model, self.report);
+        let fastest = burst::plan_fastest_split(&model, self.report);
         for (label, count, plan) in [
             ("1,000, tree of 10 × 10 × 10".to_owned(), burst::SETTLEMENT_COUNT, tree),
-            ("200 in one transaction".to_owned(), SETTLEMENTS_MAX, single_transaction),
+            ("200 in one transaction".to_owned(), SETTLEMENTS_PER_TRANSACTION_MAX, single_transaction),
             (burst::PLANNED_BURST_LABEL.to_owned(), burst::SETTLEMENT_COUNT, fastest),
         ] {
             let predicted = plan.predict(count, &model).as_secs_f64();
-            let config = StrategyConfig::Split { plan: Some(plan), gather: GATHER_TIME };
+            let config = StrategyConfig::Split { plan: Some(plan), gather: REQUEST_GATHER_DURATION };
             let scenario = Scenario::new(label.clone(), config, ArrivalPattern::Burst { count })
                 .with_proposals_per_transaction(50);
             let measured = self.measure(&scenario).await?;
@@ -220,13 +222,13 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn measure_command(&mut self, label: &str) -> PartResult {
+    async fn measure_command(&mut self, label: &str) -> SectionResult {
         let scenario = Scenario::new(label, StrategyConfig::Command, closed_loop(100, 2 * SECOND, 5 * SECOND));
         self.measure_throughput(label, scenario).await?;
         Ok(())
     }
 
-    async fn measure_batching(&mut self) -> PartResult {
+    async fn measure_batching(&mut self) -> SectionResult {
         let mut points = Vec::new();
         for batch in BATCH_SIZES {
             let strategy = StrategyConfig::Batching { batch, linger: Duration::from_millis(5) };
@@ -262,17 +264,17 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn measure_per_position(&mut self) -> PartResult {
+    async fn measure_per_position(&mut self) -> SectionResult {
         let label = "per position";
         // Send enough concurrent requests for each position to fill its next batch while one batch is in flight.
         for (batch, in_flight) in [(1, 400), (50, 3 * 50 * HOT_POSITION_COUNT)] {
-            let strategy = StrategyConfig::PerPosition { batch, linger: linger(batch) };
+            let strategy = StrategyConfig::PerPosition { batch, linger: linger_for_batch_size(batch) };
             let many_positions = Scenario::new(
                 format!("{HOT_POSITION_COUNT} positions, batches of {batch}"),
                 strategy.clone(),
                 closed_loop(in_flight, 4 * SECOND, LOCKSTEP_RUN_DURATION),
             );
-            self.measure_throughput(label, many_positions.with_parties(HOT_POSITION_COUNT)).await?;
+            self.measure_throughput(label, many_positions.with_seller_count(HOT_POSITION_COUNT)).await?;
             let hot = Scenario::new(
                 format!("a hot position, batches of {batch}"),
                 strategy,
@@ -283,9 +285,9 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn measure_bookkeeping(&mut self) -> PartResult {
+    async fn measure_bookkeeping(&mut self) -> SectionResult {
         let label = "bookkeeping shards";
-        let strategy = |batch| StrategyConfig::Bookkeeping { batch, linger: linger(batch), net_at: 100 };
+        let strategy = |batch| StrategyConfig::Bookkeeping { batch, linger: linger_for_batch_size(batch), net_at: 100 };
         let batched = Scenario::new(
             "one total position, batches of 50",
             strategy(50),
@@ -343,11 +345,11 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn measure_shards(&mut self) -> PartResult {
+    async fn measure_shards(&mut self) -> SectionResult {
         for batch in [1, 50] {
-            let mut knee = Curve::for_shard_pool(batch);
+            let mut curve = Curve::for_shard_pool(batch);
             for shards in SHARD_COUNTS {
-                let strategy = StrategyConfig::Shards { target: shards, batch, linger: linger(batch) };
+                let strategy = StrategyConfig::Shards { target: shards, batch, linger: linger_for_batch_size(batch) };
                 // Compute how many requests must be in flight to keep every shard busy. Include the proposal's latency,
                 // which is about as long as the settlement's.
                 let capacity = self.costs.capacity(batch);
@@ -360,25 +362,25 @@ impl CalibratedBenchmark<'_> {
                     closed_loop(in_flight, 3 * SECOND, if shards < 100 { 6 * SECOND } else { LOCKSTEP_RUN_DURATION }),
                 );
                 let measured = self.measure_throughput("shard pool", scenario).await?;
-                knee.points.push(CurvePoint {
+                curve.points.push(CurvePoint {
                     at: usize_to_f64(shards),
                     model: Some(rate),
                     measured: measured.settlements_per_second,
                 });
             }
-            self.report.curves.push(knee);
+            self.report.curves.push(curve);
         }
         Ok(())
     }
 
-    async fn measure_p99_pool(&mut self) -> PartResult {
+    async fn measure_p99_pool(&mut self) -> SectionResult {
         let strategy = StrategyConfig::P99 { target: 100, batch: 1, linger: Duration::ZERO };
         for (name, sizes) in [
             ("log-normal sizes", SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 }),
-            ("Pareto sizes", SizeDistribution::Pareto { smallest: 500.0, alpha: 1.5 }),
+            ("Pareto sizes", SizeDistribution::Pareto { quantity_min: 500.0, alpha: 1.5 }),
         ] {
-            let scenario =
-                Scenario::new(name, strategy.clone(), open_loop(200, 5 * SECOND, 15 * SECOND)).with_sizes(sizes);
+            let scenario = Scenario::new(name, strategy.clone(), open_loop(200, 5 * SECOND, 15 * SECOND))
+                .with_size_distribution(sizes);
             let measured = self.measure(&scenario).await?;
             let total = u64_to_f64(measured.settled_by_strategy);
             let share_without_remainder = 1.0 - u64_to_f64(measured.on_remainder) / total.max(1.0);
@@ -408,19 +410,19 @@ impl CalibratedBenchmark<'_> {
     ///
     /// A request that leaves enough funds for the next request must not delay it, so the shards should be faster than a
     /// single position.
-    async fn measure_large_requests(&mut self) -> PartResult {
+    async fn measure_large_requests(&mut self) -> SectionResult {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
         let total = saturating::to_u64(participants::Participants::initial_stock());
         for (name, size_count, sizes) in [
             (
                 "8 of 55 % of what is left, no slower than per position",
                 8,
-                SizeDistribution::Shares { holding: total, percent: 55 },
+                SizeDistribution::Shares { initial_balance: total, percent: 55 },
             ),
             ("1 of all that is held", 1, SizeDistribution::Fixed(total)),
         ] {
-            let scenario =
-                Scenario::new(name, strategy.clone(), ArrivalPattern::Burst { count: size_count }).with_sizes(sizes);
+            let scenario = Scenario::new(name, strategy.clone(), ArrivalPattern::Burst { count: size_count })
+                .with_size_distribution(sizes);
             let measured = self.measure(&scenario).await?;
             let per_position = usize_to_f64(size_count) * self.costs.latency(1);
             let (relation, model) = if size_count == 1 {
@@ -448,7 +450,7 @@ impl CalibratedBenchmark<'_> {
 }
 
 fn closed_loop(in_flight: usize, warm_up: Duration, duration: Duration) -> ArrivalPattern {
-    ArrivalPattern::ClosedLoop { in_flight, warm_up, duration }
+    ArrivalPattern::ClosedLoop { in_flight_count: in_flight, warm_up, duration }
 }
 
 fn open_loop(rate: u32, warm_up: Duration, duration: Duration) -> ArrivalPattern {
@@ -461,6 +463,6 @@ const LOCKSTEP_RUN_DURATION: Duration = Duration::from_secs(12);
 
 /// Returns how long a batch waits for more requests. The wait is short compared with the cost model's latencies, and
 /// zero for a batch size of 1.
-const fn linger(batch: usize) -> Duration {
+const fn linger_for_batch_size(batch: usize) -> Duration {
     if batch > 1 { Duration::from_millis(5) } else { Duration::ZERO }
 }

@@ -21,7 +21,7 @@ use super::sizes::SizeGenerator;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario};
 use bench::report::{Latency, u64_to_f64, usize_to_f64};
-use bench::schedule::Schedule;
+use bench::schedule::ArrivalSchedule;
 
 /// Highest latency that the histograms distinguish, in microseconds.
 const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
@@ -29,7 +29,7 @@ const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
 const POSITION_SAMPLE_COUNT: u32 = 40;
 /// The number of equal intervals into which a measurement is divided. Each is reported separately, so that a comparison
 /// of two runs can show a spread.
-const MEASUREMENT_PARTS: u32 = 5;
+const MEASUREMENT_INTERVAL_COUNT: u32 = 5;
 /// Number of proposals that are made concurrently before a burst.
 const CONCURRENT_PROPOSALS: usize = 2_000;
 
@@ -125,52 +125,55 @@ impl ScenarioResult {
 #[derive(Debug)]
 struct OutcomeTally {
     started_at: Instant,
-    window: Option<(Instant, Instant)>,
-    outcomes_in_lockstep: bool,
+    measurement_window: Option<(Instant, Instant)>,
+    has_simultaneous_outcomes: bool,
     /// For each transaction, the time at which its first outcome arrived and the number of settlements that it
     /// contains.
-    transactions: BTreeMap<TransactionId, (Instant, u64)>,
+    outcomes_by_transaction: BTreeMap<TransactionId, (Instant, u64)>,
     latency: Histogram<u64>,
     /// One latency histogram for each time interval of the measurement.
-    latency_by_part: Vec<Histogram<u64>>,
+    latency_by_interval: Vec<Histogram<u64>>,
     settle_latency: Histogram<u64>,
-    failed: BTreeMap<String, u64>,
-    unknown: u64,
-    winners: BTreeMap<TransactionId, u64>,
-    acknowledged: BTreeSet<TransactionId>,
+    failures_by_reason: BTreeMap<String, u64>,
+    unknown_outcome_count: u64,
+    conflicts_by_winner: BTreeMap<TransactionId, u64>,
+    committed_ids: BTreeSet<TransactionId>,
 }
 
 impl OutcomeTally {
-    fn new(window: Option<(Instant, Instant)>, outcomes_in_lockstep: bool) -> Self {
+    fn new(window: Option<(Instant, Instant)>, has_simultaneous_outcomes: bool) -> Self {
         let histogram =
             || Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("the bounds are constants that are allowed");
         Self {
             started_at: Instant::now(),
-            window,
-            outcomes_in_lockstep,
-            transactions: BTreeMap::new(),
+            measurement_window: window,
+            has_simultaneous_outcomes,
+            outcomes_by_transaction: BTreeMap::new(),
             latency: histogram(),
-            latency_by_part: window.iter().flat_map(|_| (0..MEASUREMENT_PARTS).map(|_| histogram())).collect(),
+            latency_by_interval: window
+                .iter()
+                .flat_map(|_| (0..MEASUREMENT_INTERVAL_COUNT).map(|_| histogram()))
+                .collect(),
             settle_latency: histogram(),
-            failed: BTreeMap::new(),
-            unknown: 0,
-            winners: BTreeMap::new(),
-            acknowledged: BTreeSet::new(),
+            failures_by_reason: BTreeMap::new(),
+            unknown_outcome_count: 0,
+            conflicts_by_winner: BTreeMap::new(),
+            committed_ids: BTreeSet::new(),
         }
     }
 
     fn record_settlement(&mut self, transaction: TransactionId, started_at: Instant, requested_at: Instant) {
         let now = Instant::now();
-        self.acknowledged.insert(transaction);
-        let is_in_window = |at: Instant| self.window.is_none_or(|(begin, end)| at >= begin && at < end);
+        self.committed_ids.insert(transaction);
+        let is_in_window = |at: Instant| self.measurement_window.is_none_or(|(begin, end)| at >= begin && at < end);
         if is_in_window(now) {
-            self.transactions.entry(transaction).or_insert((now, 0)).1 += 1;
+            self.outcomes_by_transaction.entry(transaction).or_insert((now, 0)).1 += 1;
         }
         if is_in_window(started_at) {
-            self.latency.saturating_record(micros(now - started_at));
-            let part = self.part_index(started_at).and_then(|part| self.latency_by_part.get_mut(part));
-            part.into_iter().for_each(|part| part.saturating_record(micros(now - started_at)));
-            self.settle_latency.saturating_record(micros(now - requested_at));
+            self.latency.saturating_record(duration_to_micros(now - started_at));
+            let part = self.interval_index(started_at).and_then(|part| self.latency_by_interval.get_mut(part));
+            part.into_iter().for_each(|part| part.saturating_record(duration_to_micros(now - started_at)));
+            self.settle_latency.saturating_record(duration_to_micros(now - requested_at));
         }
     }
 
@@ -178,12 +181,12 @@ impl OutcomeTally {
         let reason = match fault {
             Unsettled::Rejected(rejection) => {
                 if let ledger::Rejection::InputSpent { winner, .. } = rejection {
-                    *self.winners.entry(*winner).or_default() += 1;
+                    *self.conflicts_by_winner.entry(*winner).or_default() += 1;
                 }
                 format!("{} {}", rejection.code(), rejection.name())
             }
             Unsettled::Unknown { .. } | Unsettled::Stopped => {
-                self.unknown += 1;
+                self.unknown_outcome_count += 1;
                 "unknown".to_owned()
             }
             Unsettled::Shortage(_)
@@ -195,39 +198,40 @@ impl OutcomeTally {
             | Unsettled::TooManyOpen
             | Unsettled::Refused(_) => fault.to_string(),
         };
-        *self.failed.entry(reason).or_default() += 1;
+        *self.failures_by_reason.entry(reason).or_default() += 1;
     }
 
     /// Returns the index of the measurement interval that contains the time `at`.
-    fn part_index(&self, at: Instant) -> Option<usize> {
-        let (begin, end) = self.window?;
-        let part = ((at - begin).as_nanos() * u128::from(MEASUREMENT_PARTS)).checked_div((end - begin).as_nanos())?;
+    fn interval_index(&self, at: Instant) -> Option<usize> {
+        let (begin, end) = self.measurement_window?;
+        let part =
+            ((at - begin).as_nanos() * u128::from(MEASUREMENT_INTERVAL_COUNT)).checked_div((end - begin).as_nanos())?;
         usize::try_from(part).ok()
     }
 
     /// Returns the throughput and latency of each time interval of the measurement.
-    fn parts(&self, scale: f64) -> Vec<Performance> {
+    fn performance_by_interval(&self, slowdown: f64) -> Vec<Performance> {
         let performance = |(part, histogram)| Performance {
-            settlements_per_second: self.rate(Some(part)) * scale,
-            latency_ms: latency(histogram, scale),
+            settlements_per_second: self.settlements_per_second(Some(part)) * slowdown,
+            latency_ms: latency_percentiles(histogram, slowdown),
         };
-        self.latency_by_part.iter().enumerate().map(performance).collect()
+        self.latency_by_interval.iter().enumerate().map(performance).collect()
     }
 
     /// Returns the throughput in the measurement interval with the given index, or over the whole measurement for
     /// `None`.
-    fn rate(&self, part: Option<usize>) -> f64 {
-        let is_in_window = |at: Instant| part.is_none() || self.part_index(at) == part;
+    fn settlements_per_second(&self, interval_index: Option<usize>) -> f64 {
+        let is_in_window = |at: Instant| interval_index.is_none() || self.interval_index(at) == interval_index;
         let mut outcomes: Vec<(Instant, u64)> =
-            self.transactions.values().copied().filter(|(at, _)| is_in_window(*at)).collect();
-        if let (Some((begin, end)), false) = (self.window, self.outcomes_in_lockstep) {
-            let parts = if part.is_some() { f64::from(MEASUREMENT_PARTS) } else { 1.0 };
+            self.outcomes_by_transaction.values().copied().filter(|(at, _)| is_in_window(*at)).collect();
+        if let (Some((begin, end)), false) = (self.measurement_window, self.has_simultaneous_outcomes) {
+            let parts = if interval_index.is_some() { f64::from(MEASUREMENT_INTERVAL_COUNT) } else { 1.0 };
             return outcomes.iter().map(|(_, count)| u64_to_f64(*count)).sum::<f64>() * parts
                 / (end - begin).as_secs_f64();
         }
         outcomes.sort_unstable();
         let Some((first, _)) = outcomes.first().copied() else { return 0.0 };
-        slope(outcomes.into_iter().map(|(at, count)| ((at - first).as_secs_f64(), u64_to_f64(count))))
+        estimate_growth_rate(outcomes.into_iter().map(|(at, count)| ((at - first).as_secs_f64(), u64_to_f64(count))))
     }
 }
 
@@ -235,7 +239,7 @@ impl OutcomeTally {
 ///
 /// The count grows in steps when many outcomes arrive at once. The line is fitted through the midpoint of each step, so
 /// that the result does not depend on when the first and last steps occur.
-fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
+fn estimate_growth_rate(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
     let mut cumulative = 0.0;
     let points: Vec<(f64, f64)> = growth
         .map(|(at, count)| {
@@ -251,7 +255,7 @@ fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
     if variance > 0.0 { covariance / variance } else { 0.0 }
 }
 
-fn micros(time: Duration) -> u64 {
+fn duration_to_micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(LATENCY_MICROS_MAX)
 }
 
@@ -261,19 +265,25 @@ type SharedTally = Arc<Mutex<OutcomeTally>>;
 pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResult, ScenarioFault> {
     let participants = Participants::open(testbed, scenario).await?;
     let participants = Arc::new(participants);
-    let sizes = Arc::new(Mutex::new(SizeGenerator::new(scenario.sizes, testbed.run_id)));
+    let sizes = Arc::new(Mutex::new(SizeGenerator::new(scenario.size_distribution, testbed.run_id)));
     let mut burst_ended = None;
-    let (measurements, burst) = match scenario.load {
+    let (measurements, burst) = match scenario.arrival_pattern {
         ArrivalPattern::Burst { count } => {
             let (measurements, started_at, last) = run_burst(&participants, &sizes, count).await?;
             burst_ended = Some(last);
             (measurements, last - started_at)
         }
-        ArrivalPattern::ClosedLoop { in_flight, warm_up, duration } => {
+        ArrivalPattern::ClosedLoop { in_flight_count: in_flight, warm_up, duration } => {
             let (warm_up, duration) = (warm_up * testbed.slowdown, duration * testbed.slowdown);
             (
-                run_closed_loop(&participants, &sizes, in_flight, (warm_up, duration), testbed.outcomes_in_lockstep)
-                    .await,
+                run_closed_loop(
+                    &participants,
+                    &sizes,
+                    in_flight,
+                    (warm_up, duration),
+                    testbed.has_simultaneous_outcomes,
+                )
+                .await,
                 Duration::ZERO,
             )
         }
@@ -281,7 +291,7 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
             (run_open_loop(&participants, &sizes, rate, (warm_up, duration), testbed).await, Duration::ZERO)
         }
     };
-    let RawMeasurements { tally, unspent_positions, initial_metrics } = measurements;
+    let RawMeasurements { tally, unspent_position_samples: unspent_positions, initial_metrics } = measurements;
     let mut measured = summarize(&tally, &participants, &initial_metrics, testbed.slowdown);
     measured.scenario.clone_from(&scenario.name);
     measured.strategy = scenario.strategy.to_string();
@@ -289,7 +299,7 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
     measured.burst_ended = burst_ended;
     let scale = f64::from(testbed.slowdown);
     measured.live_positions = unspent_positions.into_iter().map(|(at, unspent)| (at / scale, unspent)).collect();
-    if let ArrivalPattern::OpenLoop { rate, .. } = scenario.load {
+    if let ArrivalPattern::OpenLoop { rate, .. } = scenario.arrival_pattern {
         measured.offered_per_second = Some(f64::from(rate));
     }
     if scenario.strategy == StrategyConfig::Naive {
@@ -301,7 +311,7 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
 
 struct RawMeasurements {
     tally: OutcomeTally,
-    unspent_positions: Vec<(f64, u64)>,
+    unspent_position_samples: Vec<(f64, u64)>,
     /// The strategies' counters at the start of the measurement.
     initial_metrics: Metrics,
 }
@@ -340,7 +350,7 @@ async fn run_burst(
         }
     }
     Ok((
-        RawMeasurements { tally, unspent_positions: Vec::new(), initial_metrics: Metrics::default() },
+        RawMeasurements { tally, unspent_position_samples: Vec::new(), initial_metrics: Metrics::default() },
         started_at,
         last,
     ))
@@ -351,11 +361,11 @@ async fn run_closed_loop(
     sizes: &Arc<Mutex<SizeGenerator>>,
     in_flight: usize,
     (warm_up, duration): (Duration, Duration),
-    outcomes_in_lockstep: bool,
+    has_simultaneous_outcomes: bool,
 ) -> RawMeasurements {
     let begin = Instant::now() + warm_up;
     let end = begin + duration;
-    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), outcomes_in_lockstep)));
+    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), has_simultaneous_outcomes)));
     let workers = (0..in_flight).map(|number| {
         let (participants, sizes, tally) = (Arc::clone(participants), Arc::clone(sizes), Arc::clone(&tally));
         tokio::spawn(async move {
@@ -376,12 +386,13 @@ async fn run_open_loop(
     (warm_up, duration): (Duration, Duration),
     testbed: &Testbed,
 ) -> RawMeasurements {
-    let schedule = Schedule::new(rate, 1).expect("the rate is above zero");
+    let schedule = ArrivalSchedule::new(rate, 1).expect("the rate is above zero");
     let arrivals = schedule.arrivals_before(warm_up + duration);
     let start = Instant::now();
     let begin = start + warm_up * testbed.slowdown;
     let end = begin + duration * testbed.slowdown;
-    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), testbed.outcomes_in_lockstep)));
+    let tally: SharedTally =
+        Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), testbed.has_simultaneous_outcomes)));
     let loading = async {
         let mut running = JoinSet::new();
         for arrival in 0..arrivals {
@@ -449,14 +460,18 @@ async fn await_load<T>(
             _ = &mut load => break,
             () = sleep_until(window.0), if initial_metrics.is_none() => initial_metrics = Some(total_metrics(participants)),
             now = ticks.tick() => {
-                let unspent = saturating::to_u64(participants.unspent_positions());
+                let unspent = saturating::to_u64(participants.unspent_position_count());
                 unspent_positions.push(((now - started_at).as_secs_f64(), unspent));
             }
         }
     }
     let empty = OutcomeTally::new(None, false);
     let tally = std::mem::replace(&mut *tally.lock(), empty);
-    RawMeasurements { tally, unspent_positions, initial_metrics: initial_metrics.unwrap_or_default() }
+    RawMeasurements {
+        tally,
+        unspent_position_samples: unspent_positions,
+        initial_metrics: initial_metrics.unwrap_or_default(),
+    }
 }
 
 /// Returns the sum of all sellers' strategy metrics.
@@ -507,20 +522,20 @@ fn summarize(
     let scale = f64::from(slowdown);
     let metrics = metrics_since(initial_metrics, total_metrics(participants));
     let sequenced = metrics.committed + metrics.wasted;
-    let started_at = tally.window.map_or(tally.started_at, |(begin, _)| begin);
+    let started_at = tally.measurement_window.map_or(tally.started_at, |(begin, _)| begin);
     let seconds = started_at.elapsed().as_secs_f64();
     let per_second = |count: u64| u64_to_f64(count) / seconds * scale;
-    let mut acknowledged = participants.acknowledged.clone();
-    acknowledged.extend(&tally.acknowledged);
+    let mut acknowledged = participants.setup_transaction_ids.clone();
+    acknowledged.extend(&tally.committed_ids);
     ScenarioResult {
-        settled: tally.transactions.values().map(|(_, count)| count).sum(),
+        settled: tally.outcomes_by_transaction.values().map(|(_, count)| count).sum(),
         settled_by_strategy: metrics.settled,
-        settlements_per_second: tally.rate(None) * scale,
-        failed: tally.failed.clone(),
-        unknown: tally.unknown,
-        latency_ms: latency(&tally.latency, scale),
-        parts: tally.parts(scale),
-        settle_latency_ms: latency(&tally.settle_latency, scale),
+        settlements_per_second: tally.settlements_per_second(None) * scale,
+        failed: tally.failures_by_reason.clone(),
+        unknown: tally.unknown_outcome_count,
+        latency_ms: latency_percentiles(&tally.latency, scale),
+        parts: tally.performance_by_interval(scale),
+        settle_latency_ms: latency_percentiles(&tally.settle_latency, scale),
         transactions: metrics.committed,
         wasted_share: if sequenced > 0 { u64_to_f64(metrics.wasted) / u64_to_f64(sequenced) } else { 0.0 },
         retries: metrics.retries,
@@ -534,16 +549,16 @@ fn summarize(
         upkeep_per_second: per_second(metrics.upkeep),
         on_remainder: metrics.on_remainder,
         lost_races: metrics.lost_races,
-        winners: tally.winners.clone(),
+        winners: tally.conflicts_by_winner.clone(),
         acknowledged,
         supply: participants.supply.clone(),
         ..ScenarioResult::default()
     }
 }
 
-fn latency(histogram: &Histogram<u64>, scale: f64) -> Latency {
-    let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1_000.0 / scale;
-    let max = if histogram.is_empty() { 0.0 } else { u64_to_f64(histogram.max()) / 1_000.0 / scale };
+fn latency_percentiles(histogram: &Histogram<u64>, slowdown: f64) -> Latency {
+    let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1_000.0 / slowdown;
+    let max = if histogram.is_empty() { 0.0 } else { u64_to_f64(histogram.max()) / 1_000.0 / slowdown };
     Latency { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
 }
 
@@ -552,7 +567,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counters_of_the_warm_up_are_subtracted() {
+    fn reported_metrics_exclude_the_warm_up() {
         let metrics = |done: u64, lost: &[(&str, u64)]| Metrics {
             settled: 10 * done,
             committed: 2 * done,
@@ -570,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_second_lowers_the_rate_wherever_it_falls() {
+    fn an_idle_second_lowers_the_measured_rate_equally_at_any_point_in_the_run() {
         let begin = Instant::now();
         let (second, milli) = (Duration::from_secs(1), Duration::from_millis(1));
         for idle_second in 0..5 {
@@ -578,10 +593,13 @@ mod tests {
             for at in (0..5_000_u32).filter(|at| at / 1_000 != idle_second) {
                 let mut name = [0; 32];
                 name[..4].copy_from_slice(&at.to_le_bytes());
-                tally.transactions.insert(TransactionId::from_bytes(name), (begin + milli * at, 5));
+                tally.outcomes_by_transaction.insert(TransactionId::from_bytes(name), (begin + milli * at, 5));
             }
-            assert_close(tally.rate(None), 4_000.0);
-            assert_close(tally.parts(1.0).iter().map(|part| part.settlements_per_second).sum::<f64>(), 20_000.0);
+            assert_close(tally.settlements_per_second(None), 4_000.0);
+            assert_close(
+                tally.performance_by_interval(1.0).iter().map(|part| part.settlements_per_second).sum::<f64>(),
+                20_000.0,
+            );
         }
     }
 
@@ -590,12 +608,12 @@ mod tests {
     }
 
     #[test]
-    fn the_slope_of_stepwise_growth_is_its_mean_rate() {
+    fn the_estimated_rate_equals_the_mean_rate_when_outcomes_arrive_in_bursts() {
         let every_second = |together: u32| (0..60).map(move |index| (f64::from(index / together), 50.0));
         for together in [1, 2, 10, 30] {
-            assert_close(slope(every_second(together)), 50.0 * f64::from(together));
+            assert_close(estimate_growth_rate(every_second(together)), 50.0 * f64::from(together));
         }
-        assert_close(slope([(0.0, 1.0)].into_iter()), 0.0);
-        assert_close(slope([].into_iter()), 0.0);
+        assert_close(estimate_growth_rate([(0.0, 1.0)].into_iter()), 0.0);
+        assert_close(estimate_growth_rate([].into_iter()), 0.0);
     }
 }

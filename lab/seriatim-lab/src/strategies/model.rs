@@ -10,11 +10,11 @@ use bench::report::usize_to_f64;
 
 /// The maximum number of settlements per transaction. The ledger's limits allow about 250, but the rest of the
 /// transaction also needs room.
-pub(super) const SETTLEMENTS_MAX: usize = 200;
+pub(super) const SETTLEMENTS_PER_TRANSACTION_MAX: usize = 200;
 
 /// Transaction latencies and processing times in seconds, taken from the slow-ledger model or fitted to measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Costs {
+pub struct TransactionCosts {
     /// The base latency of a transaction without any settlements, in seconds.
     pub latency_fixed: f64,
     /// The latency that each settlement adds to a transaction, in seconds.
@@ -27,7 +27,7 @@ pub struct Costs {
     pub command: Option<f64>,
 }
 
-impl From<CostModel> for Costs {
+impl From<CostModel> for TransactionCosts {
     fn from(model: CostModel) -> Self {
         let cpus = usize_to_f64(model.processors);
         Self {
@@ -40,7 +40,7 @@ impl From<CostModel> for Costs {
     }
 }
 
-impl Costs {
+impl TransactionCosts {
     /// Converts the costs to a [`CostModel`] for planning, with a single CPU that is as fast as the whole ledger.
     pub fn to_cost_model(&self) -> CostModel {
         // a fitted cost can be negative, and is then treated as zero
@@ -51,7 +51,7 @@ impl Costs {
             work_fixed: time(self.work_fixed),
             work_per_settlement: time(self.work_per_settlement),
             processors: 1,
-            settlements_max: SETTLEMENTS_MAX,
+            settlements_max: SETTLEMENTS_PER_TRANSACTION_MAX,
             command: time(self.command.unwrap_or_default()),
         }
     }
@@ -79,18 +79,18 @@ impl Costs {
     /// Returns a strategy's predicted settlements per second with `seller_count` sellers, or `None` if the model makes
     /// no prediction.
     #[must_use]
-    pub fn predicted_rate(&self, strategy: &StrategyConfig, parties: usize) -> Option<f64> {
+    pub fn predicted_rate(&self, strategy: &StrategyConfig, seller_count: usize) -> Option<f64> {
         let lanes =
             |lanes: usize, batch: usize| (usize_to_f64(lanes) * self.serial_rate(batch)).min(self.capacity(batch));
         match strategy {
             StrategyConfig::Naive | StrategyConfig::Split { .. } => None,
-            StrategyConfig::Serial => Some(lanes(parties, 1)),
+            StrategyConfig::Serial => Some(lanes(seller_count, 1)),
             StrategyConfig::Batching { batch, .. } | StrategyConfig::PerPosition { batch, .. } => {
-                Some(lanes(parties, *batch))
+                Some(lanes(seller_count, *batch))
             }
             StrategyConfig::Bookkeeping { batch, .. } => Some(self.capacity(*batch)),
             StrategyConfig::Shards { target, batch, .. } | StrategyConfig::P99 { target, batch, .. } => {
-                Some(lanes(parties.saturating_mul(*target), *batch))
+                Some(lanes(seller_count.saturating_mul(*target), *batch))
             }
             StrategyConfig::Command => self.command.map(|command| 1.0 / command),
         }
@@ -100,14 +100,14 @@ impl Costs {
 /// Fits costs to measured (batch size, rate) pairs. `serial` holds the rates of sequential batches on one position, and
 /// `saturated` holds the rates with the ledger fully loaded.
 #[must_use]
-pub fn fit(serial: &[(usize, f64)], saturated: &[(usize, f64)]) -> Option<Costs> {
+pub fn fit(serial: &[(usize, f64)], saturated: &[(usize, f64)]) -> Option<TransactionCosts> {
     let per_transaction = |rates: &[(usize, f64)]| {
         let point = |(batch, rate): &(usize, f64)| (usize_to_f64(*batch), usize_to_f64(*batch) / rate);
         rates.iter().map(point).collect::<Vec<_>>()
     };
     let latency = FittedLine::fit(&per_transaction(serial))?;
     let work = FittedLine::fit(&per_transaction(saturated))?;
-    Some(Costs {
+    Some(TransactionCosts {
         latency_fixed: latency.intercept,
         latency_per_settlement: latency.slope,
         // Halve the fixed cost, because each batch takes two transactions: the proposal and the settlement.
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_slow_ledger_model_gives_the_published_figures() {
-        let costs = Costs::from(SLOW_LEDGER);
+        let costs = TransactionCosts::from(SLOW_LEDGER);
         let rate = |strategy: &str, parties| {
             costs.predicted_rate(&strategy.parse().expect("a strategy"), parties).expect("the model predicts a rate")
         };
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn fitting_recovers_the_model_that_generated_the_rates() {
-        let costs = Costs::from(SLOW_LEDGER);
+        let costs = TransactionCosts::from(SLOW_LEDGER);
         let sizes = [1, 2, 5, 10, 25, 50, 100];
         let serial: Vec<_> = sizes.iter().map(|batch| (*batch, costs.serial_rate(*batch))).collect();
         let saturated: Vec<_> = sizes.iter().map(|batch| (*batch, costs.capacity(*batch))).collect();
@@ -155,7 +155,7 @@ mod tests {
         assert_near(fitted.latency_fixed, 0.25);
         assert_near(fitted.latency_per_settlement, 0.01);
         assert_near(fitted.capacity(50), 12_500.0);
-        assert_near(Costs::from(fitted.to_cost_model()).capacity(50), 12_500.0);
+        assert_near(TransactionCosts::from(fitted.to_cost_model()).capacity(50), 12_500.0);
         assert_eq!(fit(&serial[..1], &saturated), None, "a line needs more than one point");
     }
 }

@@ -7,8 +7,8 @@ use client::strategy::{CostModel, StrategyConfig};
 use seams::saturating;
 
 use super::load::{Performance, ScenarioResult, run};
-use super::model::{Costs, fit};
-use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, SLOW_LEDGER_THROUGHPUT, StrategiesReport};
+use super::model::{TransactionCosts, fit};
+use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, SLOW_LEDGER_THROUGHPUT_KEY, StrategiesReport};
 use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, batch_size, burst, participants};
@@ -20,11 +20,11 @@ use bench::report::{truncate_to_u64, usize_to_f64};
 const SWEEP_BATCH_SIZES: [usize; 7] = [10, 100, 1, 50, 5, 25, 2];
 /// The number of sellers, each with one contended position, in batched runs of the `per-position` strategy. It is
 /// enough to saturate the ledger.
-const HOT_POSITIONS: usize = 128;
-const HOT_POSITIONS_UNBATCHED: usize = 512;
+const BATCHED_HOT_POSITION_COUNT: usize = 128;
+const UNBATCHED_HOT_POSITION_COUNT: usize = 512;
 /// The minimum number of concurrent batches for which the `bookkeeping` strategy's load is sized. It equals the shard
 /// count at which the `shards` strategy is fastest.
-const BOOKKEEPING_BATCHES: usize = 16;
+const BOOKKEEPING_CONCURRENT_BATCHES_MIN: usize = 16;
 /// The number of request batches in flight per position. One batch is being settled, the next is being proposed, and
 /// the others are queued.
 const BATCHES_PER_POSITION: usize = 4;
@@ -32,23 +32,24 @@ const BATCHES_PER_POSITION: usize = 4;
 const IN_FLIGHT_MAX: usize = 40_000;
 /// The median of the log-normally distributed settlement quantities, in minor units. About 1 % of the quantities exceed
 /// ten times the median.
-const SIZE_MEDIAN: f64 = 1_000.0;
-const SIZE_SIGMA: f64 = 1.0;
-const SIZE_DISTRIBUTION: SizeDistribution = SizeDistribution::LogNormal { median: SIZE_MEDIAN, sigma: SIZE_SIGMA };
+const QUANTITY_MEDIAN: f64 = 1_000.0;
+const QUANTITY_LOG_NORMAL_SIGMA: f64 = 1.0;
+const QUANTITY_DISTRIBUTION: SizeDistribution =
+    SizeDistribution::LogNormal { median: QUANTITY_MEDIAN, sigma: QUANTITY_LOG_NORMAL_SIGMA };
 /// Share of the peak rate to offer in an open loop, in percent.
-const OFFERED_PERCENT: u32 = 70;
+const OFFERED_LOAD_PERCENT: u32 = 70;
 /// The percentage of the peak rate offered in a second open-loop run, which shows whether the peak is an artefact of
 /// closed-loop measurement.
-const NEAR_PEAK_PERCENT: u32 = 95;
-/// The highest p99 latency, at [`OFFERED_PERCENT`] of peak throughput, that incurs no ranking penalty. Strategies are
-/// ranked by peak throughput, which is divided by N if the latency is N times this limit.
-const P99_MAX_MS: f64 = 100.0;
+const NEAR_PEAK_LOAD_PERCENT: u32 = 95;
+/// The highest p99 latency, at [`OFFERED_LOAD_PERCENT`] of peak throughput, that incurs no ranking penalty. Strategies
+/// are ranked by peak throughput, which is divided by N if the latency is N times this limit.
+const P99_LATENCY_MS_MAX: f64 = 100.0;
 /// The number of latency runs for each of the best strategies, each on a new ledger. One run is too short, because its
 /// p99 varies by half depending on whether a flush occurs during the run.
-pub const LATENCY_RUNS: usize = 3;
+pub const LATENCY_RUN_COUNT: usize = 3;
 /// The multiplier for the warm-up time of a latency run. These runs use new nodes, which allocate most of their memory
 /// in the first ten seconds.
-const COLD_WARM_UP_FACTOR: u32 = 5;
+const LATENCY_RUN_WARM_UP_FACTOR: u32 = 5;
 
 /// A figure's name, its unit, and the function that extracts its value.
 type FigureDefinition = (&'static str, &'static str, fn(&Performance) -> f64);
@@ -64,7 +65,7 @@ pub struct NativeOptions {
     /// single seller.
     pub strategies: Vec<StrategyConfig>,
     /// Whether to start with a sweep over batch sizes, to which a cost model is fitted.
-    pub sweep: bool,
+    pub sweeps_batch_sizes: bool,
     /// A fixed open-loop load for every strategy, in settlements per second. `None` measures each strategy's peak
     /// throughput instead.
     pub rate: Option<u32>,
@@ -101,7 +102,7 @@ pub fn default_strategies() -> Vec<StrategyConfig> {
 }
 
 /// Receives a notification whenever the benchmark starts a run.
-pub trait NativeObserver: Sync {
+pub trait ProgressObserver: Sync {
     /// Called when a run starts. `number` counts from 1 to `total_runs`.
     fn on_run_started(&self, name: &str, number: usize, total_runs: usize);
 }
@@ -110,12 +111,12 @@ pub trait NativeObserver: Sync {
 #[derive(Debug, Clone)]
 pub struct BestStrategy {
     /// The label of the ranking category, such as "one position under a grant".
-    pub constraint: &'static str,
+    pub category: &'static str,
     /// The highest-scoring strategy in this ranking category.
     pub strategy: StrategyConfig,
     /// The closed-loop run that measured the strategy's peak throughput.
-    pub peak: ScenarioResult,
-    /// The strategy's peak throughput after the latency penalty (see [`P99_MAX_MS`]).
+    pub peak_run: ScenarioResult,
+    /// The strategy's peak throughput after the latency penalty (see [`P99_LATENCY_MS_MAX`]).
     score: f64,
     /// The open-loop runs that measured the strategy's latency below its peak throughput.
     pub latency_runs: Vec<ScenarioResult>,
@@ -125,32 +126,32 @@ impl BestStrategy {
     /// Returns the label of this category's report rows. The label omits the winning strategy's name, so that reports
     /// stay comparable.
     fn label(&self) -> String {
-        format!("best on {}", self.constraint)
+        format!("best on {}", self.category)
     }
 }
 
 /// The labels of the categories in which strategies are ranked.
-const CONSTRAINTS: [&str; 2] = ["one position with constraints", "one position under a grant"];
-const CONSTRAINED_POSITION_INDEX: usize = 0;
-const GRANTED_POSITION_INDEX: usize = 1;
+const RANKING_CATEGORIES: [&str; 2] = ["one position with constraints", "one position under a grant"];
+const WITHOUT_GRANT_CATEGORY_INDEX: usize = 0;
+const WITH_GRANT_CATEGORY_INDEX: usize = 1;
 
 /// Runs the strategy benchmark in native (full-speed) mode. The caller supplies a testbed for each measurement.
 pub struct NativeBenchmark<'a> {
     options: &'a NativeOptions,
-    observer: &'a dyn NativeObserver,
+    observer: &'a dyn ProgressObserver,
     report: &'a mut StrategiesReport,
-    costs: Option<Costs>,
-    best: [Option<BestStrategy>; CONSTRAINTS.len()],
-    runs_started: usize,
-    total_runs: usize,
+    fitted_costs: Option<TransactionCosts>,
+    best_by_category: [Option<BestStrategy>; RANKING_CATEGORIES.len()],
+    started_run_count: usize,
+    total_run_count: usize,
 }
 
 impl std::fmt::Debug for NativeBenchmark<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Native")
-            .field("begun", &self.runs_started)
-            .field("of", &self.total_runs)
+            .field("begun", &self.started_run_count)
+            .field("of", &self.total_run_count)
             .finish_non_exhaustive()
     }
 }
@@ -158,30 +159,35 @@ impl std::fmt::Debug for NativeBenchmark<'_> {
 impl<'a> NativeBenchmark<'a> {
     /// Creates the benchmark and counts the runs that it will perform.
     #[must_use]
-    pub fn new(options: &'a NativeOptions, observer: &'a dyn NativeObserver, report: &'a mut StrategiesReport) -> Self {
-        let sweep_runs = if options.sweep { 2 * SWEEP_BATCH_SIZES.len() } else { 0 };
-        let has_candidate = |constraint| options.strategies.iter().any(|one| constraint_index(one) == Some(constraint));
-        let best = [CONSTRAINED_POSITION_INDEX, GRANTED_POSITION_INDEX]
+    pub fn new(
+        options: &'a NativeOptions,
+        observer: &'a dyn ProgressObserver,
+        report: &'a mut StrategiesReport,
+    ) -> Self {
+        let sweep_runs = if options.sweeps_batch_sizes { 2 * SWEEP_BATCH_SIZES.len() } else { 0 };
+        let has_candidate =
+            |category| options.strategies.iter().any(|one| ranking_category_index(one) == Some(category));
+        let best = [WITHOUT_GRANT_CATEGORY_INDEX, WITH_GRANT_CATEGORY_INDEX]
             .into_iter()
-            .filter(|constraint| has_candidate(*constraint))
+            .filter(|category| has_candidate(*category))
             .count();
         let runs = |strategy| if options.rate.is_some() { 1 } else { run_count(strategy) };
         let runs = options.strategies.iter().map(runs).sum::<usize>();
-        let total_runs = sweep_runs + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUNS };
+        let total_runs = sweep_runs + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUN_COUNT };
         report.remarks.push(format!(
-            "Except in bursts, sizes are log-normal with a median of {SIZE_MEDIAN} and a sigma of {SIZE_SIGMA}. A closed \
-             loop finds each strategy's peak throughput, and open loops then offer {OFFERED_PERCENT} % and \
-             {NEAR_PEAK_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
-             open-loop p99 latency exceeded {P99_MAX_MS} ms by a factor of N."
+            "Except in bursts, sizes are log-normal with a median of {QUANTITY_MEDIAN} and a sigma of {QUANTITY_LOG_NORMAL_SIGMA}. A closed \
+             loop finds each strategy's peak throughput, and open loops then offer {OFFERED_LOAD_PERCENT} % and \
+             {NEAR_PEAK_LOAD_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
+             open-loop p99 latency exceeded {P99_LATENCY_MS_MAX} ms by a factor of N."
         ));
         Self {
             options,
             observer,
             report,
-            costs: None,
-            best: [const { None }; CONSTRAINTS.len()],
-            runs_started: 0,
-            total_runs,
+            fitted_costs: None,
+            best_by_category: [const { None }; RANKING_CATEGORIES.len()],
+            started_run_count: 0,
+            total_run_count: total_runs,
         }
     }
 
@@ -192,7 +198,7 @@ impl<'a> NativeBenchmark<'a> {
 
     /// Returns the highest-scoring strategy so far in each ranking category.
     pub fn best_strategies(&self) -> Vec<BestStrategy> {
-        self.best.iter().flatten().cloned().collect()
+        self.best_by_category.iter().flatten().cloned().collect()
     }
 
     async fn measure(
@@ -200,15 +206,19 @@ impl<'a> NativeBenchmark<'a> {
         testbed: &Testbed,
         scenario: &Scenario,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        self.runs_started += 1;
-        self.observer.on_run_started(&scenario.name, self.runs_started, self.total_runs);
+        self.started_run_count += 1;
+        self.observer.on_run_started(&scenario.name, self.started_run_count, self.total_run_count);
         let measured = run(testbed, scenario).await?;
-        self.report.add(measured.clone());
+        self.report.add_run(measured.clone());
         Ok(measured)
     }
 
     fn closed_loop(&self, in_flight: usize) -> ArrivalPattern {
-        ArrivalPattern::ClosedLoop { in_flight, warm_up: self.options.warm_up, duration: self.options.duration }
+        ArrivalPattern::ClosedLoop {
+            in_flight_count: in_flight,
+            warm_up: self.options.warm_up,
+            duration: self.options.duration,
+        }
     }
 
     /// Measures throughput at each batch size, both on a single position and on enough positions to saturate the
@@ -222,11 +232,15 @@ impl<'a> NativeBenchmark<'a> {
                 strategy.clone(),
                 self.closed_loop(closed_loop_concurrency(&strategy, 1)),
             );
-            serial_rates
-                .push((batch, self.measure(testbed, &one.with_sizes(SIZE_DISTRIBUTION)).await?.settlements_per_second));
-            let name = format!("sweep: {HOT_POSITIONS} positions, batches of {batch}");
-            let load = self.closed_loop(closed_loop_concurrency(&strategy, HOT_POSITIONS));
-            let many = Scenario::new(name, strategy, load).with_parties(HOT_POSITIONS).with_sizes(SIZE_DISTRIBUTION);
+            serial_rates.push((
+                batch,
+                self.measure(testbed, &one.with_size_distribution(QUANTITY_DISTRIBUTION)).await?.settlements_per_second,
+            ));
+            let name = format!("sweep: {BATCHED_HOT_POSITION_COUNT} positions, batches of {batch}");
+            let load = self.closed_loop(closed_loop_concurrency(&strategy, BATCHED_HOT_POSITION_COUNT));
+            let many = Scenario::new(name, strategy, load)
+                .with_seller_count(BATCHED_HOT_POSITION_COUNT)
+                .with_size_distribution(QUANTITY_DISTRIBUTION);
             saturated_rates.push((batch, self.measure(testbed, &many).await?.settlements_per_second));
         }
         serial_rates.sort_by_key(|(batch, _)| *batch);
@@ -237,7 +251,7 @@ impl<'a> NativeBenchmark<'a> {
             self.report.remarks.push("the sweep has no linear fit, so there are no predictions".to_owned());
             return Ok(());
         };
-        self.costs = Some(costs);
+        self.fitted_costs = Some(costs);
         let label = "fitted costs";
         for (figure, unit, value) in [
             ("fixed_tx: latency of a transaction", "ms", costs.latency_fixed * 1e3),
@@ -287,45 +301,51 @@ impl<'a> NativeBenchmark<'a> {
             let run = self
                 .measure_at_rate(testbed, strategy, rate, self.options.warm_up, format!("{strategy} at {label}"))
                 .await?;
-            self.report.rows.push(wasted_share_row(&strategy.to_string(), &run));
+            self.report.rows.push(rejected_fraction_row(&strategy.to_string(), &run));
             self.report_at_rate(&strategy.to_string(), &label, &[run]);
             return Ok(());
         }
         let peak = self.measure_peak(testbed, strategy).await?;
         let mut score = peak.settlements_per_second;
         if *strategy != StrategyConfig::Serial {
-            let run =
-                self.measure_below_peak(testbed, strategy, &peak, (OFFERED_PERCENT, self.options.warm_up), "").await?;
-            score /= (run.latency_ms.p99 / P99_MAX_MS).max(1.0);
-            self.report_below_peak(&strategy.to_string(), OFFERED_PERCENT, &[run]);
-            let offered = (NEAR_PEAK_PERCENT, self.options.warm_up);
+            let run = self
+                .measure_below_peak(testbed, strategy, &peak, (OFFERED_LOAD_PERCENT, self.options.warm_up), "")
+                .await?;
+            score /= (run.latency_ms.p99 / P99_LATENCY_MS_MAX).max(1.0);
+            self.report_below_peak(&strategy.to_string(), OFFERED_LOAD_PERCENT, &[run]);
+            let offered = (NEAR_PEAK_LOAD_PERCENT, self.options.warm_up);
             let run = self.measure_below_peak(testbed, strategy, &peak, offered, "").await?;
-            self.report_below_peak(&strategy.to_string(), NEAR_PEAK_PERCENT, &[run]);
+            self.report_below_peak(&strategy.to_string(), NEAR_PEAK_LOAD_PERCENT, &[run]);
         }
-        let Some(kind) = constraint_index(strategy) else { return Ok(()) };
-        if kind == CONSTRAINED_POSITION_INDEX {
+        let Some(kind) = ranking_category_index(strategy) else { return Ok(()) };
+        if kind == WITHOUT_GRANT_CATEGORY_INDEX {
             self.measure_large_request(testbed, strategy).await?;
         }
-        if let (Some(constraint), Some(best)) = (CONSTRAINTS.get(kind), self.best.get_mut(kind))
+        if let (Some(category), Some(best)) = (RANKING_CATEGORIES.get(kind), self.best_by_category.get_mut(kind))
             && best.as_ref().is_none_or(|best| best.score < score)
         {
-            *best =
-                Some(BestStrategy { constraint, strategy: strategy.clone(), peak, score, latency_runs: Vec::new() });
+            *best = Some(BestStrategy {
+                category,
+                strategy: strategy.clone(),
+                peak_run: peak,
+                score,
+                latency_runs: Vec::new(),
+            });
         }
         Ok(())
     }
 
     async fn measure_naive(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
         let measured = self.measure(testbed, &burst::scenario("naive", StrategyConfig::Naive)).await?;
-        self.report.rows.extend(burst::naive_rows("naive", &measured));
+        self.report.rows.extend(burst::naive_strategy_rows("naive", &measured));
         Ok(())
     }
 
     /// Measures a burst of settlements under the `split` strategy. The split is planned with the fitted cost model if
     /// there is one, and otherwise with the slow-ledger model.
     async fn measure_split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
-        let fitted = self.costs.as_ref().map(Costs::to_cost_model);
-        let plan = burst::fastest_plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
+        let fitted = self.fitted_costs.as_ref().map(TransactionCosts::to_cost_model);
+        let plan = burst::plan_fastest_split(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
         let predicted =
             fitted.map(|model| (gather + plan.predict(burst::SETTLEMENT_COUNT, &model)).as_secs_f64() * 1e3);
         let strategy = StrategyConfig::Split { plan: Some(plan), gather };
@@ -333,7 +353,7 @@ impl<'a> NativeBenchmark<'a> {
         let row =
             FigureRow::without_prediction("split", burst::PLANNED_BURST_LABEL, "ms", measured.burst_seconds * 1e3);
         self.report.rows.push(FigureRow { model: predicted, ..row });
-        self.report.rows.push(wasted_share_row("split", &measured));
+        self.report.rows.push(rejected_fraction_row("split", &measured));
         Ok(())
     }
 
@@ -361,13 +381,15 @@ impl<'a> NativeBenchmark<'a> {
         testbed: &Testbed,
         strategy: &StrategyConfig,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let parties = hot_party_count(strategy);
+        let parties = seller_count_for(strategy);
         let in_flight = closed_loop_concurrency(strategy, parties);
         let scenario = Scenario::new(strategy.to_string(), strategy.clone(), self.closed_loop(in_flight));
-        let measured = self.measure(testbed, &scenario.with_parties(parties).with_sizes(SIZE_DISTRIBUTION)).await?;
+        let measured = self
+            .measure(testbed, &scenario.with_seller_count(parties).with_size_distribution(QUANTITY_DISTRIBUTION))
+            .await?;
         let (label, rate) = (strategy.to_string(), measured.settlements_per_second);
         let rates = measured.samples(|part| part.settlements_per_second);
-        let predicted = self.costs.as_ref().and_then(|costs| costs.predicted_rate(strategy, parties));
+        let predicted = self.fitted_costs.as_ref().and_then(|costs| costs.predicted_rate(strategy, parties));
         if let StrategyConfig::Shards { target, batch, .. } = strategy {
             self.add_shard_point(*batch, CurvePoint { at: usize_to_f64(*target), model: predicted, measured: rate });
         }
@@ -383,8 +405,8 @@ impl<'a> NativeBenchmark<'a> {
             None => FigureRow::without_prediction(&label, "throughput", "1/s", rate),
         };
         self.report.rows.push(by_fit.with_samples(rates.clone()));
-        if let Some(model) = Costs::from(CostModel::SLOW_LEDGER).predicted_rate(strategy, parties) {
-            let row = FigureRow::new(&label, SLOW_LEDGER_THROUGHPUT, "1/s", ExpectedRelation::Beside, model, rate);
+        if let Some(model) = TransactionCosts::from(CostModel::SLOW_LEDGER).predicted_rate(strategy, parties) {
+            let row = FigureRow::new(&label, SLOW_LEDGER_THROUGHPUT_KEY, "1/s", ExpectedRelation::Beside, model, rate);
             self.report.rows.push(row.with_samples(rates));
         }
         // Report the number of requests in flight, because a closed loop's mean latency is that number divided by the
@@ -401,7 +423,7 @@ impl<'a> NativeBenchmark<'a> {
                 .with_samples(measured.samples(|part| part.latency_ms.p50)),
             FigureRow::without_prediction(&label, "settlement latency p99, closed loop", "ms", p99)
                 .with_samples(measured.samples(|part| part.latency_ms.p99)),
-            wasted_share_row(&label, &measured),
+            rejected_fraction_row(&label, &measured),
         ]);
         Ok(measured)
     }
@@ -444,7 +466,11 @@ impl<'a> NativeBenchmark<'a> {
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
         let load = ArrivalPattern::OpenLoop { rate, warm_up, duration: self.options.duration };
         let scenario = Scenario::new(name, strategy.clone(), load);
-        self.measure(testbed, &scenario.with_parties(hot_party_count(strategy)).with_sizes(SIZE_DISTRIBUTION)).await
+        self.measure(
+            testbed,
+            &scenario.with_seller_count(seller_count_for(strategy)).with_size_distribution(QUANTITY_DISTRIBUTION),
+        )
+        .await
     }
 
     fn report_below_peak(&mut self, label: &str, percent: u32, runs: &[ScenarioResult]) {
@@ -475,7 +501,7 @@ impl<'a> NativeBenchmark<'a> {
         self.report.rows.push(FigureRow::without_prediction(label, figure, "1/s", rejected / usize_to_f64(runs.len())));
     }
 
-    /// Runs a top-ranked strategy at `OFFERED_PERCENT` of its peak throughput, and appends the result to
+    /// Runs a top-ranked strategy at `OFFERED_LOAD_PERCENT` of its peak throughput, and appends the result to
     /// `best.latency_runs`.
     pub async fn measure_latency(
         &mut self,
@@ -483,9 +509,9 @@ impl<'a> NativeBenchmark<'a> {
         best: &mut BestStrategy,
     ) -> Result<(), participants::ScenarioFault> {
         let name_suffix = format!(", run {}", best.latency_runs.len() + 1);
-        let offered = (OFFERED_PERCENT, self.options.warm_up * COLD_WARM_UP_FACTOR);
+        let offered = (OFFERED_LOAD_PERCENT, self.options.warm_up * LATENCY_RUN_WARM_UP_FACTOR);
         best.latency_runs
-            .push(self.measure_below_peak(testbed, &best.strategy, &best.peak, offered, &name_suffix).await?);
+            .push(self.measure_below_peak(testbed, &best.strategy, &best.peak_run, offered, &name_suffix).await?);
         Ok(())
     }
 
@@ -493,20 +519,21 @@ impl<'a> NativeBenchmark<'a> {
     pub fn report_latency(&mut self, best: &BestStrategy) {
         let label = best.label();
         self.report.remarks.push(format!("The {label} is {}.", best.strategy));
-        let peak = FigureRow::without_prediction(&label, "peak throughput", "1/s", best.peak.settlements_per_second);
-        self.report.rows.push(peak.with_samples(best.peak.samples(|part| part.settlements_per_second)));
-        self.report_below_peak(&label, OFFERED_PERCENT, &best.latency_runs);
+        let peak =
+            FigureRow::without_prediction(&label, "peak throughput", "1/s", best.peak_run.settlements_per_second);
+        self.report.rows.push(peak.with_samples(best.peak_run.samples(|part| part.settlements_per_second)));
+        self.report_below_peak(&label, OFFERED_LOAD_PERCENT, &best.latency_runs);
         let slowest = best.latency_runs.iter().map(|run| run.latency_ms.p99).max_by(f64::total_cmp).unwrap_or_default();
-        let figure = format!("p99 at {OFFERED_PERCENT} %, slowest run");
+        let figure = format!("p99 at {OFFERED_LOAD_PERCENT} %, slowest run");
         self.report.rows.push(FigureRow::without_prediction(&label, figure, "ms", slowest));
     }
 }
 
 /// Returns the number of sellers, each with one contended position, to use when measuring the strategy.
-const fn hot_party_count(strategy: &StrategyConfig) -> usize {
+const fn seller_count_for(strategy: &StrategyConfig) -> usize {
     match strategy {
-        StrategyConfig::PerPosition { batch: 1, .. } => HOT_POSITIONS_UNBATCHED,
-        StrategyConfig::PerPosition { .. } => HOT_POSITIONS,
+        StrategyConfig::PerPosition { batch: 1, .. } => UNBATCHED_HOT_POSITION_COUNT,
+        StrategyConfig::PerPosition { .. } => BATCHED_HOT_POSITION_COUNT,
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::Split { .. }
@@ -518,13 +545,14 @@ const fn hot_party_count(strategy: &StrategyConfig) -> usize {
     }
 }
 
-/// Returns the index in [`CONSTRAINTS`] of the category in which the strategy is ranked, or `None` if it is not ranked.
-const fn constraint_index(strategy: &StrategyConfig) -> Option<usize> {
+/// Returns the index in [`RANKING_CATEGORIES`] of the category in which the strategy is ranked, or `None` if it is not
+/// ranked.
+const fn ranking_category_index(strategy: &StrategyConfig) -> Option<usize> {
     match strategy {
         StrategyConfig::Batching { .. } | StrategyConfig::Shards { .. } | StrategyConfig::P99 { .. } => {
-            Some(CONSTRAINED_POSITION_INDEX)
+            Some(WITHOUT_GRANT_CATEGORY_INDEX)
         }
-        StrategyConfig::Bookkeeping { .. } => Some(GRANTED_POSITION_INDEX),
+        StrategyConfig::Bookkeeping { .. } => Some(WITH_GRANT_CATEGORY_INDEX),
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::PerPosition { .. }
@@ -533,7 +561,7 @@ const fn constraint_index(strategy: &StrategyConfig) -> Option<usize> {
     }
 }
 
-fn wasted_share_row(label: &str, measured: &ScenarioResult) -> FigureRow {
+fn rejected_fraction_row(label: &str, measured: &ScenarioResult) -> FigureRow {
     FigureRow::new(label, "wasted share of the order", "", ExpectedRelation::AtMost, 0.01, measured.wasted_share)
 }
 
@@ -552,8 +580,10 @@ fn closed_loop_concurrency(strategy: &StrategyConfig, parties: usize) -> usize {
         StrategyConfig::Shards { target, .. } | StrategyConfig::P99 { target, .. } => *target,
         // Cap the load for the `bookkeeping` strategy, which does not limit its own concurrency. More requests would
         // only queue in the nodes.
-        StrategyConfig::Bookkeeping { batch, .. } => (HOT_POSITIONS / (*batch).max(1)).max(BOOKKEEPING_BATCHES),
-        StrategyConfig::Command => HOT_POSITIONS,
+        StrategyConfig::Bookkeeping { batch, .. } => {
+            (BATCHED_HOT_POSITION_COUNT / (*batch).max(1)).max(BOOKKEEPING_CONCURRENT_BATCHES_MIN)
+        }
+        StrategyConfig::Command => BATCHED_HOT_POSITION_COUNT,
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::Batching { .. }
@@ -570,7 +600,7 @@ mod tests {
 
     #[test]
     fn even_extreme_strategy_parameters_give_a_bounded_load_and_a_finite_predicted_rate() {
-        let costs = Costs::from(CostModel::SLOW_LEDGER);
+        let costs = TransactionCosts::from(CostModel::SLOW_LEDGER);
         let largest = usize::MAX;
         for (text, load) in [
             ("serial".to_owned(), 4),
@@ -583,7 +613,7 @@ mod tests {
         ] {
             let strategy: StrategyConfig = text.parse().expect("a strategy");
             assert_eq!(closed_loop_concurrency(&strategy, 1), load, "{text}");
-            let rate = costs.predicted_rate(&strategy, HOT_POSITIONS).expect("the model predicts a rate");
+            let rate = costs.predicted_rate(&strategy, BATCHED_HOT_POSITION_COUNT).expect("the model predicts a rate");
             assert!(rate.is_finite() && rate > 0.0, "{text}: {rate}");
         }
     }

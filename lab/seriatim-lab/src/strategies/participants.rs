@@ -27,7 +27,7 @@ const PARTIES_PER_ISSUANCE: usize = 200;
 /// Number of allocations that one transaction withdraws.
 const ALLOCATIONS_PER_WITHDRAWAL: usize = 200;
 /// How long the buyer waits for more proposals before it submits a partial batch.
-const PROPOSALS_LINGER: Duration = Duration::from_millis(10);
+const PROPOSAL_BATCH_LINGER: Duration = Duration::from_millis(10);
 /// The timeout of settlement requests. It is as long as any run, because waiting time is part of the measurement.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
 
@@ -71,7 +71,7 @@ pub struct Participants {
     /// The selling parties, whose stock positions are contended.
     pub sellers: Vec<Seller>,
     /// The contention strategy through which the buyer submits its proposals.
-    pub buyer: Arc<dyn Strategy>,
+    pub buyer_strategy: Arc<dyn Strategy>,
     buyer_key: Key,
     /// The asset that the sellers deliver to the buyer.
     pub stock: AssetType,
@@ -80,7 +80,7 @@ pub struct Participants {
     /// The issued quantity of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
     /// The ids of the committed transactions that issued the initial holdings.
-    pub acknowledged: Vec<TransactionId>,
+    pub setup_transaction_ids: Vec<TransactionId>,
     uses_commands: bool,
 }
 
@@ -98,7 +98,7 @@ impl Participants {
         let name = &scenario.name;
         let issuer = derive_party_key(*run, &format!("issuer of {name}"));
         let buyer = derive_party_key(*run, &format!("buyer of {name}"));
-        let keys: Vec<Key> = (0..scenario.parties.max(1))
+        let keys: Vec<Key> = (0..scenario.seller_count.max(1))
             .map(|number| derive_party_key(*run, &format!("seller {number} of {name}")))
             .collect();
         let asset = |symbol: &str| AssetType { issuer: issuer.party(), symbol: symbol.parse().expect("letters") };
@@ -133,7 +133,7 @@ impl Participants {
             let strategy = open(sellers, key, &scenario.strategy, &options).await?;
             opened.push(Seller { party, strategy });
         }
-        let linger = if scenario.proposals_per_transaction > 1 { PROPOSALS_LINGER } else { Duration::ZERO };
+        let linger = if scenario.proposals_per_transaction > 1 { PROPOSAL_BATCH_LINGER } else { Duration::ZERO };
         let bookkeeping = StrategyConfig::Bookkeeping {
             batch: scenario.proposals_per_transaction,
             linger,
@@ -144,11 +144,11 @@ impl Participants {
             client: sellers.clone(),
             sellers: opened,
             buyer_key: buyer.clone(),
-            buyer: open(buyers, buyer, &bookkeeping, &StrategyOptions { submitter: None, ..options }).await?,
+            buyer_strategy: open(buyers, buyer, &bookkeeping, &StrategyOptions { submitter: None, ..options }).await?,
             stock,
             cash,
             supply: vec![(stock, Quantity::new(INITIAL_STOCK * count)), (cash, Quantity::new(INITIAL_CASH))],
-            acknowledged,
+            setup_transaction_ids: acknowledged,
             uses_commands: scenario.strategy == StrategyConfig::Command,
         })
     }
@@ -181,7 +181,7 @@ impl Participants {
             return Ok(Proposal { terms, allocations: Vec::new() });
         }
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
-        let settled = self.buyer.settle(Request::Propose { terms, expires_at }).await?;
+        let settled = self.buyer_strategy.settle(Request::Propose { terms, expires_at }).await?;
         settled.proposal.ok_or(Unsettled::NothingToFund)
     }
 
@@ -203,7 +203,7 @@ impl Participants {
     }
 
     /// Returns the total number of the sellers' unspent positions, as tracked by their strategies.
-    pub fn unspent_positions(&self) -> usize {
+    pub fn unspent_position_count(&self) -> usize {
         let stocks = |seller: &Seller| seller.strategy.stocks().values().map(|stock| stock.positions()).sum::<usize>();
         self.sellers.iter().map(stocks).sum()
     }

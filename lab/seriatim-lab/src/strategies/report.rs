@@ -6,19 +6,19 @@ use client::strategy::StrategyConfig;
 use serde::{Deserialize, Serialize};
 
 use super::load::ScenarioResult;
-use super::model::Costs;
+use super::model::TransactionCosts;
 use bench::report::Report;
 
 /// Largest relative deviation from the model for [`ExpectedRelation::About`].
-const TOLERANCE: f64 = 0.05;
+const RELATIVE_TOLERANCE: f64 = 0.05;
 
 /// The JSON name of the figure that compares throughput with the slow-ledger model. Figures in different reports are
 /// matched by name, so it must not change.
-pub(crate) const SLOW_LEDGER_THROUGHPUT: &str = "throughput, by the document";
+pub(crate) const SLOW_LEDGER_THROUGHPUT_KEY: &str = "throughput, by the document";
 
 /// Converts a metric's name in the JSON report to the name shown in tables.
-pub(crate) fn caption(figure: &str) -> &str {
-    if figure == SLOW_LEDGER_THROUGHPUT { "throughput, by the slow-ledger model" } else { figure }
+pub(crate) fn display_name(figure: &str) -> &str {
+    if figure == SLOW_LEDGER_THROUGHPUT_KEY { "throughput, by the slow-ledger model" } else { figure }
 }
 
 /// How a measured value is expected to compare with the cost model's prediction.
@@ -95,7 +95,7 @@ impl FigureRow {
     /// passes.
     pub fn meets_expectation(&self) -> bool {
         let Some(model) = self.model else { return true };
-        let tolerance = model.abs() * TOLERANCE;
+        let tolerance = model.abs() * RELATIVE_TOLERANCE;
         match self.wanted {
             ExpectedRelation::About => (self.measured - model).abs() <= tolerance,
             ExpectedRelation::AtMost => self.measured <= model,
@@ -118,7 +118,7 @@ impl FigureRow {
         let deviation = format!("{strategy}, {figure}: {:+.1} % from the model", (ratio - 1.0) * 100.0);
         let slower = if unit.ends_with("/s") { 1.0 / ratio - 1.0 } else { ratio - 1.0 };
         if self.wanted == ExpectedRelation::About && self.is_time_or_rate() && slower > 0.0 {
-            let suggested_slowdown = (slower / TOLERANCE).ceil() * f64::from(slowdown);
+            let suggested_slowdown = (slower / RELATIVE_TOLERANCE).ceil() * f64::from(slowdown);
             format!(
                 "{deviation}. The run is slower because this machine's processing time adds to the modelled \
                  delays. Use --slowdown {suggested_slowdown:.0} to reduce that effect."
@@ -189,7 +189,7 @@ pub struct StrategiesReport {
     pub curves: Vec<Curve>,
     /// The cost model fitted to the ledger's measured throughput. Only native (full-speed) mode sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub fitted: Option<Costs>,
+    pub fitted: Option<TransactionCosts>,
     /// The results of each scenario.
     pub runs: Vec<ScenarioResult>,
     /// Notes that explain why a figure misses its expectation or differs from the model.
@@ -208,7 +208,7 @@ impl StrategiesReport {
 
     /// Adds the results of a scenario. Failed settlements count as problems, except with the `naive` strategy, which is
     /// expected to fail.
-    pub fn add(&mut self, measured: ScenarioResult) {
+    pub fn add_run(&mut self, measured: ScenarioResult) {
         self.audit.unknown += measured.unknown;
         if measured.strategy != StrategyConfig::Naive.name() {
             let failed = measured.failed.iter();
@@ -229,7 +229,7 @@ impl StrategiesReport {
     ///
     /// In calibrated mode, the measurements must also meet their upper and lower bounds. Times and rates are exempt,
     /// because they depend on the machine's speed: a miss only adds a remark.
-    pub fn passed(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         let is_bound = |row: &FigureRow| {
             matches!(row.wanted, ExpectedRelation::AtMost | ExpectedRelation::AtLeast) && !row.is_time_or_rate()
         };
@@ -250,17 +250,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_settlements_are_problems_except_for_the_naive_strategy() {
+    fn failed_settlements_fail_the_report_except_with_the_naive_strategy() {
         for (strategy, problems) in [("bookkeeping:1", 1), ("naive", 0)] {
             let mut report = StrategiesReport::new("synchrony");
             let failed = BTreeMap::from([("no funds".to_owned(), 3)]);
-            report.add(ScenarioResult { strategy: strategy.to_owned(), failed, ..ScenarioResult::default() });
-            assert_eq!((report.audit.problems.len(), report.passed()), (problems, problems == 0), "{strategy}");
+            report.add_run(ScenarioResult { strategy: strategy.to_owned(), failed, ..ScenarioResult::default() });
+            assert_eq!((report.audit.problems.len(), report.has_passed()), (problems, problems == 0), "{strategy}");
         }
     }
 
     #[test]
-    fn a_result_slower_than_the_model_suggests_a_slowdown() {
+    fn the_slowdown_flag_is_suggested_only_for_results_slower_than_predicted() {
         for (unit, measured, slower) in
             [("ms", 112.0, true), ("ms", 90.0, false), ("1/s", 90.0, true), ("", 112.0, false)]
         {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_holds_if_it_has_the_expected_relation_to_the_model() {
+    fn a_row_passes_only_if_its_measurement_is_within_the_predicted_bounds() {
         for (expected, model, measured, holds) in [
             (ExpectedRelation::About, 100.0, 104.9, true),
             (ExpectedRelation::About, 100.0, 94.9, false),

@@ -15,16 +15,16 @@ pub enum SizeDistribution {
     /// Each request takes the same percentage of the remaining holding.
     Shares {
         /// The seller's balance before the first request.
-        holding: u64,
+        initial_balance: u64,
         /// The percentage of the remaining balance that each request takes, from 0 to 100.
         percent: u64,
     },
     /// Several one-unit requests, followed by one request for the entire remaining holding.
     OnesThenAll {
         /// The number of one-unit requests.
-        unit_requests: u64,
+        unit_request_count: u64,
         /// The seller's balance before the first request.
-        holding: u64,
+        initial_balance: u64,
     },
     /// A log-normal distribution.
     LogNormal {
@@ -36,7 +36,7 @@ pub enum SizeDistribution {
     /// A Pareto distribution, in which a few quantities are very large.
     Pareto {
         /// The smallest quantity.
-        smallest: f64,
+        quantity_min: f64,
         /// The shape parameter. Smaller values give a heavier tail.
         alpha: f64,
     },
@@ -45,7 +45,7 @@ pub enum SizeDistribution {
 /// A seeded, deterministic generator of settlement quantities.
 #[derive(Debug)]
 pub struct SizeGenerator {
-    sizes: SizeDistribution,
+    distribution: SizeDistribution,
     total_drawn: u64,
     rng: StdRng,
 }
@@ -54,20 +54,22 @@ impl SizeGenerator {
     /// Creates a generator with the given distribution and seed.
     #[must_use]
     pub fn new(sizes: SizeDistribution, seed: u64) -> Self {
-        Self { sizes, total_drawn: 0, rng: StdRng::seed_from_u64(seed) }
+        Self { distribution: sizes, total_drawn: 0, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// Draws the next quantity from the distribution. The result is at least 1.
     pub fn draw(&mut self) -> i128 {
-        let size = match self.sizes {
+        let size = match self.distribution {
             SizeDistribution::One => 1,
             SizeDistribution::Fixed(size) => size,
-            SizeDistribution::Shares { holding, percent } => {
+            SizeDistribution::Shares { initial_balance: holding, percent } => {
                 let size = holding.saturating_sub(self.total_drawn) / 100 * percent;
                 self.total_drawn += size;
                 size
             }
-            SizeDistribution::OnesThenAll { unit_requests, holding } if self.total_drawn == unit_requests => {
+            SizeDistribution::OnesThenAll { unit_request_count: unit_requests, initial_balance: holding }
+                if self.total_drawn == unit_requests =>
+            {
                 holding.saturating_sub(unit_requests)
             }
             SizeDistribution::OnesThenAll { .. } => {
@@ -77,7 +79,7 @@ impl SizeGenerator {
             SizeDistribution::LogNormal { median, sigma } => {
                 truncate_to_u64(median * (sigma * self.standard_normal()).exp())
             }
-            SizeDistribution::Pareto { smallest, alpha } => {
+            SizeDistribution::Pareto { quantity_min: smallest, alpha } => {
                 truncate_to_u64(smallest / self.positive_uniform().powf(1.0 / alpha))
             }
         };
@@ -108,18 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn sizes_follow_their_distributions() {
+    fn generated_quantities_follow_their_distributions() {
         let assert_near =
             |actual: i128, expected: i128| assert!((actual - expected).abs() * 10 <= expected, "{actual} {expected}");
         let normal = SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 };
         assert_near(quantile(normal, 50), 1_000);
         // the 99th percentile is the median times exp(2.326)
         assert_near(quantile(normal, 99), 10_240);
-        let pareto = SizeDistribution::Pareto { smallest: 100.0, alpha: 1.5 };
+        let pareto = SizeDistribution::Pareto { quantity_min: 100.0, alpha: 1.5 };
         assert_near(quantile(pareto, 50), 158);
         assert_near(quantile(pareto, 99), 2_154);
         assert_eq!((quantile(SizeDistribution::One, 99), quantile(SizeDistribution::Fixed(7), 1)), (1, 7));
-        let mut source = SizeGenerator::new(SizeDistribution::OnesThenAll { unit_requests: 2, holding: 10 }, 1);
+        let mut source =
+            SizeGenerator::new(SizeDistribution::OnesThenAll { unit_request_count: 2, initial_balance: 10 }, 1);
         assert_eq!([(); 3].map(|()| source.draw()), [1, 1, 8]);
     }
 }

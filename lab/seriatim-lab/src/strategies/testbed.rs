@@ -21,7 +21,7 @@ pub struct Testbed {
     pub slowdown: u32,
     /// Whether the outcomes of all shards arrive at the same time, as happens when the cluster delays transactions by
     /// the cost model.
-    pub outcomes_in_lockstep: bool,
+    pub has_simultaneous_outcomes: bool,
     /// The number of positions of one asset at which the buyer nets them. The cost model's predictions assume that the
     /// buyer never nets.
     pub counterparty_netting_threshold: usize,

@@ -22,7 +22,7 @@ fn identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("block tests"), group: 0 }
 }
 
-fn context() -> impl FnMut() -> Context {
+fn context_generator() -> impl FnMut() -> Context {
     let mut nonce = 0;
     move || {
         nonce += 1;
@@ -30,7 +30,7 @@ fn context() -> impl FnMut() -> Context {
     }
 }
 
-fn transaction(inputs: Vec<OutPoint>, values: &[u64]) -> Transaction {
+fn bitcoin_transaction(inputs: Vec<OutPoint>, values: &[u64]) -> Transaction {
     let input = |previous_output| TxIn {
         previous_output,
         script_sig: ScriptBuf::new(),
@@ -62,7 +62,7 @@ fn block(transactions: Vec<Transaction>) -> Block {
         bits: CompactTarget::from_consensus(0),
         nonce: 0,
     };
-    let coinbase = transaction(vec![OutPoint::null()], &[50, 0]);
+    let coinbase = bitcoin_transaction(vec![OutPoint::null()], &[50, 0]);
     let block = Block { header, txdata: std::iter::once(coinbase).chain(transactions).collect() };
     parse(&consensus::serialize(&block)).unwrap()
 }
@@ -81,7 +81,7 @@ fn apply_plan(plan: &BlockPlan) -> i128 {
         }
         unspent.extend(effects.created);
     };
-    plan.funding.iter().for_each(&mut apply);
+    plan.funding_transactions.iter().for_each(&mut apply);
     for (index, planned) in plan.transactions.iter().enumerate() {
         assert!(planned.parents.iter().all(|parent| *parent < index), "a parent that comes later");
         apply(&planned.transaction);
@@ -89,55 +89,55 @@ fn apply_plan(plan: &BlockPlan) -> i128 {
     unspent.values().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum()
 }
 
-fn checked_plan(transactions: Vec<Transaction>) -> BlockPlan {
-    let plan = plan(&block(transactions), 1, context()).unwrap();
+fn plan_and_check_supply(transactions: Vec<Transaction>) -> BlockPlan {
+    let plan = plan(&block(transactions), 1, context_generator()).unwrap();
     assert_eq!(Quantity::new(apply_plan(&plan)), plan.supply, "the unspent total equals the issued supply");
     plan
 }
 
 #[test]
 fn a_block_with_only_a_coinbase_becomes_one_issuance() {
-    let plan = checked_plan(Vec::new());
+    let plan = plan_and_check_supply(Vec::new());
     assert_eq!((plan.shape.transactions, plan.shape.ledger_transactions), (1, 1));
     assert_eq!(plan.supply, Quantity::new(50));
 }
 
 #[test]
-fn a_chain_of_spends_is_planned_with_its_depth_and_fees() {
-    let first = transaction(vec![external_outpoint(0)], &[100, 20]);
-    let second = transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[90]);
-    let third = transaction(vec![OutPoint::new(second.compute_txid(), 0), external_outpoint(1)], &[200]);
-    let plan = checked_plan(vec![first, second, third]);
+fn converting_a_chain_of_spends_preserves_its_depth_and_total_value() {
+    let first = bitcoin_transaction(vec![external_outpoint(0)], &[100, 20]);
+    let second = bitcoin_transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[90]);
+    let third = bitcoin_transaction(vec![OutPoint::new(second.compute_txid(), 0), external_outpoint(1)], &[200]);
+    let plan = plan_and_check_supply(vec![first, second, third]);
     assert_eq!((plan.shape.in_block_spends, plan.shape.depth, plan.shape.width), (2, 3, 2));
     // The plan issues 120 to fund the first transaction, 110 to fund the third, and 50 for the coinbase.
     assert_eq!(plan.supply, Quantity::new(280));
 }
 
 #[test]
-fn outputs_without_value_are_left_out() {
-    let first = transaction(vec![external_outpoint(0)], &[0, 5]);
-    let from_nothing = transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[0]);
-    let only_data = transaction(vec![external_outpoint(1)], &[0, 0]);
-    let plan = checked_plan(vec![first, from_nothing, only_data]);
+fn zero_value_outputs_are_omitted_from_the_converted_block() {
+    let first = bitcoin_transaction(vec![external_outpoint(0)], &[0, 5]);
+    let from_nothing = bitcoin_transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[0]);
+    let only_data = bitcoin_transaction(vec![external_outpoint(1)], &[0, 0]);
+    let plan = plan_and_check_supply(vec![first, from_nothing, only_data]);
     assert_eq!(plan.shape.outputs_without_value, 5);
     assert_eq!(plan.shape.ledger_transactions, 3);
 }
 
 #[test]
 fn a_transaction_that_exceeds_the_ledger_limits_is_split() {
-    let wide = transaction((0..1_000).map(external_outpoint).collect(), &vec![3; 2_500]);
-    let child = transaction(vec![OutPoint::new(wide.compute_txid(), 2_400)], &[3]);
-    let plan = checked_plan(vec![wide, child]);
+    let wide = bitcoin_transaction((0..1_000).map(external_outpoint).collect(), &vec![3; 2_500]);
+    let child = bitcoin_transaction(vec![OutPoint::new(wide.compute_txid(), 2_400)], &[3]);
+    let plan = plan_and_check_supply(vec![wide, child]);
     assert!(plan.shape.ledger_transactions > 6);
     let largest = plan.transactions.iter().map(|planned| planned.transaction.bytes().len()).max().unwrap();
     assert!(largest < Limits::V1.transaction_bytes_max, "{largest}");
 }
 
 #[test]
-fn two_runs_of_one_block_share_no_transaction() {
-    let block = block(vec![transaction(vec![external_outpoint(0)], &[5])]);
+fn converting_a_block_with_different_run_ids_gives_distinct_transactions() {
+    let block = block(vec![bitcoin_transaction(vec![external_outpoint(0)], &[5])]);
     let ids = |run| -> BTreeSet<_> {
-        let plan = plan(&block, run, context()).unwrap();
+        let plan = plan(&block, run, context_generator()).unwrap();
         plan.transactions.iter().map(|planned| planned.transaction.id()).collect()
     };
     assert!(ids(1).is_disjoint(&ids(2)));
@@ -181,11 +181,11 @@ proptest! {
                 available = available.saturating_sub(value);
                 value
             }).collect();
-            let generated = transaction(inputs, &values);
+            let generated = bitcoin_transaction(inputs, &values);
             let id = generated.compute_txid();
             unspent.extend((0_u32..).zip(values).map(|(index, value)| (OutPoint::new(id, index), value)));
             transactions.push(generated);
         }
-        checked_plan(transactions);
+        plan_and_check_supply(transactions);
     }
 }

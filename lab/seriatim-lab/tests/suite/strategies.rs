@@ -7,23 +7,23 @@ use bench::audit::{ExpectedState, audit};
 use client::strategy::CostModel;
 use client::testkit::LocalLedger;
 use seams::sync::Mutex;
-use seriatim_lab::strategies::calibrated::{CalibratedPart, run_command_strategy, run_part};
-use seriatim_lab::strategies::native::{LATENCY_RUNS, NativeBenchmark, NativeObserver, NativeOptions};
+use seriatim_lab::strategies::calibrated::{CalibratedSection, run_command_strategy, run_section};
+use seriatim_lab::strategies::native::{LATENCY_RUN_COUNT, NativeBenchmark, NativeOptions, ProgressObserver};
 use seriatim_lab::strategies::report::StrategiesReport;
 use seriatim_lab::strategies::testbed::Testbed;
 
 /// The number of report rows that each section of the calibrated benchmark should produce.
-const EXPECTED_ROW_COUNTS: [(CalibratedPart, usize); CalibratedPart::ALL.len()] = [
-    (CalibratedPart::Naive, 3),
-    (CalibratedPart::Serial, 2),
-    (CalibratedPart::Split, 3),
-    (CalibratedPart::Command, 1),
-    (CalibratedPart::Batching, 7),
-    (CalibratedPart::PerPosition, 4),
-    (CalibratedPart::Bookkeeping, 6),
-    (CalibratedPart::Shards, 14),
-    (CalibratedPart::P99, 4),
-    (CalibratedPart::Large, 3),
+const EXPECTED_ROW_COUNTS: [(CalibratedSection, usize); CalibratedSection::ALL.len()] = [
+    (CalibratedSection::Naive, 3),
+    (CalibratedSection::Serial, 2),
+    (CalibratedSection::Split, 3),
+    (CalibratedSection::Command, 1),
+    (CalibratedSection::Batching, 7),
+    (CalibratedSection::PerPosition, 4),
+    (CalibratedSection::Bookkeeping, 6),
+    (CalibratedSection::Shards, 14),
+    (CalibratedSection::P99, 4),
+    (CalibratedSection::Large, 3),
 ];
 
 fn testbed(model: CostModel) -> Testbed {
@@ -35,7 +35,7 @@ fn testbed(model: CostModel) -> Testbed {
         buyer_client: client(()),
         model,
         slowdown: 1,
-        outcomes_in_lockstep: true,
+        has_simultaneous_outcomes: true,
         counterparty_netting_threshold: usize::MAX,
         outbox: None,
         run_id: 1,
@@ -47,7 +47,7 @@ async fn assert_audit_passes(testbed: &Testbed, report: &StrategiesReport, name:
     assert_eq!(report.audit.problems, Vec::<String>::new(), "{name}");
     let acknowledged: Vec<_> = report.runs.iter().flat_map(|run| run.acknowledged.iter().copied()).collect();
     let supply: Vec<_> = report.runs.iter().flat_map(|run| run.supply.iter().copied()).collect();
-    let expected = ExpectedState { acknowledged: &acknowledged, supply: &supply };
+    let expected = ExpectedState { acknowledged_transactions: &acknowledged, supply: &supply };
     let mut end = bench::report::Report::default();
     audit(std::slice::from_ref(&testbed.seller_client), &expected, &|_, _| {}, &mut end).await;
     assert!(end.has_passed(), "{name}: {:?}", end.problems);
@@ -55,11 +55,11 @@ async fn assert_audit_passes(testbed: &Testbed, report: &StrategiesReport, name:
 
 /// Runs one section of the calibrated benchmark, and asserts that every measurement matches the cost model and that the
 /// final state passes the audit.
-async fn assert_part_matches_model(part: CalibratedPart) {
+async fn assert_section_matches_model(part: CalibratedSection) {
     let rows = EXPECTED_ROW_COUNTS.iter().find(|(named, _)| *named == part).unwrap().1;
     let testbed = testbed(CostModel::SLOW_LEDGER);
     let mut report = StrategiesReport::new("calibrated");
-    run_part(&testbed, part, &mut report).await.unwrap();
+    run_section(&testbed, part, &mut report).await.unwrap();
     let failing: Vec<_> = report.failing_rows().collect();
     assert!(failing.is_empty(), "{}: {failing:#?}", part.name());
     assert_eq!(report.rows.len(), rows, "{}", part.name());
@@ -67,34 +67,34 @@ async fn assert_part_matches_model(part: CalibratedPart) {
 }
 
 /// The slowest sections of the calibrated benchmark, each of which has a separate test.
-const SLOW_PARTS: [CalibratedPart; 3] =
-    [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
+const SLOW_SECTIONS: [CalibratedSection; 3] =
+    [CalibratedSection::PerPosition, CalibratedSection::Bookkeeping, CalibratedSection::Shards];
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
-async fn calibrated_figures_match_the_model_and_the_final_state_passes_the_audit() {
-    assert_eq!(EXPECTED_ROW_COUNTS.map(|(part, _)| part), CalibratedPart::ALL);
-    for part in CalibratedPart::ALL.into_iter().filter(|part| !SLOW_PARTS.contains(part)) {
-        assert_part_matches_model(part).await;
+async fn calibrated_benchmarks_match_the_cost_model_and_pass_the_audit() {
+    assert_eq!(EXPECTED_ROW_COUNTS.map(|(part, _)| part), CalibratedSection::ALL);
+    for part in CalibratedSection::ALL.into_iter().filter(|part| !SLOW_SECTIONS.contains(part)) {
+        assert_section_matches_model(part).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
-async fn calibrated_figures_of_many_positions_match_the_model() {
-    assert_part_matches_model(CalibratedPart::PerPosition).await;
+async fn the_per_position_strategy_performs_as_the_cost_model_predicts() {
+    assert_section_matches_model(CalibratedSection::PerPosition).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
-async fn calibrated_figures_of_bookkeeping_match_the_model() {
-    assert_part_matches_model(CalibratedPart::Bookkeeping).await;
+async fn the_bookkeeping_strategy_performs_as_the_cost_model_predicts() {
+    assert_section_matches_model(CalibratedSection::Bookkeeping).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
-async fn calibrated_figures_of_shards_match_the_model() {
-    assert_part_matches_model(CalibratedPart::Shards).await;
+async fn the_shards_strategy_performs_as_the_cost_model_predicts() {
+    assert_section_matches_model(CalibratedSection::Shards).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,7 +111,7 @@ async fn command_throughput_is_independent_of_the_cpu_count() {
 #[derive(Default)]
 struct ProgressRecorder(Mutex<(usize, usize)>);
 
-impl NativeObserver for ProgressRecorder {
+impl ProgressObserver for ProgressRecorder {
     fn on_run_started(&self, _name: &str, number: usize, total_runs: usize) {
         *self.0.lock() = (number, total_runs);
     }
@@ -127,7 +127,7 @@ async fn native_mode_measures_every_strategy_and_passes_the_audit() {
         duration: Duration::from_secs(5),
         warm_up: Duration::from_secs(1),
         strategies: texts.iter().map(|text| text.parse().unwrap()).collect(),
-        sweep: false,
+        sweeps_batch_sizes: false,
         rate: None,
     };
     let (testbed, progress, mut report) =
@@ -140,7 +140,7 @@ async fn native_mode_measures_every_strategy_and_passes_the_audit() {
     let names: Vec<String> = best.iter().map(|best| best.strategy.to_string()).collect();
     assert_eq!(names, ["shards:8:5", "bookkeeping:5"]);
     for mut best in best {
-        for _ in 0..LATENCY_RUNS {
+        for _ in 0..LATENCY_RUN_COUNT {
             native.measure_latency(&testbed, &mut best).await.unwrap();
         }
         native.report_latency(&best);

@@ -59,7 +59,7 @@ fn forgery(
 fn race_forgeries() -> Vec<Forgery> {
     vec![
         forgery("two outcomes swapped", Outcome, &["winner", "loser"], true, |history| {
-            history.forge("winner", |claims, line| {
+            history.forge_batch("winner", |claims, line| {
                 let winner_outcome = claims.transactions[line].record.outcome.clone();
                 claims.transactions[line].record.outcome = claims.transactions[line + 1].record.outcome.clone();
                 claims.transactions[line + 1].record.outcome = winner_outcome;
@@ -69,8 +69,8 @@ fn race_forgeries() -> Vec<Forgery> {
             history.forge_commit("loser")
         }),
         forgery("the wrong spender won", Outcome, &["winner", "loser"], true, |history| {
-            let (output, winner) = (history.output("usd", 0), history.id("loser"));
-            history.forge("winner", |claims, line| {
+            let (output, winner) = (history.output_id("usd", 0), history.id("loser"));
+            history.forge_batch("winner", |claims, line| {
                 let reason = Rejection::InputSpent { input: 0, output, winner };
                 claims.transactions[line].record.outcome = RecordedOutcome::Rejected(reason);
                 claims.transactions[line + 1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
@@ -79,31 +79,31 @@ fn race_forgeries() -> Vec<Forgery> {
         forgery("spending an output that was never created", Outcome, &["last*"], true, |history| {
             let mut never_submitted = history.transactions_by_name["euros"].clone();
             never_submitted.body.nonce = 99;
-            history.replaced_by(
+            history.forge_replacement(
                 "last",
                 TransactionDraft::signed_by(&["bob"]).spend(&never_submitted, 0).pay("bob", 50, "EUR").sign(34),
             )
         }),
         forgery("spending before the creation", Outcome, &["chained", "winner"], true, |history| {
-            history.forge("winner", |claims, line| claims.transactions.swap(line, line + 2))
+            history.forge_batch("winner", |claims, line| claims.transactions.swap(line, line + 2))
         }),
         forgery("spending from a rejected creator", Outcome, &["orphan", "loser"], true, |history| {
             history.forge_commit("orphan")
         }),
         forgery("a committed transaction reported rejected", Outcome, &["chained"], true, |history| {
-            let (output, winner) = (history.output("winner", 0), history.id("orphan"));
+            let (output, winner) = (history.output_id("winner", 0), history.id("orphan"));
             history.forge_rejection("chained", Rejection::InputSpent { input: 0, output, winner })
         }),
         forgery("a rejection that names the wrong input", Outcome, &["loser"], true, |history| {
-            let (output, winner) = (history.output("usd", 0), history.id("winner"));
+            let (output, winner) = (history.output_id("usd", 0), history.id("winner"));
             history.forge_rejection("loser", Rejection::InputSpent { input: 1, output, winner })
         }),
         forgery("a rejection that names the wrong winner", Outcome, &["loser", "winner"], true, |history| {
-            let (output, winner) = (history.output("usd", 0), history.id("chained"));
+            let (output, winner) = (history.output_id("usd", 0), history.id("chained"));
             history.forge_rejection("loser", Rejection::InputSpent { input: 0, output, winner })
         }),
         forgery("spent said to be unknown", Outcome, &["loser", "winner"], true, |history| {
-            history.forge_rejection("loser", Rejection::InputUnknown { input: 0, output: history.output("usd", 0) })
+            history.forge_rejection("loser", Rejection::InputUnknown { input: 0, output: history.output_id("usd", 0) })
         }),
     ]
 }
@@ -136,25 +136,25 @@ fn observation_forgeries() -> Vec<Forgery> {
 fn rule_forgeries() -> Vec<Forgery> {
     vec![
         forgery("value created", Conservation, &["last*"], true, |history| {
-            history.replace_last(|draft| draft.pay("bob", 51, "EUR"))
+            history.forge_last_transaction(|draft| draft.pay("bob", 51, "EUR"))
         }),
         forgery("value destroyed", Conservation, &["last*"], true, |history| {
-            history.replace_last(|draft| draft.pay("bob", 49, "EUR"))
+            history.forge_last_transaction(|draft| draft.pay("bob", 49, "EUR"))
         }),
         forgery("another asset's value used", Conservation, &["last*"], true, |history| {
-            history.replace_last(|draft| draft.pay("bob", 50, "USD"))
+            history.forge_last_transaction(|draft| draft.pay("bob", 50, "USD"))
         }),
         forgery("minting by overflow", Conservation, &["last*"], true, |history| {
-            history.replace_last(|draft| {
+            history.forge_last_transaction(|draft| {
                 draft.pay("bob", i128::MAX, "EUR").pay("bob", i128::MAX, "EUR").pay("bob", 52, "EUR")
             })
         }),
         forgery("a negative constrained position", Constraint, &["last*"], true, |history| {
-            history.replace_last(|draft| draft.pay("bob", 60, "EUR").pay("bob", -10, "EUR"))
+            history.forge_last_transaction(|draft| draft.pay("bob", 60, "EUR").pay("bob", -10, "EUR"))
         }),
         forgery("a bookkeeping pair without its grant", Constraint, &["late booking*"], true, |history| {
             let draft = TransactionDraft::signed_by(&["carol"]).pay("carol", 5, "USD").pay("carol", -5, "USD");
-            history.replaced_by("late booking", draft.sign(20))
+            history.forge_replacement("late booking", draft.sign(20))
         }),
         forgery(
             "a bookkeeping pair after the revocation",
@@ -167,23 +167,23 @@ fn rule_forgeries() -> Vec<Forgery> {
             history.forge_commit("again")
         }),
         forgery("an allocation settled after its expiry", Outcome, &["late settlement"], true, |history| {
-            history.forge("late settlement", |claims, line| {
+            history.forge_batch("late settlement", |claims, line| {
                 claims.transactions[line].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
             })
         }),
         forgery("an allocation settled under other terms", Admission, &["settlement*"], true, |history| {
             let other_terms = terms(77);
-            let draft = TransactionDraft::signed_by(&["bob"]).unlock(
+            let draft = TransactionDraft::signed_by(&["bob"]).spend_with_unlock(
                 &history.transactions_by_name["proposal"],
                 0,
                 Unlock::Settle,
             );
             let draft =
                 draft.spend(&history.transactions_by_name["eur"], 0).pay("bob", 40, "USD").pay("alice", 50, "EUR");
-            history.replaced_by("settlement", draft.reveal(TermsAction::Settle, &other_terms).sign(17))
+            history.forge_replacement("settlement", draft.add_terms(TermsAction::Settle, &other_terms).sign(17))
         }),
         forgery("a silent party paid less than its due", Admission, &["settlement*"], true, |history| {
-            let draft = TransactionDraft::signed_by(&["bob"]).unlock(
+            let draft = TransactionDraft::signed_by(&["bob"]).spend_with_unlock(
                 &history.transactions_by_name["proposal"],
                 0,
                 Unlock::Settle,
@@ -193,11 +193,11 @@ fn rule_forgeries() -> Vec<Forgery> {
                 .pay("bob", 40, "USD")
                 .pay("alice", 49, "EUR")
                 .pay("bob", 1, "EUR");
-            history.replaced_by("settlement", draft.reveal(TermsAction::Settle, &terms(1)).sign(17))
+            history.forge_replacement("settlement", draft.add_terms(TermsAction::Settle, &terms(1)).sign(17))
         }),
         forgery("a right that nobody signed for", Admission, &["last*"], true, |history| {
             let draft = TransactionDraft::signed_by(&["carol"]).spend(&history.transactions_by_name["euros"], 0);
-            history.replaced_by("last", draft.pay("carol", 50, "EUR").sign(34))
+            history.forge_replacement("last", draft.pay("carol", 50, "EUR").sign(34))
         }),
     ]
 }
@@ -249,26 +249,26 @@ fn with_replaced_signature(
 fn log_forgeries() -> Vec<Forgery> {
     vec![
         forgery("a missing transaction", Commitment, &[], false, |history| {
-            history.forge_under_real_head("last", |claims, line| drop(claims.transactions.remove(line)))
+            history.forge_batch_with_original_head("last", |claims, line| drop(claims.transactions.remove(line)))
         }),
         forgery("a missing transaction, leaving a gap", Order, &["chained"], false, |history| {
             history.forge_chunk("chained", |chunk, entry| drop(chunk.entries.remove(entry - 1)))
         }),
         forgery("a repeated transaction", Order, &["last"], true, |history| {
-            history.forge("last", |claims, line| {
+            history.forge_batch("last", |claims, line| {
                 let repeated: TransactionClaims = claims.transactions[line].clone();
                 claims.transactions.push(repeated);
             })
         }),
         forgery("a grant given twice by one transaction", Order, &["grant"], true, |history| {
-            let (_, position) = history.locate("grant");
-            let mut chunks = history.forge("grant", |claims, line| {
+            let (_, position) = history.locate_transaction("grant");
+            let mut chunks = history.forge_batch("grant", |claims, line| {
                 let repeated: TransactionClaims = claims.transactions[line].clone();
                 claims.transactions.push(repeated);
             });
             // Attribute the grant output to the first copy of the transaction, so that the duplicate is the only
             // inconsistency in the evidence.
-            let (first, output) = (Sequence::new(u64::try_from(position).unwrap()), history.output("grant", 0));
+            let (first, output) = (Sequence::new(u64::try_from(position).unwrap()), history.output_id("grant", 0));
             let last = chunks.last_mut().unwrap();
             let touched = last.touched.iter_mut().find(|touched| touched.id == output).unwrap();
             touched.after = Fate::Live { created_at: first };
@@ -281,7 +281,7 @@ fn log_forgeries() -> Vec<Forgery> {
                 .pay("bob", 50, "EUR")
                 .body(34);
             body.valid_until = LogTime::from_unix_millis(3 * Limits::V1.validity_ms_max);
-            history.replaced_by("last", sign(body, &["bob"]))
+            history.forge_replacement("last", sign(body, &["bob"]))
         }),
         forgery("a transaction of another ledger", Admission, &["last*"], true, |history| {
             let mut body = TransactionDraft::signed_by(&["bob"])
@@ -289,7 +289,7 @@ fn log_forgeries() -> Vec<Forgery> {
                 .pay("bob", 50, "EUR")
                 .body(34);
             body.cluster = ClusterId::of_name("another");
-            history.replaced_by("last", sign(body, &["bob"]))
+            history.forge_replacement("last", sign(body, &["bob"]))
         }),
         forgery("a transaction that the log does not have", Commitment, &[], false, |history| {
             let foreign = TransactionDraft::signed_by(&["bob"])
@@ -297,13 +297,13 @@ fn log_forgeries() -> Vec<Forgery> {
                 .pay("carol", 50, "EUR")
                 .sign(35);
             let received = ReceivedTransaction::from(foreign);
-            history.forge_under_real_head("last", |claims, line| {
+            history.forge_batch_with_original_head("last", |claims, line| {
                 claims.transactions[line].record.transaction = received.id();
-                claims.transactions[line].received = received;
+                claims.transactions[line].transaction = received;
             })
         }),
         forgery("transactions reordered inside a chunk", Commitment, &[], false, |history| {
-            history.forge_under_real_head("last", |claims, line| claims.transactions.swap(line, line - 1))
+            history.forge_batch_with_original_head("last", |claims, line| claims.transactions.swap(line, line - 1))
         }),
     ]
 }
@@ -371,7 +371,7 @@ fn state_forgeries() -> Vec<Forgery> {
                 chunks.iter().position(|chunk| chunk.entries.iter().any(|entry| entry.id() == history.id("winner")));
             chunks.truncate(winner_chunk.unwrap());
             let mut forged = history.forge_chunk("chained", |_, _| {}).pop().unwrap();
-            let output = history.output("winner", 0);
+            let output = history.output_id("winner", 0);
             let touched = forged.touched.iter_mut().find(|touched| touched.id == output).unwrap();
             touched.before = Fate::Live { created_at: Sequence::new(0) };
             forger::recompute_commitments(&mut forged);
@@ -418,14 +418,14 @@ fn state_forgeries() -> Vec<Forgery> {
 fn group_forgeries() -> Vec<Forgery> {
     vec![
         forgery("half a group", Group, &["whole two"], true, |history| {
-            history.forge("whole one", |claims, line| drop(claims.transactions.remove(line)))
+            history.forge_batch("whole one", |claims, line| drop(claims.transactions.remove(line)))
         }),
         forgery("half of a group committed", Outcome, &["failed one"], true, |history| {
             history.forge_commit("failed one")
         }),
         forgery("a group blamed on the wrong member", Group, &["failed one"], true, |history| {
-            let (output, winner) = (history.output("chained", 0), history.id("whole one"));
-            history.forge("failed one", |claims, line| {
+            let (output, winner) = (history.output_id("chained", 0), history.id("whole one"));
+            history.forge_batch("failed one", |claims, line| {
                 let reason = Rejection::InputSpent { input: 0, output, winner };
                 let group_rejection = Rejection::GroupMemberRejected { member: 0, code: 206 };
                 claims.transactions[line].record.outcome = RecordedOutcome::Rejected(reason);
@@ -436,7 +436,7 @@ fn group_forgeries() -> Vec<Forgery> {
             history.forge_rejection("failed one", Rejection::GroupMemberRejected { member: 1, code: 205 })
         }),
         forgery("a group said to be barred that was not", Group, &["failed one"], true, |history| {
-            history.forge("failed one", |claims, line| {
+            history.forge_batch("failed one", |claims, line| {
                 let barred = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
                 claims.transactions[line].record.outcome = barred.clone();
                 claims.transactions[line + 1].record.outcome = barred;

@@ -21,14 +21,14 @@ pub(super) fn select_inputs(
     command: &Command,
     inputs_max: usize,
 ) -> Result<Vec<LiveOutput>, ResolveError> {
-    let mut chosen = Vec::new();
+    let mut selected_inputs = Vec::new();
     for (owner, needed) in amounts_owed(command)? {
-        cover_amount(view, holdings, owner, needed, inputs_max, &mut chosen)?;
+        select_inputs_for_amount(view, holdings, owner, needed, inputs_max, &mut selected_inputs)?;
     }
-    Ok(chosen)
+    Ok(selected_inputs)
 }
 
-fn cover_amount(
+fn select_inputs_for_amount(
     view: &dyn LedgerView,
     holdings: &mut SpendablePositions,
     owner: (Party, AssetType),
@@ -39,9 +39,9 @@ fn cover_amount(
     let (party, asset) = owner;
     // Subtract each position from the shortfall instead of summing the positions, because the sum could overflow.
     let mut shortfall = needed;
-    let mut last = None;
+    let mut last_selected_id = None;
     while shortfall.is_positive() {
-        let Some(position) = holdings.next_after(view, &owner, last)? else {
+        let Some(position) = holdings.next_after(view, &owner, last_selected_id)? else {
             let available = needed.checked_sub(shortfall).ok_or(Rejection::Overflow { asset })?;
             return Err(Rejection::InsufficientFunds { party, asset, available }.into());
         };
@@ -49,8 +49,11 @@ fn cover_amount(
             return Err(Rejection::TooFragmented { party, asset }.into());
         }
         shortfall = shortfall.checked_sub(quantity_of(&position)).ok_or(Rejection::Overflow { asset })?;
-        assert!(last < Some(position.id), "positions are chosen in ascending order, so each at most once");
-        last = Some(position.id);
+        assert!(
+            last_selected_id < Some(position.id),
+            "positions are chosen in ascending order, so each at most once"
+        );
+        last_selected_id = Some(position.id);
         chosen.push(position);
     }
     Ok(())
@@ -58,7 +61,7 @@ fn cover_amount(
 
 /// Returns the outputs that a command creates: one position for each leg, in leg order, followed by each payer's
 /// change.
-pub(in crate::apply) fn outputs(
+pub(in crate::apply) fn compute_outputs(
     transaction: &TransactionId,
     command: &Command,
     chosen: &[LiveOutput],

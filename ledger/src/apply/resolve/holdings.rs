@@ -18,19 +18,19 @@ const INITIAL_READ_LIMIT: usize = 16;
 /// A per-batch cache of the positive positions that commands can spend, by owner and asset.
 #[derive(Default)]
 pub(super) struct SpendablePositions {
-    by_owner: BTreeMap<(Party, AssetType), Holding>,
+    by_owner_and_asset: BTreeMap<(Party, AssetType), CachedPositions>,
 }
 
 /// The cached positions of one owner and asset. All positions up to the output id in `read_progress` are cached, and
 /// some with higher ids may be.
 #[derive(Default)]
-struct Holding {
-    unspent: BTreeMap<OutputId, LiveOutput>,
+struct CachedPositions {
+    unspent_by_id: BTreeMap<OutputId, LiveOutput>,
     /// The outputs that this batch has consumed at least once. Later reads from storage skip them, because storage
     /// still lists them as unspent.
-    consumed: BTreeSet<OutputId>,
+    consumed_ids: BTreeSet<OutputId>,
     read_progress: ReadProgress,
-    positions_read: usize,
+    loaded_position_count: usize,
 }
 
 /// How far an owner's stored positions have been loaded into the cache, in order of output id.
@@ -38,25 +38,25 @@ struct Holding {
 enum ReadProgress {
     #[default]
     NotStarted,
-    Through(OutputId),
+    ReadUpTo(OutputId),
     Complete,
 }
 
 impl SpendablePositions {
     /// Adds a position that was created, or whose consumption was undone.
     pub(super) fn add(&mut self, output: LiveOutput) {
-        if let Some(owner) = owner_of(&output) {
-            let holding = self.by_owner.entry(owner).or_default();
-            holding.unspent.insert(output.id, output);
+        if let Some(owner) = spendable_owner_and_asset(&output) {
+            let holding = self.by_owner_and_asset.entry(owner).or_default();
+            holding.unspent_by_id.insert(output.id, output);
         }
     }
 
     /// Removes a position that was consumed, or whose creation was undone.
     pub(super) fn remove(&mut self, output: &LiveOutput) {
-        if let Some(owner) = owner_of(output) {
-            let holding = self.by_owner.entry(owner).or_default();
-            holding.unspent.remove(&output.id);
-            holding.consumed.insert(output.id);
+        if let Some(owner) = spendable_owner_and_asset(output) {
+            let holding = self.by_owner_and_asset.entry(owner).or_default();
+            holding.unspent_by_id.remove(&output.id);
+            holding.consumed_ids.insert(output.id);
         }
     }
 
@@ -67,35 +67,41 @@ impl SpendablePositions {
         owner: &(Party, AssetType),
         after: Option<OutputId>,
     ) -> Result<Option<LiveOutput>, ViewFault> {
-        let holding = self.by_owner.entry(*owner).or_default();
+        let holding = self.by_owner_and_asset.entry(*owner).or_default();
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         loop {
-            let next = holding.unspent.range((start, Bound::Unbounded)).next().map(|(_, output)| *output);
+            let next = holding.unspent_by_id.range((start, Bound::Unbounded)).next().map(|(_, output)| *output);
             match (holding.read_progress, next) {
                 (ReadProgress::Complete, next) => return Ok(next),
-                (ReadProgress::Through(last_read), Some(next)) if next.id <= last_read => return Ok(Some(next)),
-                (ReadProgress::Through(_) | ReadProgress::NotStarted, _) => holding.read_further(view, owner)?,
+                (ReadProgress::ReadUpTo(last_read), Some(next)) if next.id <= last_read => return Ok(Some(next)),
+                (ReadProgress::ReadUpTo(_) | ReadProgress::NotStarted, _) => {
+                    holding.load_more_positions(view, owner)?
+                }
             }
         }
     }
 }
 
-impl Holding {
-    fn read_further(&mut self, view: &dyn LedgerView, (owner, asset): &(Party, AssetType)) -> Result<(), ViewFault> {
-        let limit = self.positions_read.saturating_mul(2).max(INITIAL_READ_LIMIT);
+impl CachedPositions {
+    fn load_more_positions(
+        &mut self,
+        view: &dyn LedgerView,
+        (owner, asset): &(Party, AssetType),
+    ) -> Result<(), ViewFault> {
+        let limit = self.loaded_position_count.saturating_mul(2).max(INITIAL_READ_LIMIT);
         let read = view.positions(owner, asset, limit)?;
         self.read_progress = match read.last() {
-            Some(last) if read.len() >= limit => ReadProgress::Through(last.id),
+            Some(last) if read.len() >= limit => ReadProgress::ReadUpTo(last.id),
             Some(_) | None => ReadProgress::Complete,
         };
-        self.positions_read = limit;
-        let unspent = read.into_iter().filter(|output| !self.consumed.contains(&output.id));
-        self.unspent.extend(unspent.map(|output| (output.id, output)));
+        self.loaded_position_count = limit;
+        let unspent = read.into_iter().filter(|output| !self.consumed_ids.contains(&output.id));
+        self.unspent_by_id.extend(unspent.map(|output| (output.id, output)));
         Ok(())
     }
 }
 
-fn owner_of(output: &LiveOutput) -> Option<(Party, AssetType)> {
+fn spendable_owner_and_asset(output: &LiveOutput) -> Option<(Party, AssetType)> {
     match output.contract {
         Contract::Position(held) if held.quantity.is_positive() => Some((held.owner, held.asset)),
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
@@ -141,13 +147,13 @@ mod tests {
         }
     }
 
-    fn owner() -> (Party, AssetType) {
+    fn owner_and_asset() -> (Party, AssetType) {
         let party = Party::from_bytes([1; 32]);
         (party, AssetType { issuer: party, symbol: "USD".parse().expect("a symbol") })
     }
 
     fn position(number: u8) -> LiveOutput {
-        let (owner, asset) = owner();
+        let (owner, asset) = owner_and_asset();
         LiveOutput {
             id: OutputId::from_bytes([number; 32]),
             origin: Origin { transaction: TransactionId::from_bytes([number; 32]), index: 0 },
@@ -156,7 +162,7 @@ mod tests {
         }
     }
 
-    fn state(numbers: impl Iterator<Item = u8>) -> OwnerPositions {
+    fn view_with_positions(numbers: impl Iterator<Item = u8>) -> OwnerPositions {
         OwnerPositions(numbers.map(position).map(|output| (output.id, output)).collect())
     }
 
@@ -166,7 +172,7 @@ mod tests {
         mut after: Option<OutputId>,
     ) -> Vec<u8> {
         let mut found = Vec::new();
-        while let Ok(Some(next)) = holdings.next_after(view, &owner(), after) {
+        while let Ok(Some(next)) = holdings.next_after(view, &owner_and_asset(), after) {
             found.extend(next.id.as_bytes().first());
             after = Some(next.id);
         }
@@ -175,10 +181,10 @@ mod tests {
 
     #[test]
     fn new_positions_are_merged_in_order_with_unread_stored_ones() {
-        let view = state((0..100).map(|number| number * 2));
+        let view = view_with_positions((0..100).map(|number| number * 2));
         let mut holdings = SpendablePositions::default();
         holdings.add(position(151));
-        let first = holdings.next_after(&view, &owner(), None).ok().flatten().map(|output| output.id);
+        let first = holdings.next_after(&view, &owner_and_asset(), None).ok().flatten().map(|output| output.id);
         assert_eq!(first, Some(position(0).id));
         holdings.add(position(99));
         let mut expected: Vec<u8> = (0..100).map(|number| number * 2).chain([99, 151]).collect();
@@ -187,8 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn a_consumed_position_does_not_return_when_the_state_is_read_further() {
-        let view = state(0..60);
+    fn a_consumed_position_is_not_reloaded_from_storage() {
+        let view = view_with_positions(0..60);
         let mut holdings = SpendablePositions::default();
         (20..60).for_each(|number| holdings.remove(&position(number)));
         assert_eq!(remaining_positions(&mut holdings, &view, None), (0..20).collect::<Vec<_>>());
@@ -196,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_restored_position_is_found_whether_or_not_it_was_already_read() {
-        let view = state(0..60);
+        let view = view_with_positions(0..60);
         let mut holdings = SpendablePositions::default();
         for number in [3, 50] {
             holdings.remove(&position(number));
@@ -212,7 +218,7 @@ mod tests {
 
     #[test]
     fn positions_that_exactly_fill_the_first_read_are_all_found() {
-        let view = state(0..16);
+        let view = view_with_positions(0..16);
         let mut holdings = SpendablePositions::default();
         assert_eq!(remaining_positions(&mut holdings, &view, None), (0..16).collect::<Vec<_>>());
     }

@@ -18,17 +18,17 @@ use crate::api::visible::audience;
 use crate::api::{Api, faults};
 
 /// The number of decoded batches that are cached, which covers a second or two under load.
-pub(super) const RECENT_BATCHES: u16 = 128;
+pub(super) const CACHED_BATCHES_MAX: u16 = 128;
 /// The approximate memory limit of the cache of decoded batches, in bytes. The oldest batches are evicted first.
-const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
+const CACHED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The number of old batches that are prefetched for one subscriber. Prefetching hides the cost of switching threads
 /// for each disk read, but uses up to one bundle's worth of memory per batch.
 const READ_AHEAD_BATCHES: usize = 4;
 /// The size limit, in bytes, for deriving a bundle's balance change events directly on the async task. For small
 /// bundles, that is faster than switching to a compute thread.
-const INLINE_BYTES_MAX: usize = 2_048;
+const INLINE_BUNDLE_BYTES_MAX: usize = 2_048;
 /// Approximate size of an event in memory.
-const EVENT_BYTES: usize = 640;
+const EVENT_BYTES_ESTIMATE: usize = 640;
 
 /// A batch that has been decoded and indexed by party, ready to be filtered for subscribers.
 #[derive(Debug)]
@@ -41,24 +41,25 @@ pub(super) struct DecodedBatch {
     /// The parties that may see each outcome record. Computed only if a subscriber requests records.
     pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
     /// The batch's balance change events and their index by party, computed when a subscriber first needs them.
-    pub(super) changes: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
-    bytes_without_changes: usize,
+    pub(super) change_events: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
+    bytes_without_change_events: usize,
 }
 
 /// Approximate size of a record and its update in memory, in bytes.
 fn approximate_bytes(record: &BatchRecord, update: &BatchUpdate) -> usize {
-    let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
-    let outputs = update.created.len() + update.consumed.len() + proposed;
+    let allocation_count: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
+    let outputs = update.created.len() + update.consumed.len() + allocation_count;
     record.bundle.len()
         + record.chosen_bytes_about()
         + outputs * size_of::<LiveOutput>()
-        + update.events.len() * EVENT_BYTES
+        + update.events.len() * EVENT_BYTES_ESTIMATE
 }
 
 impl DecodedBatch {
     /// Approximate size in memory, in bytes.
-    fn bytes(&self) -> usize {
-        self.bytes_without_changes + 2 * self.changes.get().map_or(0, |(events, _)| events.len()) * EVENT_BYTES
+    fn estimated_bytes(&self) -> usize {
+        self.bytes_without_change_events
+            + 2 * self.change_events.get().map_or(0, |(events, _)| events.len()) * EVENT_BYTES_ESTIMATE
     }
 
     fn derive_changes(&self) -> (Vec<ChangeEvent>, PartyIndex) {
@@ -80,21 +81,21 @@ type BatchCell = Arc<OnceCell<Arc<DecodedBatch>>>;
 
 /// A cache of the newest batches that any subscriber has read.
 #[derive(Debug, Default)]
-pub(in crate::api) struct RecentUpdates {
+pub(in crate::api) struct DecodedBatchCache {
     batches: Mutex<BTreeMap<u64, BatchCell>>,
 }
 
-impl RecentUpdates {
-    fn cell(&self, number: u64) -> BatchCell {
+impl DecodedBatchCache {
+    fn get_or_insert_cell(&self, number: u64) -> BatchCell {
         Arc::clone(self.batches().entry(number).or_default())
     }
 
     /// Drops the oldest batches while there are too many or they take too much memory.
     fn evict_oldest(&self) {
         let mut batches = self.batches();
-        let size = |cell: &BatchCell| cell.get().map_or(0, |batch| batch.bytes());
+        let size = |cell: &BatchCell| cell.get().map_or(0, |batch| batch.estimated_bytes());
         let mut bytes: usize = batches.values().map(size).sum();
-        while batches.len() > usize::from(RECENT_BATCHES) || (bytes > RECENT_BYTES_MAX && batches.len() > 1) {
+        while batches.len() > usize::from(CACHED_BATCHES_MAX) || (bytes > CACHED_BYTES_MAX && batches.len() > 1) {
             let Some((_, oldest)) = batches.pop_first() else { return };
             bytes = bytes.saturating_sub(size(&oldest));
         }
@@ -106,22 +107,25 @@ impl RecentUpdates {
 }
 
 impl Api {
-    pub(super) async fn changes(&self, decoded: &Arc<DecodedBatch>) -> Result<(Vec<ChangeEvent>, PartyIndex), Problem> {
-        if decoded.record.bundle.len() <= INLINE_BYTES_MAX {
+    pub(super) async fn compute_change_events(
+        &self,
+        decoded: &Arc<DecodedBatch>,
+    ) -> Result<(Vec<ChangeEvent>, PartyIndex), Problem> {
+        if decoded.record.bundle.len() <= INLINE_BUNDLE_BYTES_MAX {
             return Ok(decoded.derive_changes());
         }
         let decoded = Arc::clone(decoded);
         Ok(offload(self.replica()?.compute(), move || decoded.derive_changes()).await)
     }
 
-    pub(super) async fn audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
+    pub(super) async fn compute_audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
         let (replica, decoded) = (self.replica()?, Arc::clone(decoded));
         let limits = *replica.state().limits();
         let found = offload(replica.compute(), move || {
             let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
             let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
-                let unnamed = counterparties.remove(&record.sequence).into_iter().flatten();
-                audience(record, &received).chain(unnamed).collect()
+                let implicit_counterparties = counterparties.remove(&record.sequence).into_iter().flatten();
+                audience(record, &received).chain(implicit_counterparties).collect()
             });
             Ok::<_, StateFault>(audiences.collect())
         });
@@ -130,44 +134,44 @@ impl Api {
 
     /// Streams decoded batches in order, prefetching only old batches. Recent batches are decoded into a shared cache,
     /// where a slow subscriber's unfinished prefetch would block the other subscribers.
-    pub(super) fn batches(
+    pub(super) fn stream_decoded_batches(
         &self,
         first: u64,
         last: u64,
         newest: u64,
     ) -> impl Stream<Item = Result<Arc<DecodedBatch>, Problem>> {
-        let recent = (newest + 1).saturating_sub(u64::from(RECENT_BATCHES)).min(last + 1).max(first);
-        let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD_BATCHES);
+        let recent = (newest + 1).saturating_sub(u64::from(CACHED_BATCHES_MAX)).min(last + 1).max(first);
+        let old = stream::iter(first..recent).map(|number| self.decode_batch(number)).buffered(READ_AHEAD_BATCHES);
         old.chain(stream::iter(recent..=last).then(|number| self.cached_batch(number)))
     }
 
     pub(super) async fn cached_batch(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
-        let cell = self.0.recent_updates.cell(number);
+        let cell = self.0.decoded_batch_cache.get_or_insert_cell(number);
         // Evict old batches only on a cache miss, in the task that decodes the new batch.
         let decode = || {
-            self.0.recent_updates.evict_oldest();
-            self.decode(number)
+            self.0.decoded_batch_cache.evict_oldest();
+            self.decode_batch(number)
         };
         cell.get_or_try_init(decode).await.cloned()
     }
 
-    async fn decode(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
+    async fn decode_batch(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
         let replica = self.replica()?;
         let state = Arc::clone(replica.state());
         let found = offload(replica.compute(), move || {
             let Some(record) = state.batch(number)? else { return Ok(None) };
-            let mut update = state.update_from_record(&record)?;
-            let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
-            update.created.retain(|output| !consumed.contains(&output.id));
+            let mut update = state.batch_update_from_record(&record)?;
+            let consumed_ids: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
+            update.created.retain(|output| !consumed_ids.contains(&output.id));
             let (index, is_private) = (BatchIndex::new(&update), state.is_private());
             Ok(Some(Arc::new(DecodedBatch {
-                bytes_without_changes: approximate_bytes(&record, &update),
+                bytes_without_change_events: approximate_bytes(&record, &update),
                 update,
                 index,
                 record,
                 is_private,
                 audiences: OnceCell::new(),
-                changes: OnceCell::new(),
+                change_events: OnceCell::new(),
             })))
         });
         found.await.map_err(faults::from_state_fault)?.ok_or_else(|| Problem::position_unavailable(number + 1))

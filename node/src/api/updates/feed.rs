@@ -16,13 +16,13 @@ use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::decoded::{DecodedBatch, RECENT_BATCHES};
-use super::{PermittedFilter, UpdateContent};
+use super::decoded::{CACHED_BATCHES_MAX, DecodedBatch};
+use super::{AuthorisedFilter, UpdateContent};
 use crate::api::Api;
 
 /// The number of subscribers above which progress reports are throttled instead of being sent for every batch.
-const PROMPT_SUBSCRIBERS_MAX: usize = 32;
-/// The time added to the interval between progress reports for each subscriber beyond `PROMPT_SUBSCRIBERS_MAX`.
+const UNTHROTTLED_SUBSCRIBERS_MAX: usize = 32;
+/// The time added to the interval between progress reports for each subscriber beyond `UNTHROTTLED_SUBSCRIBERS_MAX`.
 const PROGRESS_DELAY_STEP: Duration = Duration::from_millis(3);
 /// The maximum interval between progress reports. Batches that concern a subscriber are never delayed.
 const PROGRESS_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -30,10 +30,10 @@ const PROGRESS_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A weak handle to the feed that notifies subscribers of new batches. The feed exists only while there are
 /// subscribers.
 #[derive(Debug, Default)]
-pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
+pub(in crate::api) struct BatchFeedHandle(Mutex<Weak<BatchFeed>>);
 
 #[derive(Debug)]
-struct Feed {
+struct BatchFeed {
     subscribers: Mutex<Subscribers>,
     /// The head of the last indexed batch. It changes only while `subscribers` is locked.
     indexed_head: watch::Receiver<Head>,
@@ -56,14 +56,14 @@ enum Topic {
 
 #[derive(Debug)]
 struct Subscriber {
-    pending: Option<RangeInclusive<u64>>,
+    pending_batches: Option<RangeInclusive<u64>>,
     notify: Arc<Notify>,
 }
 
 impl Subscriber {
     fn add_pending(&mut self, batches: &RangeInclusive<u64>) {
-        let earlier = self.pending.as_ref().filter(|_| !is_injected(InjectedBug::SubscriberSkipsBatch));
-        self.pending = Some(*earlier.unwrap_or(batches).start()..=*batches.end());
+        let previous_range = self.pending_batches.as_ref().filter(|_| !is_injected(InjectedBug::SubscriberSkipsBatch));
+        self.pending_batches = Some(*previous_range.unwrap_or(batches).start()..=*batches.end());
         self.notify.notify_one();
     }
 }
@@ -72,10 +72,11 @@ impl Subscribers {
     /// Notifies the subscribers whose parties appear in `batches`, or all subscribers if a required party index is
     /// missing.
     fn publish(&mut self, batches: &RangeInclusive<u64>, decoded: Option<&DecodedBatch>) {
-        let Some(decoded) = decoded.filter(|it| self.change_subscriber_count == 0 || it.changes.initialized()) else {
+        let Some(decoded) = decoded.filter(|it| self.change_subscriber_count == 0 || it.change_events.initialized())
+        else {
             return self.by_id.values_mut().for_each(|subscriber| subscriber.add_pending(batches));
         };
-        let changed_parties = decoded.changes.get().into_iter().flat_map(|(_, index)| index.parties());
+        let changed_parties = decoded.change_events.get().into_iter().flat_map(|(_, index)| index.parties());
         for topic in decoded.index.parties().chain(changed_parties).map(Topic::Party).chain([Topic::EveryBatch]) {
             for (_, id) in self.by_topic.range((topic, 0)..=(topic, u64::MAX)) {
                 self.by_id.entry(*id).and_modify(|subscriber| subscriber.add_pending(batches));
@@ -84,13 +85,13 @@ impl Subscribers {
     }
 }
 
-impl Feed {
+impl BatchFeed {
     fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
         self.subscribers.lock()
     }
 }
 
-impl PermittedFilter {
+impl AuthorisedFilter {
     fn topics(&self) -> impl Iterator<Item = Topic> {
         self.filter.index_keys().map(Topic::Party).chain(self.sends_every_batch.then_some(Topic::EveryBatch))
     }
@@ -98,9 +99,9 @@ impl PermittedFilter {
 
 /// A subscriber's registration with the feed. Dropping it unsubscribes.
 pub(super) struct Subscription<'a> {
-    feed: Arc<Feed>,
+    feed: Arc<BatchFeed>,
     id: u64,
-    permitted: &'a PermittedFilter,
+    authorised_filter: &'a AuthorisedFilter,
     notify: Arc<Notify>,
     indexed_head: watch::Receiver<Head>,
 }
@@ -111,14 +112,14 @@ impl Subscription<'_> {
     pub(super) fn take_pending(&mut self) -> (Option<RangeInclusive<u64>>, Head) {
         let mut subscribers = self.feed.subscribers();
         (
-            subscribers.by_id.get_mut(&self.id).and_then(|it| it.pending.take()),
+            subscribers.by_id.get_mut(&self.id).and_then(|it| it.pending_batches.take()),
             *self.indexed_head.borrow_and_update(),
         )
     }
 
     /// Waits until a batch concerns this subscriber, or a progress report is due.
-    pub(super) async fn wait(&mut self, api: &Api) -> Result<(), Problem> {
-        let surplus = self.feed.subscribers().by_id.len().saturating_sub(PROMPT_SUBSCRIBERS_MAX);
+    pub(super) async fn wait_for_update(&mut self, api: &Api) -> Result<(), Problem> {
+        let surplus = self.feed.subscribers().by_id.len().saturating_sub(UNTHROTTLED_SUBSCRIBERS_MAX);
         let delay = PROGRESS_DELAY_MAX.min(PROGRESS_DELAY_STEP * saturating::to_u32(surplus));
         // Add jitter by scaling the delay to 50-100 %, so that progress reports are not sent in bursts.
         let delay = delay * (97 + u32::try_from(self.id % 97).unwrap_or_default()) / 194;
@@ -142,40 +143,41 @@ impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         let mut subscribers = self.feed.subscribers();
         subscribers.by_id.remove(&self.id);
-        subscribers.change_subscriber_count -= usize::from(self.permitted.filter.content == UpdateContent::Changes);
-        for topic in self.permitted.topics() {
+        subscribers.change_subscriber_count -=
+            usize::from(self.authorised_filter.filter.content == UpdateContent::Changes);
+        for topic in self.authorised_filter.topics() {
             subscribers.by_topic.remove(&(topic, self.id));
         }
     }
 }
 
 impl Api {
-    pub(super) fn subscribe<'a>(&self, permitted: &'a PermittedFilter) -> Result<Subscription<'a>, Problem> {
-        let (feed, notify) = (self.feed()?, Arc::new(Notify::new()));
+    pub(super) fn subscribe<'a>(&self, permitted: &'a AuthorisedFilter) -> Result<Subscription<'a>, Problem> {
+        let (feed, notify) = (self.get_or_start_feed()?, Arc::new(Notify::new()));
         let mut subscribers = feed.subscribers();
         let id = subscribers.next_id;
         subscribers.next_id += 1;
         subscribers.by_id.insert(
             id,
-            Subscriber { pending: Some(1..=feed.indexed_head.borrow().batch), notify: Arc::clone(&notify) },
+            Subscriber { pending_batches: Some(1..=feed.indexed_head.borrow().batch), notify: Arc::clone(&notify) },
         );
         subscribers.by_topic.extend(permitted.topics().map(|topic| (topic, id)));
         subscribers.change_subscriber_count += usize::from(permitted.filter.content == UpdateContent::Changes);
         drop(subscribers);
-        Ok(Subscription { indexed_head: feed.indexed_head.clone(), feed, id, permitted, notify })
+        Ok(Subscription { indexed_head: feed.indexed_head.clone(), feed, id, authorised_filter: permitted, notify })
     }
 
     /// Returns the feed that notifies subscribers of new batches, starting its task if necessary.
-    fn feed(&self) -> Result<Arc<Feed>, Problem> {
-        let mut shared = self.0.feed.0.lock();
-        if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed_head.has_changed().is_ok()) {
+    fn get_or_start_feed(&self) -> Result<Arc<BatchFeed>, Problem> {
+        let mut weak_feed = self.0.batch_feed.0.lock();
+        if let Some(feed) = weak_feed.upgrade().filter(|feed| feed.indexed_head.has_changed().is_ok()) {
             return Ok(feed);
         }
         let heads = self.replica()?.watch_heads();
         let (sender, indexed_head) = watch::channel(*heads.borrow());
-        let feed = Arc::new(Feed { subscribers: Mutex::default(), indexed_head });
-        *shared = Arc::downgrade(&feed);
-        self.spawn(self.clone().index_batches(Weak::clone(&shared), heads, sender));
+        let feed = Arc::new(BatchFeed { subscribers: Mutex::default(), indexed_head });
+        *weak_feed = Arc::downgrade(&feed);
+        self.spawn(self.clone().index_batches(Weak::clone(&weak_feed), heads, sender));
         Ok(feed)
     }
 
@@ -183,7 +185,7 @@ impl Api {
     /// batch arrives and no subscribers remain.
     async fn index_batches(
         self,
-        feed: Weak<Feed>,
+        feed: Weak<BatchFeed>,
         mut heads: watch::Receiver<Head>,
         indexed_head: watch::Sender<Head>,
     ) {
@@ -194,10 +196,10 @@ impl Api {
             // Skip indexing if this task is far behind or the read fails. All subscribers are then notified, and read
             // the batches themselves.
             let decoded =
-                if newest.batch - next < RECENT_BATCHES.into() { self.cached_batch(next).await.ok() } else { None };
+                if newest.batch - next < CACHED_BATCHES_MAX.into() { self.cached_batch(next).await.ok() } else { None };
             let needs_changes = feed.subscribers().change_subscriber_count > 0;
             if let Some(decoded) = decoded.as_ref().filter(|_| needs_changes) {
-                drop(decoded.changes.get_or_try_init(|| self.changes(decoded)).await);
+                drop(decoded.change_events.get_or_try_init(|| self.compute_change_events(decoded)).await);
             }
             let head = decoded.as_ref().map_or(newest, |decoded| decoded.update.head);
             let mut subscribers = feed.subscribers();

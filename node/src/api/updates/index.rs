@@ -37,11 +37,11 @@ impl PartyIndex {
         let positions: BTreeSet<usize> = if filter.parties.is_empty() {
             (0..items.len()).collect()
         } else if filter.parties.len() > self.0.len() {
-            let selected = self
+            let matching_entries = self
                 .0
                 .iter()
-                .filter(|(party, _)| party.map_or(filter.with_unattributed, |it| filter.parties.contains(&it)));
-            selected.map(|(_, position)| *position).collect()
+                .filter(|(party, _)| party.map_or(filter.with_unattributed_refunds, |it| filter.parties.contains(&it)));
+            matching_entries.map(|(_, position)| *position).collect()
         } else {
             let entries_of =
                 |key| self.0[self.0.partition_point(|it| it.0 < key)..].iter().take_while(move |it| it.0 == key);
@@ -53,22 +53,22 @@ impl PartyIndex {
 
 impl UpdateFilter {
     pub(super) fn index_keys(&self) -> impl Iterator<Item = Option<Party>> {
-        self.parties.iter().copied().map(Some).chain(self.with_unattributed.then_some(None))
+        self.parties.iter().copied().map(Some).chain(self.with_unattributed_refunds.then_some(None))
     }
 }
 
 /// Party indexes over the created outputs, consumed outputs, proposals and events of a [`BatchUpdate`].
 #[derive(Debug)]
 pub(super) struct BatchIndex {
-    pub(super) created: PartyIndex,
-    pub(super) consumed: PartyIndex,
+    pub(super) created_outputs: PartyIndex,
+    pub(super) consumed_outputs: PartyIndex,
     pub(super) proposals: PartyIndex,
     pub(super) events: PartyIndex,
 }
 
 impl BatchIndex {
     pub(super) fn new(update: &BatchUpdate) -> Self {
-        let consumed = update.consumed.iter().map(|(output, _)| {
+        let consumed_output_parties = update.consumed.iter().map(|(output, _)| {
             update.revealed.get(&output.id).into_iter().flatten().copied().chain([output.contract.holder()]).map(Some)
         });
         let proposals = update
@@ -78,15 +78,17 @@ impl BatchIndex {
         let events =
             update.events.iter().map(|event| event.parties().map(Some).chain(parties_of_refund(update, event)));
         Self {
-            created: PartyIndex::new(update.created.iter().map(|output| [Some(output.contract.holder())])),
-            consumed: PartyIndex::new(consumed),
+            created_outputs: PartyIndex::new(update.created.iter().map(|output| [Some(output.contract.holder())])),
+            consumed_outputs: PartyIndex::new(consumed_output_parties),
             proposals: PartyIndex::new(proposals),
             events: PartyIndex::new(events),
         }
     }
 
     pub(super) fn parties(&self) -> impl Iterator<Item = Option<Party>> {
-        [&self.created, &self.consumed, &self.proposals, &self.events].into_iter().flat_map(PartyIndex::parties)
+        [&self.created_outputs, &self.consumed_outputs, &self.proposals, &self.events]
+            .into_iter()
+            .flat_map(PartyIndex::parties)
     }
 }
 

@@ -5,37 +5,39 @@ use std::path::{Path, PathBuf};
 
 use client::{Client, Consistency};
 use ledger::Head;
-use node::backup::{Backup, Successor, restore};
+use node::backup::{Backup, RestoreTarget, restore};
 use node::roles::RunningNode;
 use proto::wire;
 use seams::Address;
 use test_cluster::clients::connect;
 
-use super::provers::{addresses, commit_transactions, configure, options, start, start_with, wait_until_attested};
+use super::provers::{
+    commit_transactions, node_addresses, options, register_provers, start, start_with, wait_until_attested,
+};
 use super::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
-use super::{config, fetch_backup_parts, free_addresses, no_progress, write_backup};
+use super::{config, fetch_backup_parts, ignore_progress, reserve_free_addresses, write_backup};
 
 /// Restores a backup as a new node. Returns the node, a client of it, and its address.
 async fn start_restored_node(backup_dir: &Path, data_dir: &Path) -> (RunningNode, Client, String) {
-    let address = free_addresses(1)[0];
-    let successor = Successor {
+    let address = reserve_free_addresses(1)[0];
+    let successor = RestoreTarget {
         node: 4,
         address: Address::new(address.to_string()),
         data_dir: data_dir.to_path_buf(),
-        hold: false,
+        force_restore_hold: false,
     };
-    restore(&Backup::open(backup_dir).unwrap(), &successor, &no_progress).unwrap();
+    restore(&Backup::open(backup_dir).unwrap(), &successor, &ignore_progress).unwrap();
     let node = with_timeout(RunningNode::start(config(4, data_dir, address))).await.unwrap();
     let client = connect([address]);
     (node, client, address.to_string())
 }
 
 /// Runs a prover until every batch is attested, then stops it. Returns the number of the last batch.
-async fn prove(nodes: &[String], files: &Path, client: &Client) -> u64 {
+async fn run_prover_until_attested(nodes: &[String], files: &Path, client: &Client) -> u64 {
     let prover = start(nodes, 7, files);
     let newest = wait_until_attested(client).await;
     let metrics = prover.metrics();
-    assert!(metrics.refuted == 0 && metrics.faulty_nodes.is_empty(), "{metrics:?}");
+    assert!(metrics.refuted_batch_count == 0 && metrics.faulty_nodes.is_empty(), "{metrics:?}");
     with_timeout(prover.stop()).await;
     newest
 }
@@ -76,14 +78,14 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     let files = directory.path().join("prover");
     let mut cluster = TestCluster::start(1).await;
     let client = cluster.client();
-    configure(&cluster, &[7], 0).await;
+    register_provers(&cluster, &[7], 0).await;
     commit_transactions(&client, 3).await;
-    let before = prove(&addresses(&cluster), &files, &client).await;
+    let before = run_prover_until_attested(&node_addresses(&cluster), &files, &client).await;
     commit_transactions(&client, 2).await;
     let backup_dir = directory.path().join("backup");
     let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, 1).await).unwrap();
     commit_transactions(&client, 2).await;
-    let lost = prove(&addresses(&cluster), &files, &client).await;
+    let lost = run_prover_until_attested(&node_addresses(&cluster), &files, &client).await;
     assert!(before < manifest.head().batch && manifest.head().batch < lost);
     cluster.stop_node(1).await;
 
@@ -107,11 +109,11 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     }
 
     fs::rename(&saved_marker, &marker).unwrap();
-    prove(std::slice::from_ref(&address), &files, &client).await;
+    run_prover_until_attested(std::slice::from_ref(&address), &files, &client).await;
     assert!(files.join("discarded").join(saved[1].file_name().unwrap()).exists());
     commit_transactions(&client, 2).await;
     // Restart the prover with an empty directory, to show that it needs only its key to resume attesting.
-    prove(std::slice::from_ref(&address), &directory.path().join("nothing"), &client).await;
+    run_prover_until_attested(std::slice::from_ref(&address), &directory.path().join("nothing"), &client).await;
     let chain = attested_ranges(&client).await;
     assert_eq!(chain[0].0, 1);
     assert!(chain.iter().any(|(first, _)| *first == before + 1) && has_no_gap(&chain), "{chain:?}");
@@ -124,7 +126,7 @@ async fn prune_first_batches(cluster: &TestCluster, prover: &prover::attester::A
     let state = cluster.node(1).replica().state();
     let wait_until_checked = || async {
         let newest = state.head().batch;
-        eventually(|| async { (prover.metrics().checked_batch >= newest).then_some(()) }).await;
+        eventually(|| async { (prover.metrics().last_checked_batch >= newest).then_some(()) }).await;
     };
     let set_retention = |keep_ms| async move {
         with_timeout(cluster.admin_stub(1).await.keep_history(wire::KeepHistoryRequest { keep_ms })).await.unwrap()
@@ -153,8 +155,8 @@ async fn a_prover_needs_a_checkpoint_if_the_backup_is_missing_evidence() {
     let directory = tempfile::tempdir().unwrap();
     let files = directory.path().join("prover");
     let mut cluster = TestCluster::start(1).await;
-    configure(&cluster, &[7, 8], 0).await;
-    let prover = start(&addresses(&cluster), 7, &files);
+    register_provers(&cluster, &[7, 8], 0).await;
+    let prover = start(&node_addresses(&cluster), 7, &files);
     let early = prune_first_batches(&cluster, &prover).await;
     wait_until_attested(&cluster.client()).await;
     with_timeout(prover.stop()).await;
@@ -163,8 +165,8 @@ async fn a_prover_needs_a_checkpoint_if_the_backup_is_missing_evidence() {
     cluster.stop_node(1).await;
 
     let backup = Backup::open(&backup_dir).unwrap();
-    assert!(backup.verify(None, None, &no_progress).unwrap().earliest_batch > early.batch + 1);
-    let refused = backup.verify(None, Some(&early), &no_progress).unwrap_err();
+    assert!(backup.verify(None, None, &ignore_progress).unwrap().earliest_batch > early.batch + 1);
+    let refused = backup.verify(None, Some(&early), &ignore_progress).unwrap_err();
     assert_eq!(refused.name(), "HeadForgotten", "{refused}");
 
     let (node, client, address) = start_restored_node(&backup_dir, &directory.path().join("data")).await;
@@ -180,10 +182,10 @@ async fn a_prover_needs_a_checkpoint_if_the_backup_is_missing_evidence() {
     let mut with_checkpoint = options(8, &directory.path().join("copy"));
     with_checkpoint.initial_checkpoint = checkpoints(&files).pop();
     let prover = start_with(with_checkpoint, nodes);
-    eventually(|| async { (prover.metrics().attestations > 0).then_some(()) }).await;
-    assert_eq!(prover.metrics().refuted, 0);
+    eventually(|| async { (prover.metrics().attestation_count > 0).then_some(()) }).await;
+    assert_eq!(prover.metrics().refuted_batch_count, 0);
     with_timeout(prover.stop()).await;
     // The original prover resumes from its own checkpoints, because they are not ahead of the backup.
-    prove(nodes, &files, &client).await;
+    run_prover_until_attested(nodes, &files, &client).await;
     with_timeout(node.stop()).await;
 }

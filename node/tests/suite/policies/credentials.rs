@@ -23,12 +23,12 @@ async fn credential(cluster: &TestCluster, keys: &Keys) -> ReadCredential {
     }
 }
 
-async fn reader(api: &Api, credential: ReadCredential) -> Result<Reader, Problem> {
-    api.authenticate_reader(Peer::Known(Role::Client), &[credential.encode().into()]).await
+async fn authenticate(api: &Api, credential: ReadCredential) -> Result<Reader, Problem> {
+    api.authenticate_reader(Peer::WithRole(Role::Client), &[credential.encode().into()]).await
 }
 
 /// Reads Alice's holdings as `reader`, and returns the number of her unspent outputs.
-async fn holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Result<usize, Problem> {
+async fn count_holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Result<usize, Problem> {
     Ok(api.holdings(reader, party(ALICE), Bytes::new(), 0, consistency).await?.outputs.len())
 }
 
@@ -44,19 +44,19 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
     let (api, state) = (api(&cluster), cluster.node(1).replica().state());
     for next in [21, 22] {
         let old = credential(&cluster, &keys).await;
-        let admitted = reader(api, old).await.unwrap();
+        let admitted = authenticate(api, old).await.unwrap();
         let filter = UpdateFilter { from_batch: state.head().batch + 1, with_records: true, ..Default::default() };
-        let mut stream = api.watch(&admitted, filter).await.unwrap();
+        let mut stream = api.watch_updates(&admitted, filter).await.unwrap();
         let record = keys.issue(&cluster).await;
         let update = with_timeout(stream.recv()).await.unwrap().unwrap().update;
         assert_eq!(update.records, std::slice::from_ref(&record));
         assert_eq!(api.receipt(&admitted, record.transaction).await.unwrap().record, record);
 
-        let waiting = holdings(api, &admitted, AtLeast(update.head.size.plus(1)));
+        let waiting = count_holdings(api, &admitted, AtLeast(update.head.size.plus(1)));
         let (read, rotated) = tokio::join!(waiting, keys.rotate(&cluster, next));
         keys = rotated;
         assert_invalid(read);
-        assert_invalid(reader(api, old).await);
+        assert_invalid(authenticate(api, old).await);
         let ended = with_timeout(stream.recv()).await.unwrap().unwrap_err();
         assert_eq!(
             CredentialRefusal::from_problem(&ended),
@@ -66,7 +66,7 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
 }
 
 #[tokio::test]
-async fn only_the_reading_keys_of_the_current_policy_read_and_a_pending_recovery_revokes_nothing() {
+async fn read_access_follows_the_current_policy_even_while_a_recovery_is_pending() {
     let cluster = private_cluster(1).await;
     let recovery = ledger::policy::Quorum::new(1, [public_key(23)]);
     let policy =
@@ -74,16 +74,16 @@ async fn only_the_reading_keys_of_the_current_policy_read_and_a_pending_recovery
     let (api, keys) = (api(&cluster), Keys::founding().set_policy(&cluster, policy, &[21, 22, 23]).await);
     let (_, future) = keys.prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
     for other in [keys.with_seeds(&[23]), keys.with_seeds(&[ALICE]), future] {
-        assert_invalid(reader(api, credential(&cluster, &other).await).await);
+        assert_invalid(authenticate(api, credential(&cluster, &other).await).await);
     }
     let mut forged = credential(&cluster, &keys.with_seeds(&[9])).await;
     forged.policy_key = keys.policy.map(|id| (id, public_key(22)));
-    assert_invalid(reader(api, forged).await);
+    assert_invalid(authenticate(api, forged).await);
 
-    let read_only = reader(api, credential(&cluster, &keys.with_seeds(&[22])).await).await.unwrap();
+    let read_only = authenticate(api, credential(&cluster, &keys.with_seeds(&[22])).await).await.unwrap();
     let from_batch = cluster.node(1).replica().state().head().batch + 1;
     let filter = UpdateFilter { from_batch, with_records: true, ..Default::default() };
-    let mut stream = api.watch(&read_only, filter).await.unwrap();
+    let mut stream = api.watch_updates(&read_only, filter).await.unwrap();
     let start = PolicyAction::StartRecovery { attempt: 1, policy: Policy::single(public_key(24)) };
     let record = commit(&cluster, keys.with_seeds(&[23]).policy_change(&cluster, start, &[24]).await).await;
     assert!(api.transaction(&read_only, record.transaction, Local, false).await.unwrap().sequenced.is_some());
@@ -107,15 +107,16 @@ async fn an_isolated_follower_serves_only_old_state_and_redirects_readers_with_n
 
     cluster.spawn_node(follower).await;
     let api = &cluster.node(follower).api().clone();
-    let admitted = reader(api, old).await.unwrap();
-    assert_eq!(holdings(api, &admitted, Local).await, Ok(1));
-    let lagging = reader(api, new).await.unwrap_err();
+    let admitted = authenticate(api, old).await.unwrap();
+    assert_eq!(count_holdings(api, &admitted, Local).await, Ok(1));
+    let lagging = authenticate(api, new).await.unwrap_err();
     assert_eq!((lagging.retry(), CredentialRefusal::from_problem(&lagging)), (Retry::Elsewhere, None), "{lagging}");
 
     for node in others {
         cluster.spawn_node(node).await;
     }
-    let current = eventually(|| async { holdings(api, &reader(api, new).await.ok()?, Linearizable).await.ok() });
+    let current =
+        eventually(|| async { count_holdings(api, &authenticate(api, new).await.ok()?, Linearizable).await.ok() });
     assert_eq!(current.await, 2);
-    assert_invalid(holdings(api, &admitted, Local).await);
+    assert_invalid(count_holdings(api, &admitted, Local).await);
 }

@@ -14,22 +14,24 @@ use crate::http::get;
 
 type Falsification = fn(&mut PolicyStatement);
 
-async fn statement(cluster: &TestCluster, sequence: u64) -> Option<SignedPolicyStatement> {
+async fn fetch_policy_statement(cluster: &TestCluster, sequence: u64) -> Option<SignedPolicyStatement> {
     let request = wire::GetPolicyStatementRequest { party: party(ALICE).as_bytes().to_vec().into(), sequence };
     let bytes = cluster.ledger_stub(1).await.get_policy_statement(request).await.unwrap().into_inner().statement;
     (!bytes.is_empty()).then(|| borsh::from_slice(&bytes).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn peers_co_sign_only_true_statements_also_after_later_rotations() {
+async fn peers_co_sign_only_correct_policy_statements_even_after_later_rotations() {
     let cluster = TestCluster::start(3).await;
     let first = Keys::founding().rotate(&cluster, 21).await;
     first.issue(&cluster).await;
     let second = first.rotate(&cluster, 22).await;
     second.issue(&cluster).await;
-    assert_eq!(statement(&cluster, 0).await, None);
+    assert_eq!(fetch_policy_statement(&cluster, 0).await, None);
     for (sequence, keys) in [(1, &first), (3, &second)] {
-        let signed = eventually(|| async { statement(&cluster, sequence).await.filter(|it| it.signatures.len() > 1) });
+        let signed = eventually(|| async {
+            fetch_policy_statement(&cluster, sequence).await.filter(|it| it.signatures.len() > 1)
+        });
         let SignedPolicyStatement { statement, signatures, .. } = signed.await;
         assert!(Some(statement.id) == keys.policy && statement.covers(Sequence::new(sequence)), "{statement:?}");
         assert!(signatures.iter().all(|it| statement.is_signed(it) && cluster.node_keys().contains(&it.node)));
@@ -49,7 +51,7 @@ async fn peers_co_sign_only_true_statements_also_after_later_rotations() {
         (3, |it| it.cluster = ClusterId::of_name("elsewhere")),
     ];
     for (sequence, falsify) in falsifications {
-        let mut candidate = statement(&cluster, sequence).await.unwrap().statement;
+        let mut candidate = fetch_policy_statement(&cluster, sequence).await.unwrap().statement;
         eventually(|| async { request_signature(&candidate).await.ok() }).await;
         falsify(&mut candidate);
         assert!(
@@ -60,10 +62,10 @@ async fn peers_co_sign_only_true_statements_also_after_later_rotations() {
 }
 
 #[tokio::test]
-async fn a_statement_is_reused_for_the_positions_that_it_covers() {
+async fn a_policy_statement_is_reused_for_the_log_positions_that_it_covers() {
     let cluster = TestCluster::start(1).await;
     let keys = Keys::founding().rotate(&cluster, 21).await;
-    let until = async |sequence| statement(&cluster, sequence).await.unwrap().statement.until.get();
+    let until = async |sequence| fetch_policy_statement(&cluster, sequence).await.unwrap().statement.until.get();
     keys.issue(&cluster).await;
     assert_eq!(until(1).await, 2);
     keys.issue(&cluster).await;
@@ -84,7 +86,7 @@ async fn http_shows_policies_changes_and_the_keys_of_a_transaction() {
     let (id, spend_keys) =
         (keys.with_seeds(&[21]).issue(&cluster).await.transaction, json!([public_key(21).to_string()]));
     assert_eq!(read(format!("transactions/{id}?body=true")).await["authorizations"][0]["keys"], spend_keys);
-    let statements = vec![statement(&cluster, 1).await.unwrap()];
+    let statements = vec![fetch_policy_statement(&cluster, 1).await.unwrap()];
     assert_eq!(read(format!("receipts/{id}")).await["policies"], hex::encode(canonical_bytes(&statements)));
 
     let mut starts = Vec::new();

@@ -15,7 +15,7 @@ use super::*;
 use crate::http::{get_text, post};
 
 #[tokio::test]
-async fn an_issuer_keeps_its_asset_holdings_and_references_and_only_the_new_key_signs() {
+async fn a_key_rotation_retires_the_old_key_and_preserves_assets_and_references() {
     let cluster = TestCluster::start(1).await;
     let (client, usd, old) = (cluster.client(), asset(&key(ALICE)), Keys::founding());
     let referenced = async || {
@@ -54,7 +54,7 @@ async fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
     let sent = [old.sign(&early), rotation, old.sign(&late), old.sign(&signed_twice), new.sign(&signed_twice)];
     let groups: Vec<_> = sent.into_iter().map(|it| vec![it]).collect();
     let decisions = submit_groups(&cluster, groups.clone()).await.unwrap();
-    assert_eq!(cluster.node(1).replica().gateway().metrics().bundles, 1);
+    assert_eq!(cluster.node(1).replica().gateway().metrics().bundle_count, 1);
     assert_eq!([0, 1, 3, 4].map(|index| expect_committed(&decisions[index]).sequence.get()), [0, 1, 2, 2]);
     assert_eq!(decisions[2], RETIRED_KEY_REJECTION);
     assert_eq!(submit_groups(&cluster, groups).await.unwrap(), decisions, "a retry has the same outcomes");
@@ -68,7 +68,8 @@ async fn a_bundle_that_was_certified_before_a_rotation_fails_after_it() {
     bodies.iter().for_each(|body| builder.push(Sequence::default(), &[old.sign(body)]));
     let (bundle, set) = (builder.finish(), replica.state().configuration().validators.clone());
     let layout = Arc::new(BundleLayout::read(&bundle, &Limits::V1).unwrap());
-    let certified = replica.pool().certify(bundle.clone().into(), layout, PolicyWork::NONE, &set).await.unwrap();
+    let certified =
+        replica.validator_pool().certify(bundle.clone().into(), layout, PolicyWork::NONE, &set).await.unwrap();
     assert!(certified.rejections.is_empty());
 
     old.rotate(&cluster, 21).await;
@@ -171,7 +172,7 @@ async fn a_private_ledger_reveals_an_outcome_to_an_unauthorised_sender_only_for_
 }
 
 #[tokio::test]
-async fn a_private_ledger_refuses_a_joint_command_under_a_policy() {
+async fn a_private_ledger_refuses_a_multi_signer_command_under_a_policy() {
     let cluster = private_cluster(1).await;
     let keys = Keys::founding().rotate(&cluster, 21).await;
     let (asset, quantity) = (asset(&key(ALICE)), Quantity::new(1));

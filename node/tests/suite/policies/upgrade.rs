@@ -7,7 +7,7 @@ use test_cluster::byzantine::start_outdated_validator;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_2_is_refused_with_advice_until_its_version_is_active() {
+async fn policy_transactions_are_refused_with_advice_until_the_protocol_is_raised() {
     let mut cluster = TestCluster::start_with_protocol(1, Protocol::PRUNING_WAITS).await;
     Keys::founding().issue(&cluster).await;
     cluster.stop_node(1).await;
@@ -26,12 +26,12 @@ async fn format_2_is_refused_with_advice_until_its_version_is_active() {
 }
 
 #[tokio::test]
-async fn a_required_old_validator_neither_rejects_format_2_nor_holds_up_other_transactions() {
+async fn an_outdated_required_validator_neither_rejects_policy_transactions_nor_blocks_others() {
     let (cluster, old) = (TestCluster::start(1).await, Keys::founding());
     let (rotation, _) = old.prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
     let record = commit(&cluster, rotation.clone()).await;
-    start_outdated_validator(CLUSTER, &key(7), &[cluster.address(1).to_string()]).await;
-    eventually(|| async { cluster.node(1).replica().pool().status().pop() }).await;
+    start_outdated_validator(TEST_CLUSTER_NAME, &key(7), &[cluster.address(1).to_string()]).await;
+    eventually(|| async { cluster.node(1).replica().validator_pool().status().pop() }).await;
     api(&cluster).configure_validators(vec![party(7)], Vec::new(), Some(2)).await.unwrap();
 
     let ordinary = old.sign(&issuance(&cluster, &[BOB]).await);

@@ -15,13 +15,13 @@ use client::{Client, Consistency};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::batch::BatchRecord;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::merkle::verify_consistency;
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, timeout};
 
 use super::{LedgerFollower, SessionEnd};
-use crate::attester::continuity::{self, Continuity};
+use crate::attester::continuity::{self, BatchConfirmation};
 
 /// The initial and maximum backoff between attempts to close a proof gap. Each attempt may download a checkpoint.
 const GAP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
@@ -31,17 +31,17 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of a prover's attempts to resume after the nodes have pruned batches that it needs.
 #[derive(Debug, Default)]
-pub(super) struct Recovery {
+pub(super) struct PruningRecovery {
     /// The ledger's record of proved batches and proof gaps, as read when the prover last connected.
-    pub(super) coverage: Coverage,
+    pub(super) coverage: ProofCoverage,
     /// Whether to try the archive before another prover's checkpoint. This is set if the ledger requires several
     /// provers, because sharing a checkpoint would make them less independent.
     pub(super) prefers_archive: bool,
     /// The last batch that this prover has attested. For a new key that replaces an older key, the value comes from the
     /// older key's attestations.
-    pub(super) chain_end: u64,
+    pub(super) chain_end_batch: u64,
     /// If set, the prover does not attest the batches up to and including this batch number.
-    pub(super) skip_to: Option<u64>,
+    pub(super) skip_through_batch: Option<u64>,
     /// The batch numbers of checkpoints that failed to load when the replay was last restored.
     pub(super) unusable_checkpoints: BatchSet,
     /// Whether pruned batches are to be read from the archive.
@@ -49,7 +49,7 @@ pub(super) struct Recovery {
     /// Whether the replay has processed batches from the archive since it was last restored.
     pub(super) has_read_archive: bool,
     /// The error messages from the checkpoint sources and the archive in the last attempt.
-    failures: Vec<String>,
+    failure_messages: Vec<String>,
     /// The time of the next attempt to close proof gaps after a failed attempt, and the current backoff.
     pub(super) gap_retry: Option<(Instant, Duration)>,
 }
@@ -57,33 +57,34 @@ pub(super) struct Recovery {
 impl LedgerFollower {
     /// Finds a checkpoint or archive from which to resume, after a node reported that a needed batch was pruned. Fails
     /// with the reason if there is none.
-    pub(super) async fn recover(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
+    pub(super) async fn recover_from_pruning(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
         if is_injected(InjectedBug::LateAttestationIgnored) {
             return Err(SessionEnd::Stuck(pruned.to_string()));
         }
         // Read the proof status again, because an attestation from before a restart can commit late. The prover can
         // then resume from one of its own later checkpoints.
         let status = self.cluster_client.proof_status(Consistency::Linearizable).await?;
-        let own = status.prover(&self.options.key.party()).map_or(0, |own| own.last_batch);
+        let own_progress = status.prover(&self.options.key.party()).map_or(0, |own_progress| own_progress.last_batch);
         self.recovery.coverage = self.cluster_client.coverage(Consistency::Linearizable).await?;
         let coverage = &mut self.recovery.coverage;
         coverage.earliest_evidence_batch = coverage.earliest_evidence_batch.max(pruned.earliest_batch.unwrap_or(0));
-        let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own == 0);
-        let next = own.max(self.recovery.chain_end).max(status.attested_batch) + 1;
-        let before_needed = coverage.first_needing_proof(next) - 1;
-        let before_retained = coverage.first_needing_proof(earliest.max(next)) - 1;
-        let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own] };
+        let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own_progress == 0);
+        let next = own_progress.max(self.recovery.chain_end_batch).max(status.attested_batch) + 1;
+        let before_needed = coverage.first_batch_needing_proof(next) - 1;
+        let before_retained = coverage.first_batch_needing_proof(earliest.max(next)) - 1;
+        let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own_progress] };
         // As a last resort, accept a checkpoint that skips retained but unproved batches. This requires protocol 12,
         // because earlier protocols would not record the resulting proof gap.
         limits.extend(coverage.is_tracked.then_some(u64::MAX));
         for limit in BTreeSet::from_iter(limits) {
             if let Some(start) = self.find_start_checkpoint(limit).await? {
-                self.recovery.skip_to = Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
-                self.must_reload = true;
+                self.recovery.skip_through_batch =
+                    Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
+                self.must_reload_checkpoint = true;
                 return Ok(());
             }
         }
-        let failures: String = self.recovery.failures.iter().map(|failure| format!(". {failure}")).collect();
+        let failures: String = self.recovery.failure_messages.iter().map(|failure| format!(". {failure}")).collect();
         Err(SessionEnd::Blocked(format!(
             "{pruned}. A prover that starts after history was pruned needs a prover checkpoint or the archive. Restart it \
              with --peers or --archive, or download a checkpoint from another prover of this ledger (GET /v1/replay-copy \
@@ -95,17 +96,17 @@ impl LedgerFollower {
     /// number.
     pub(super) async fn find_start_checkpoint(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
         let earliest = self.recovery.coverage.earliest_evidence_batch.max(self.verdicts.earliest_batch);
-        let mut local_checkpoint = self.checkpoint_up_to(batch)?;
+        let mut local_checkpoint = self.newest_checkpoint_batch(batch)?;
         while local_checkpoint > 0 && self.recovery.unusable_checkpoints.contains(local_checkpoint) {
-            local_checkpoint = self.checkpoint_up_to(local_checkpoint - 1)?;
+            local_checkpoint = self.newest_checkpoint_batch(local_checkpoint - 1)?;
         }
         if local_checkpoint + 1 >= earliest {
             return Ok(Some(local_checkpoint));
         }
-        self.recovery.failures.clear();
-        let pruned = local_checkpoint + 1..=batch.saturating_add(1).min(earliest - 1);
+        self.recovery.failure_messages.clear();
+        let pruned_batches = local_checkpoint + 1..=batch.saturating_add(1).min(earliest - 1);
         for from_archive in [self.recovery.prefers_archive, !self.recovery.prefers_archive] {
-            self.recovery.uses_archive = from_archive && self.is_archived(pruned.clone()).await;
+            self.recovery.uses_archive = from_archive && self.is_archived(pruned_batches.clone()).await;
             if self.recovery.uses_archive {
                 return Ok(Some(local_checkpoint));
             }
@@ -118,9 +119,9 @@ impl LedgerFollower {
 
     /// Lists the batches of this ledger that are stored in the archive.
     async fn archived_batches(&self, archive: &dyn LogArchive) -> Result<BatchSet, String> {
-        let listed = timeout(LISTING_TIMEOUT, archive.contents()).await;
-        let listed = listed.map_err(|_elapsed| format!("its storage did not respond within {LISTING_TIMEOUT:?}"))?;
-        Ok(listed.map_err(|problem| problem.message)?.in_history_of(&self.recovery.coverage).batches)
+        let listing = timeout(LISTING_TIMEOUT, archive.contents()).await;
+        let listing = listing.map_err(|_elapsed| format!("its storage did not respond within {LISTING_TIMEOUT:?}"))?;
+        Ok(listing.map_err(|problem| problem.message)?.restrict_to_cluster_history(&self.recovery.coverage).batches)
     }
 
     async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
@@ -130,7 +131,7 @@ impl LedgerFollower {
             Ok(missing) => format!("The archive does not have {missing}"),
             Err(reason) => format!("The archive cannot be read: {reason}"),
         };
-        self.recovery.failures.push(failure);
+        self.recovery.failure_messages.push(failure);
         false
     }
 
@@ -143,23 +144,25 @@ impl LedgerFollower {
         if let Some(file) = self.options.initial_checkpoint.clone() {
             match self.import_checkpoint(file, batches.clone()).await {
                 Ok(batch) => return Some(batch),
-                Err(fault) => self.recovery.failures.push(format!("--replay-copy cannot be used: {fault}")),
+                Err(fault) => self.recovery.failure_messages.push(format!("--replay-copy cannot be used: {fault}")),
             }
         }
         let file = self.files.download_path();
-        for peer in self.dependencies.peers.clone() {
-            let imported = match peer.download(batches.end().saturating_add(1), &file).await {
+        for peer in self.dependencies.checkpoint_sources.clone() {
+            let import_result = match peer.download(batches.end().saturating_add(1), &file).await {
                 Ok(()) => self.import_checkpoint(file.clone(), batches.clone()).await,
                 Err(fault) => Err(fault),
             };
             // Ignore a failure to delete the file, because the next download overwrites it.
             drop(std::fs::remove_file(&file));
-            match imported {
+            match import_result {
                 Ok(batch) => {
                     tracing::warn!(peer = peer.name(), batch, "continuing from another prover's checkpoint");
                     return Some(batch);
                 }
-                Err(fault) => self.recovery.failures.push(format!("Prover {} cannot help: {fault}", peer.name())),
+                Err(fault) => {
+                    self.recovery.failure_messages.push(format!("Prover {} cannot help: {fault}", peer.name()))
+                }
             }
         }
         None
@@ -167,33 +170,34 @@ impl LedgerFollower {
 
     async fn import_checkpoint(&mut self, file: PathBuf, batches: RangeInclusive<u64>) -> std::io::Result<u64> {
         let files = self.files.clone();
-        let import = move || files.import_within(&file, batches);
+        let import = move || files.import_checkpoint_in_range(&file, batches);
         let frontier = if self.dependencies.checks_synchronously {
             import()?
         } else {
             tokio::task::spawn_blocking(import).await??
         };
-        if continuity::check(&self.nodes, &frontier).await == Continuity::Denied {
+        if continuity::confirm_batch(&self.nodes, &frontier).await == BatchConfirmation::Denied {
             std::fs::remove_file(self.files.checkpoint_path(frontier.batch))?;
             return Err(std::io::Error::other("its checkpoint belongs to another history"));
         }
-        self.must_reload = true;
+        self.must_reload_checkpoint = true;
         Ok(frontier.batch)
     }
 
     /// Returns the proof gaps that this prover should try to close now. Only gaps before its last proved batch are
     /// included.
-    pub(super) fn closable_gaps(&self, coverage: &Coverage) -> BatchSet {
-        let last_proved = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
-        if self.shared.batch_before_gap().is_some()
+    pub(super) fn closable_gaps(&self, coverage: &ProofCoverage) -> BatchSet {
+        let last_proved = coverage.batches_by_prover.get(&self.options.key.party()).and_then(BatchSet::last);
+        if self.shared_state.batch_before_gap().is_some()
             || self.recovery.gap_retry.is_some_and(|(due, _)| Instant::now() < due)
         {
             return BatchSet::default();
         }
         // Exclude the batches proved by this key or its predecessor, so that the same prover is not counted twice.
-        let keys = self.options.predecessor.into_iter().chain([self.options.key.party()]);
-        let behind = coverage.gaps.intersection(&(1..=last_proved.unwrap_or(0)).into());
-        keys.filter_map(|key| coverage.proved_by.get(&key)).fold(behind, |gaps, proved| gaps.difference(proved))
+        let keys = self.options.previous_key.into_iter().chain([self.options.key.party()]);
+        let earlier_gaps = coverage.proof_gaps.intersection(&(1..=last_proved.unwrap_or(0)).into());
+        keys.filter_map(|key| coverage.batches_by_prover.get(&key))
+            .fold(earlier_gaps, |gaps, proved| gaps.difference(proved))
     }
 
     /// Returns the first proof gap that this prover can replay from an available checkpoint or the archive.
@@ -206,7 +210,7 @@ impl LedgerFollower {
             }
         }
         if !gaps.is_empty() {
-            let failures = self.recovery.failures.join(". ");
+            let failures = self.recovery.failure_messages.join(". ");
             tracing::warn!(%gaps, failures, "this prover cannot reach the ledger's gaps. See docs/runbooks/proof-gaps.md");
             self.postpone_backfill();
         }
@@ -229,8 +233,7 @@ impl LedgerFollower {
         };
         // Reset `uses_archive`, so that the prover chooses between the archive and a checkpoint again after a failure.
         (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
-        let end =
-            self.archived_batches(&*archive).await.map_err(|reason| archive_failed(&reason))?.first_missing(first);
+        let end = self.archived_batches(&*archive).await.map_err(|reason| archive_error(&reason))?.first_missing(first);
         Ok((first < end).then(|| (archived_records(archive, first), end - 1)))
     }
 }
@@ -251,13 +254,13 @@ fn archived_records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'stat
     segments.try_flatten().boxed()
 }
 
-pub(super) fn archive_failed(reason: &str) -> SessionEnd {
+pub(super) fn archive_error(reason: &str) -> SessionEnd {
     SessionEnd::Blocked(format!("the archive cannot be used: {reason}. See docs/runbooks/archive.md"))
 }
 
 /// Verifies with a Merkle consistency proof that the ledger's log extends `frontier`. The prover must check this
 /// itself, because nodes cannot compare an attestation with a pruned batch.
-pub(super) async fn require_ancestor(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
+pub(super) async fn require_log_extends(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
     let head = client.position(Consistency::Linearizable).await?;
     let proof = client.consistency(frontier.next, head.size).await?;
     verify_consistency(frontier.next.get(), &frontier.log_root, head.size.get(), &head.log_root, &proof.hashes).map_err(

@@ -7,7 +7,7 @@ use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
 use proto::convert::{ProofStatus, ProverStatus};
 
-use super::{LedgerFollower, SessionEnd, end_after_all_failed};
+use super::{LedgerFollower, SessionEnd, classify_cluster_failure};
 
 /// The position at which the prover continues its chain of attestations.
 pub(super) struct ChainPosition {
@@ -16,80 +16,83 @@ pub(super) struct ChainPosition {
     /// The batch after which the next attestation starts, or `None` to start at the replay's current position.
     pub(super) last_batch: Option<u64>,
     /// The frontier after `last_batch`, if that batch was proved.
-    pub(super) after: Option<Frontier>,
+    pub(super) frontier: Option<Frontier>,
     /// The batch to which the replay must rewind, if any. It is the batch just before an unproved batch.
-    pub(super) rewind_to: Option<u64>,
+    pub(super) rewind_to_batch: Option<u64>,
     /// If the prover has gone back to close a proof gap, the last batch of that gap. `None` if the prover is attesting
     /// new batches.
-    pub(super) backfill_until: Option<u64>,
+    pub(super) backfill_last_batch: Option<u64>,
 }
 
 impl ChainPosition {
-    const NEW: Self = Self {
+    const INITIAL: Self = Self {
         last_attestation: Attestation::NONE,
         last_batch: None,
-        after: None,
-        rewind_to: None,
-        backfill_until: None,
+        frontier: None,
+        rewind_to_batch: None,
+        backfill_last_batch: None,
     };
 }
 
 impl LedgerFollower {
     pub(super) async fn find_chain_position(&mut self) -> Result<ChainPosition, SessionEnd> {
         let status = self.cluster_client.proof_status(Consistency::Linearizable).await;
-        self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
-        let status = status.map_err(end_after_all_failed)?;
+        self.shared_state.update_metrics(|metrics| metrics.is_cluster_unreachable = status.is_err());
+        let status = status.map_err(classify_cluster_failure)?;
         let key = self.options.key.party();
         let Some(own_status) = status.prover(&key) else {
-            self.shared.update(|metrics| metrics.configured = false);
+            self.shared_state.update_metrics(|metrics| metrics.is_key_configured = false);
             return Err(SessionEnd::Retry(format!(
                 "this prover's key is not configured: seriatim admin add-prover {key}"
             )));
         };
-        let coverage = self.cluster_client.coverage(Consistency::Linearizable).await.map_err(end_after_all_failed)?;
+        let coverage =
+            self.cluster_client.coverage(Consistency::Linearizable).await.map_err(classify_cluster_failure)?;
         if let Err(fault) = self.files.record_incarnation(&coverage.incarnation, coverage.incarnation_first_batch) {
             tracing::warn!(%fault, "the cluster's incarnation cannot be recorded. Check the prover's disk");
         }
         (self.recovery.coverage, self.recovery.prefers_archive) = (coverage, status.required > 1);
-        let chain = match (own_status.last, self.options.predecessor) {
+        let chain = match (own_status.last, self.options.previous_key) {
             (Some(last), _) => {
                 self.load_own_verdicts(own_status).await?;
                 ChainPosition {
                     last_attestation: last,
-                    rewind_to: self.missing_checkpoint()?,
-                    ..self.chain_after(own_status).await
+                    rewind_to_batch: self.batch_needing_checkpoint()?,
+                    ..self.chain_position_after(own_status).await
                 }
             }
-            (None, Some(predecessor)) => self.successor_chain(&status, &predecessor).await?,
-            (None, None) => self.new_chain(&status).await?,
+            (None, Some(predecessor)) => self.position_for_successor_key(&status, &predecessor).await?,
+            (None, None) => self.position_for_new_key(&status).await?,
         };
-        self.shared.update(|metrics| {
-            metrics.configured = true;
-            metrics.attested_batch = own_status.last_batch;
+        self.shared_state.update_metrics(|metrics| {
+            metrics.is_key_configured = true;
+            metrics.last_attested_batch = own_status.last_batch;
         });
-        self.recovery.chain_end = chain.last_batch.unwrap_or(0);
+        self.recovery.chain_end_batch = chain.last_batch.unwrap_or(0);
         if let Some(gap) = self.next_backfill().await? {
             let before = Some(gap.start() - 1);
             return Ok(ChainPosition {
                 last_batch: before,
-                rewind_to: before,
-                backfill_until: Some(*gap.end()),
-                ..ChainPosition::NEW
+                rewind_to_batch: before,
+                backfill_last_batch: Some(*gap.end()),
+                ..ChainPosition::INITIAL
             });
         }
-        Ok(match self.recovery.skip_to {
-            skip_to if skip_to > chain.last_batch => {
-                ChainPosition { last_attestation: chain.last_attestation, last_batch: skip_to, ..ChainPosition::NEW }
-            }
+        Ok(match self.recovery.skip_through_batch {
+            skip_to if skip_to > chain.last_batch => ChainPosition {
+                last_attestation: chain.last_attestation,
+                last_batch: skip_to,
+                ..ChainPosition::INITIAL
+            },
             _ => chain,
         })
     }
 
-    async fn chain_after(&self, owner: &ProverStatus) -> ChainPosition {
+    async fn chain_position_after(&self, owner: &ProverStatus) -> ChainPosition {
         let found = self.cluster_client.attestations_of(owner.last_batch).await.unwrap_or_default();
         let last = found.into_iter().map(|found| found.attestation).find(|it| Some(it.hash()) == owner.last);
         let after = last.filter(|it| it.findings.verdict.is_proved()).map(|it| it.findings.statement.after);
-        ChainPosition { last_batch: Some(owner.last_batch), after, ..ChainPosition::NEW }
+        ChainPosition { last_batch: Some(owner.last_batch), frontier: after, ..ChainPosition::INITIAL }
     }
 
     /// Finds the batches that this key failed to prove, including those from before a restart.
@@ -98,7 +101,8 @@ impl LedgerFollower {
         if own_status.alarm.is_some() || own_status.inconclusive > 0 {
             self.verdicts.update(&self.cluster_client).await?;
             if let Some(verdicts) = self.verdicts.verdicts_of(&own_status.key) {
-                (refuted, inconclusive) = (verdicts.refuted.first().copied(), verdicts.inconclusive.first().copied());
+                (refuted, inconclusive) =
+                    (verdicts.refuted_batches.first().copied(), verdicts.inconclusive_batches.first().copied());
             }
             // If the attestation that reported the failure has been pruned, take the batch number from the alarm in the
             // prover's status, which the ledger retains.
@@ -109,43 +113,46 @@ impl LedgerFollower {
                 kind.get_or_insert(*batch);
             }
         }
-        self.shared.update(|metrics| (metrics.refuted_batch, metrics.inconclusive_batch) = (refuted, inconclusive));
+        self.shared_state.update_metrics(|metrics| {
+            (metrics.first_refuted_batch, metrics.first_inconclusive_batch) = (refuted, inconclusive)
+        });
         Ok(())
     }
 
     /// Returns the batch just before this prover's first unproved batch, if a checkpoint should still be saved there.
     /// Returns `None` if that checkpoint is not needed, already exists, or cannot be reached by a replay.
-    fn missing_checkpoint(&self) -> Result<Option<u64>, SessionEnd> {
-        let Some(batch) = self.shared.batch_before_gap() else { return Ok(None) };
-        Ok((self.checkpoint_up_to(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
+    fn batch_needing_checkpoint(&self) -> Result<Option<u64>, SessionEnd> {
+        let Some(batch) = self.shared_state.batch_before_gap() else { return Ok(None) };
+        Ok((self.newest_checkpoint_batch(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
     }
 
-    async fn successor_chain(
+    async fn position_for_successor_key(
         &mut self,
         status: &ProofStatus,
         predecessor: &Party,
     ) -> Result<ChainPosition, SessionEnd> {
-        let configured = status.prover(predecessor);
-        if configured.is_some_and(|it| it.last.is_none()) {
-            return self.new_chain(status).await;
+        let predecessor_status = status.prover(predecessor);
+        if predecessor_status.is_some_and(|it| it.last.is_none()) {
+            return self.position_for_new_key(status).await;
         }
         self.verdicts.update(&self.cluster_client).await?;
-        let mut gaps = self.verdicts.gaps(Some(predecessor), status.required);
+        let mut gaps = self.verdicts.batches_to_prove(Some(predecessor), status.required);
         // Also treat a batch as unproved if the ledger has raised an alarm about the previous key's attestation of it,
         // because that key may have proved a different history.
-        match configured.and_then(|it| it.alarm.as_ref()) {
+        match predecessor_status.and_then(|it| it.alarm.as_ref()) {
             Some((batch, _)) if *batch >= self.verdicts.earliest_batch => gaps.push(*batch),
             Some((batch, _)) => tracing::error!(batch, "the batch that the previous key did not prove has been pruned"),
             None => {}
         }
-        let end =
-            configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.verdicts_of(predecessor)?.last_batch));
+        let end = predecessor_status
+            .map(|it| it.last_batch)
+            .or_else(|| Some(self.verdicts.verdicts_of(predecessor)?.last_batch));
         // Also consult the ledger's proof coverage, which still lists batches whose attestations have been pruned.
-        let end = end.max(self.recovery.coverage.proved_by.get(predecessor).and_then(BatchSet::last));
+        let end = end.max(self.recovery.coverage.batches_by_prover.get(predecessor).and_then(BatchSet::last));
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
-            return match (configured, end) {
-                (Some(configured), _) => Ok(self.chain_after(configured).await),
-                (None, Some(_)) => Ok(ChainPosition { last_batch: end, ..ChainPosition::NEW }),
+            return match (predecessor_status, end) {
+                (Some(predecessor_status), _) => Ok(self.chain_position_after(predecessor_status).await),
+                (None, Some(_)) => Ok(ChainPosition { last_batch: end, ..ChainPosition::INITIAL }),
                 (None, None) => Err(SessionEnd::Retry(format!(
                     "the predecessor's key {predecessor} is not configured and has no retained attestations. Check \
                      --succeeds, or start without it"
@@ -154,30 +161,30 @@ impl LedgerFollower {
         };
         let last_batch = end.min(gap.saturating_sub(1));
         if self.find_start_checkpoint(last_batch).await?.is_none() {
-            self.shared.update(|metrics| metrics.configured = true);
+            self.shared_state.update_metrics(|metrics| metrics.is_key_configured = true);
             let reason = self.describe_unreachable_gap(last_batch + 1);
             return Err(SessionEnd::Blocked(format!(
                 "{reason}. To leave the batch unproved, restart without --succeeds"
             )));
         }
         tracing::warn!(batch = gap, "resuming before a batch that an earlier key did not prove");
-        Ok(ChainPosition { last_batch: Some(last_batch), ..ChainPosition::NEW })
+        Ok(ChainPosition { last_batch: Some(last_batch), ..ChainPosition::INITIAL })
     }
 
     /// Chooses where a new prover key starts if it does not replace an older key. It starts at the newest checkpoint
     /// that skips no unproved batch.
-    async fn new_chain(&mut self, status: &ProofStatus) -> Result<ChainPosition, SessionEnd> {
-        let newest = self.checkpoint_up_to(u64::MAX)?;
-        if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {
-            return Ok(ChainPosition::NEW);
+    async fn position_for_new_key(&mut self, status: &ProofStatus) -> Result<ChainPosition, SessionEnd> {
+        let newest = self.newest_checkpoint_batch(u64::MAX)?;
+        if self.first_session_start_batch.is_some() || newest == 0 || status.attestations == 0 {
+            return Ok(ChainPosition::INITIAL);
         }
         self.verdicts.update(&self.cluster_client).await?;
-        let mut gaps = self.verdicts.gaps(None, status.required);
+        let mut gaps = self.verdicts.batches_to_prove(None, status.required);
         // Find the last proved batch, because the newest checkpoint can be ahead of it, for example if the prover's key
         // was removed while the prover was running.
         let last_proved = match &self.recovery.coverage {
-            coverage if coverage.is_tracked => coverage.proved.last().unwrap_or(0),
-            _ => self.verdicts.last_proved(status.required),
+            coverage if coverage.is_tracked => coverage.proved_batches.last().unwrap_or(0),
+            _ => self.verdicts.last_proved_batch(status.required),
         };
         gaps.push(last_proved.max(status.attested_batch) + 1);
         gaps.sort_unstable();
@@ -186,24 +193,24 @@ impl LedgerFollower {
             if let Some(start) = self.find_start_checkpoint(before).await? {
                 if start + 1 < self.verdicts.earliest_batch {
                     // Replay the archived batches before the proof gap without attesting them.
-                    self.recovery.skip_to = Some(before);
+                    self.recovery.skip_through_batch = Some(before);
                 }
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
-                return Ok(ChainPosition { rewind_to: Some(before), ..ChainPosition::NEW });
+                return Ok(ChainPosition { rewind_to_batch: Some(before), ..ChainPosition::INITIAL });
             }
             tracing::error!(why = self.describe_unreachable_gap(gap), "ALARM: this key starts after an unproved batch");
         }
-        Ok(ChainPosition::NEW)
+        Ok(ChainPosition::INITIAL)
     }
 
     /// Returns whether a replay can reach `batch`. That requires the ledger to retain every batch after the preceding
     /// checkpoint.
     fn can_replay_to(&self, batch: u64) -> Result<bool, SessionEnd> {
-        Ok(self.checkpoint_up_to(batch)?.saturating_add(1) >= self.verdicts.earliest_batch)
+        Ok(self.newest_checkpoint_batch(batch)?.saturating_add(1) >= self.verdicts.earliest_batch)
     }
 
-    pub(super) fn checkpoint_up_to(&self, batch: u64) -> Result<u64, SessionEnd> {
-        let found = self.files.checkpoint_up_to(batch);
+    pub(super) fn newest_checkpoint_batch(&self, batch: u64) -> Result<u64, SessionEnd> {
+        let found = self.files.newest_checkpoint_batch(batch);
         found.map_err(|fault| SessionEnd::Stuck(format!("the prover's directory cannot be read: {fault}")))
     }
 

@@ -28,23 +28,27 @@ use crate::{fixture, forger};
 pub(super) const HOUR_MS: u64 = 3_600_000;
 /// The names of the parties in random histories. Test keys 0 to 4 are derived from these names, and are the parties'
 /// founding keys.
-const NAMES: [&str; 5] = ["alice", "bob", "carol", "bank", "mint"];
-const FIRST_P256: usize = 100;
+const PARTY_NAMES: [&str; 5] = ["alice", "bob", "carol", "bank", "mint"];
+const FIRST_P256_KEY_NUMBER: usize = 100;
 
-static ED25519: LazyLock<Vec<SigningKey>> =
-    LazyLock::new(|| (0..FIRST_P256).map(|number| key(NAMES.get(number).unwrap_or(&&*number.to_string()))).collect());
-static P256: LazyLock<Vec<P256Key>> = LazyLock::new(|| (0..8).map(|seed| P256Key::from_seed([seed; 32])).collect());
+static ED25519_KEYS: LazyLock<Vec<SigningKey>> = LazyLock::new(|| {
+    (0..FIRST_P256_KEY_NUMBER).map(|number| key(PARTY_NAMES.get(number).unwrap_or(&&*number.to_string()))).collect()
+});
+static P256_KEYS: LazyLock<Vec<P256Key>> =
+    LazyLock::new(|| (0..8).map(|seed| P256Key::from_seed([seed; 32])).collect());
 
 pub(super) fn party(number: usize) -> Party {
-    ED25519[number].party()
+    ED25519_KEYS[number].party()
 }
 
 pub(super) fn public_key(number: usize) -> PublicKey {
-    number.checked_sub(FIRST_P256).map_or_else(|| party(number).into(), |index| P256[index].public_key())
+    number
+        .checked_sub(FIRST_P256_KEY_NUMBER)
+        .map_or_else(|| party(number).into(), |index| P256_KEYS[index].public_key())
 }
 
 pub(super) fn key_number(key: &PublicKey) -> usize {
-    (0..FIRST_P256 + P256.len()).find(|number| public_key(*number) == *key).unwrap()
+    (0..FIRST_P256_KEY_NUMBER + P256_KEYS.len()).find(|number| public_key(*number) == *key).unwrap()
 }
 
 pub(super) fn quorum(threshold: u8, keys: &[usize]) -> Quorum {
@@ -57,7 +61,9 @@ pub(super) fn set_single_key_policy(key: usize) -> PolicyAction {
 
 pub(super) fn signatures(keys: &[usize], message: &[u8; 48]) -> KeySignatures {
     let sign = |number: usize| {
-        ED25519.get(number).map_or_else(|| P256[number - FIRST_P256].sign(message), |it| it.sign(message))
+        ED25519_KEYS
+            .get(number)
+            .map_or_else(|| P256_KEYS[number - FIRST_P256_KEY_NUMBER].sign(message), |it| it.sign(message))
     };
     keys.iter().map(|number| (public_key(*number), sign(*number))).collect()
 }
@@ -65,7 +71,7 @@ pub(super) fn signatures(keys: &[usize], message: &[u8; 48]) -> KeySignatures {
 /// Builds a party's authorisation of `body`. Without a policy id, the founding key signs instead of `keys`.
 pub(super) fn authorization(body: &Body, party: Party, id: Option<PolicyId>, keys: &[usize]) -> Authorization {
     let Some(id) = id else {
-        return Authorization::FoundingKey(ED25519[key_number(&party.into())].sign_transaction(body));
+        return Authorization::FoundingKey(ED25519_KEYS[key_number(&party.into())].sign_transaction(body));
     };
     let message = authorization_message(&body.id(), body.atomic.as_ref(), &party, &id);
     Authorization::Policy { id, signatures: signatures(keys, &message) }
@@ -90,7 +96,7 @@ pub(super) fn policy_id_after(received: &ReceivedTransaction) -> Option<PolicyId
 
 pub(super) struct ProvedLedger {
     ledger: TestLedger,
-    pub(super) table: PolicyTable,
+    pub(super) policies: PolicyTable,
     pub(super) replay: Replay,
     /// The log time of the next batch.
     pub(super) now: LogTime,
@@ -99,14 +105,14 @@ pub(super) struct ProvedLedger {
 }
 
 impl ProvedLedger {
-    pub(super) fn before_policies() -> Self {
+    pub(super) fn without_policy_support() -> Self {
         let mut ledger = TestLedger::new();
         ledger.protocol = Protocol::PRUNING_WAITS;
         let replay =
-            restore(&Snapshot { protocol: ledger.protocol, ..fixture::genesis().snapshot().unwrap() }).unwrap();
+            restore(&Snapshot { protocol: ledger.protocol, ..fixture::genesis_replay().snapshot().unwrap() }).unwrap();
         Self {
             ledger,
-            table: PolicyTable::default(),
+            policies: PolicyTable::default(),
             replay,
             now: LogTime::from_unix_millis(500),
             chunk_size: 200,
@@ -115,7 +121,7 @@ impl ProvedLedger {
     }
 
     pub(super) fn new() -> Self {
-        let mut ledger = Self::before_policies();
+        let mut ledger = Self::without_policy_support();
         ledger.configure(ConfigurationChange::RaiseProtocol(Protocol::POLICIES));
         ledger
     }
@@ -123,9 +129,9 @@ impl ProvedLedger {
     pub(super) fn configure(&mut self, change: ConfigurationChange) {
         let _tiles =
             self.ledger.commitments.advance(&BatchEffects::default(), self.now, self.replay.frontier().epoch + 1);
-        self.table.advance(self.now, &[]);
+        self.policies.advance(self.now, &[]);
         if let ConfigurationChange::RaiseProtocol(protocol) = change {
-            (self.ledger.protocol, self.table.clock.elapsed_ms) = (protocol, 0);
+            (self.ledger.protocol, self.policies.clock.elapsed_ms) = (protocol, 0);
         }
         self.prove(&BatchRecord::of_configuration(*self.ledger.commitments.head(), change));
     }
@@ -136,7 +142,7 @@ impl ProvedLedger {
 
     /// Applies and proves a batch.
     pub(super) fn submit(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<Chunk> {
-        let mut record = self.ledger.apply_batch_with_policies(&mut self.table, self.now, submissions);
+        let mut record = self.ledger.apply_batch_with_policies(&mut self.policies, self.now, submissions);
         record.head.epoch = self.replay.frontier().epoch;
         self.prove(&record)
     }
@@ -156,10 +162,10 @@ impl ProvedLedger {
         let report = with_prover(|prover| prover.check_batch(&Vec::from_iter(&chunks), &mut self.replay));
         assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
         if let Some(policies) = self.replay.policies() {
-            assert_eq!(policies.clock_ms(), self.table.clock.elapsed_ms);
+            assert_eq!(policies.clock_ms(), self.policies.clock.elapsed_ms);
             assert!(
                 policies.states().eq(self
-                    .table
+                    .policies
                     .states
                     .iter()
                     .map(|(party, state)| (*party, PolicyState::clone(state))))
@@ -177,9 +183,9 @@ impl ProvedLedger {
             let record = OutcomeRecord { sequence, transaction: received.id(), stamp: sequence, log_time, outcome };
             TransactionClaims {
                 record,
-                received: received.clone(),
-                responded: None,
-                created_at: Vec::new(),
+                transaction: received.clone(),
+                response_stamp: None,
+                inputs_created_at: Vec::new(),
                 selected_inputs: Vec::new(),
             }
         };
@@ -188,10 +194,10 @@ impl ProvedLedger {
         let batch_claims = BatchClaims {
             head,
             transactions: transactions.iter().map(line).collect(),
-            groups: Vec::new(),
-            change: None,
+            atomic_groups: Vec::new(),
+            configuration_change: None,
         };
-        forger::chunks(&batch_claims, &self.replay, self.chunk_size)
+        forger::build_forged_chunks(&batch_claims, &self.replay, self.chunk_size)
     }
 
     /// Checks `chunks` with the replay and with the solver separately, and returns both verdicts in that order. The
@@ -206,7 +212,7 @@ impl ProvedLedger {
     }
 
     pub(super) fn policy_id(&self, owner: usize) -> Option<PolicyId> {
-        self.table.states.get(&party(owner)).map(|state| state.id)
+        self.policies.states.get(&party(owner)).map(|state| state.id)
     }
 
     /// Returns a unique transaction body that has no inputs, and therefore commits whenever `signers` authorise it.
@@ -233,11 +239,11 @@ impl ProvedLedger {
         ReceivedTransaction::encode_authorized(body, vec![authorization]).0
     }
 
-    pub(super) fn change(&self, owner: usize, action: PolicyAction, keys: &[usize]) -> ReceivedTransaction {
-        self.wrap_change(signed_change(party(owner), self.policy_id(owner), action, keys))
+    pub(super) fn policy_change(&self, owner: usize, action: PolicyAction, keys: &[usize]) -> ReceivedTransaction {
+        self.transaction_for_change(signed_change(party(owner), self.policy_id(owner), action, keys))
     }
 
-    pub(super) fn wrap_change(&self, signed: SignedPolicyChange) -> ReceivedTransaction {
+    pub(super) fn transaction_for_change(&self, signed: SignedPolicyChange) -> ReceivedTransaction {
         let nonce = self.nonce.replace(self.nonce.get() + 1);
         ReceivedTransaction::encode_policy_change(signed, 0, self.now.plus_millis(60_000), nonce).0
     }

@@ -20,7 +20,7 @@ use super::harness::{
     set_single_key_policy, signatures, signed_change,
 };
 use crate::history::{histories, histories_with_commands};
-use crate::honest::cases;
+use crate::honest::config_with_cases;
 use crate::support::key;
 
 /// The test keys from which random policies are built. There are only a few, so that quorums and successive policies
@@ -39,7 +39,7 @@ impl PolicyGenerator {
         choices[self.draw(0..choices.len())]
     }
 
-    fn rarely(&mut self) -> bool {
+    fn draw_rare_event(&mut self) -> bool {
         self.draw(0_u8..12) == 0
     }
 
@@ -51,18 +51,18 @@ impl PolicyGenerator {
     fn policy(&mut self) -> Policy {
         let policy = Policy::new(self.quorum(), self.quorum()).with_readers([public_key(self.pick(&KEYS))]);
         let delay = Duration::from_millis(self.pick(&[1_000, 1_000, HOUR_MS + 1]));
-        if self.rarely() { policy } else { policy.with_recovery(self.quorum(), delay) }
+        if self.draw_rare_event() { policy } else { policy.with_recovery(self.quorum(), delay) }
     }
 
     fn signers(&mut self, quorum: &Quorum) -> Vec<usize> {
-        let count = usize::from(quorum.threshold) - usize::from(self.rarely());
+        let count = usize::from(quorum.threshold) - usize::from(self.draw_rare_event());
         let mut keys = self.draw(prop::sample::subsequence(Vec::from_iter(quorum.keys.iter().map(key_number)), count));
-        keys.extend(self.rarely().then(|| self.pick(&KEYS)));
+        keys.extend(self.draw_rare_event().then(|| self.pick(&KEYS)));
         keys
     }
 
     fn authorize(&mut self, table: &PolicyTable, body: Body) -> ReceivedTransaction {
-        let authorize = |signer: &Party| match table.states.get(signer).filter(|_| !self.rarely()) {
+        let authorize = |signer: &Party| match table.states.get(signer).filter(|_| !self.draw_rare_event()) {
             Some(state) => authorization(&body, *signer, Some(state.id), &self.signers(&state.policy.spend)),
             None => authorization(&body, *signer, None, &[]),
         };
@@ -70,11 +70,11 @@ impl PolicyGenerator {
         ReceivedTransaction::encode_authorized(body, authorizations).0
     }
 
-    fn change(&mut self, table: &PolicyTable, party: Party) -> SignedPolicyChange {
-        let state = table.states.get(&party).filter(|_| !self.rarely());
+    fn policy_change(&mut self, table: &PolicyTable, party: Party) -> SignedPolicyChange {
+        let state = table.states.get(&party).filter(|_| !self.draw_rare_event());
         let old = state.map_or_else(|| Policy::single(party.into()), |state| state.policy.clone());
-        let attempt = state.map_or(0, |state| state.attempts) + u64::from(self.rarely());
-        let kinds = if state.is_some_and(|state| state.pending.is_some()) || self.rarely() { 5 } else { 2 };
+        let attempt = state.map_or(0, |state| state.attempts) + u64::from(self.draw_rare_event());
+        let kinds = if state.is_some_and(|state| state.pending.is_some()) || self.draw_rare_event() { 5 } else { 2 };
         let (action, mut keys) = match (self.draw(0_u8..kinds), &old.recovery) {
             (1, Some(recovery)) => (
                 PolicyAction::StartRecovery { attempt: attempt + 1, policy: self.policy() },
@@ -86,7 +86,7 @@ impl PolicyGenerator {
         };
         if let Some(new) = action.policy() {
             keys.extend(self.signers(&new.admin));
-            keys.extend(new.keys().difference(&old.keys()).skip(self.rarely().into()).map(key_number));
+            keys.extend(new.keys().difference(&old.keys()).skip(self.draw_rare_event().into()).map(key_number));
         }
         signed_change(party, state.map(|state| state.id), action, &keys)
     }
@@ -95,21 +95,21 @@ impl PolicyGenerator {
 #[test]
 fn random_histories_with_policies_are_proved() {
     let (mut writer, mut reached) = (PolicyGenerator(TestRunner::deterministic()), BTreeSet::new());
-    for _ in 0..cases(40).cases {
+    for _ in 0..config_with_cases(40).cases {
         let mut ledger = ProvedLedger::new();
         ledger.chunk_size = writer.draw(1_usize..30);
         for batch in writer.draw(prop_oneof![histories(), histories_with_commands()]) {
             ledger.now = batch.log_time;
-            let (mut expected, mut submissions) = (ledger.table.clone(), Vec::new());
+            let (mut expected, mut submissions) = (ledger.policies.clone(), Vec::new());
             expected.advance(ledger.now, &[]);
             for submission in batch.submissions {
                 let party = party(writer.draw(0_usize..5));
-                let (change, current) = (writer.change(&expected, party), expected.states.get(&party).cloned());
+                let (change, current) = (writer.policy_change(&expected, party), expected.states.get(&party).cloned());
                 if let Ok(state) = PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.clock)
                 {
                     expected.states.insert(party, state.into());
                 }
-                submissions.push(vec![ledger.wrap_change(change)]);
+                submissions.push(vec![ledger.transaction_for_change(change)]);
                 submissions
                     .push(submission.members.into_iter().map(|it| writer.authorize(&expected, it.body)).collect());
             }
@@ -130,13 +130,13 @@ fn random_histories_with_policies_are_proved() {
 #[test]
 fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
     let (mut writer, mut reached) = (PolicyGenerator(TestRunner::deterministic()), HashSet::new());
-    for _ in 0..cases(10).cases {
+    for _ in 0..config_with_cases(10).cases {
         let mut ledger = ProvedLedger::new();
         for _ in 0..40 {
             ledger.advance_time(writer.pick(&[0, 1, 999, 1_000, HOUR_MS, 9 * HOUR_MS]));
             let batch = vec![match writer.draw(0_usize..3) {
-                2 => writer.authorize(&ledger.table, ledger.body(vec![party(0), party(1), party(2)])),
-                owner => ledger.wrap_change(writer.change(&ledger.table, party(owner))),
+                2 => writer.authorize(&ledger.policies, ledger.body(vec![party(0), party(1), party(2)])),
+                owner => ledger.transaction_for_change(writer.policy_change(&ledger.policies, party(owner))),
             }];
             let verdicts = ledger.verdicts(&ledger.force_commit(&batch));
             let is_sequenced = !ledger.submit(std::slice::from_ref(&batch))[0].entries.is_empty();
@@ -155,28 +155,28 @@ fn the_largest_policy_is_proved() {
     let [readers, recovery, admin, spend] = [0, 16, 32, 48].map(|first| quorum(16, &keys[first..first + 16]));
     let year = Duration::from_millis(365 * 24 * HOUR_MS);
     let policy = Policy::new(spend, admin).with_recovery(recovery, year).with_readers(readers.keys);
-    ledger.commit(&[ledger.change(0, PolicyAction::Set(policy), &[keys.as_slice(), &[0]].concat())]);
+    ledger.commit(&[ledger.policy_change(0, PolicyAction::Set(policy), &[keys.as_slice(), &[0]].concat())]);
     let short = ledger.verdicts(&ledger.force_commit(&[ledger.spend(0, ledger.policy_id(0), &keys[49..])]));
     assert!(matches!(short, [Verdict::Refuted(_), Verdict::Refuted(_)]));
     ledger.commit(&[ledger.spend(0, ledger.policy_id(0), &keys[48..])]);
 }
 
 #[test]
-fn the_most_signers_and_signatures_are_proved_with_five_patterns() {
+fn a_transaction_at_the_signer_and_signature_limits_is_proved_with_five_patterns() {
     let (mut ledger, keys) = (ProvedLedger::new(), [10, 11, 12, 13, 14]);
     let action = PolicyAction::Set(Policy::new(quorum(4, &keys), quorum(1, &[10])));
     let change = |number: usize| {
         let founder = key(&format!("founder {number}"));
         let mut change = signed_change(founder.party(), None, action.clone(), &keys);
         change.signatures.insert(founder.party().into(), founder.sign(&change.change.message()));
-        ledger.wrap_change(change)
+        ledger.transaction_for_change(change)
     };
     let changes = Vec::from_iter((0..Limits::V1.signers_max).map(change));
     ledger.commit(&changes);
-    let body = ledger.body(ledger.table.states.keys().copied().collect());
+    let body = ledger.body(ledger.policies.states.keys().copied().collect());
     let [most, too_many] = [0, 1].map(|extra| {
         let transaction = body.id();
-        let authorizations = ledger.table.states.iter().enumerate().map(|(index, (party, state))| {
+        let authorizations = ledger.policies.states.iter().enumerate().map(|(index, (party, state))| {
             let message = authorization_message(&transaction, None, party, &state.id);
             Authorization::Policy {
                 id: state.id,
@@ -195,7 +195,12 @@ fn the_number_of_patterns_does_not_grow_with_the_rotations_in_a_batch() {
     let patterns = |rotations: usize| {
         let (mut ledger, mut batch, mut id) = (ProvedLedger::new(), Vec::new(), None);
         for (old, new) in (0..rotations).map(|round| (round % 50, (round + 1) % 50)) {
-            batch.push(ledger.wrap_change(signed_change(party(0), id, set_single_key_policy(new), &[old, new])));
+            batch.push(ledger.transaction_for_change(signed_change(
+                party(0),
+                id,
+                set_single_key_policy(new),
+                &[old, new],
+            )));
             id = batch.last().and_then(policy_id_after);
             batch.push(ledger.spend(0, id, &[new]));
         }

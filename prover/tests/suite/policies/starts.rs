@@ -15,13 +15,13 @@ use crate::support::identity;
 fn ledger_with_rotated_key() -> ProvedLedger {
     let mut ledger = ProvedLedger::new();
     ledger.advance_time(7);
-    ledger.commit(&[ledger.change(0, set_single_key_policy(12), &[0, 12])]);
+    ledger.commit(&[ledger.policy_change(0, set_single_key_policy(12), &[0, 12])]);
     ledger
 }
 
 #[test]
 fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
-    let mut ledger = ProvedLedger::before_policies();
+    let mut ledger = ProvedLedger::without_policy_support();
     let chunk = ledger.commit(&[ledger.spend(0, None, &[])]).remove(0);
     let Chunk { cluster, group, batch, log_time, before, log, entries, barred, touched, change, after, head, .. } =
         &chunk;
@@ -32,7 +32,7 @@ fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
     let released = canonical_bytes(&(frontier, log, live, spent, sequenced, roots, retention, whole, protocol));
     assert_eq!(canonical_bytes(&snapshot), released);
     ledger.replay = restore(&borsh::from_slice(&released).unwrap()).unwrap();
-    let change = [ledger.change(0, set_single_key_policy(12), &[0, 12])];
+    let change = [ledger.policy_change(0, set_single_key_policy(12), &[0, 12])];
     assert!(
         ledger.verdicts(&ledger.force_commit(&change)).iter().all(|verdict| is_refuted_with(verdict, "signing polic"))
     );

@@ -21,23 +21,23 @@ pub struct LogDisk(Arc<Mutex<MemoryLogContent>>);
 struct MemoryLogContent {
     entries: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
-    syncs_fail: bool,
+    should_fail_syncs: bool,
 }
 
 impl LogDisk {
     /// Makes every further sync fail.
     pub fn fail_syncs(&self) {
-        self.0.lock().syncs_fail = true;
+        self.0.lock().should_fail_syncs = true;
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.0.lock().entries.values().map(Bytes::len).sum()
     }
 }
 
 impl MemoryLogContent {
     fn write(&mut self, batch: LogBatch) -> Result<(), StorageFault> {
-        if self.syncs_fail {
+        if self.should_fail_syncs {
             let source = Arc::new(std::io::Error::other("broken"));
             return Err(StorageFault::Io { location: PathBuf::from("toy"), action: "syncing", source });
         }
@@ -107,7 +107,7 @@ impl LogEngine for MemoryLog {
         Ok(found)
     }
 
-    fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
+    fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
         let content = self.disk.0.lock();
         Ok(content.entries.keys().next().copied().zip(content.entries.keys().next_back().copied()))
     }
@@ -117,7 +117,7 @@ impl LogEngine for MemoryLog {
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        Ok(u64::try_from(self.disk.bytes()).unwrap())
+        Ok(u64::try_from(self.disk.size_bytes()).unwrap())
     }
 
     fn scrub_items(&self) -> Vec<storage::ScrubItem> {

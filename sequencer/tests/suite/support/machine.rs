@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seams::sync::Mutex;
-use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
+use sequencer::{AppliedPosition, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault};
 
 use super::threads::pause;
 
 /// The state of the test state machine: the entries that it has applied, and its position in the Raft log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ToyContent {
-    pub applied: Option<Applied>,
+pub struct ToyMachineState {
+    pub applied: Option<AppliedPosition>,
     pub entries: Vec<(EntryId, Bytes)>,
 }
 
@@ -28,7 +28,7 @@ pub struct MachineDisk(Arc<Mutex<Option<Arc<ToySnapshot>>>>);
 #[derive(Debug)]
 pub struct ToyMachine {
     disk: MachineDisk,
-    content: Mutex<ToyContent>,
+    content: Mutex<ToyMachineState>,
     restore_count: Mutex<u64>,
     failing_operation: Mutex<FailingOperation>,
     snapshot_count: Mutex<u64>,
@@ -39,7 +39,7 @@ pub struct ToyMachine {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FailingOperation {
     #[default]
-    Nothing,
+    NoFailure,
     /// The disk fails when the state machine starts to receive a snapshot.
     BeginRestore,
     /// The disk fails when the state machine writes a piece of a received snapshot.
@@ -60,12 +60,12 @@ impl ToyMachine {
         })
     }
 
-    pub fn content(&self) -> ToyContent {
+    pub fn content(&self) -> ToyMachineState {
         self.content.lock().clone()
     }
 
     /// Sets the state machine's applied position, and persists it in a snapshot.
-    pub fn set_applied(&self, applied: Applied) {
+    pub fn set_applied(&self, applied: AppliedPosition) {
         self.content.lock().applied = Some(applied);
         self.snapshot().unwrap();
     }
@@ -92,7 +92,7 @@ impl ToyMachine {
 }
 
 impl Machine for ToyMachine {
-    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
+    fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
         Ok(self.content.lock().applied.clone())
     }
 
@@ -100,7 +100,7 @@ impl Machine for ToyMachine {
         let mut content = self.content.lock();
         let mut responses = Vec::new();
         for entry in entries {
-            let last = content.applied.as_ref().map(|applied| applied.last);
+            let last = content.applied.as_ref().map(|applied| applied.last_entry);
             assert_eq!(entry.id.index, last.map_or(0, |last| last.index + 1), "entries come without a gap");
             assert!(last < Some(entry.id), "ids increase");
             let mut membership = content.applied.take().map(|applied| applied.membership).unwrap_or_default();
@@ -113,7 +113,7 @@ impl Machine for ToyMachine {
                     content.entries.push((entry.id, bytes));
                 }
             }
-            content.applied = Some(Applied { last: entry.id, membership });
+            content.applied = Some(AppliedPosition { last_entry: entry.id, membership });
             responses.push(response);
         }
         Ok(responses)
@@ -121,7 +121,7 @@ impl Machine for ToyMachine {
 
     fn durable_index(&self) -> Option<u64> {
         let saved = self.disk.0.lock();
-        saved.as_ref().and_then(|snapshot| snapshot.content().applied).map(|applied| applied.last.index)
+        saved.as_ref().and_then(|snapshot| snapshot.content().applied).map(|applied| applied.last_entry.index)
     }
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
@@ -146,10 +146,10 @@ impl Machine for ToyMachine {
             return Err(StorageFault::Stopped.into());
         }
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), Vec::new())).collect();
-        Ok(Box::new(ToySink { files, manifest, disk: self.disk.clone(), failing_operation }))
+        Ok(Box::new(ToySnapshotSink { files, manifest, disk: self.disk.clone(), failing_operation }))
     }
 
-    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault> {
         sink.finish()?;
         let saved = self.disk.0.lock().clone().unwrap();
         *self.content.lock() = saved.content();
@@ -166,7 +166,7 @@ pub struct ToySnapshot {
 }
 
 impl ToySnapshot {
-    fn from_content(content: &ToyContent) -> Self {
+    fn from_content(content: &ToyMachineState) -> Self {
         let mut bytes = Vec::new();
         for (id, entry) in &content.entries {
             for number in [id.term, id.node, id.index, u64::try_from(entry.len()).unwrap()] {
@@ -179,7 +179,7 @@ impl ToySnapshot {
         ToySnapshot { manifest: manifest(label, &files), files }
     }
 
-    fn content(&self) -> ToyContent {
+    fn content(&self) -> ToyMachineState {
         let mut rest = self.files["entries"].as_slice();
         let mut entries = Vec::new();
         while !rest.is_empty() {
@@ -194,7 +194,7 @@ impl ToySnapshot {
             entries.push((id, Bytes::copy_from_slice(entry)));
             rest = tail;
         }
-        ToyContent { applied: Applied::decode(self.manifest.label()), entries }
+        ToyMachineState { applied: AppliedPosition::decode(self.manifest.label()), entries }
     }
 }
 
@@ -219,14 +219,14 @@ impl SnapshotSource for ToySnapshot {
 }
 
 #[derive(Debug)]
-struct ToySink {
+struct ToySnapshotSink {
     manifest: Manifest,
     files: BTreeMap<String, Vec<u8>>,
     disk: MachineDisk,
     failing_operation: FailingOperation,
 }
 
-impl SnapshotSink for ToySink {
+impl SnapshotSink for ToySnapshotSink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
         if self.failing_operation == FailingOperation::WritePiece {
             return Err(StorageFault::Stopped);

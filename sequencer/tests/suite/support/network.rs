@@ -25,7 +25,7 @@ pub struct ToyNetwork {
 struct NetworkState {
     nodes: BTreeMap<Address, (TaskGroup, Sequencer)>,
     cut_links: BTreeSet<(Address, Address)>,
-    calls: BTreeMap<Method, u64>,
+    call_count_by_method: BTreeMap<Method, u64>,
     /// The extra delay of stream messages, by sender address.
     delays: BTreeMap<Address, Duration>,
     stream_message_count: u64,
@@ -40,7 +40,7 @@ impl ToyNetwork {
         self.state.lock().nodes.remove(address);
     }
 
-    pub fn cut(&self, from: &Address, to: &Address) {
+    pub fn cut_link(&self, from: &Address, to: &Address) {
         let mut state = self.state.lock();
         state.cut_links.insert((from.clone(), to.clone()));
         state.cut_links.insert((to.clone(), from.clone()));
@@ -62,10 +62,10 @@ impl ToyNetwork {
 
     /// Returns how many calls of `method` have been made over the network.
     pub fn call_count(&self, method: Method) -> u64 {
-        self.state.lock().calls.get(&method).copied().unwrap_or(0)
+        self.state.lock().call_count_by_method.get(&method).copied().unwrap_or(0)
     }
 
-    fn connected(&self, from: &Address, to: &Address) -> bool {
+    fn is_connected(&self, from: &Address, to: &Address) -> bool {
         let state = self.state.lock();
         state.nodes.contains_key(to) && !state.cut_links.contains(&(from.clone(), to.clone()))
     }
@@ -86,13 +86,13 @@ impl ToyTransport {
     /// Waits for the one-way network latency from `from` to `to`. Never returns if the link is cut.
     async fn traverse_link(&self, from: &Address, to: &Address) {
         sleep(LATENCY).await;
-        if !self.network.connected(from, to) {
+        if !self.network.is_connected(from, to) {
             std::future::pending::<()>().await;
         }
     }
 
     async fn deliver(&self, to: &Address, method: Method, body: Bytes) -> Result<Bytes, CallError> {
-        *self.network.state.lock().calls.entry(method).or_default() += 1;
+        *self.network.state.lock().call_count_by_method.entry(method).or_default() += 1;
         let Some((group, node)) = self.network.node(to) else {
             return Err(CallError::Unreachable("nobody listens".to_owned()));
         };
@@ -113,7 +113,7 @@ impl ToyTransport {
     ) {
         while let Some(message) = messages.recv().await {
             sleep(LATENCY).await;
-            if !self.network.connected(&from, &to) {
+            if !self.network.is_connected(&from, &to) {
                 return;
             }
             let delay = {

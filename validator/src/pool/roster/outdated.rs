@@ -7,31 +7,31 @@ use ledger::certificate::ValidatorSet;
 use seams::Address;
 use tokio::time::Instant;
 
-use super::{Exclusions, Instance, InstanceState, MEASURE_INTERVAL, Roster};
+use super::{Exclusions, InstanceState, MEASUREMENT_INTERVAL, ValidatorInstance, ValidatorRoster};
 
-impl Roster {
-    pub(in crate::pool) fn mark_outdated(&mut self, instance: &Instance, now: Instant) {
-        let Some(member) = self.members.get_mut(instance) else { return };
-        if member.upgrade_check_due.replace(now + MEASURE_INTERVAL).is_none() {
-            let Instance { validator, address } = instance;
+impl ValidatorRoster {
+    pub(in crate::pool) fn mark_outdated(&mut self, instance: &ValidatorInstance, now: Instant) {
+        let Some(member) = self.instances.get_mut(instance) else { return };
+        if member.next_upgrade_check_at.replace(now + MEASUREMENT_INTERVAL).is_none() {
+            let ValidatorInstance { validator, address } = instance;
             tracing::warn!(%validator, %address, "validator does not support signing policies: upgrade it");
         }
     }
 
-    pub(in crate::pool) fn mark_upgraded(&mut self, instance: &Instance) {
-        if self.members.get_mut(instance).and_then(|member| member.upgrade_check_due.take()).is_some() {
-            let Instance { validator, address } = instance;
+    pub(in crate::pool) fn mark_upgraded(&mut self, instance: &ValidatorInstance) {
+        if self.instances.get_mut(instance).and_then(|member| member.next_upgrade_check_at.take()).is_some() {
+            let ValidatorInstance { validator, address } = instance;
             tracing::info!(%validator, %address, "validator now supports signing policies");
         }
     }
 
     /// Returns the validator instances that are due to be checked again for signing policy support, and schedules their
     /// next check.
-    pub(in crate::pool) fn due_upgrade_checks(&mut self, now: Instant) -> Vec<Instance> {
+    pub(in crate::pool) fn due_upgrade_checks(&mut self, now: Instant) -> Vec<ValidatorInstance> {
         let mut instances = Vec::new();
-        for (instance, member) in self.members.iter_mut().filter(|(_, member)| member.is_healthy()) {
-            if let Some(due) = member.upgrade_check_due.as_mut().filter(|due| **due <= now) {
-                *due = now + MEASURE_INTERVAL;
+        for (instance, member) in self.instances.iter_mut().filter(|(_, member)| member.is_healthy()) {
+            if let Some(due) = member.next_upgrade_check_at.as_mut().filter(|due| **due <= now) {
+                *due = now + MEASUREMENT_INTERVAL;
                 instances.push(instance.clone());
             }
         }
@@ -40,27 +40,35 @@ impl Roster {
 
     /// Returns the addresses of the usable validator instances that do not support signing policies.
     pub(in crate::pool) fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
-        let excluded =
-            Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
-        let outdated = self.usable_instances(set, &excluded).filter(|(_, member)| member.is_outdated());
-        outdated.map(|(instance, _)| instance.address.clone()).collect()
+        let exclusions = Exclusions {
+            called_instances: &BTreeSet::new(),
+            validators: BTreeSet::new(),
+            excludes_standbys: false,
+            excludes_outdated: false,
+        };
+        let outdated_instances = self.usable_instances(set, &exclusions).filter(|(_, member)| member.is_outdated());
+        outdated_instances.map(|(instance, _)| instance.address.clone()).collect()
     }
 
     /// Returns whether the required certificates can be obtained only by using instances that do not support signing
     /// policies.
     pub(in crate::pool) fn needs_outdated_instances(&self, set: &ValidatorSet) -> bool {
         let suffice = |outdated| {
-            let excluded =
-                Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated };
-            let found = self.usable_validators(set, &excluded) + usize::from(set.keys.contains(&self.local_key));
+            let exclusions = Exclusions {
+                called_instances: &BTreeSet::new(),
+                validators: BTreeSet::new(),
+                excludes_standbys: false,
+                excludes_outdated: outdated,
+            };
+            let found = self.usable_validator_count(set, &exclusions) + usize::from(set.keys.contains(&self.local_key));
             found >= usize::from(set.required.max(1))
         };
-        self.members.values().any(InstanceState::is_outdated) && !suffice(true) && suffice(false)
+        self.instances.values().any(InstanceState::is_outdated) && !suffice(true) && suffice(false)
     }
 }
 
 impl InstanceState {
     pub(super) const fn is_outdated(&self) -> bool {
-        self.upgrade_check_due.is_some()
+        self.next_upgrade_check_at.is_some()
     }
 }

@@ -8,8 +8,10 @@ use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use tokio::time::Instant;
 
-use super::{Exclusions, Instance, InstanceHealth, InstanceState, Lease, MEASURE_INTERVAL, Roster};
-use crate::pool::{CertificateSupply, PoolOptions};
+use super::{
+    Exclusions, InstanceHealth, InstanceState, Lease, MEASUREMENT_INTERVAL, ValidatorInstance, ValidatorRoster,
+};
+use crate::pool::{CertificateAvailability, PoolOptions};
 
 /// The longest wait for the next probe of a failed validator while no bundle can be certified.
 const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
@@ -18,86 +20,105 @@ const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
 /// it is put back into use.
 const STANDBY_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 
-impl Roster {
+impl ValidatorRoster {
     /// Replaces the list of standby validators. An instance that is also configured or announced remains a regular
     /// validator.
-    pub(in crate::pool) fn set_standbys(&mut self, options: &PoolOptions, standbys: BTreeSet<Instance>, now: Instant) {
-        self.members.retain(|instance, member| !member.is_standby() || standbys.contains(instance));
+    pub(in crate::pool) fn set_standbys(
+        &mut self,
+        options: &PoolOptions,
+        standbys: BTreeSet<ValidatorInstance>,
+        now: Instant,
+    ) {
+        self.instances.retain(|instance, member| !member.is_standby() || standbys.contains(instance));
         for instance in standbys {
-            if self.keys.contains(&instance.validator) && !self.configured.contains_key(&instance.address) {
-                self.members.entry(instance).or_insert_with(|| InstanceState::new(options, Lease::Standby, now));
+            if self.validator_keys.contains(&instance.validator)
+                && !self.configured_addresses.contains_key(&instance.address)
+            {
+                self.instances.entry(instance).or_insert_with(|| InstanceState::new(options, Lease::Standby, now));
             }
         }
     }
 
     /// Returns the number of distinct validator keys among the usable instances.
-    pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
+    pub(in crate::pool) fn usable_validator_count(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
         self.usable_instances(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
     }
 
-    pub(in crate::pool) fn supply(&self, set: &ValidatorSet) -> CertificateSupply {
+    pub(in crate::pool) fn certificate_availability(&self, set: &ValidatorSet) -> CertificateAvailability {
         let keys = |with_standbys: bool| {
-            let responding = self.members.iter().filter(|(instance, member)| {
+            let responsive_instances = self.instances.iter().filter(|(instance, member)| {
                 (member.is_healthy() || member.is_overloaded)
                     && (with_standbys || !member.is_standby())
-                    && !self.faulty.contains_key(&instance.validator)
+                    && !self.faulty_validators.contains_key(&instance.validator)
             });
             let keys: BTreeSet<Party> =
-                responding.map(|(instance, _)| instance.validator).chain([self.local_key]).collect();
+                responsive_instances.map(|(instance, _)| instance.validator).chain([self.local_key]).collect();
             keys.intersection(&set.keys).count()
         };
-        let required = usize::from(set.required.max(1));
-        if keys(false) >= required {
-            return CertificateSupply::Sufficient;
+        let required_count = usize::from(set.required.max(1));
+        if keys(false) >= required_count {
+            return CertificateAvailability::Sufficient;
         }
         match keys(true) {
-            found if found < required => CertificateSupply::Insufficient { found, required },
-            _ => CertificateSupply::NeedsStandbys,
+            found if found < required_count => {
+                CertificateAvailability::Insufficient { available_count: found, required_count }
+            }
+            _ => CertificateAvailability::NeedsStandbys,
         }
     }
 
     /// Probes failed validators and unresponsive addresses sooner while the regular validators cannot provide enough
     /// certificates.
-    pub(in crate::pool) fn expedite_probes(&mut self, supply: CertificateSupply, now: Instant) {
-        let latest = match supply {
-            CertificateSupply::Sufficient => return,
-            CertificateSupply::NeedsStandbys => now + STANDBY_PROBE_DELAY_MAX,
-            CertificateSupply::Insufficient { .. } => now + OUTAGE_PROBE_DELAY_MAX,
+    pub(in crate::pool) fn expedite_probes(&mut self, availability: CertificateAvailability, now: Instant) {
+        let latest = match availability {
+            CertificateAvailability::Sufficient => return,
+            CertificateAvailability::NeedsStandbys => now + STANDBY_PROBE_DELAY_MAX,
+            CertificateAvailability::Insufficient { .. } => now + OUTAGE_PROBE_DELAY_MAX,
         };
-        for member in self.members.values_mut() {
-            if let InstanceHealth::Probation { until, .. } = &mut member.health {
+        for member in self.instances.values_mut() {
+            if let InstanceHealth::Probation { next_probe_at: until, .. } = &mut member.health {
                 *until = latest.min(*until);
             }
         }
-        self.configured.values_mut().for_each(|address| address.probe_due = latest.min(address.probe_due));
+        self.configured_addresses
+            .values_mut()
+            .for_each(|address| address.next_probe_at = latest.min(address.next_probe_at));
     }
 
     /// Returns the validator instances that need a health probe, because this node relies on them and they have served
-    /// no bundle since the previous call. Each instance is returned at most once per [`MEASURE_INTERVAL`].
+    /// no bundle since the previous call. Each instance is returned at most once per [`MEASUREMENT_INTERVAL`].
     pub(in crate::pool) fn due_idle_checks(
         &mut self,
         set: &ValidatorSet,
-        supply: CertificateSupply,
+        supply: CertificateAvailability,
         now: Instant,
-    ) -> Vec<Instance> {
+    ) -> Vec<ValidatorInstance> {
         if set.required <= 1 && set.keys.contains(&self.local_key) {
             return Vec::new();
         }
-        let standbys = supply == CertificateSupply::Sufficient;
-        let excluded = Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
-        let mut due: Vec<Instance> =
-            self.usable_instances(set, &excluded).map(|(instance, _)| instance.clone()).collect();
-        due.retain(|instance| self.members.get_mut(instance).is_some_and(|member| member.take_idle_check(now)));
-        due
+        let standbys = supply == CertificateAvailability::Sufficient;
+        let exclusions = Exclusions {
+            called_instances: &BTreeSet::new(),
+            validators: BTreeSet::new(),
+            excludes_standbys: standbys,
+            excludes_outdated: false,
+        };
+        let mut due_instances: Vec<ValidatorInstance> =
+            self.usable_instances(set, &exclusions).map(|(instance, _)| instance.clone()).collect();
+        due_instances.retain(|instance| {
+            self.instances.get_mut(instance).is_some_and(|member| member.start_idle_check_if_due(now))
+        });
+        due_instances
     }
 }
 
 impl InstanceState {
-    fn take_idle_check(&mut self, now: Instant) -> bool {
-        let is_idle = std::mem::replace(&mut self.served_at_last_check, self.served) == self.served;
-        let is_due = is_idle && self.measure_due <= now;
+    fn start_idle_check_if_due(&mut self, now: Instant) -> bool {
+        let is_idle =
+            std::mem::replace(&mut self.certified_count_at_last_check, self.certified_count) == self.certified_count;
+        let is_due = is_idle && self.next_measurement_at <= now;
         if is_due {
-            self.measure_due = now + MEASURE_INTERVAL;
+            self.next_measurement_at = now + MEASUREMENT_INTERVAL;
         }
         is_due
     }

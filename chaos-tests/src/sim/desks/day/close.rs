@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::model::{DayModel, TrackedInstruction};
-use super::requests::{Amount, CalendarDay, DayStep, InstructionSpec, UNFUNDED_SYMBOLS};
+use super::requests::{Amount, CalendarDay, InstructionSpec, InstructionStep, UNFUNDED_SYMBOLS};
 use super::scenarios::FIRMS;
 use super::users::{APPROVER_TOKEN, AUTHOR_TOKENS, DeskUsers, RETRY_PAUSE};
 use crate::check::Property;
@@ -27,10 +27,13 @@ impl DeskUsers {
         self.wait_until_quiescent().await;
         let mut needed = BTreeMap::<(Trader, &'static str), u64>::new();
         for (payer, amount) in self.model().open_instructions().flat_map(|(_, _, spec)| required_funds(&spec)) {
-            *needed.entry((payer, amount.symbol)).or_default() += amount.units;
+            *needed.entry((payer, amount.symbol)).or_default() += amount.minor_units;
         }
         needed.retain(|(_, symbol), _| !UNFUNDED_SYMBOLS.contains(symbol));
-        join_all(needed.into_iter().map(|((payer, symbol), units)| self.fund(payer, Amount { symbol, units }))).await;
+        join_all(
+            needed.into_iter().map(|((payer, symbol), units)| self.fund(payer, Amount { symbol, minor_units: units })),
+        )
+        .await;
         self.wait_until_quiescent().await;
         for trader in FIRMS {
             while self.request_statement(trader, None, None).await.is_none() {
@@ -46,7 +49,7 @@ impl DeskUsers {
             sleep(RETRY_PAUSE).await;
         }
         let stays_held = self.rng.chance(200) && self.model().instructions[number].versions().all(|it| it.is_held);
-        let steps = [(DayStep::Approve, APPROVER_TOKEN), (DayStep::Release, AUTHOR_TOKENS[0])];
+        let steps = [(InstructionStep::Approve, APPROVER_TOKEN), (InstructionStep::Release, AUTHOR_TOKENS[0])];
         for (step, token) in steps.into_iter().take(if stays_held { 1 } else { 2 }) {
             while self.model().instructions[number].is_open() && self.send(number, step, token).await.is_none() {
                 sleep(RETRY_PAUSE).await;
@@ -95,9 +98,9 @@ impl DayModel {
                     .flat_map(TrackedInstruction::versions)
                     .any(|it| it.blocking_reason(CalendarDay::Second).is_some())
             }
-            QueuedState::Unmatched => !instruction.is_in_cycle && !self.has_free_match(spec),
+            QueuedState::Unmatched => !instruction.is_in_netting_cycle && !self.has_available_sale(spec),
             QueuedState::LackingFunds => {
-                !instruction.is_in_cycle && required_funds(spec).any(|need| self.has_shortfall(need))
+                !instruction.is_in_netting_cycle && required_funds(spec).any(|need| self.has_shortfall(need))
             }
             QueuedState::Settling => false,
             QueuedState::Settled | QueuedState::Cancelled | QueuedState::Expired => true,
@@ -106,7 +109,7 @@ impl DayModel {
 
     /// Whether `purchase` matches an open sale that no other buyer has matched. The buyers' reports are checked too,
     /// because a seller at another desk is not informed of a match.
-    fn has_free_match(&self, purchase: &InstructionSpec) -> bool {
+    fn has_available_sale(&self, purchase: &InstructionSpec) -> bool {
         let is_unmatched =
             |instruction: &TrackedInstruction| instruction.reported_state == Some(QueuedState::Unmatched);
         let is_taken = |sale: usize| self.open_instructions().any(|(_, other, _)| other.reported_match == Some(sale));
@@ -124,7 +127,7 @@ impl DayModel {
         let (mut reserved, mut largest) = (0, 0);
         for (_, _, spec) in unfunded {
             let needs = required_funds(&spec).filter(|(other, need)| (*other, need.symbol) == (payer, symbol));
-            let units: u64 = needs.map(|(_, need)| need.units).sum();
+            let units: u64 = needs.map(|(_, need)| need.minor_units).sum();
             // A matched trade consists of two instructions, so count only the payer's instruction.
             let is_own_side = spec.action == QueuedAction::Swap || spec.party == payer;
             if required_funds(&spec).count() == 1 {

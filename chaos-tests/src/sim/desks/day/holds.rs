@@ -12,7 +12,7 @@ use ledger::setting::Setting;
 use state::LedgerState;
 use tokio::time::sleep;
 
-use super::shared_keys::{Route, SharedKeyDesks, token};
+use super::shared_keys::{SharedKeyDesks, SubmissionRoute, caller_for_token};
 use super::users::{AUTHOR_TOKENS, RETRY_PAUSE};
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::Trader;
@@ -21,24 +21,24 @@ use crate::sim::desks::orders::Trader;
 /// references are.
 const REFERENCE_RETENTION_MS: u64 = 4 * KEEP_HISTORY_MS_MIN;
 /// The routes by which a hold can reach a desk. `None` stands for an explicit hold request.
-const HOLD_ROUTES: [Option<Route>; 4] =
-    [Some(Route::Queued), Some(Route::QueuedFile), Some(Route::ImmediateFile), None];
+const HOLD_ROUTES: [Option<SubmissionRoute>; 4] =
+    [Some(SubmissionRoute::Queued), Some(SubmissionRoute::QueuedFile), Some(SubmissionRoute::ImmediateFile), None];
 
 impl SharedKeyDesks {
     /// Checks that a delayed release does not lift a later hold. The second desk accepts a release during a cluster
     /// outage and crashes, and the hold is then repeated at the first desk.
     pub(super) async fn repeat_hold_after_outage(&self, payment: &QueuedRequest) {
         let route = self.pick(&HOLD_ROUTES);
-        if route != Some(Route::Queued) {
+        if route != Some(SubmissionRoute::Queued) {
             self.queue(0, payment).await;
         }
-        self.hold(0, route, payment).await;
+        self.place_hold(0, route, payment).await;
         self.queue(1, payment).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
 
-        let cluster = self.venue.with_current(|incarnation| incarnation.cluster.clone());
+        let cluster = self.venue.with_current_incarnation(|incarnation| incarnation.cluster.clone());
         cluster.nodes().into_iter().for_each(|node| _ = cluster.crash(node));
-        self.change(1, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
+        self.change_instruction(1, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
         self.desks[1].crash();
         for node in cluster.nodes() {
             cluster.start(node).await;
@@ -47,10 +47,10 @@ impl SharedKeyDesks {
         sleep(Duration::from_millis(self.rng.between(0..=5_000))).await;
 
         let route = if self.rng.chance(500) { route } else { self.pick(&HOLD_ROUTES) };
-        if matches!(route, Some(Route::Queued | Route::QueuedFile)) && self.rng.chance(400) {
+        if matches!(route, Some(SubmissionRoute::Queued | SubmissionRoute::QueuedFile)) && self.rng.chance(400) {
             self.restart(0, DeskHost::lose_disk).await;
         }
-        self.hold(0, route, payment).await;
+        self.place_hold(0, route, payment).await;
         self.restart(1, |_crash| {}).await;
         self.expect_unsettled(payment, "after a repeated hold").await;
         self.world.tally("a repeated hold outlasts an earlier release");
@@ -75,18 +75,24 @@ impl SharedKeyDesks {
         };
         self.fund(Trader::Alice, &sale.reference, 100).await;
         self.fund(Trader::Bob, &purchase.reference, 100).await;
-        while self.send(0, Route::Queued, sale).await.is_none_or(|view| view.state != QueuedState::Unmatched) {
+        while self.send(0, SubmissionRoute::Queued, sale).await.is_none_or(|view| view.state != QueuedState::Unmatched)
+        {
             sleep(RETRY_PAUSE).await;
         }
         self.desks[0].crash();
-        self.hold(1, Some(self.pick(&[Route::Queued, Route::QueuedFile, Route::QueuedFile])), sale).await;
-        self.send(1, Route::Queued, sale).await;
+        self.place_hold(
+            1,
+            Some(self.pick(&[SubmissionRoute::Queued, SubmissionRoute::QueuedFile, SubmissionRoute::QueuedFile])),
+            sale,
+        )
+        .await;
+        self.send(1, SubmissionRoute::Queued, sale).await;
 
         let buyer = DeskHost::new(&self.world, &self.venue, "twin-buyer", &[Trader::Bob]);
         buyer.start().await;
         let buy = |purchase| {
             buyer.call(|engine| async move {
-                engine.instruction_service().enqueue(&token(AUTHOR_TOKENS[0]), purchase).await
+                engine.instruction_service().enqueue(&caller_for_token(AUTHOR_TOKENS[0]), purchase).await
             })
         };
         while !matches!(buy(purchase.clone()).await, Some(Ok(_))) {
@@ -94,7 +100,7 @@ impl SharedKeyDesks {
         }
         self.expect_unsettled(purchase, "after a hold on another desk's offer").await;
         self.world.tally("a hold binds a sale that another desk has offered");
-        self.change(1, AUTHOR_TOKENS[0], sale, QueuedChange::Release).await;
+        self.change_instruction(1, AUTHOR_TOKENS[0], sale, QueuedChange::Release).await;
         self.expect_settled(&purchase.reference, "after its stop was lifted").await;
         buyer.crash();
         self.restart(0, |_crash| {}).await;
@@ -102,14 +108,14 @@ impl SharedKeyDesks {
 
     /// Checks that a hold or cancellation still blocks a payment after the ledger has pruned the payment's earlier
     /// markers (its on-ledger hold records) and the second desk has lost its journal.
-    pub(super) async fn prune_markers(&self, payment: &QueuedRequest) {
+    pub(super) async fn hold_after_pruning(&self, payment: &QueuedRequest) {
         let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(REFERENCE_RETENTION_MS));
         let is_set = |state: &LedgerState| {
-            (state.configuration().keep_history_ms, state.keep_references_ms()) == (history_ms, references_ms)
+            (state.configuration().keep_history_ms, state.reference_retention_ms()) == (history_ms, references_ms)
         };
         while !self
             .venue
-            .with_current(|incarnation| incarnation.cluster.replicas())
+            .with_current_incarnation(|incarnation| incarnation.cluster.replicas())
             .iter()
             .any(|(_, replica)| is_set(replica.state()))
         {
@@ -121,8 +127,8 @@ impl SharedKeyDesks {
         self.queue(0, payment).await;
         let is_cancelled = self.rng.chance(250);
         for _ in 0..self.rng.between(1..=3) {
-            self.hold(0, None, payment).await;
-            self.change(
+            self.place_hold(0, None, payment).await;
+            self.change_instruction(
                 0,
                 AUTHOR_TOKENS[0],
                 payment,
@@ -140,10 +146,14 @@ impl SharedKeyDesks {
             // The second desk finds no hold record on the ledger, so its hold reuses the sequence number of a pruned
             // record that the first desk still stores.
             self.restart(1, DeskHost::lose_disk).await;
-            self.hold(1, Some(Route::Queued), payment).await;
+            self.place_hold(1, Some(SubmissionRoute::Queued), payment).await;
         } else {
             let stop = if is_cancelled { QueuedChange::Cancel } else { QueuedChange::Hold };
-            while self.change(0, AUTHOR_TOKENS[0], payment, stop.clone()).await.is_none_or(|view| view.local_only) {
+            while self
+                .change_instruction(0, AUTHOR_TOKENS[0], payment, stop.clone())
+                .await
+                .is_none_or(|view| view.local_only)
+            {
                 sleep(RETRY_PAUSE).await;
             }
             if self.rng.chance(500) {
@@ -152,7 +162,7 @@ impl SharedKeyDesks {
             self.restart(1, DeskHost::lose_disk).await;
         }
         self.fund(Trader::Alice, &payment.reference, 100).await;
-        self.send(1 - holder, self.pick(&Route::ALL), payment).await;
+        self.send(1 - holder, self.pick(&SubmissionRoute::ALL), payment).await;
         self.expect_unsettled(payment, "after its first markers were pruned").await;
         self.world.tally("a marker binds after earlier ones were pruned");
         if !is_cancelled {
@@ -163,8 +173,10 @@ impl SharedKeyDesks {
 
     /// Submits transactions to advance log time until every replica has pruned the batches committed before this call.
     async fn wait_until_pruned(&self, payment: &QueuedRequest, first_batch: fn(&LedgerState) -> u64) {
-        let (batch, cluster) =
-            (self.venue.now().batch, self.venue.with_current(|incarnation| incarnation.cluster.clone()));
+        let (batch, cluster) = (
+            self.venue.current_history_point().batch,
+            self.venue.with_current_incarnation(|incarnation| incarnation.cluster.clone()),
+        );
         while cluster.replicas().iter().any(|(_, replica)| first_batch(replica.state()) <= batch) {
             sleep(Duration::from_secs(2)).await;
             self.fund(Trader::Carol, &payment.reference, 1).await;
@@ -172,18 +184,18 @@ impl SharedKeyDesks {
     }
 
     /// Requests a hold on `payment` repeatedly, until the desk confirms that the hold is recorded on the ledger.
-    async fn hold(&self, desk: usize, route: Option<Route>, payment: &QueuedRequest) {
+    async fn place_hold(&self, desk: usize, route: Option<SubmissionRoute>, payment: &QueuedRequest) {
         loop {
             let view = match route {
-                None => self.change(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Hold).await,
-                Some(route @ (Route::Queued | Route::Immediate)) => {
+                None => self.change_instruction(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Hold).await,
+                Some(route @ (SubmissionRoute::Queued | SubmissionRoute::Immediate)) => {
                     self.send(desk, route, &QueuedRequest { hold: true, ..payment.clone() }).await
                 }
-                Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
+                Some(route @ (SubmissionRoute::QueuedFile | SubmissionRoute::ImmediateFile)) => {
                     match self.send_row_for_report(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
                         // A desk that accepts a queued file has recorded the file's holds on the ledger, even if the
                         // line report omits the instruction.
-                        Some(report) if report.instruction.is_none() && route == Route::QueuedFile => return,
+                        Some(report) if report.instruction.is_none() && route == SubmissionRoute::QueuedFile => return,
                         report => report.and_then(|report| report.instruction).map(|view| *view),
                     }
                 }
@@ -196,7 +208,7 @@ impl SharedKeyDesks {
     }
 
     async fn release_and_expect_settled(&self, desk: usize, payment: &QueuedRequest) {
-        self.change(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
+        self.change_instruction(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
         self.expect_settled(&payment.reference, "after its stop was lifted").await;
     }
 }

@@ -12,10 +12,10 @@ use desk_engine::{QueuedAction, QueuedState};
 use ledger::{EventKind, Limits, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use state::BatchRecord;
 
-use super::requests::{CalendarDay, DayStep, InstructionSpec, QueuedVersion, instruction_number};
+use super::requests::{CalendarDay, InstructionSpec, InstructionStep, QueuedVersion, instruction_number};
 use super::transfers::{self, Transfer};
 use crate::check::Property;
-use crate::sim::desks::books::is_marker;
+use crate::sim::desks::books::is_desk_marker;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::observations::Observations;
@@ -43,9 +43,9 @@ pub(super) struct TrackedInstruction {
     pub(super) expected_match: Option<usize>,
     /// The number of the instruction that must be funded first, and the desk's start and crash count when that order
     /// was observed. The order no longer applies after the desk restarts.
-    pub(super) queued_behind: Option<(usize, u64)>,
+    pub(super) queue_predecessor: Option<(usize, u64)>,
     /// Whether the instruction is part of a cycle that netting must settle.
-    pub(super) is_in_cycle: bool,
+    pub(super) is_in_netting_cycle: bool,
     /// Whether a crash interrupted a change that may have withdrawn the instruction's offer. The desk then puts the
     /// instruction on hold.
     pub(super) has_interrupted_change: bool,
@@ -71,13 +71,13 @@ pub(super) struct DayModel {
     second_day_start: LogTime,
     log_time: LogTime,
     /// Whether the ledger prunes its history. If so, a desk may miss the outcome of an instruction and put it on hold.
-    pub(super) may_have_gaps: bool,
+    pub(super) prunes_history: bool,
     pub(super) instructions: Vec<TrackedInstruction>,
     pub(super) transfers: Vec<Transfer>,
     /// The number of the seller's instruction for each offer on the ledger, by the offer's terms id.
-    offers: BTreeMap<TermsId, usize>,
+    sale_numbers_by_terms: BTreeMap<TermsId, usize>,
     /// The last batch that was read.
-    batch: u64,
+    last_read_batch: u64,
 }
 
 impl DayModel {
@@ -85,18 +85,18 @@ impl DayModel {
         world: &Simulation,
         observations: Observations,
         (midnight, second_day_start): (Duration, LogTime),
-        may_have_gaps: bool,
+        prunes_history: bool,
     ) -> Self {
         let (instructions, transfers, offers) = Default::default();
         Self {
             world: world.clone(),
             observations,
             midnight,
-            may_have_gaps,
+            prunes_history,
             instructions,
             transfers,
-            offers,
-            batch: 0,
+            sale_numbers_by_terms: offers,
+            last_read_batch: 0,
             second_day_start,
             log_time: LogTime::ZERO,
         }
@@ -106,7 +106,7 @@ impl DayModel {
     pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
-            self.world.violation(property, message());
+            self.world.record_violation(property, message());
         }
     }
 
@@ -131,8 +131,8 @@ impl DayModel {
             reported_state,
             reported_match,
             expected_match,
-            queued_behind,
-            is_in_cycle,
+            queue_predecessor: queued_behind,
+            is_in_netting_cycle: is_in_cycle,
             has_interrupted_change: false,
         };
         self.instructions.push(instruction);
@@ -141,7 +141,12 @@ impl DayModel {
 
     /// Records that a step may take effect from now on. Returns the instruction's possible versions before and after
     /// the step.
-    pub(super) fn begin_step(&mut self, number: usize, step: DayStep, token: &'static str) -> [PossibleVersions; 2] {
+    pub(super) fn begin_step(
+        &mut self,
+        number: usize,
+        step: InstructionStep,
+        token: &'static str,
+    ) -> [PossibleVersions; 2] {
         let instruction = &mut self.instructions[number];
         let before = instruction.possible_versions.clone();
         let after: PossibleVersions = before
@@ -176,8 +181,8 @@ impl DayModel {
 
     /// Reads and checks the batches that were applied since the last call.
     pub(super) fn read_ledger(&mut self) {
-        while let Some(batch) = self.observations.batch(self.batch + 1) {
-            (self.batch, self.log_time) = (self.batch + 1, batch.head.log_time);
+        while let Some(batch) = self.observations.batch(self.last_read_batch + 1) {
+            (self.last_read_batch, self.log_time) = (self.last_read_batch + 1, batch.head.log_time);
             self.read_batch(&batch);
         }
     }
@@ -185,7 +190,7 @@ impl DayModel {
     fn read_batch(&mut self, batch: &BatchRecord) {
         let transactions = batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default());
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
-            let transfer = Transfer::from_body(self.batch, record.log_time, &received.transaction().body);
+            let transfer = Transfer::from_body(self.last_read_batch, record.log_time, &received.transaction().body);
             let (settlements, others): (Vec<_>, Vec<_>) = record
                 .events(&received)
                 .into_iter()
@@ -193,9 +198,9 @@ impl DayModel {
             self.check_net_changes(&transfer, &settlements);
             self.transfers.push(transfer);
             for offer in others.iter().filter(|event| event.kind == EventKind::Proposed) {
-                self.offers.extend(offer.terms.zip(referenced_instructions(offer).next()));
+                self.sale_numbers_by_terms.extend(offer.terms.zip(referenced_instructions(offer).next()));
             }
-            settlements.iter().filter(|event| !is_marker(event)).for_each(|event| self.check_settlement(event));
+            settlements.iter().filter(|event| !is_desk_marker(event)).for_each(|event| self.check_settlement(event));
         }
     }
 
@@ -204,7 +209,7 @@ impl DayModel {
     fn check_net_changes(&self, transfer: &Transfer, settlements: &[SettlementEvent]) {
         let Some(first_settlement) = settlements.first() else { return };
         let [mut legs, mut moved] =
-            [transfers::changes_from_legs(settlements.iter().flat_map(|it| &it.legs)), transfer.total.clone()];
+            [transfers::changes_from_legs(settlements.iter().flat_map(|it| &it.legs)), transfer.total_changes.clone()];
         for changes in [&mut legs, &mut moved] {
             changes.retain(|(party, _), _| *party != Trader::Bank.party());
         }
@@ -217,7 +222,7 @@ impl DayModel {
     }
 
     fn check_settlement(&mut self, event: &SettlementEvent) {
-        let seller = event.terms.and_then(|terms| self.offers.get(&terms).copied());
+        let seller = event.terms.and_then(|terms| self.sale_numbers_by_terms.get(&terms).copied());
         let numbers = Vec::from_iter(referenced_instructions(event).chain(seller).collect::<BTreeSet<usize>>());
         let changes = transfers::changes_from_legs(&event.legs);
         let allowed: Vec<Vec<QueuedVersion>> =
@@ -301,7 +306,7 @@ impl DayModel {
                 instruction.reported_state == Some(QueuedState::NotDue),
                 "an instruction settles when its date has come",
             ),
-            (instruction.is_in_cycle, "a part of a circle settles"),
+            (instruction.is_in_netting_cycle, "a part of a circle settles"),
         ] {
             applies.then(|| self.world.tally(label));
         }
@@ -311,17 +316,19 @@ impl DayModel {
     /// Checks that incoming funds were reserved for the first instruction in the queue. A desk loses its reservations
     /// when it restarts.
     fn check_queue_order(&self, number: usize, instruction: &TrackedInstruction) {
-        let Some((ahead, _)) =
-            instruction.queued_behind.filter(|(_, generation)| *generation == instruction.desk.generation())
+        let Some((ahead, _)) = instruction
+            .queue_predecessor
+            .filter(|(_, start_and_crash_count)| *start_and_crash_count == instruction.desk.start_and_crash_count())
         else {
             return;
         };
         let TrackedInstruction { original, settlement_transaction, .. } = &self.instructions[ahead];
-        let (left, _) = transfers::balance(&self.transfers, (original.party.party(), asset(original.deliver.symbol)));
+        let (left, _) =
+            transfers::balance(&self.transfers, (original.party.party(), asset(original.deliver_amount.symbol)));
         self.world.tally("a small payment waits for a large one");
         self.check(
             Property::Recovery,
-            settlement_transaction.is_some() || left >= original.deliver.units.into(),
+            settlement_transaction.is_some() || left >= original.deliver_amount.minor_units.into(),
             || format!("instruction {number} takes the funds that {ahead} waits for"),
         );
     }
@@ -337,7 +344,7 @@ impl DayModel {
     }
 
     pub(super) const fn newest_batch(&self) -> u64 {
-        self.batch
+        self.last_read_batch
     }
 
     /// Returns a party's current unlocked balance of an asset.

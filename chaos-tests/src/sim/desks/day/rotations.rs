@@ -14,24 +14,28 @@ use ledger::policy::{Policy, Quorum};
 use ledger::protocol::Protocol;
 use tokio::time::{sleep, timeout};
 
-use super::shared_keys::{Route, SharedKeyDesks};
-use super::stops::{StopKind, with_reference_prefix};
+use super::shared_keys::{SharedKeyDesks, SubmissionRoute};
+use super::stops::{PaymentStopKind, with_reference_prefix};
 use super::users::{ADMINISTRATOR_TOKEN, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::desks::hosts::{DeskHost, key_from_source};
 use crate::sim::desks::orders::Trader;
-use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster};
-use crate::sim::desks::venue::Venue;
+use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster_options};
+use crate::sim::desks::venue::SettlementVenue;
 use crate::sim::options::SimulationOptions;
 use crate::sim::privacy;
 use crate::sim::world::{Simulation, TraceEvent};
 
 pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &'static str) {
-    let cluster = ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms: None, ..draw_cluster(world) };
-    let venue = Venue::open(world, cluster).await;
-    if options.private {
-        privacy::make_private(venue.with_current(|incarnation| incarnation.cluster.clone()), Duration::ZERO).await;
+    let cluster = ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms: None, ..draw_cluster_options(world) };
+    let venue = SettlementVenue::open(world, cluster).await;
+    if options.is_private {
+        privacy::make_private(
+            venue.with_current_incarnation(|incarnation| incarnation.cluster.clone()),
+            Duration::ZERO,
+        )
+        .await;
     }
     let (shared_key_desks, tasks) = (SharedKeyDesks::new(world, &venue, zone), seams::TaskGroup::new());
     let polls = shared_key_desks.desks.clone().map(|desk| tokio::spawn(desk.refresh_keys_periodically()));
@@ -42,7 +46,7 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
         file.keys.push(KeySource::File(Trader::Alice.name().into()));
         file.marker_secret = Some(client.marker_secret(&Trader::Alice.key()).await.ok()?);
         for _ in (0..2).take_while(|_| world.first_violation_at().is_none()) {
-            Box::pin(shared_key_desks.rotate_under_load(&client, &mut file, options.faults)).await?;
+            Box::pin(shared_key_desks.rotate_under_load(&client, &mut file, options.injects_faults)).await?;
         }
         Some(())
     };
@@ -53,14 +57,14 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
     polls.iter().for_each(tokio::task::JoinHandle::abort);
     tasks.abort_all();
     shared_key_desks.desks.iter().for_each(|desk| _ = desk.crash());
-    venue.with_current(|incarnation| incarnation.cluster.shut_down());
+    venue.with_current_incarnation(|incarnation| incarnation.cluster.shut_down());
     sleep(Duration::from_millis(1)).await;
 }
 
 impl SharedKeyDesks {
     async fn rotate_under_load(&self, client: &Client, file: &mut PartyFile, has_faults: bool) -> Option<()> {
         let (stopped, queued, cash) = (self.new_payment().await, self.new_payment().await, self.new_payment().await);
-        let kind = self.pick(&[StopKind::Hold, StopKind::Cancellation]);
+        let kind = self.pick(&[PaymentStopKind::Hold, PaymentStopKind::Cancellation]);
         self.queue_and_stop(&stopped, kind).await;
         self.queue(0, &queued).await;
         self.fund(Trader::Alice, &cash.reference, 1_000).await;
@@ -80,8 +84,8 @@ impl SharedKeyDesks {
         };
         let (rotated, ..) = futures::join!(
             Box::pin(self.rotate_keys(client, file, are_keys_late)),
-            Box::pin(self.send(0, Route::Immediate, &cash)),
-            Box::pin(self.send(0, Route::Queued, &swap)),
+            Box::pin(self.send(0, SubmissionRoute::Immediate, &cash)),
+            Box::pin(self.send(0, SubmissionRoute::Queued, &swap)),
             Box::pin(crash)
         );
         rotated?;
@@ -90,22 +94,22 @@ impl SharedKeyDesks {
             self.expect_unsettled(&queued, "with a retired key").await;
             self.fund(Trader::Carol, &cash.reference, 100).await;
             let other = QueuedRequest { party: "carol".to_owned(), ..with_reference_prefix(&cash, "O") };
-            self.send(0, Route::Immediate, &other).await;
+            self.send(0, SubmissionRoute::Immediate, &other).await;
             self.expect_settled(&other.reference, "while another party's keys are missing").await;
             self.world.tally("a desk waits for rotated keys");
         }
         self.desks[0].install_party_file(Trader::Alice, file);
-        self.send_until_settled(0, Route::Queued, &swap).await;
+        self.send_until_settled(0, SubmissionRoute::Queued, &swap).await;
         self.expect_settled(&queued.reference, "after its party's new keys arrived").await;
-        self.send_until_settled(0, Route::Immediate, &cash).await;
+        self.send_until_settled(0, SubmissionRoute::Immediate, &cash).await;
         self.expect_settled(&cash.reference, "across a rotation").await;
 
         self.start_fresh_desk(file, &with_reference_prefix(&cash, "N")).await;
-        self.retry_everywhere(&stopped).await;
+        self.retry_at_both_desks(&stopped).await;
         self.expect_unsettled(&stopped, "after a rotation").await;
-        if kind == StopKind::Hold {
+        if kind == PaymentStopKind::Hold {
             self.queue(1, &stopped).await;
-            self.change(1, ADMINISTRATOR_TOKEN, &stopped, QueuedChange::Release).await;
+            self.change_instruction(1, ADMINISTRATOR_TOKEN, &stopped, QueuedChange::Release).await;
             self.expect_settled(&stopped.reference, "after its release with new keys").await;
         }
         self.world.tally("a stop outlasts a rotation");
@@ -144,14 +148,14 @@ impl SharedKeyDesks {
         self.desks[1].install_party_file(Trader::Alice, &initial_file);
         self.restart(1, DeskHost::lose_disk).await;
         if initial_file.marker_secret.is_none() {
-            self.send(1, self.pick(&Route::ALL), payment).await;
+            self.send(1, self.pick(&SubmissionRoute::ALL), payment).await;
             self.expect_unsettled(payment, "after a rotation, at a desk without the marker secret").await;
             self.desks[1].install_party_file(Trader::Alice, file);
         }
-        self.send_until_settled(1, Route::Immediate, payment).await;
+        self.send_until_settled(1, SubmissionRoute::Immediate, payment).await;
     }
 
-    async fn send_until_settled(&self, desk: usize, route: Route, request: &QueuedRequest) {
+    async fn send_until_settled(&self, desk: usize, route: SubmissionRoute, request: &QueuedRequest) {
         while self.settlement_count(&request.reference) == 0 {
             self.send(desk, route, request).await;
             sleep(RETRY_PAUSE).await;

@@ -22,8 +22,8 @@ use crate::sim::cluster::ClusterOptions;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::nemesis::DeskNemesis;
 use crate::sim::desks::orders::{BOND, CASH, DECIMALS, Trader, asset};
-use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster};
-use crate::sim::desks::venue::Venue;
+use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster_options};
+use crate::sim::desks::venue::SettlementVenue;
 use crate::sim::options::SimulationOptions;
 use crate::sim::privacy;
 use crate::sim::run::{RunArtifacts, SeedReport};
@@ -46,14 +46,16 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let (zone, minutes) = world.pick(&TIME_ZONES).copied().unwrap_or(TIME_ZONES[0]);
     let until = OPENING_TIME + STEP_DURATION * options.steps;
     let midnight = world.duration_between(&(OPENING_TIME + (until - OPENING_TIME) / 3..=until));
-    world.set_calendar_setback(Duration::from_secs(minutes * 60) + midnight);
+    world.rewind_wall_clocks(Duration::from_secs(minutes * 60) + midnight);
     let keep_history_ms = world.chance(300).then_some(KEEP_HISTORY_MS_MIN);
-    let venue =
-        Venue::open(&world, ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms, ..draw_cluster(&world) })
-            .await;
+    let venue = SettlementVenue::open(
+        &world,
+        ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms, ..draw_cluster_options(&world) },
+    )
+    .await;
     let (cluster, observations) =
-        venue.with_current(|incarnation| (incarnation.cluster.clone(), incarnation.observations.clone()));
-    if options.private {
+        venue.with_current_incarnation(|incarnation| (incarnation.cluster.clone(), incarnation.observations.clone()));
+    if options.is_private {
         privacy::make_private(cluster.clone(), Duration::ZERO).await;
     }
     let second_day = LogTime::from_unix_millis(EPOCH_MILLIS.unsigned_abs() - minutes * 60_000);
@@ -66,17 +68,17 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
             DeskHost::new(&world, &venue, "bob", &[Trader::Bob, Trader::Bank]),
         ],
         wallet: DeskHost::new(&world, &venue, "wallet", &[Trader::Bank]),
-        allows_multilateral_netting: !options.private || world.chance(500),
+        allows_multilateral_netting: !options.is_private || world.chance(500),
         model: Arc::new(Mutex::new(model)),
     };
     let is_prepared =
-        timeout(RECOVERY_TIMEOUT, Box::pin(prepare_day(&users, zone, options.private))).await == Ok(Some(()));
+        timeout(RECOVERY_TIMEOUT, Box::pin(prepare_day(&users, zone, options.is_private))).await == Ok(Some(()));
     users
         .model()
         .check(Property::Recovery, is_prepared, || "the day cannot be prepared before the first fault".to_owned());
     if is_prepared {
         let nemesis = DeskNemesis::new(&world, &venue, &users.desks, &users.wallet, &options, &artifacts.schedule);
-        let faults = options.faults.then(|| tokio::spawn(nemesis.run(until)));
+        let faults = options.injects_faults.then(|| tokio::spawn(nemesis.run(until)));
         let reader = tokio::spawn(poll_ledger(users.clone()));
         let mut scenarios = spawn_scenarios(&users, until).await;
         scenarios.extend(faults);
@@ -102,22 +104,22 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         (
             model.instructions.len(),
             model.newest_batch(),
-            model.instructions.iter().filter(|dossier| dossier.settlement_transaction.is_some()).count(),
+            model.instructions.iter().filter(|instruction| instruction.settlement_transaction.is_some()).count(),
         )
     };
     if world.first_violation_at().is_none() {
-        Box::pin(SharedKeyDesks::new(&world, &venue, zone).run_stop_scenarios(options.faults)).await;
+        Box::pin(SharedKeyDesks::new(&world, &venue, zone).run_stopped_payment_scenarios(options.injects_faults)).await;
     }
     let stopped = cluster.stopped_nodes();
-    venue.with_current(|incarnation| incarnation.cluster.shut_down());
+    venue.with_current_incarnation(|incarnation| incarnation.cluster.shut_down());
     sleep(Duration::from_millis(1)).await;
     if world.first_violation_at().is_none() && world.chance(ROTATIONS_PER_MILLE) {
         Box::pin(super::rotations::run(&world, &options, zone)).await;
     }
     SeedReport {
-        operations,
-        acknowledged,
-        batches,
+        operation_count: operations,
+        acknowledged_count: acknowledged,
+        batch_count: batches,
         stopped_nodes: stopped,
         ..SeedReport::from_artifacts(&options, artifacts)
     }
@@ -135,7 +137,7 @@ async fn prepare_day(users: &DeskUsers, zone: &str, is_private: bool) -> Option<
         let description = AssetDescription { asset: asset(symbol), name: symbol.parse().ok()?, decimals: DECIMALS };
         let describe = users
             .desk_of(Trader::Bank)
-            .call(|engine| async move { engine.direct_sender().describe(&description).await });
+            .call(|engine| async move { engine.direct_sender().describe_asset(&description).await });
         describe.await?.ok()?;
     }
     let (party, tolerance) = DEFAULT_TOLERANCE;
@@ -152,7 +154,7 @@ async fn prepare_day(users: &DeskUsers, zone: &str, is_private: bool) -> Option<
             .await?
             .ok()?;
     }
-    let funds = [Amount { symbol: CASH, units: 30_000 }, Amount { symbol: BOND, units: 500 }];
+    let funds = [Amount { symbol: CASH, minor_units: 30_000 }, Amount { symbol: BOND, minor_units: 500 }];
     let funded =
         FIRMS.into_iter().flat_map(|trader| funds.map(|amount| (trader, amount))).filter(|_| users.rng.chance(600));
     join_all(funded.map(|(trader, amount)| users.fund(trader, amount))).await;

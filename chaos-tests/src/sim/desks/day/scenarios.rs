@@ -7,7 +7,9 @@ use desk_engine::{QueuedAction, QueuedState};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::requests::{Amount, CalendarDay, DayStep, GOLD, IN_HOUSE_TRADERS, InstructionSpec, UNFUNDED_SYMBOLS};
+use super::requests::{
+    Amount, CalendarDay, GOLD, IN_HOUSE_TRADERS, InstructionSpec, InstructionStep, UNFUNDED_SYMBOLS,
+};
 use super::users::{APPROVER_TOKEN, AUTHOR_TOKENS, DeskUsers, RETRY_PAUSE};
 use crate::sim::desks::orders::{BOND, CASH, Trader};
 
@@ -58,7 +60,7 @@ impl DeskUsers {
 
     /// Queues a large payment between two small payments, and then funds the payer in instalments.
     pub(super) async fn queue_large_payment(self) {
-        let (pair, part) = (self.pick_two(&FIRMS), Amount { symbol: GOLD, units: 2_500 });
+        let (pair, part) = (self.pick_two(&FIRMS), Amount { symbol: GOLD, minor_units: 2_500 });
         let pay = |deliver, priority| {
             self.draft_instruction(InstructionSpec {
                 priority,
@@ -70,13 +72,13 @@ impl DeskUsers {
         for number in [small[0], large, small[1]] {
             self.queue_instruction(number).await;
         }
-        let generation = self.desk_of(pair[0]).generation();
+        let start_and_crash_count = self.desk_of(pair[0]).start_and_crash_count();
         if self.fetch_and_check(large).await.is_some()
             && self.model().instructions[large].reported_state == Some(QueuedState::LackingFunds)
         {
-            small
-                .into_iter()
-                .for_each(|number| self.model().instructions[number].queued_behind = Some((large, generation)));
+            small.into_iter().for_each(|number| {
+                self.model().instructions[number].queue_predecessor = Some((large, start_and_crash_count))
+            });
         }
         for _ in 0..self.rng.between(2..=4) {
             self.fund(pair[0], part).await;
@@ -88,10 +90,10 @@ impl DeskUsers {
     async fn submit_trade(&self, pair: [Trader; 2]) {
         let mut sides = InstructionSpec::trade_sides(pair, self.random_bonds(), self.random_cash())
             .map(|side| self.with_random_options(side));
-        let (date, common_reference) = (sides[0].date, self.rng.between(0..=2));
+        let (date, common_reference) = (sides[0].settlement_date, self.rng.between(0..=2));
         for side in &mut sides {
             side.common_reference = self.rng.chance(400).then(|| common_reference + u64::from(self.rng.chance(100)));
-            side.date = if self.rng.chance(700) { date } else { side.date };
+            side.settlement_date = if self.rng.chance(700) { date } else { side.settlement_date };
         }
         let [_, buyer] = &mut sides;
         buyer.tolerance = self.rng.chance(400).then(|| self.rng.between(0..=100));
@@ -104,7 +106,8 @@ impl DeskUsers {
             buyer.effective_tolerance(),
             buyer.effective_tolerance() + 1,
         ]);
-        buyer.deliver.units = buyer.deliver.units + difference - if self.rng.chance(500) { 2 * difference } else { 0 };
+        buyer.deliver_amount.minor_units =
+            buyer.deliver_amount.minor_units + difference - if self.rng.chance(500) { 2 * difference } else { 0 };
         join_all(sides.map(|side| async move {
             self.pause(0..=2_000).await;
             self.submit_and_modify(side).await;
@@ -114,12 +117,16 @@ impl DeskUsers {
 
     /// Holds, cancels or amends one side of a trade just as the other side arrives.
     async fn race_change_with_match(&self, pair: [Trader; 2]) {
-        let sides = InstructionSpec::trade_sides(pair, self.random_bonds(), self.small_cash());
-        join_all(sides.map(|side| self.fund(side.party, side.deliver))).await;
+        let sides = InstructionSpec::trade_sides(pair, self.random_bonds(), self.random_small_cash());
+        join_all(sides.map(|side| self.fund(side.party, side.deliver_amount))).await;
         let first = usize::from(self.rng.chance(400));
         let [early, late] = [sides[first], sides[1 - first]].map(|side| self.draft_instruction(side));
         self.queue_instruction(early).await;
-        let step = self.pick(&[DayStep::Hold, DayStep::Cancel, DayStep::AmendDeliver(sides[first].deliver.plus(100))]);
+        let step = self.pick(&[
+            InstructionStep::Hold,
+            InstructionStep::Cancel,
+            InstructionStep::AmendDeliver(sides[first].deliver_amount.plus(100)),
+        ]);
         let stop = async {
             self.pause(RACE_MILLIS).await;
             self.send(early, step, self.random_author()).await
@@ -131,9 +138,11 @@ impl DeskUsers {
     /// reference determines the match.
     async fn submit_identical_trades(&self, pair: [Trader; 2]) {
         // Use a unique quantity, so that no other scenario's trades match these trades.
-        let security =
-            Amount { symbol: BOND, units: 501 + u64::try_from(self.model().instructions.len()).unwrap_or_default() };
-        let [sale, purchase] = InstructionSpec::trade_sides(pair, security, self.small_cash());
+        let security = Amount {
+            symbol: BOND,
+            minor_units: 501 + u64::try_from(self.model().instructions.len()).unwrap_or_default(),
+        };
+        let [sale, purchase] = InstructionSpec::trade_sides(pair, security, self.random_small_cash());
         let common_reference = self.rng.chance(500).then(|| self.rng.next_u64());
         let numbers = [
             sale,
@@ -154,7 +163,7 @@ impl DeskUsers {
     /// Submits a chain of bond trades through the in-house traders. The last trade is submitted first, and the first
     /// seller receives its bonds last.
     async fn submit_trade_chain(&self) {
-        let (security, cash) = (self.random_bonds(), self.small_cash());
+        let (security, cash) = (self.random_bonds(), self.random_small_cash());
         for pair in [[Trader::Dave, Trader::Bob], [Trader::Carol, Trader::Dave], [Trader::Alice, Trader::Carol]] {
             join_all(
                 InstructionSpec::trade_sides(pair, security, cash)
@@ -175,8 +184,8 @@ impl DeskUsers {
         let must_settle = self.allows_multilateral_netting || parties.len() == 2;
         // If this cycle must remain unsettled, scale up its amounts so that it cannot be netted against other cycles.
         let factor = if is_unheld && !must_settle { 1_000_000 } else { 1 };
-        let [cash, security] = [(cash, self.small_cash()), (security, self.random_bonds())]
-            .map(|(symbol, amount)| Amount { symbol, units: amount.units * factor });
+        let [cash, security] = [(cash, self.random_small_cash()), (security, self.random_bonds())]
+            .map(|(symbol, amount)| Amount { symbol, minor_units: amount.minor_units * factor });
         let pairs = parties.iter().zip(parties.iter().cycle().skip(1)).map(|(from, to)| [*from, *to]);
         let has_security = self.rng.chance(600);
         let links = pairs.flat_map(|pair| match has_security {
@@ -191,7 +200,7 @@ impl DeskUsers {
                 return self.submit_and_modify(link).await;
             }
             let number = self.draft_instruction(link);
-            self.model().instructions[number].is_in_cycle = must_settle;
+            self.model().instructions[number].is_in_netting_cycle = must_settle;
             self.queue_instruction(number).await;
         }))
         .await;
@@ -199,9 +208,9 @@ impl DeskUsers {
 
     /// Submits an instruction, and then changes, resubmits or reads it at random intervals.
     async fn submit_and_modify(&self, mut spec: InstructionSpec) {
-        spec.last_day = spec.last_day.filter(|last| Some(*last) >= spec.date);
+        spec.last_day = spec.last_day.filter(|last| Some(*last) >= spec.settlement_date);
         let number = self.draft_instruction(spec);
-        let queue_step = DayStep::Queue { spec, hold: self.rng.chance(120) };
+        let queue_step = InstructionStep::Queue { spec, hold: self.rng.chance(120) };
         for _ in 0..self.rng.between(1..=8) {
             match self.send(number, queue_step, self.random_author()).await {
                 Some(_) => break,
@@ -212,13 +221,13 @@ impl DeskUsers {
             self.pause(if self.rng.chance(300) { RACE_MILLIS } else { 0..=4_000 }).await;
             let reported_state = self.model().instructions[number].reported_state;
             let step = match self.rng.between(0..=99) {
-                0..=59 if reported_state == Some(QueuedState::AwaitingApproval) => DayStep::Approve,
-                0..=59 if reported_state == Some(QueuedState::OnHold) => DayStep::Release,
-                0..=14 => DayStep::Hold,
-                15..=22 => DayStep::Cancel,
-                23..=29 => DayStep::AmendPriority(self.pick(&[1, 9])),
-                60..=66 => DayStep::AmendDeliver(spec.deliver.plus(self.pick(&[0, 1, 100, 100]))),
-                67..=71 => DayStep::AmendDate(self.pick(&[CalendarDay::First, CalendarDay::Second])),
+                0..=59 if reported_state == Some(QueuedState::AwaitingApproval) => InstructionStep::Approve,
+                0..=59 if reported_state == Some(QueuedState::OnHold) => InstructionStep::Release,
+                0..=14 => InstructionStep::Hold,
+                15..=22 => InstructionStep::Cancel,
+                23..=29 => InstructionStep::AmendPriority(self.pick(&[1, 9])),
+                60..=66 => InstructionStep::AmendDeliver(spec.deliver_amount.plus(self.pick(&[0, 1, 100, 100]))),
+                67..=71 => InstructionStep::AmendDate(self.pick(&[CalendarDay::First, CalendarDay::Second])),
                 72..=83 => queue_step,
                 84..=88 => {
                     self.reuse_reference(number).await;
@@ -229,7 +238,7 @@ impl DeskUsers {
                     continue;
                 }
             };
-            let token = if step == DayStep::Approve {
+            let token = if step == InstructionStep::Approve {
                 self.pick(&[AUTHOR_TOKENS[0], AUTHOR_TOKENS[1], APPROVER_TOKEN])
             } else {
                 self.random_author()
@@ -242,7 +251,7 @@ impl DeskUsers {
         let days =
             [CalendarDay::First, CalendarDay::Second, CalendarDay::Second, CalendarDay::Second, CalendarDay::Third];
         InstructionSpec {
-            date: self.rng.chance(350).then(|| self.pick(&days)),
+            settlement_date: self.rng.chance(350).then(|| self.pick(&days)),
             last_day: self.rng.chance(300).then(|| self.pick(&[days[0], days[0], days[1]])),
             priority: self.pick(&[1, 5, 5, 5, 9]),
             ..spec
@@ -252,16 +261,16 @@ impl DeskUsers {
     /// Picks one of a few cash amounts, so that trades from different scenarios can match. The largest amount needs
     /// approval, and the second largest needs it only if it has a tolerance.
     fn random_cash(&self) -> Amount {
-        Amount { symbol: CASH, units: self.pick(&[5_000, 10_000, 10_025, 20_000, 40_000, 50_000]) }
+        Amount { symbol: CASH, minor_units: self.pick(&[5_000, 10_000, 10_025, 20_000, 40_000, 50_000]) }
     }
 
     /// Picks a random cash amount below the approval threshold.
-    fn small_cash(&self) -> Amount {
-        Amount { symbol: CASH, units: self.pick(&[5_000, 10_000, 20_000]) }
+    fn random_small_cash(&self) -> Amount {
+        Amount { symbol: CASH, minor_units: self.pick(&[5_000, 10_000, 20_000]) }
     }
 
     fn random_bonds(&self) -> Amount {
-        Amount { symbol: BOND, units: self.pick(&[100, 200, 500]) }
+        Amount { symbol: BOND, minor_units: self.pick(&[100, 200, 500]) }
     }
 
     fn pick<T: Copy>(&self, items: &[T]) -> T {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use desk_engine::{
-    Caller, DaySettings, Engine, FileOptions, LineReport, QueuedAction, QueuedChange, QueuedName, QueuedRequest,
-    QueuedView, Visibility,
+    Caller, DaySettings, Engine, FileOptions, InstructionSelector, LineReport, QueuedAction, QueuedChange,
+    QueuedRequest, QueuedView, Visibility,
 };
 use futures::{StreamExt, stream};
 use ledger::{AssetDescription, AssetType, Quantity};
@@ -20,20 +20,20 @@ use crate::check::Property;
 use crate::rng::SeededRng;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
-use crate::sim::desks::venue::Venue;
+use crate::sim::desks::venue::SettlementVenue;
 use crate::sim::world::{Simulation, TraceEvent};
 
 const TRADERS: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Bank];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum SubmissionRoute {
     Queued,
     QueuedFile,
     Immediate,
     ImmediateFile,
 }
 
-impl Route {
+impl SubmissionRoute {
     pub(super) const ALL: [Self; 4] = [Self::Queued, Self::QueuedFile, Self::Immediate, Self::ImmediateFile];
 }
 
@@ -41,26 +41,26 @@ impl Route {
 pub(super) struct SharedKeyDesks {
     pub(super) world: Simulation,
     pub(super) rng: SeededRng,
-    pub(super) venue: Venue,
+    pub(super) venue: SettlementVenue,
     pub(super) desks: [DeskHost; 2],
     pub(super) wallet: DeskHost,
     time_zone: &'static str,
 }
 
-pub(super) fn token(name: &'static str) -> Arc<dyn Caller> {
+pub(super) fn caller_for_token(name: &'static str) -> Arc<dyn Caller> {
     Arc::new(NamedCaller(name))
 }
 
-pub(super) fn amount(units: u64, symbol: &str) -> String {
+pub(super) fn format_amount(units: u64, symbol: &str) -> String {
     format!("{units} {symbol}@{}", Trader::Bank.party())
 }
 
-fn instruction_name(payment: &QueuedRequest) -> QueuedName {
-    QueuedName { reference: payment.reference.clone(), ..QueuedName::default() }
+fn instruction_name(payment: &QueuedRequest) -> InstructionSelector {
+    InstructionSelector { reference: payment.reference.clone(), ..InstructionSelector::default() }
 }
 
 impl SharedKeyDesks {
-    pub(super) fn new(world: &Simulation, venue: &Venue, time_zone: &'static str) -> Self {
+    pub(super) fn new(world: &Simulation, venue: &SettlementVenue, time_zone: &'static str) -> Self {
         let [first, second, wallet] =
             ["twin-1", "twin-2", "twin-wallet"].map(|name| DeskHost::new(world, venue, name, &TRADERS));
         Self {
@@ -76,7 +76,7 @@ impl SharedKeyDesks {
     pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
-            self.world.violation(property, message());
+            self.world.record_violation(property, message());
         }
     }
 
@@ -102,14 +102,14 @@ impl SharedKeyDesks {
             AssetDescription { asset: asset(&symbol), name: symbol.parse().expect("a symbol is a name"), decimals: 0 };
         let describe = |engine: Arc<Engine>| {
             let description = description.clone();
-            async move { engine.direct_sender().describe(&description).await }
+            async move { engine.direct_sender().describe_asset(&description).await }
         };
         while self.call(0, describe).await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
         QueuedRequest {
             counterparty: Some("bob".to_owned()),
-            ..QueuedRequest::new(QueuedAction::Pay, "alice".to_owned(), symbol.clone(), amount(100, &symbol))
+            ..QueuedRequest::new(QueuedAction::Pay, "alice".to_owned(), symbol.clone(), format_amount(100, &symbol))
         }
     }
 
@@ -153,19 +153,28 @@ impl SharedKeyDesks {
     }
 
     /// Sends a payment to a desk by `route`. Returns the queued instruction, if the desk reports one.
-    pub(super) async fn send(&self, desk: usize, route: Route, payment: &QueuedRequest) -> Option<QueuedView> {
+    pub(super) async fn send(
+        &self,
+        desk: usize,
+        route: SubmissionRoute,
+        payment: &QueuedRequest,
+    ) -> Option<QueuedView> {
         self.world.record(&TraceEvent::Note(&format!("desk {desk} gets {route:?} {payment:?}")));
-        if matches!(route, Route::QueuedFile | Route::ImmediateFile) {
+        if matches!(route, SubmissionRoute::QueuedFile | SubmissionRoute::ImmediateFile) {
             return self.send_row(desk, route, payment, if payment.hold { "hold" } else { "new" }).await;
         }
         self.call(desk, |engine| {
             let payment = payment.clone();
             async move {
-                if route == Route::Queued {
-                    return engine.instruction_service().enqueue(&token(AUTHOR_TOKENS[0]), payment).await.ok();
+                if route == SubmissionRoute::Queued {
+                    return engine
+                        .instruction_service()
+                        .enqueue(&caller_for_token(AUTHOR_TOKENS[0]), payment)
+                        .await
+                        .ok();
                 }
                 let instruction = serde_json::from_value(json!(payment)).expect("a plain payment has the same fields");
-                drop(engine.settler().settle(token(AUTHOR_TOKENS[0]), 0, instruction).await);
+                drop(engine.settler().settle(caller_for_token(AUTHOR_TOKENS[0]), 0, instruction).await);
                 None
             }
         })
@@ -175,7 +184,7 @@ impl SharedKeyDesks {
     pub(super) async fn send_row(
         &self,
         desk: usize,
-        route: Route,
+        route: SubmissionRoute,
         payment: &QueuedRequest,
         status: &str,
     ) -> Option<QueuedView> {
@@ -186,7 +195,7 @@ impl SharedKeyDesks {
     pub(super) async fn send_row_for_report(
         &self,
         desk: usize,
-        route: Route,
+        route: SubmissionRoute,
         request: &QueuedRequest,
         status: &str,
     ) -> Option<LineReport> {
@@ -201,7 +210,7 @@ impl SharedKeyDesks {
             cells.replace(' ', ",")
         ));
         let options = FileOptions {
-            should_queue: route == Route::QueuedFile,
+            should_queue: route == SubmissionRoute::QueuedFile,
             id: Some(self.rng.next_u64()),
             ..FileOptions::default()
         };
@@ -210,7 +219,15 @@ impl SharedKeyDesks {
                 let (file, options) = (file.clone(), options.clone());
                 async move {
                     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(file)])).await.ok()?;
-                    engine.files().run(token(AUTHOR_TOKENS[0]), spooled, options).await.ok()?.reports.next().await?.ok()
+                    engine
+                        .files()
+                        .run(caller_for_token(AUTHOR_TOKENS[0]), spooled, options)
+                        .await
+                        .ok()?
+                        .reports
+                        .next()
+                        .await?
+                        .ok()
                 }
             })
             .await?;
@@ -218,7 +235,7 @@ impl SharedKeyDesks {
         Some(report)
     }
 
-    pub(super) async fn change(
+    pub(super) async fn change_instruction(
         &self,
         desk: usize,
         token_name: &'static str,
@@ -228,7 +245,7 @@ impl SharedKeyDesks {
         let response = self
             .call(desk, |engine| {
                 let (name, change) = (instruction_name(payment), change.clone());
-                async move { engine.instruction_service().change(&token(token_name), name, change).await }
+                async move { engine.instruction_service().change(&caller_for_token(token_name), name, change).await }
             })
             .await;
         self.world.record(&TraceEvent::Note(&format!(
@@ -243,9 +260,11 @@ impl SharedKeyDesks {
         self.call(desk, |engine| {
             let name = instruction_name(payment);
             async move {
-                engine.instruction_service().find_exceptions().await.ok()?;
+                engine.instruction_service().check_for_violations().await.ok()?;
                 let view = engine.instruction_service().get(&Visibility::ALL, &name).await.ok();
-                engine.instruction_service().record_seen(&*token(APPROVER_TOKEN), view.as_slice());
+                engine
+                    .instruction_service()
+                    .record_instructions_seen(&*caller_for_token(APPROVER_TOKEN), view.as_slice());
                 view
             }
         })

@@ -27,10 +27,10 @@ impl DeskUsers {
         to: Option<LogTime>,
     ) -> Option<()> {
         let (request, acknowledged) =
-            (StatementRequest::between(trader.party(), from, to), self.model().newest_batch());
+            (StatementRequest::for_period(trader.party(), from, to), self.model().newest_batch());
         let response = self
             .desk_of(trader)
-            .call(|engine| async move { engine.statements().statement(&Visibility::ALL, request).await });
+            .call(|engine| async move { engine.statements().generate(&Visibility::ALL, request).await });
         let statement = response.await?.ok()?;
         let model = self.model();
         model.check(Property::Balances, statement.head.head.batch >= acknowledged, || {
@@ -49,8 +49,8 @@ impl DayModel {
             let before = self.transfers.iter().filter(|it| it.batch <= statement.head.head.batch && it.time < time);
             balance(before, (trader.party(), asset))
         });
-        let stated =
-            [&statement.opening, &statement.closing].map(|it| it.get(&asset).map(total_and_locked).unwrap_or_default());
+        let stated = [&statement.opening_balances, &statement.closing_balances]
+            .map(|it| it.get(&asset).map(total_and_locked).unwrap_or_default());
         self.check(Property::Balances, stated == on_ledger, || {
             format!("{trader:?} opens and closes with {on_ledger:?} of {symbol}, but a statement says {stated:?}")
         });

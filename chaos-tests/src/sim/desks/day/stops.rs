@@ -15,7 +15,7 @@ use ledger::AssetType;
 use tokio::time::{sleep, timeout};
 
 use super::requests::CalendarDay;
-use super::shared_keys::{Route, SharedKeyDesks, amount, token};
+use super::shared_keys::{SharedKeyDesks, SubmissionRoute, caller_for_token, format_amount};
 use super::users::{ADMINISTRATOR_TOKEN, APPROVER_TOKEN, AUTHOR_TOKENS, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::desks::hosts::DeskHost;
@@ -28,7 +28,7 @@ const SETTLEMENT_TIME: Duration = Duration::from_millis(1_200);
 const DAY_MILLIS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StopKind {
+pub(super) enum PaymentStopKind {
     Hold,
     Cancellation,
     CancellationByFile,
@@ -38,7 +38,7 @@ pub(super) enum StopKind {
 }
 
 impl SharedKeyDesks {
-    pub(super) async fn run_stop_scenarios(self, has_faults: bool) {
+    pub(super) async fn run_stopped_payment_scenarios(self, has_faults: bool) {
         let scenarios = async {
             for desk in &self.desks {
                 desk.start().await;
@@ -50,10 +50,12 @@ impl SharedKeyDesks {
                     0..=3 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.restore_ledger(payment)).await,
                     // Enable pruning only in the last scenario, because the other scenarios need the ledger to retain
                     // old references.
-                    4..=7 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.prune_markers(payment)).await,
+                    4..=7 if has_faults && scenario == SCENARIO_COUNT => {
+                        Box::pin(self.hold_after_pruning(payment)).await
+                    }
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
-                    7 => Box::pin(self.stop_in_flight(payment)).await,
+                    7 => Box::pin(self.hold_in_flight_payment(payment)).await,
                     8 => Box::pin(self.skew_clock(payment)).await,
                     9 => Box::pin(self.split_payment(payment)).await,
                     10 => Box::pin(self.lose_settings(payment)).await,
@@ -69,7 +71,7 @@ impl SharedKeyDesks {
     }
 
     async fn stop_and_retry(&self, payment: &QueuedRequest, has_faults: bool) {
-        use StopKind::{Amendment, Cancellation, CancellationByFile, Hold, MissingApproval, UnseenAmendment};
+        use PaymentStopKind::{Amendment, Cancellation, CancellationByFile, Hold, MissingApproval, UnseenAmendment};
         let kind =
             self.pick(&[Hold, Hold, Cancellation, CancellationByFile, Amendment, MissingApproval, UnseenAmendment]);
         self.queue_and_stop(payment, kind).await;
@@ -84,23 +86,23 @@ impl SharedKeyDesks {
             ];
             self.restart(0, self.pick(&faults)).await;
         }
-        self.retry_everywhere(payment).await;
+        self.retry_at_both_desks(payment).await;
         let desk = self.pick(&[0, 1]);
         self.queue(desk, payment).await;
-        self.change(desk, AUTHOR_TOKENS[1], payment, QueuedChange::Release).await;
+        self.change_instruction(desk, AUTHOR_TOKENS[1], payment, QueuedChange::Release).await;
         self.expect_unsettled(payment, &format!("after {kind:?}")).await;
         match kind {
             Hold | Cancellation | CancellationByFile | MissingApproval if self.rng.chance(400) => {
                 return self.bypass_desks(desk, payment).await;
             }
             Cancellation | CancellationByFile => return,
-            Hold => drop(self.change(desk, ADMINISTRATOR_TOKEN, payment, QueuedChange::Release).await),
+            Hold => drop(self.change_instruction(desk, ADMINISTRATOR_TOKEN, payment, QueuedChange::Release).await),
             Amendment | MissingApproval | UnseenAmendment => {
                 if kind != MissingApproval {
-                    self.change(desk, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await;
+                    self.change_instruction(desk, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await;
                 }
                 self.read_as_approver(desk, payment).await;
-                self.change(desk, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
+                self.change_instruction(desk, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
                 self.fund(Trader::Alice, &payment.reference, 100).await;
             }
         }
@@ -109,8 +111,8 @@ impl SharedKeyDesks {
 
     /// Queues an unfunded payment at the first desk, saves a copy of the desk's disk, and blocks the payment as `kind`
     /// specifies. Returns once the block is recorded on the ledger.
-    pub(super) async fn queue_and_stop(&self, payment: &QueuedRequest, kind: StopKind) {
-        if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
+    pub(super) async fn queue_and_stop(&self, payment: &QueuedRequest, kind: PaymentStopKind) {
+        if matches!(kind, PaymentStopKind::MissingApproval | PaymentStopKind::UnseenAmendment) {
             self.configure(0, &settings_requiring_approval(payment)).await;
         }
         self.queue(0, payment).await;
@@ -118,33 +120,39 @@ impl SharedKeyDesks {
         self.desks[0].copy_disk();
         loop {
             let view = match kind {
-                StopKind::Hold => self.change(0, ADMINISTRATOR_TOKEN, payment, QueuedChange::Hold).await,
-                StopKind::Cancellation => self.change(0, AUTHOR_TOKENS[0], payment, QueuedChange::Cancel).await,
-                StopKind::CancellationByFile => self.send_row(0, Route::ImmediateFile, payment, "cancelled").await,
-                StopKind::Amendment | StopKind::UnseenAmendment => {
-                    self.change(0, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await
+                PaymentStopKind::Hold => {
+                    self.change_instruction(0, ADMINISTRATOR_TOKEN, payment, QueuedChange::Hold).await
                 }
-                StopKind::MissingApproval => self.send(0, Route::Queued, payment).await,
+                PaymentStopKind::Cancellation => {
+                    self.change_instruction(0, AUTHOR_TOKENS[0], payment, QueuedChange::Cancel).await
+                }
+                PaymentStopKind::CancellationByFile => {
+                    self.send_row(0, SubmissionRoute::ImmediateFile, payment, "cancelled").await
+                }
+                PaymentStopKind::Amendment | PaymentStopKind::UnseenAmendment => {
+                    self.change_instruction(0, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await
+                }
+                PaymentStopKind::MissingApproval => self.send(0, SubmissionRoute::Queued, payment).await,
             };
             if view.is_some_and(|view| !view.local_only) {
                 break;
             }
             sleep(RETRY_PAUSE).await;
         }
-        if kind == StopKind::UnseenAmendment {
-            let approved = self.change(0, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
+        if kind == PaymentStopKind::UnseenAmendment {
+            let approved = self.change_instruction(0, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
             self.check(Property::AsInstructed, approved.is_none(), || "an unseen amendment is approved".to_owned());
         }
     }
 
     /// Funds the original payment, and sends it again by random routes.
-    pub(super) async fn retry_everywhere(&self, payment: &QueuedRequest) {
+    pub(super) async fn retry_at_both_desks(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for desk in [1, 0, 1] {
-            self.send(desk, self.pick(&Route::ALL), payment).await;
+            self.send(desk, self.pick(&SubmissionRoute::ALL), payment).await;
             drop(
                 self.call(desk, |engine| async move {
-                    engine.instruction_service().release_after_restore(&*token(ADMINISTRATOR_TOKEN)).await
+                    engine.instruction_service().release_after_restore(&*caller_for_token(ADMINISTRATOR_TOKEN)).await
                 })
                 .await,
             );
@@ -165,11 +173,11 @@ impl SharedKeyDesks {
     /// Holds or cancels a payment, and then restores the ledger from an earlier backup. Checks that the desk records
     /// the hold or cancellation on the ledger again.
     async fn restore_ledger(&self, payment: &QueuedRequest) {
-        let leader = self.venue.with_current(|incarnation| incarnation.cluster.leaders().first().copied());
+        let leader = self.venue.with_current_incarnation(|incarnation| incarnation.cluster.leaders().first().copied());
         if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
             return;
         }
-        self.queue_and_stop(payment, self.pick(&[StopKind::Hold, StopKind::Cancellation])).await;
+        self.queue_and_stop(payment, self.pick(&[PaymentStopKind::Hold, PaymentStopKind::Cancellation])).await;
         self.venue.restore();
         for desk in [0, 1] {
             self.restart(desk, |_crash| {}).await;
@@ -177,7 +185,7 @@ impl SharedKeyDesks {
         while self.queue(0, payment).await.local_only {
             sleep(RETRY_PAUSE).await;
         }
-        self.retry_everywhere(payment).await;
+        self.retry_at_both_desks(payment).await;
         self.expect_unsettled(payment, "after a restore of the ledger").await;
         self.world.tally("a stop outlasts a restore of the ledger");
     }
@@ -186,23 +194,23 @@ impl SharedKeyDesks {
     /// holds the payment, and receives the payment as it resumes.
     async fn retry_at_stalled_desk(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 200).await;
-        self.send(1, Route::Immediate, &with_reference_prefix(payment, "W")).await;
+        self.send(1, SubmissionRoute::Immediate, &with_reference_prefix(payment, "W")).await;
         let stalled = self.desks[1].task_group().filter(seams::TaskGroup::stand_still);
-        let view = self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await;
+        let view = self.send(0, SubmissionRoute::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await;
         stalled.iter().for_each(seams::TaskGroup::go_on);
         if view.is_some_and(|view| !view.local_only) {
-            self.send(1, Route::Immediate, payment).await;
+            self.send(1, SubmissionRoute::Immediate, payment).await;
             self.expect_unsettled(payment, "at a desk that was behind").await;
         }
     }
 
-    async fn stop_in_flight(&self, payment: &QueuedRequest) {
+    async fn hold_in_flight_payment(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         let stop = async {
             sleep(Duration::from_millis(self.rng.between(0..=60))).await;
-            self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await
+            self.send(0, SubmissionRoute::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await
         };
-        let (_, view) = futures::join!(self.send(0, Route::Immediate, payment), stop);
+        let (_, view) = futures::join!(self.send(0, SubmissionRoute::Immediate, payment), stop);
         if view.is_some_and(|view| view.state == QueuedState::OnHold || view.exception.is_some()) {
             self.expect_unsettled(payment, "that was in flight").await;
         }
@@ -217,10 +225,15 @@ impl SharedKeyDesks {
             last_day: Some(CalendarDay::Second.iso_date()),
             ..with_reference_prefix(payment, "W")
         };
-        self.send(0, Route::Queued, &waiting).await;
+        self.send(0, SubmissionRoute::Queued, &waiting).await;
         let shift = self.pick(&[DAY_MILLIS - 1_000, 3 * DAY_MILLIS, -DAY_MILLIS]);
         self.desks[0].shift_clock(shift);
-        self.send(0, self.pick(&[Route::Queued, Route::QueuedFile, Route::ImmediateFile]), &future_payment).await;
+        self.send(
+            0,
+            self.pick(&[SubmissionRoute::Queued, SubmissionRoute::QueuedFile, SubmissionRoute::ImmediateFile]),
+            &future_payment,
+        )
+        .await;
         self.expect_unsettled(payment, "under a wrong clock").await;
         self.restart(0, |desk| desk.shift_clock(-shift)).await;
         let state = self.read_as_approver(0, &waiting).await.map(|view| view.state);
@@ -230,18 +243,20 @@ impl SharedKeyDesks {
     }
 
     async fn split_payment(&self, payment: &QueuedRequest) {
-        let settings =
-            DaySettings { daily_approval_above: Some(vec![amount(250, &payment.reference)]), ..DaySettings::default() };
+        let settings = DaySettings {
+            daily_approval_above: Some(vec![format_amount(250, &payment.reference)]),
+            ..DaySettings::default()
+        };
         for desk in [0, 1] {
             self.configure(desk, &settings).await;
         }
         self.fund(Trader::Alice, &payment.reference, 1_000).await;
         let parts = ["A", "B", "C", "D"]
             .map(|part| QueuedRequest { reference: format!("{}-{part}", payment.reference), ..payment.clone() });
-        self.send(1, self.pick(&Route::ALL), &parts[0]).await;
+        self.send(1, self.pick(&SubmissionRoute::ALL), &parts[0]).await;
         self.expect_settled(&parts[0].reference, "below the daily threshold").await;
         sleep(SETTLEMENT_TIME).await;
-        join_all(parts[1..].iter().map(|part| self.send(0, self.pick(&Route::ALL), part))).await;
+        join_all(parts[1..].iter().map(|part| self.send(0, self.pick(&SubmissionRoute::ALL), part))).await;
         sleep(SETTLEMENT_TIME).await;
         let count = self.settlement_count(&payment.reference);
         self.check(Property::AsInstructed, count == 2, || {
@@ -255,7 +270,7 @@ impl SharedKeyDesks {
         for file in [INSTRUCTIONS_FILE, "settings.copy", INSTRUCTIONS_FILE] {
             self.restart(0, |desk| desk.lose_file(file)).await;
         }
-        self.send(0, self.pick(&Route::ALL), payment).await;
+        self.send(0, self.pick(&SubmissionRoute::ALL), payment).await;
         self.expect_unsettled(payment, "after the loss of a file").await;
     }
 
@@ -270,7 +285,7 @@ impl SharedKeyDesks {
             ..with_reference_prefix(payment, "S")
         };
         for request in [&swap, payment] {
-            self.send(0, Route::Queued, request).await;
+            self.send(0, SubmissionRoute::Queued, request).await;
         }
         self.fund(Trader::Alice, &payment.reference, 100).await;
         sleep(SETTLEMENT_TIME).await;
@@ -280,9 +295,9 @@ impl SharedKeyDesks {
 
     pub(super) async fn queue(&self, desk: usize, payment: &QueuedRequest) -> QueuedView {
         loop {
-            let route = self.pick(&[Route::Queued, Route::QueuedFile]);
+            let route = self.pick(&[SubmissionRoute::Queued, SubmissionRoute::QueuedFile]);
             if let Some(view) = self.send(desk, route, payment).await {
-                self.world.tally(if route == Route::Queued {
+                self.world.tally(if route == SubmissionRoute::Queued {
                     "a request is queued at a twin"
                 } else {
                     "a file is queued at a twin"
@@ -321,9 +336,12 @@ pub(super) fn with_reference_prefix(payment: &QueuedRequest, prefix: &str) -> Qu
 
 /// Returns an amendment that raises the amount above the funds that the payer will receive.
 fn amount_increase(payment: &QueuedRequest) -> QueuedChange {
-    QueuedChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
+    QueuedChange::Amend(Box::new(Amendment {
+        deliver: Some(format_amount(200, &payment.reference)),
+        ..Amendment::default()
+    }))
 }
 
 fn settings_requiring_approval(payment: &QueuedRequest) -> DaySettings {
-    DaySettings { approval_above: Some(vec![amount(1, &payment.reference)]), ..DaySettings::default() }
+    DaySettings { approval_above: Some(vec![format_amount(1, &payment.reference)]), ..DaySettings::default() }
 }

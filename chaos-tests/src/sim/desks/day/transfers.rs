@@ -31,36 +31,36 @@ pub(super) struct Transfer {
     pub(super) batch: u64,
     pub(super) time: LogTime,
     /// The changes to the parties' total balances, including locked funds.
-    pub(super) total: BalanceChanges,
+    pub(super) total_changes: BalanceChanges,
     /// The changes to the parties' locked balances.
-    pub(super) locked: BalanceChanges,
+    pub(super) locked_changes: BalanceChanges,
 }
 
 impl Transfer {
     pub(super) fn from_body(batch: u64, time: LogTime, body: &Body) -> Self {
-        let (mut total, mut locked) = (BalanceChanges::new(), BalanceChanges::new());
+        let (mut total_changes, mut locked_changes) = (BalanceChanges::new(), BalanceChanges::new());
         match &body.intent {
             Intent::Movements(movements) => {
                 let consumed = movements.inputs.iter().map(|input| (-1, &input.contract));
                 for (sign, contract) in consumed.chain(movements.outputs.iter().map(|output| (1, output))) {
                     match contract {
                         Contract::Position(it) => {
-                            add_change(&mut total, (it.owner, it.asset), sign * it.quantity.minor_units())
+                            add_change(&mut total_changes, (it.owner, it.asset), sign * it.quantity.minor_units())
                         }
                         Contract::Allocation(it) => {
-                            add_change(&mut total, (it.payer, it.asset), sign * it.quantity.minor_units());
-                            add_change(&mut locked, (it.payer, it.asset), sign * it.quantity.minor_units());
+                            add_change(&mut total_changes, (it.payer, it.asset), sign * it.quantity.minor_units());
+                            add_change(&mut locked_changes, (it.payer, it.asset), sign * it.quantity.minor_units());
                         }
                         Contract::Grant(_) => {}
                     }
                 }
             }
             Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
-                add_leg(&mut total, [*from, *to], *asset, quantity.minor_units());
+                add_leg(&mut total_changes, [*from, *to], *asset, quantity.minor_units());
             }
-            Intent::Command(Command::Settle { terms }) => total = changes_from_legs(&terms.legs),
+            Intent::Command(Command::Settle { terms }) => total_changes = changes_from_legs(&terms.legs),
         }
-        Self { batch, time, total, locked }
+        Self { batch, time, total_changes, locked_changes }
     }
 }
 
@@ -71,6 +71,6 @@ pub(super) fn balance<'a>(
 ) -> (i128, i128) {
     let account_change = |changes: &BalanceChanges| changes.get(&account).copied().unwrap_or_default();
     transfers.into_iter().fold((0, 0), |(total, locked), it| {
-        (total + account_change(&it.total), locked + account_change(&it.locked))
+        (total + account_change(&it.total_changes), locked + account_change(&it.locked_changes))
     })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::{Account, Outcome};
 use desk_engine::{
-    Caller, Engine, EngineError, HoldLevel, Instruction, QueuedName, QueuedRequest, QueuedView, Visibility,
+    Caller, Engine, EngineError, HoldPrivilege, Instruction, InstructionSelector, QueuedRequest, QueuedView, Visibility,
 };
 use ledger::{Leg, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
@@ -13,7 +13,7 @@ use seams::sync::Mutex;
 use tokio::time::sleep;
 
 use super::model::DayModel;
-use super::requests::{Amount, DayStep, IN_HOUSE_TRADERS, InstructionSpec, reference};
+use super::requests::{Amount, IN_HOUSE_TRADERS, InstructionSpec, InstructionStep, reference};
 use crate::check::Property;
 use crate::rng::SeededRng;
 use crate::sim::desks::hosts::DeskHost;
@@ -52,19 +52,19 @@ impl Caller for NamedCaller {
         Ok(())
     }
 
-    fn hold_level(&self) -> HoldLevel {
-        if self.0 == ADMINISTRATOR_TOKEN { HoldLevel::Administrator } else { HoldLevel::Party }
+    fn hold_privilege(&self) -> HoldPrivilege {
+        if self.0 == ADMINISTRATOR_TOKEN { HoldPrivilege::Administrator } else { HoldPrivilege::Party }
     }
 
     fn check_still_valid(&self) -> Result<(), Problem> {
         Ok(())
     }
 
-    fn may_act_for(&self, _party: &Party) -> Result<(), Problem> {
+    fn check_may_act_for(&self, _party: &Party) -> Result<(), Problem> {
         Ok(())
     }
 
-    fn may_deliver(&self, _party: &Party, _legs: &[Leg]) -> Result<(), Problem> {
+    fn check_may_deliver(&self, _party: &Party, _legs: &[Leg]) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -109,31 +109,33 @@ impl DeskUsers {
     /// Sends a new instruction repeatedly until its desk has queued it.
     pub(super) async fn queue_instruction(&self, number: usize) {
         let spec = self.model().instructions[number].original;
-        while self.send(number, DayStep::Queue { spec, hold: false }, self.random_author()).await != Some(true) {
+        while self.send(number, InstructionStep::Queue { spec, hold: false }, self.random_author()).await != Some(true)
+        {
             sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Sends a step of an instruction to its desk. Returns whether the desk accepted the step, or `None` if the outcome
     /// is unknown.
-    pub(super) async fn send(&self, number: usize, step: DayStep, token: &'static str) -> Option<bool> {
+    pub(super) async fn send(&self, number: usize, step: InstructionStep, token: &'static str) -> Option<bool> {
         let (desk, name) = self.desk_and_name(number);
         desk.has_started().then_some(())?;
         let (start, [before, after]) = {
             let mut model = self.model();
-            (model.call_start(number), model.begin_step(number, step, token))
+            (model.state_before_request(number), model.begin_step(number, step, token))
         };
         self.world.record(&TraceEvent::Note(&format!("instruction {number}: {token} sends {step:?}")));
         let sends_twice = self.rng.chance(100);
         let response = desk.call(|engine| execute_step(engine, token, (number, name), step, sends_twice)).await;
         let summary = response.as_ref().map(|response| response.as_ref().map(|view| (view.state, &view.reason)));
         self.world.record(&TraceEvent::Note(&format!("instruction {number}: {summary:?}")));
-        let may_withdraw = !matches!(step, DayStep::Queue { .. } | DayStep::Release | DayStep::Approve);
+        let may_withdraw =
+            !matches!(step, InstructionStep::Queue { .. } | InstructionStep::Release | InstructionStep::Approve);
         self.model().instructions[number].has_interrupted_change |= response.is_none() && may_withdraw;
         let (response, mut model) = (response?, self.model());
         match &response {
             Ok(view) => model.check_confirmation(start, step, &after, view),
-            Err(error) if error.is_unknown() => return None,
+            Err(error) if error.is_outcome_unknown() => return None,
             Err(error) => model.check_refusal(start, step, &before, error),
         }
         Some(response.is_ok())
@@ -142,7 +144,7 @@ impl DeskUsers {
     /// Fetches an instruction from its desk and checks it against the model. Returns `None` if there is no usable
     /// response.
     pub(super) async fn fetch_and_check(&self, number: usize) -> Option<()> {
-        let ((desk, name), start) = (self.desk_and_name(number), self.model().call_start(number));
+        let ((desk, name), start) = (self.desk_and_name(number), self.model().state_before_request(number));
         match desk.call(|engine| async move { engine.instruction_service().get(&Visibility::ALL, &name).await }).await?
         {
             Ok(view) => {
@@ -160,7 +162,8 @@ impl DeskUsers {
     pub(super) async fn reuse_reference(&self, number: usize) -> Option<()> {
         let original =
             Some(&self.model().instructions[number]).filter(|it| !it.possible_versions.contains(&None))?.original;
-        let request = InstructionSpec { deliver: original.deliver.plus(7_777), ..original }.request(number, false);
+        let request = InstructionSpec { deliver_amount: original.deliver_amount.plus(7_777), ..original }
+            .build_request(number, false);
         let caller: Arc<dyn Caller> = Arc::new(NamedCaller(self.random_author()));
         let response = self
             .desk_of(original.party)
@@ -180,7 +183,9 @@ impl DeskUsers {
             let issued = async {
                 let account = Account::open(&self.wallet.client(), Trader::Bank.key()).await?;
                 let account = if has_reference { account.with_reference(reference) } else { account };
-                account.issue(asset(amount.symbol).symbol, trader.party(), Quantity::new(amount.units.into())).await
+                account
+                    .issue(asset(amount.symbol).symbol, trader.party(), Quantity::new(amount.minor_units.into()))
+                    .await
             };
             let group = seams::TaskGroup::new();
             let outcome = group.scope(Box::pin(issued)).await;
@@ -192,11 +197,11 @@ impl DeskUsers {
         }
     }
 
-    fn desk_and_name(&self, number: usize) -> (&DeskHost, QueuedName) {
+    fn desk_and_name(&self, number: usize) -> (&DeskHost, InstructionSelector) {
         let party = self.model().instructions[number].original.party;
         (
             self.desk_of(party),
-            QueuedName { reference: reference(number), party: Some(party.name().to_owned()), version: None },
+            InstructionSelector { reference: reference(number), party: Some(party.name().to_owned()), version: None },
         )
     }
 }
@@ -206,23 +211,23 @@ impl DeskUsers {
 async fn execute_step(
     engine: Arc<Engine>,
     token: &'static str,
-    (number, name): (usize, QueuedName),
-    step: DayStep,
+    (number, name): (usize, InstructionSelector),
+    step: InstructionStep,
     sends_twice: bool,
 ) -> Result<QueuedView, EngineError> {
     let (day, caller): (_, Arc<dyn Caller>) = (engine.instruction_service(), Arc::new(NamedCaller(token)));
-    if step == DayStep::Approve {
-        day.record_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
+    if step == InstructionStep::Approve {
+        day.record_instructions_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
     }
-    let DayStep::Queue { spec, hold } = step else {
-        return Box::pin(day.change(&caller, name, step.change().expect("every other step is a change"))).await;
+    let InstructionStep::Queue { spec, hold } = step else {
+        return Box::pin(day.change(&caller, name, step.to_change().expect("every other step is a change"))).await;
     };
-    let enqueue = || Box::pin(day.enqueue(&caller, spec.request(number, hold)));
+    let enqueue = || Box::pin(day.enqueue(&caller, spec.build_request(number, hold)));
     if !sends_twice {
         return enqueue().await;
     }
     match futures::join!(enqueue(), enqueue()) {
-        (Err(error), second) if second.is_ok() || !error.is_unknown() => second,
+        (Err(error), second) if second.is_ok() || !error.is_outcome_unknown() => second,
         (first, _) => first,
     }
 }

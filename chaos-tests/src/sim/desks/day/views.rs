@@ -3,24 +3,24 @@
 use desk_engine::{EngineError, QueuedAction, QueuedState, QueuedView};
 
 use super::model::{DayModel, PossibleVersions};
-use super::requests::{CalendarDay, DayStep, QueuedVersion, instruction_number};
+use super::requests::{CalendarDay, InstructionStep, QueuedVersion, instruction_number};
 use crate::check::Property;
 
 /// The model's state at the start of a request for an instruction.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct CallStart {
-    pub(super) number: usize,
-    had_settled: bool,
+pub(super) struct StateBeforeRequest {
+    pub(super) instruction_number: usize,
+    was_settled: bool,
     /// The earliest day that the desk's clock could show.
-    day: CalendarDay,
+    earliest_day: CalendarDay,
 }
 
 impl DayModel {
-    pub(super) fn call_start(&self, number: usize) -> CallStart {
-        CallStart {
-            number,
-            had_settled: self.instructions[number].settlement_transaction.is_some(),
-            day: self.current_day_range()[0],
+    pub(super) fn state_before_request(&self, number: usize) -> StateBeforeRequest {
+        StateBeforeRequest {
+            instruction_number: number,
+            was_settled: self.instructions[number].settlement_transaction.is_some(),
+            earliest_day: self.current_day_range()[0],
         }
     }
 
@@ -28,13 +28,13 @@ impl DayModel {
     /// response have finished.
     pub(super) fn check_confirmation(
         &mut self,
-        start: CallStart,
-        step: DayStep,
+        start: StateBeforeRequest,
+        step: InstructionStep,
         after: &PossibleVersions,
         view: &QueuedView,
     ) {
-        let CallStart { number, .. } = start;
-        if step == DayStep::Approve {
+        let StateBeforeRequest { instruction_number: number, .. } = start;
+        if step == InstructionStep::Approve {
             self.check(Property::AsInstructed, !after.is_empty(), || {
                 format!("an author approves instruction {number}: {:?}", self.instructions[number].possible_versions)
             });
@@ -48,12 +48,12 @@ impl DayModel {
     /// Checks that the desk refused `step` for a valid reason, and that the step had no effect.
     pub(super) fn check_refusal(
         &mut self,
-        start: CallStart,
-        step: DayStep,
+        start: StateBeforeRequest,
+        step: InstructionStep,
         before: &PossibleVersions,
         error: &EngineError,
     ) {
-        let (CallStart { number, .. }, detail) = (start, error.detail());
+        let (StateBeforeRequest { instruction_number: number, .. }, detail) = (start, error.detail());
         self.narrow_versions(number, |version| before.contains(version), &format!("has {step:?} refused"));
         if detail.contains("another token must approve") {
             self.world.tally("an author is refused the approval");
@@ -68,7 +68,7 @@ impl DayModel {
             .into_iter()
             .find(|(phrase, _)| detail.contains(phrase))
             .map_or(QueuedState::Expired, |(_, final_state)| final_state);
-        if final_state == QueuedState::Settled && !start.had_settled {
+        if final_state == QueuedState::Settled && !start.was_settled {
             self.world.tally("a change comes just too late");
         }
         self.check_and_record_state(start, final_state);
@@ -84,8 +84,8 @@ impl DayModel {
         );
     }
 
-    pub(super) fn check_view(&mut self, start: CallStart, view: &QueuedView) {
-        let instruction = &self.instructions[start.number];
+    pub(super) fn check_view(&mut self, start: StateBeforeRequest, view: &QueuedView) {
+        let instruction = &self.instructions[start.instruction_number];
         let transaction = view.settlement.as_ref().map(|settlement| settlement.transaction.clone());
         let is_true = !self.versions_matching_view(start, view).is_empty()
             && transaction
@@ -93,23 +93,23 @@ impl DayModel {
         self.check(Property::CorrectResponses, is_true, || {
             format!(
                 "instruction {} is one of {:?}, and is shown as {view:?}",
-                start.number, instruction.possible_versions
+                start.instruction_number, instruction.possible_versions
             )
         });
         let is_trade = view.action == QueuedAction::Trade;
-        self.instructions[start.number].reported_match =
+        self.instructions[start.instruction_number].reported_match =
             view.counterparty_reference.as_deref().filter(|_| is_trade).and_then(instruction_number);
         self.check_and_record_state(start, view.state);
     }
 
     /// Checks a reported state against the ledger, the calendar and the previously reported state, and records it.
-    fn check_and_record_state(&mut self, start: CallStart, state: QueuedState) {
-        let (number, instruction) = (start.number, &self.instructions[start.number]);
+    fn check_and_record_state(&mut self, start: StateBeforeRequest, state: QueuedState) {
+        let (number, instruction) = (start.instruction_number, &self.instructions[start.instruction_number]);
         let (has_settled, expires_after_first_day) = (
             instruction.settlement_transaction.is_some(),
             instruction.original.last_day == Some(CalendarDay::First),
         );
-        let may_be_open = !expires_after_first_day || start.day == CalendarDay::First;
+        let may_be_open = !expires_after_first_day || start.earliest_day == CalendarDay::First;
         let is_true = match state {
             QueuedState::Settled => has_settled,
             QueuedState::Cancelled => !has_settled && instruction.versions().any(|it| it.is_cancelled),
@@ -119,10 +119,10 @@ impl DayModel {
             QueuedState::Settling => true,
             // A trade between two desks may still appear unmatched after it settles, because the seller learns of the
             // acceptance from its journal.
-            QueuedState::Unmatched => may_be_open && !(start.had_settled && instruction.original.is_in_house()),
-            QueuedState::OnHold => may_be_open && (!start.had_settled || self.may_have_gaps),
+            QueuedState::Unmatched => may_be_open && !(start.was_settled && instruction.original.is_in_house()),
+            QueuedState::OnHold => may_be_open && (!start.was_settled || self.prunes_history),
             QueuedState::AwaitingApproval | QueuedState::NotDue | QueuedState::LackingFunds => {
-                may_be_open && !start.had_settled
+                may_be_open && !start.was_settled
             }
         };
         let preserves_final_state =
@@ -142,11 +142,11 @@ impl DayModel {
     }
 
     /// Returns the instruction's possible versions that are consistent with `view`.
-    fn versions_matching_view(&self, start: CallStart, view: &QueuedView) -> PossibleVersions {
-        let instruction = &self.instructions[start.number];
+    fn versions_matching_view(&self, start: StateBeforeRequest, view: &QueuedView) -> PossibleVersions {
+        let instruction = &self.instructions[start.instruction_number];
         let has_desk_action =
             |action: &str| view.history.iter().any(|step| step.by == "the desk" && step.what.starts_with(action));
-        let is_held_by_desk = ((self.may_have_gaps || instruction.desk.has_had_new_journal())
+        let is_held_by_desk = ((self.prunes_history || instruction.desk.was_journal_replaced())
             && has_desk_action("put it on hold"))
             || (instruction.has_interrupted_change && has_desk_action("put it on hold: its offer was withdrawn"));
         let matches_view = |version: &&QueuedVersion| {
@@ -158,16 +158,16 @@ impl DayModel {
                 QueuedState::AwaitingApproval => version.is_approved == Some(false),
                 _ if version.is_approved == Some(false) => false,
                 QueuedState::OnHold => view.hold || view.matched,
-                QueuedState::NotDue => !view.hold && (spec.date > Some(start.day) || view.matched),
+                QueuedState::NotDue => !view.hold && (spec.settlement_date > Some(start.earliest_day) || view.matched),
                 QueuedState::Unmatched => obstacle.is_none() && spec.action == QueuedAction::Trade,
                 QueuedState::LackingFunds => obstacle.is_none() && spec.action != QueuedAction::Issue,
             };
             has_state
                 && (view.hold == version.is_held || view.state.is_final() || (view.hold && is_held_by_desk))
                 && (view.party.as_str(), view.counterparty.as_str()) == (spec.party.name(), spec.counterparty.name())
-                && view.deliver == spec.deliver.to_string()
-                && view.receive == spec.receive.map(|amount| amount.to_string())
-                && view.settlement_date == spec.date.map(CalendarDay::iso_date)
+                && view.deliver == spec.deliver_amount.to_string()
+                && view.receive == spec.receive_amount.map(|amount| amount.to_string())
+                && view.settlement_date == spec.settlement_date.map(CalendarDay::iso_date)
                 && view.priority == spec.priority
         };
         instruction.versions().filter(matches_view).cloned().map(Some).collect()

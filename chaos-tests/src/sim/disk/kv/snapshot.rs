@@ -10,7 +10,7 @@ use seams::saturating;
 use seams::sync::Mutex;
 use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
-use super::{KvMedium, KvRows, lock_if_alive};
+use super::{KvRows, SimKvStorage, lock_if_alive};
 use crate::check::Property;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::disk::Corruption;
@@ -36,7 +36,7 @@ pub(super) fn decode(content: &[u8]) -> Option<(KvRows, Option<Corruption>)> {
     let rows: Vec<(String, Vec<u8>, Vec<u8>)> = BorshDeserialize::deserialize(&mut &*content).ok()?;
     let table = |name: &str| Table::ALL.into_iter().find(|table| table.name() == name);
     let rows = rows.into_iter().map(|(name, key, value)| Some(((table(&name)?, key.into()), value.into())));
-    Some((rows.collect::<Option<_>>()?, corruption_in(content)))
+    Some((rows.collect::<Option<_>>()?, decode_corruption(content)))
 }
 
 pub(super) fn with_corruption(content: &[u8], corruption: &Corruption) -> Bytes {
@@ -46,7 +46,7 @@ pub(super) fn with_corruption(content: &[u8], corruption: &Corruption) -> Bytes 
     changed.into()
 }
 
-fn corruption_in(content: &[u8]) -> Option<Corruption> {
+fn decode_corruption(content: &[u8]) -> Option<Corruption> {
     Option::deserialize(&mut content.last_chunk::<TRAILER_BYTES>()?.as_slice()).ok()?
 }
 
@@ -68,12 +68,12 @@ impl SimSnapshot {
     }
 
     pub(super) fn corruption(&self) -> Option<Corruption> {
-        corruption_in(&self.content())
+        decode_corruption(&self.content())
     }
 
     /// Returns a copy of the snapshot with `is_discarded` cleared, because that flag does not survive a restart or a
     /// disk copy.
-    pub(super) fn reopened(&self) -> Self {
+    pub(super) fn reopen(&self) -> Self {
         Self {
             manifest: self.manifest.clone(),
             content: Mutex::new(self.content()),
@@ -108,29 +108,29 @@ impl SnapshotSource for SimSnapshot {
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(super) struct SimSnapshotSink {
-    medium: KvMedium,
-    generation: u64,
+    storage: SimKvStorage,
+    store_handle_id: u64,
     manifest: Manifest,
     files: BTreeMap<String, Vec<u8>>,
     is_verified: bool,
 }
 
 impl SimSnapshotSink {
-    pub(super) fn new(medium: KvMedium, generation: u64, manifest: Manifest) -> Self {
+    pub(super) fn new(storage: SimKvStorage, store_handle_id: u64, manifest: Manifest) -> Self {
         let length = |file: &FileEntry| saturating::to_usize(file.length());
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), vec![0; length(file)])).collect();
-        Self { medium, generation, manifest, files, is_verified: false }
+        Self { storage, store_handle_id, manifest, files, is_verified: false }
     }
 }
 
 impl SnapshotSink for SimSnapshotSink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        drop(lock_if_alive(&self.medium, self.generation)?);
+        drop(lock_if_alive(&self.storage, self.store_handle_id)?);
         self.is_verified = false;
-        let content = self.files.get_mut(file).ok_or_else(|| self.medium.snapshot_mismatch("an unknown file"))?;
+        let content = self.files.get_mut(file).ok_or_else(|| self.storage.snapshot_mismatch("an unknown file"))?;
         let begin = saturating::to_usize(offset);
         let destination = content.get_mut(begin..begin.saturating_add(bytes.len()));
-        destination.ok_or_else(|| self.medium.snapshot_mismatch("a piece behind the end"))?.copy_from_slice(bytes);
+        destination.ok_or_else(|| self.storage.snapshot_mismatch("a piece behind the end"))?.copy_from_slice(bytes);
         Ok(())
     }
 
@@ -138,11 +138,11 @@ impl SnapshotSink for SimSnapshotSink {
         if self.is_verified {
             return Ok(());
         }
-        let is_hit = std::mem::take(&mut self.medium.state().corrupts_incoming);
+        let is_hit = std::mem::take(&mut self.storage.state().corrupts_incoming_snapshot);
         let matches = |file: &FileEntry| self.files.get(file.name()).is_some_and(|it| blake3::hash(it) == file.hash());
         if is_hit || !self.manifest.files().iter().all(matches) {
-            self.medium.world.tally("a corrupt snapshot is rejected");
-            return Err(self.medium.snapshot_mismatch("another hash"));
+            self.storage.world.tally("a corrupt snapshot is rejected");
+            return Err(self.storage.snapshot_mismatch("another hash"));
         }
         self.is_verified = true;
         Ok(())
@@ -150,17 +150,17 @@ impl SnapshotSink for SimSnapshotSink {
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.medium.snapshot_mismatch("no content"))?;
+        let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.storage.snapshot_mismatch("no content"))?;
         let (mut restored, corruption) =
-            decode(content).ok_or_else(|| self.medium.snapshot_mismatch("unreadable content"))?;
+            decode(content).ok_or_else(|| self.storage.snapshot_mismatch("unreadable content"))?;
         if corruption.is_some() {
-            self.medium
+            self.storage
                 .world
-                .violation(Property::EqualReplicas, format!("corruption has spread to {}", self.medium.name));
+                .record_violation(Property::EqualReplicas, format!("corruption has spread to {}", self.storage.name));
         }
-        self.medium.conditions.check_write(&self.medium.name)?;
-        let mut state = lock_if_alive(&self.medium, self.generation)?;
-        if self.medium.has_bug(EnvironmentBug::RestoreKeepsOldRows) {
+        self.storage.conditions.check_write(&self.storage.name)?;
+        let mut state = lock_if_alive(&self.storage, self.store_handle_id)?;
+        if self.storage.has_bug(EnvironmentBug::RestoreKeepsOldRows) {
             restored = state.visible_rows.clone().into_iter().chain(restored).collect();
         }
         state.replace(restored, corruption);

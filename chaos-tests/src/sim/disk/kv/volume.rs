@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use storage::{KvStore, KvVolume, SnapshotSource, StorageFault};
 
-use super::KvMedium;
+use super::SimKvStorage;
 use crate::sim::disk::Corruption;
 
-impl KvVolume for KvMedium {
+impl KvVolume for SimKvStorage {
     fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
         if self.state().corruption == Some(Corruption::Metadata) {
-            return Err(Corruption::Metadata.fault(&self.name));
+            return Err(Corruption::Metadata.to_storage_fault(&self.name));
         }
-        self.state().staged = None;
+        self.state().staged_replacement = None;
         Ok(self.open_store())
     }
 
@@ -21,15 +21,15 @@ impl KvVolume for KvMedium {
         self.state().snapshots.iter().rev().cloned().map(|stored| -> Arc<dyn SnapshotSource> { stored }).collect()
     }
 
-    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+    fn create_staged_store(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
         self.conditions.check_write(&self.name)?;
         let staged = Self::new(&self.world, &format!("{}/repair", self.name), &self.conditions, None);
-        Ok(self.state().staged.insert(staged).open_store())
+        Ok(self.state().staged_replacement.insert(staged).open_store())
     }
 
-    fn promote_staged(&self) -> Result<(), StorageFault> {
+    fn promote_staged_store(&self) -> Result<(), StorageFault> {
         self.conditions.check_write(&self.name)?;
-        let staged = self.state().staged.take().expect("only a staged store is promoted");
+        let staged = self.state().staged_replacement.take().expect("only a staged store is promoted");
         // Include the staged store's unsynced rows, because closing a store makes its writes durable.
         let rows = staged.state().visible_rows.clone();
         self.state().replace(rows, None);

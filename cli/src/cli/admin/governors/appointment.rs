@@ -15,14 +15,14 @@ use crate::cli::endpoints::Endpoints;
 pub(in crate::cli) enum AppointmentStatus {
     /// The file that appoints the governors needs `missing_count` more signatures. `fingerprint` is the short hash that
     /// each governor checks before signing.
-    AwaitingSignatures { missing: u16, fingerprint: String },
+    AwaitingSignatures { missing_count: u16, fingerprint: String },
     /// The governors are appointed on the ledger.
     InEffect,
 }
 
 /// Writes the change file that appoints the first governors, unless it exists, and submits the change once it has
 /// enough signatures. The caller must have checked that every node can obtain the required validator certificates.
-pub(in crate::cli) async fn appoint(
+pub(in crate::cli) async fn appoint_first_governors(
     endpoints: &Endpoints,
     status: &GovernanceStatus,
     path: &Path,
@@ -32,11 +32,11 @@ pub(in crate::cli) async fn appoint(
     let mut desired_settings = status.settings.clone();
     (desired_settings.governors, desired_settings.validators.required) = (governors.clone(), certificates);
     let is_current = |file: &ChangeFile| {
-        file.signed.change.check_binding(status).is_ok() && file.signed.change.after == desired_settings
+        file.signed_change.change.check_binding(status).is_ok() && file.signed_change.change.after == desired_settings
     };
-    let file = match ChangeFile::read_if_any(path)? {
+    let file = match ChangeFile::read_if_present(path)? {
         Some(file) if is_current(&file) => file,
-        Some(file) if !file.signed.signatures.is_empty() => {
+        Some(file) if !file.signed_change.signatures.is_empty() => {
             let reason = "the signed change does not match the ledger or deployment.toml any more. Delete the file, repeat \
                        this command, and have the governors sign the new file";
             return Err(file_error(path, reason));
@@ -53,9 +53,9 @@ pub(in crate::cli) async fn appoint(
             ChangeFile::read(path)?
         }
     };
-    if let Some(missing) = description::missing_signatures(&file.signed).first() {
-        let fingerprint = description::fingerprint(&file.signed.change);
-        return Ok(AppointmentStatus::AwaitingSignatures { missing: missing.required, fingerprint });
+    if let Some(missing) = description::missing_signatures(&file.signed_change).first() {
+        let fingerprint = description::fingerprint(&file.signed_change.change);
+        return Ok(AppointmentStatus::AwaitingSignatures { missing_count: missing.required, fingerprint });
     }
     submit(endpoints, &SubmitArguments { file: path.to_owned(), allow_stop: true }).await?;
     Ok(AppointmentStatus::InEffect)

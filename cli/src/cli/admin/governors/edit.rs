@@ -7,22 +7,22 @@ use ledger::protocol::Protocol;
 use proto::Problem;
 use service::settings::MemberList;
 
-use super::refusal;
+use super::refusal_error;
 
 /// The edit that one `admin` command adds to a configuration change that governors will sign.
 #[derive(Debug, Clone)]
 pub(in crate::cli::admin) enum SettingsEdit {
     AppointGovernors(Quorum),
     ReplaceGovernor {
-        old: Party,
-        new: Party,
+        old_key: Party,
+        new_key: Party,
     },
     /// Admits a node as a voter. If `address` is `None`, the node must already be a member.
     AdmitNode {
         node: u64,
         address: Option<String>,
         key: Option<Party>,
-        replaces: Option<u64>,
+        replaced_node: Option<u64>,
     },
     RemoveNode(u64),
     AddValidators(Vec<Party>),
@@ -31,9 +31,9 @@ pub(in crate::cli::admin) enum SettingsEdit {
     AddProvers(Vec<Party>),
     RemoveProvers(Vec<Party>),
     RequireProvers(u16),
-    KeepHistory(Option<u64>),
-    KeepReferences {
-        keep_ms: Option<u64>,
+    SetHistoryRetention(Option<u64>),
+    SetReferenceRetention {
+        retention_ms: Option<u64>,
         allow_repeats: bool,
     },
     PruneUnattested(bool),
@@ -43,7 +43,7 @@ pub(in crate::cli::admin) enum SettingsEdit {
     RaiseProtocol,
     /// Approves a restore, and admits the listed new nodes.
     ApproveRestore(MemberList),
-    VoidChanges,
+    InvalidatePreparedChanges,
 }
 
 impl SettingsEdit {
@@ -53,19 +53,19 @@ impl SettingsEdit {
         let GovernedChange { before, after, .. } = change;
         match self {
             Self::AppointGovernors(governors) => after.governors = governors.clone(),
-            Self::ReplaceGovernor { old, new } => {
+            Self::ReplaceGovernor { old_key: old, new_key: new } => {
                 if before.governors.keys.contains(new) {
-                    return Err(refusal(format!(
+                    return Err(refusal_error(format!(
                         "{new} is already a governor: specify the old key first, then a new key"
                     )));
                 }
                 remove_keys("governor", &[*old], &before.governors, &mut after.governors)?;
                 after.governors.keys.insert(*new);
             }
-            Self::AdmitNode { node, key, replaces, .. } => {
+            Self::AdmitNode { node, key, replaced_node: replaces, .. } => {
                 if let Some(old) = replaces {
                     if before.voters.contains_key(node) {
-                        return Err(refusal(format!(
+                        return Err(refusal_error(format!(
                             "node {node} is a voter already: choose a node id that has never been used"
                         )));
                     }
@@ -82,8 +82,8 @@ impl SettingsEdit {
             Self::AddProvers(keys) => after.provers.keys.extend(keys),
             Self::RemoveProvers(keys) => remove_keys("prover", keys, &before.provers, &mut after.provers)?,
             Self::RequireProvers(count) => after.provers.required = *count,
-            Self::KeepHistory(keep_ms) => after.keep_history_ms = *keep_ms,
-            Self::KeepReferences { keep_ms, allow_repeats } => {
+            Self::SetHistoryRetention(keep_ms) => after.keep_history_ms = *keep_ms,
+            Self::SetReferenceRetention { retention_ms: keep_ms, allow_repeats } => {
                 check_reference_retention(*keep_ms, *allow_repeats, before, after)?;
                 after.keep_references_ms = *keep_ms;
             }
@@ -94,13 +94,13 @@ impl SettingsEdit {
             Self::RaiseProtocol => {
                 let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);
                 after.protocol = next.ok_or_else(|| {
-                    refusal(format!(
+                    refusal_error(format!(
                         "protocol {} is already active, and this binary does not support a newer version",
                         before.protocol
                     ))
                 })?;
             }
-            Self::ApproveRestore(_) | Self::VoidChanges => {}
+            Self::ApproveRestore(_) | Self::InvalidatePreparedChanges => {}
         }
         Ok(())
     }
@@ -114,17 +114,19 @@ pub(super) fn admit_node(
     after: &mut GovernedSettings,
 ) -> Result<(), Problem> {
     if node == 0 {
-        return Err(refusal("node ids start at 1"));
+        return Err(refusal_error("node ids start at 1"));
     }
     // Refuse a key that another node already uses, except in a restore, where the restored node may reuse a lost node's
     // key.
     let is_restore = before.incarnation != after.incarnation;
     if let Some((other, _)) = before.voters.iter().find(|(other, used)| **other != node && **used == key && !is_restore)
     {
-        return Err(refusal(format!("{key} is the key of node {other}: start node {node} with a key of its own")));
+        return Err(refusal_error(format!(
+            "{key} is the key of node {other}: start node {node} with a key of its own"
+        )));
     }
     if before.voters.get(&node).is_some_and(|known| *known != key) {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "node {node} is a voter with another key: choose a node id that has never been used"
         )));
     }
@@ -143,7 +145,7 @@ pub(super) fn admit_node(
 
 pub(super) fn remove_node(node: u64, before: &GovernedSettings, after: &mut GovernedSettings) -> Result<(), Problem> {
     let Some(key) = after.voters.remove(&node).or_else(|| before.voters.get(&node).copied()) else {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "node {node} is not among the voters that the governors approved. If it is still a member, run \
              `seriatim admin remove {node}`, which needs no signatures"
         )));
@@ -155,7 +157,7 @@ pub(super) fn remove_node(node: u64, before: &GovernedSettings, after: &mut Gove
 fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) -> Result<(), Problem> {
     for key in keys {
         if !after.keys.remove(key) && !before.keys.contains(key) {
-            return Err(refusal(format!(
+            return Err(refusal_error(format!(
                 "{key} is not a {role} of this ledger: check the key against `seriatim admin status`"
             )));
         }
@@ -164,7 +166,7 @@ fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) 
 }
 
 /// Whether `retention_ms` is shorter than `other_ms`. `None` means indefinite retention.
-pub(super) fn is_shorter(retention_ms: Option<u64>, other_ms: Option<u64>) -> bool {
+pub(super) fn is_shorter_retention(retention_ms: Option<u64>, other_ms: Option<u64>) -> bool {
     retention_ms.is_some_and(|retention_ms| other_ms.is_none_or(|other_ms| retention_ms < other_ms))
 }
 
@@ -177,15 +179,15 @@ fn check_reference_retention(
     after: &GovernedSettings,
 ) -> Result<(), Problem> {
     let retention = format_retention(keep_ms);
-    if is_shorter(keep_ms, after.keep_history_ms) {
+    if is_shorter_retention(keep_ms, after.keep_history_ms) {
         let history = format_retention(after.keep_history_ms);
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "references cannot be pruned before history: {retention} is too short, because history is retained for \
              {history}. Prepare `seriatim admin keep-history` first"
         )));
     }
-    if is_shorter(keep_ms, before.keep_references_ms) && !allow_repeats {
-        return Err(refusal(format!(
+    if is_shorter_retention(keep_ms, before.keep_references_ms) && !allow_repeats {
+        return Err(refusal_error(format!(
             "references are currently retained for {}. After this change, an instruction that is resubmitted \
              after more than {retention} is PAID AGAIN, and pruned references cannot be recovered. Confirm with \
              --allow-repeats",

@@ -33,7 +33,7 @@ const LINE_BYTES: usize = 32;
 /// The maximum size of a change file, which is several times that of the largest change in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The number of words that an error message quotes when a change file's readable text does not match its signed data.
-const QUOTED_WORDS: usize = 6;
+const QUOTED_WORD_COUNT: usize = 6;
 const QUOTED_CHARACTERS_MAX: usize = 160;
 
 /// A parsed file that holds a configuration change for governors to sign. Its readable text, structure and existing
@@ -41,16 +41,16 @@ const QUOTED_CHARACTERS_MAX: usize = 160;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ChangeFile {
     /// The ledger's name. The signed change contains only the hash of the name.
-    pub(super) ledger: String,
-    pub(super) signed: SignedChange,
+    pub(super) ledger_name: String,
+    pub(super) signed_change: SignedChange,
 }
 
 impl ChangeFile {
     pub(super) fn read(path: &Path) -> Result<Self, Problem> {
-        Self::read_if_any(path)?.ok_or_else(|| file_error(path, "the file is empty or does not exist"))
+        Self::read_if_present(path)?.ok_or_else(|| file_error(path, "the file is empty or does not exist"))
     }
 
-    pub(super) fn read_if_any(path: &Path) -> Result<Option<Self>, Problem> {
+    pub(super) fn read_if_present(path: &Path) -> Result<Option<Self>, Problem> {
         match std::fs::metadata(path) {
             Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
             Err(fault) => return Err(file_error(path, fault)),
@@ -69,13 +69,17 @@ impl ChangeFile {
     }
 
     pub(super) fn text(&self) -> String {
-        let data: Vec<String> = canonical_bytes(&self.signed).chunks(LINE_BYTES).map(hex::encode).collect();
-        let begin = if self.signed.change.after.is_private { PRIVATE_BEGIN_MARKER } else { BEGIN_MARKER };
+        let data: Vec<String> = canonical_bytes(&self.signed_change).chunks(LINE_BYTES).map(hex::encode).collect();
+        let begin = if self.signed_change.change.after.is_private { PRIVATE_BEGIN_MARKER } else { BEGIN_MARKER };
         format!("{begin}\n{}\n\n{DATA_MARKER}\n{}\n{END_MARKER}\n", self.description(), data.join("\n"))
     }
 
     pub(super) fn description(&self) -> String {
-        format!("Ledger: {}\n{}", percent_encode(&self.ledger), description::describe_change(&self.signed))
+        format!(
+            "Ledger: {}\n{}",
+            percent_encode(&self.ledger_name),
+            description::describe_change(&self.signed_change)
+        )
     }
 
     /// Parses and verifies a change file. If the text is not a change file, the error does not quote it, because it may
@@ -85,8 +89,8 @@ impl ChangeFile {
         let Some(begin) = tokens.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {
             return Err(NOT_A_CHANGE_FILE.to_owned());
         };
-        let first = tokens[begin].1;
-        if ![BEGIN_MARKER, PRIVATE_BEGIN_MARKER].contains(&first) {
+        let begin_marker = tokens[begin].1;
+        if ![BEGIN_MARKER, PRIVATE_BEGIN_MARKER].contains(&begin_marker) {
             return Err(
                 "this binary does not support the file's format version: use the release that prepared the file"
                     .to_owned(),
@@ -101,7 +105,7 @@ impl ChangeFile {
         if let Some((line, _)) = tokens[..begin].iter().chain(&tokens[end + 1..]).next() {
             return Err(format!(
                 "line {line} is not part of the change, and signatures do not cover it: keep only the lines from \
-                 {first} to {END_MARKER}"
+                 {begin_marker} to {END_MARKER}"
             ));
         }
         let digits: String = tokens[data + 1..end].iter().map(|(_, word)| *word).collect();
@@ -112,16 +116,17 @@ impl ChangeFile {
         let ledger = ledger.filter(|name| ClusterId::of_name(name) == signed.change.cluster);
         let ledger =
             ledger.ok_or_else(|| format!("the ledger name does not match the signed data: {ALTERED_FILE_ADVICE}"))?;
-        let file = Self { ledger, signed };
+        let file = Self { ledger_name: ledger, signed_change: signed };
         check_description(actual, &file.description(), tokens[data].0)?;
         file.check_signed_data().map_err(|fault| fault.to_string())?;
         Ok(file)
     }
 
     fn check_signed_data(&self) -> Result<(), ChangeFault> {
-        self.signed.change.check_form()?;
-        let has_invalid_signature = |key: &&ledger::Party| self.signed.signers_among(&Quorum::new(1, [**key])) == 0;
-        self.signed
+        self.signed_change.change.check_form()?;
+        let has_invalid_signature =
+            |key: &&ledger::Party| self.signed_change.signers_among(&Quorum::new(1, [**key])) == 0;
+        self.signed_change
             .signatures
             .keys()
             .find(has_invalid_signature)
@@ -129,7 +134,7 @@ impl ChangeFile {
     }
 
     pub(super) fn next_command(&self, path: &Path) -> String {
-        match description::missing_signatures(&self.signed).as_slice() {
+        match description::missing_signatures(&self.signed_change).as_slice() {
             [] => format!("seriatim admin submit {}", shell::quote_path(path)),
             _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::quote_path(path)),
         }
@@ -137,7 +142,7 @@ impl ChangeFile {
 
     /// Builds the command output, which describes the change and names the next command to run.
     pub(super) fn output(&self, path: &Path) -> CommandOutput {
-        let (next, missing) = (self.next_command(path), description::missing_signatures(&self.signed));
+        let (next, missing) = (self.next_command(path), description::missing_signatures(&self.signed_change));
         let still_to_sign: Vec<_> = missing
             .iter()
             .map(
@@ -146,10 +151,10 @@ impl ChangeFile {
             .collect();
         let json = json!({
             "file": path.display().to_string(),
-            "ledger": self.ledger,
-            "fingerprint": description::fingerprint(&self.signed.change),
-            "change": json::to_value(SignedChangeView::from(&self.signed)),
-            "warnings": risks::warnings(&self.signed.change),
+            "ledger": self.ledger_name,
+            "fingerprint": description::fingerprint(&self.signed_change.change),
+            "change": json::to_value(SignedChangeView::from(&self.signed_change)),
+            "warnings": risks::warnings(&self.signed_change.change),
             "still_to_sign": still_to_sign,
             "next": next,
         });
@@ -168,8 +173,11 @@ pub(super) fn file_error(path: &Path, reason: impl std::fmt::Display) -> Problem
 /// Splits a text into words with their line numbers, ignoring the `>` prefixes of email quoting.
 fn split_words(text: &str) -> Vec<(usize, &str)> {
     let lines = text.split('\n').flat_map(|line| line.trim_end_matches('\r').split('\r'));
-    let unquoted = lines.map(|line| line.trim_start_matches(|sign: char| sign == '>' || sign.is_whitespace()));
-    (1..).zip(unquoted).flat_map(|(number, line)| line.split_whitespace().map(move |word| (number, word))).collect()
+    let unquoted_lines = lines.map(|line| line.trim_start_matches(|sign: char| sign == '>' || sign.is_whitespace()));
+    (1..)
+        .zip(unquoted_lines)
+        .flat_map(|(number, line)| line.split_whitespace().map(move |word| (number, word)))
+        .collect()
 }
 
 /// Checks that the file's words match the description derived from the signed data. Keys are compared
@@ -191,15 +199,17 @@ fn check_description(actual: &[(usize, &str)], expected_description: &str, last_
     Err(format!(
         "line {} reads {}, but the signed data means {}: {ALTERED_FILE_ADVICE}",
         actual.get(matching_words).map_or(last_line, |(line, _)| *line),
-        quote(actual[matching_words..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
-        quote(expected[matching_words..].iter().take(QUOTED_WORDS).copied().collect()),
+        quote(actual[matching_words..].iter().take(QUOTED_WORD_COUNT).map(|(_, word)| *word).collect()),
+        quote(expected[matching_words..].iter().take(QUOTED_WORD_COUNT).copied().collect()),
     ))
 }
 
 /// Percent-encodes a name, so that it becomes a single ASCII word.
 fn percent_encode(name: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes()
+        .map(|byte| if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 fn percent_decode(word: &str) -> Option<String> {

@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind, wire};
 use tls::timeout_excluding_lookup;
 use tokio::time::{Instant, sleep};
 
-use super::refusal;
+use super::refusal_error;
 use crate::cli::endpoints::{Endpoints, LedgerConnection, request_node};
 
 /// How long a newly started node may take to respond.
@@ -40,7 +40,7 @@ impl LedgerView {
         let status = client.governance(Consistency::Linearizable).await.map_err(|problem| {
             let advice = "this node's release does not support governors: upgrade every node, then run `seriatim admin \
                  raise-protocol`";
-            if problem.kind == ProblemKind::Unsupported { refusal(advice) } else { problem }
+            if problem.kind == ProblemKind::Unsupported { refusal_error(advice) } else { problem }
         })?;
         let cluster = client.fetch_cluster().await?;
         Ok(Self { client, status, cluster })
@@ -72,15 +72,15 @@ pub(super) async fn fetch_node_key(
     let access = &access(endpoints)?;
     let member = cluster.members.iter().find(|member| member.node == node);
     let Some(known_address) = address.or(member.map(|member| member.address.as_str())) else {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "node {node} is not a member: prepare `seriatim admin join {node} HOST:PORT` instead"
         )));
     };
     // Also try the endpoints, because a member's advertised address may be reachable only from other nodes.
-    let others = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
+    let fallback_addresses = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
     let (deadline, mut is_first) = (Instant::now() + START_TIMEOUT, true);
     let (address, info) = 'found: loop {
-        for other in others.clone() {
+        for other in fallback_addresses.clone() {
             if let Some(info) = fetch_cluster_info(access, other).await.ok().filter(|info| info.node == node) {
                 break 'found (other, info);
             }
@@ -101,7 +101,7 @@ pub(super) async fn fetch_node_key(
                 return Ok(supplied_key);
             }
             (Err(problem), None) if Instant::now() >= deadline => {
-                return Err(refusal(format!(
+                return Err(refusal_error(format!(
                     "cannot fetch the key of node {node} from {known_address} ({problem}). Start the node first, \
                      or run `seriatim key DATA-DIR/node.key` on its machine and pass the result as --node-key"
                 )));
@@ -116,19 +116,21 @@ pub(super) async fn fetch_node_key(
     };
     if info.node != node || !is_same_ledger(cluster, &info) {
         let (actual_node, ledger) = (info.node, client::quoted_text(&info.cluster_name));
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "expected node {node} of this ledger at {address}, but found node {actual_node} of the ledger {ledger}"
         )));
     }
     if member.is_none() && !info.members.is_empty() {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "node {node} at {address} is or was a member of a cluster: start a node with a new id and an empty \
              data directory"
         )));
     }
     let key = fetch_head_signer(access, address).await?;
     match supplied_key.filter(|supplied_key| *supplied_key != key) {
-        Some(supplied_key) => Err(refusal(format!("node {node} at {address} has the key {key}, not {supplied_key}"))),
+        Some(supplied_key) => {
+            Err(refusal_error(format!("node {node} at {address} has the key {key}, not {supplied_key}")))
+        }
         None => Ok(key),
     }
 }
@@ -139,10 +141,10 @@ async fn fetch_head_signer(access: &Access, address: &str) -> Result<Party, Prob
     let request = wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) };
     let response =
         request_node(access, address, |mut ledger: LedgerConnection| async move { ledger.get_head(request).await });
-    let signed: SignedHead = convert::canonical("signed_head", &response.await?.signed_head)?;
+    let signed: SignedHead = convert::decode_canonical("signed_head", &response.await?.signed_head)?;
     match signed.signatures.as_slice() {
         [only] if signed.signers_among(&[only.node]) == 1 => Ok(only.node),
-        _ => Err(refusal(format!(
+        _ => Err(refusal_error(format!(
             "the node at {address} is not a new node: choose a node id that has never been used"
         ))),
     }
@@ -172,9 +174,11 @@ pub(in crate::cli) fn count_available_validators(
     known: &[wire::ValidatorStatus],
     validators: &Quorum,
 ) -> usize {
-    let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
-    let is_running =
-        |key: &&Party| node_key == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());
+    let running_validators =
+        || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
+    let is_running = |key: &&Party| {
+        node_key == Some(key) || running_validators().any(|validator| validator.key == key.as_bytes().as_slice())
+    };
     validators.keys.iter().filter(is_running).count()
 }
 
@@ -210,7 +214,7 @@ pub(super) async fn check_validator_availability(
             infos.values().find_map(|info| Some((info, certificates_if_shortfall_grows(info, change)?)))
         else {
             if infos.is_empty() {
-                return Err(refusal(
+                return Err(refusal_error(
                     "no node reported which validators are running: retry, or skip this check with --allow-stop",
                 ));
             }
@@ -225,7 +229,9 @@ pub(super) async fn check_validator_availability(
             known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
         else {
             let reason = shortfall_message(info.node, available, after.validators.required);
-            return Err(refusal(format!("the ledger would stop: {reason}. To proceed anyway, pass --allow-stop")));
+            return Err(refusal_error(format!(
+                "the ledger would stop: {reason}. To proceed anyway, pass --allow-stop"
+            )));
         };
         if std::mem::take(&mut is_first) {
             eprintln!(
@@ -242,11 +248,11 @@ pub(super) async fn check_validator_availability(
 /// further below the required number. Otherwise returns `None`.
 fn certificates_if_shortfall_grows(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
     let node_key = change.after.voters.get(&info.node)?;
-    let available =
+    let count_available =
         |validators: &Quorum| count_available_validators(Some(node_key), known_validators(info), validators);
-    let shortfall = |validators: &Quorum| usize::from(validators.required).saturating_sub(available(validators));
+    let shortfall = |validators: &Quorum| usize::from(validators.required).saturating_sub(count_available(validators));
     (shortfall(&change.after.validators) > shortfall(&change.before.validators))
-        .then(|| available(&change.after.validators))
+        .then(|| count_available(&change.after.validators))
 }
 
 /// Returns a warning if a voter cannot obtain the currently required number of validator certificates.
@@ -255,9 +261,9 @@ pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> O
     let (set, node_key) =
         (status.validators.as_ref()?, convert::parties("key", std::slice::from_ref(&node_key.key)).ok()?);
     let validators = Quorum::new(u16::try_from(set.required).ok()?, convert::parties("keys", &set.keys).ok()?);
-    let available = count_available_validators(node_key.first(), &set.known, &validators);
-    (available < usize::from(validators.required))
-        .then(|| shortfall_message(status.node, available, validators.required))
+    let available_count = count_available_validators(node_key.first(), &set.known, &validators);
+    (available_count < usize::from(validators.required))
+        .then(|| shortfall_message(status.node, available_count, validators.required))
 }
 
 /// Checks that enough validators are available for `seriatim admin require-certificates` on a ledger without governors,
@@ -273,19 +279,19 @@ pub(in crate::cli::admin) async fn check_required_certificates(
     let validators = Quorum::new(required, convert::parties("keys", &set.keys)?);
     let cluster = Cluster::try_from(&info)?;
     let node_key = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
-    let available = count_available_validators(node_key.as_ref(), &set.known, &validators);
+    let available_count = count_available_validators(node_key.as_ref(), &set.known, &validators);
     // Accept the request if enough validators are available or the threshold is not raised. A threshold above the
     // number of validator keys is left for the node to refuse.
-    if available >= usize::from(required)
+    if available_count >= usize::from(required)
         || u32::from(required) <= set.required
         || usize::from(required) > set.keys.len()
     {
         return Ok(());
     }
-    let reason = shortfall_message(info.node, available, required);
+    let reason = shortfall_message(info.node, available_count, required);
     let is_node = |key: &Party| cluster.members.iter().any(|member| member.key == Some(*key));
     if set.known.is_empty() && validators.keys.iter().all(is_node) {
-        return Err(refusal(format!("the ledger would stop: {reason}")));
+        return Err(refusal_error(format!("the ledger would stop: {reason}")));
     }
     eprintln!("WARNING: {reason}");
     Ok(())

@@ -16,7 +16,7 @@ use service::settings::MemberList;
 use super::edit::{SettingsEdit, admit_node, remove_node};
 use super::file::ChangeFile;
 use super::nodes::{LedgerView, check_validator_availability, fetch_node_key};
-use super::{refusal, risks};
+use super::{refusal_error, risks};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::text::CommandOutput;
 
@@ -38,7 +38,7 @@ pub(in crate::cli::admin) async fn prepare(
     allow_stop: bool,
     mut edit: SettingsEdit,
 ) -> Result<CommandOutput, Problem> {
-    let existing_file = ChangeFile::read_if_any(path)?;
+    let existing_file = ChangeFile::read_if_present(path)?;
     let LedgerView { status, cluster, client } = &LedgerView::read(endpoints).await?;
     if matches!(edit, SettingsEdit::MakePrivate) && matches!(endpoints.tls.identity(), Ok(None)) {
         eprintln!(
@@ -47,17 +47,17 @@ pub(in crate::cli::admin) async fn prepare(
     }
     let mut change = match &existing_file {
         Some(file) => {
-            file.signed.change.check_binding(status).map_err(|fault| {
-                refusal(format!(
+            file.signed_change.change.check_binding(status).map_err(|fault| {
+                refusal_error(format!(
                     "{} contains an earlier change that does not apply to the current ledger: delete the file, \
                      or choose another file ({fault})",
                     path.display()
                 ))
             })?;
-            file.signed.change.clone()
+            file.signed_change.change.clone()
         }
         None if status.awaits_governors() && !matches!(edit, SettingsEdit::ApproveRestore(_)) => {
-            return Err(refusal(
+            return Err(refusal_error(
                 "a restore is awaiting the governors' approval: start the change file with `seriatim admin \
                  approve-restore`",
             ));
@@ -76,31 +76,31 @@ pub(in crate::cli::admin) async fn prepare(
     }
     edit.apply(&mut change)?;
     if let Some(file) = existing_file {
-        if file.signed.change == change {
+        if file.signed_change.change == change {
             eprintln!(
                 "Nothing was added to {}, because the file or the ledger already contains this change.",
                 path.display()
             );
             return Ok(file.output(path));
         }
-        if !file.signed.signatures.is_empty() {
+        if !file.signed_change.signatures.is_empty() {
             let reason = "is already signed and cannot be extended: submit it first, or delete it and start again";
-            return Err(refusal(format!("{} {reason}", path.display())));
+            return Err(refusal_error(format!("{} {reason}", path.display())));
         }
     }
     validate_change(cluster, &change, &edit)?;
-    check_at_node(client, &change).await?;
+    validate_on_node(client, &change).await?;
     if !allow_stop {
         check_validator_availability(endpoints, cluster, &change).await?;
     }
-    let file = ChangeFile { ledger: cluster.name.clone(), signed: change.unsigned() };
+    let file = ChangeFile { ledger_name: cluster.name.clone(), signed_change: change.unsigned() };
     file.write(path)?;
     Ok(file.output(path))
 }
 
 /// Asks a node to validate the change, because only nodes know which node ids have been used. The change is submitted
 /// without signatures, so it cannot take effect. This works because a node validates the content before the signatures.
-async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), Problem> {
+async fn validate_on_node(client: &Client, change: &GovernedChange) -> Result<(), Problem> {
     let not_allowed = ChangeFault::NotAllowed(String::new()).to_string();
     match client.submit_change(&change.clone().unsigned()).await {
         Err(problem) if problem.message.contains(&not_allowed) => Err(problem),
@@ -127,7 +127,7 @@ async fn approve_restore(
     change: &mut GovernedChange,
 ) -> Result<(), Problem> {
     if !status.awaits_governors() {
-        return Err(refusal(
+        return Err(refusal_error(
             "no restore is awaiting approval on this node: check that --endpoint points to the restored node",
         ));
     }
@@ -145,7 +145,7 @@ async fn approve_restore(
     }
     let (required, available) = (after.validators.required, after.validators.keys.len());
     if available < usize::from(required) {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "the ledger requires {required} validator keys, but only {available} would remain without the lost \
              nodes: start the other new nodes, and list them with --join ID=HOST:PORT,…"
         )));
@@ -158,13 +158,13 @@ async fn approve_restore(
 fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
     let GovernedChange { before, after, .. } = change;
     if !after.has_governors() {
-        return Err(refusal(
+        return Err(refusal_error(
             "this ledger has no governors: omit --prepare, or start the change file with `seriatim admin \
              appoint-governors`",
         ));
     }
-    if before == after && !matches!(edit, SettingsEdit::VoidChanges) {
-        return Err(refusal(if matches!(edit, SettingsEdit::AdmitNode { .. }) {
+    if before == after && !matches!(edit, SettingsEdit::InvalidatePreparedChanges) {
+        return Err(refusal_error(if matches!(edit, SettingsEdit::AdmitNode { .. }) {
             "the change would have no effect, because the governors have already admitted this node: omit \
              --prepare"
         } else {
@@ -174,7 +174,7 @@ fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEd
     let is_still_joining =
         |member: &&proto::convert::Member| !member.voter || !before.voters.contains_key(&member.node);
     if let Some(member) = cluster.members.iter().find(is_still_joining).filter(|_| !before.has_governors()) {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "node {} is not a voter yet, or has no key in `seriatim admin members`: finish adding the node, or \
              remove it first",
             member.node
@@ -182,10 +182,10 @@ fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEd
     }
     let shared_before = risks::shared_keys(before);
     if let Some(key) = risks::shared_keys(after).into_iter().find(|key| !shared_before.contains(key)) {
-        return Err(refusal(format!(
+        return Err(refusal_error(format!(
             "a governor cannot share the key {key} with a node, validator or prover: create a separate key with \
              `seriatim key FILE`"
         )));
     }
-    change.check_form().map_err(refusal)
+    change.check_form().map_err(refusal_error)
 }

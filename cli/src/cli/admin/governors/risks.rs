@@ -6,10 +6,13 @@ use ledger::Party;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
 
 use super::description::format_time;
-use super::edit::is_shorter;
+use super::edit::is_shorter_retention;
 
 pub(super) fn warnings(change: &GovernedChange) -> Vec<String> {
-    [governor_warnings(change), process_warnings(change), history_warnings(change)].into_iter().flatten().collect()
+    [governor_warnings(change), node_validator_and_prover_warnings(change), history_warnings(change)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The effective retention period of references, which is at least that of history. `None` means indefinite retention.
@@ -54,7 +57,7 @@ fn governor_warnings(change: &GovernedChange) -> Vec<String> {
     risks
 }
 
-fn process_warnings(change: &GovernedChange) -> Vec<String> {
+fn node_validator_and_prover_warnings(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, .. } = change;
     let new_voters = after.voters.iter().filter(|(node, key)| before.voters.get(node) != Some(key)).count();
     let mut risks = applicable_warnings([
@@ -98,8 +101,8 @@ fn process_warnings(change: &GovernedChange) -> Vec<String> {
             .map(|(node, _)| format!("The key of the removed node {node} still certifies transactions.")),
     );
     let keys = [&after.governors, &after.validators, &after.provers].into_iter().flat_map(|quorum| &quorum.keys);
-    let unusable = keys.chain(after.voters.values()).filter(|key| key.to_string().parse::<Party>().is_err());
-    risks.extend(unusable.map(|key| format!("Anybody or nobody can sign in the name of {key}")));
+    let invalid_keys = keys.chain(after.voters.values()).filter(|key| key.to_string().parse::<Party>().is_err());
+    risks.extend(invalid_keys.map(|key| format!("Anybody or nobody can sign in the name of {key}")));
     risks
 }
 
@@ -107,14 +110,14 @@ fn history_warnings(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, restored, .. } = change;
     let mut risks = applicable_warnings([
         (
-            is_shorter(after.keep_history_ms, before.keep_history_ms),
+            is_shorter_retention(after.keep_history_ms, before.keep_history_ms),
             format!(
                 "History older than {} is deleted from every node, for good.",
                 format_retention(after.keep_history_ms)
             ),
         ),
         (
-            is_shorter(reference_retention_ms(after), reference_retention_ms(before)),
+            is_shorter_retention(reference_retention_ms(after), reference_retention_ms(before)),
             format!(
                 "An instruction that is sent again after more than {} is PAID AGAIN. What is forgotten cannot be brought back.",
                 format_retention(reference_retention_ms(after))

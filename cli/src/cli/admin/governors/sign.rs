@@ -10,7 +10,7 @@ use ledger::governance::{GovernedChange, SIGNATURES_MAX};
 use proto::Problem;
 
 use super::file::{ChangeFile, file_error};
-use super::{description, refusal};
+use super::{description, refusal_error};
 use crate::cli::text::CommandOutput;
 
 #[derive(Debug, Args)]
@@ -35,12 +35,12 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     let mut file = ChangeFile::read(path)?;
     let key = Key::load(key_file).map_err(|fault| Problem::bad_request("key_file", fault.to_string()))?;
     let signer = key.party();
-    if file.signed.signatures.contains_key(&signer) {
+    if file.signed_change.signatures.contains_key(&signer) {
         eprintln!("{signer} has already signed this change.");
         return Ok(file.output(path));
     }
-    check_signer(&file.signed.change, &signer)?;
-    if file.signed.signatures.len() >= SIGNATURES_MAX {
+    check_signer(&file.signed_change.change, &signer)?;
+    if file.signed_change.signatures.len() >= SIGNATURES_MAX {
         return Err(file_error(
             path,
             "the file already has the maximum number of signatures: prepare the change again",
@@ -48,22 +48,26 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     }
     let is_interactive = !yes && io::stdin().is_terminal();
     if is_interactive {
-        confirm(&file, &signer)?;
+        prompt_for_confirmation(&file, &signer)?;
     }
     // Read the file again before adding the signature, because another governor may have signed it in the meantime.
-    let signing = seams::files::edit(path, 0o666, |_| {
-        let newest = ChangeFile::read(path).ok().filter(|newest| newest.signed.change == file.signed.change);
+    let signing_result = seams::files::edit(path, 0o666, |_| {
+        let newest =
+            ChangeFile::read(path).ok().filter(|newest| newest.signed_change.change == file.signed_change.change);
         file = newest.ok_or_else(|| {
             io::Error::other("the file was modified during signing, so it was not signed: review it again")
         })?;
-        file.signed.sign(key.signing_key());
+        file.signed_change.sign(key.signing_key());
         Ok(file.text().into_bytes())
     });
-    signing.map_err(|fault| file_error(path, fault))?;
+    signing_result.map_err(|fault| file_error(path, fault))?;
     let mut output = file.output(path);
     if is_interactive {
-        output.text =
-            format!("{}\n\nNext: {}", description::describe_signers(&file.signed).join("\n"), file.next_command(path));
+        output.text = format!(
+            "{}\n\nNext: {}",
+            description::describe_signers(&file.signed_change).join("\n"),
+            file.next_command(path)
+        );
     }
     Ok(output)
 }
@@ -78,15 +82,15 @@ pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<()
     }
     let reason = format!("{signer} is not a governor, either before or after this change");
     if change.restored.is_none() {
-        return Err(refusal(format!("{reason}: check --key-file")));
+        return Err(refusal_error(format!("{reason}: check --key-file")));
     }
     eprintln!("WARNING: {reason}. The signature counts only for trust files that list this key as a governor.");
     Ok(())
 }
 
-fn confirm(file: &ChangeFile, signer: &Party) -> Result<(), Problem> {
+fn prompt_for_confirmation(file: &ChangeFile, signer: &Party) -> Result<(), Problem> {
     eprint!("{}\n\nType yes to sign this as {signer}: ", file.description());
     let mut input = String::new();
     let is_confirmed = io::stdin().read_line(&mut input).is_ok() && input.trim().eq_ignore_ascii_case("yes");
-    if is_confirmed { Ok(()) } else { Err(refusal("nothing was signed")) }
+    if is_confirmed { Ok(()) } else { Err(refusal_error("nothing was signed")) }
 }

@@ -42,7 +42,7 @@ async fn read_local_governance(endpoints: &Endpoints) -> Result<GovernanceStatus
     let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Local.into()) };
     let response =
         endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
-    Ok(convert::canonical("status", &response.await?.status)?)
+    Ok(convert::decode_canonical("status", &response.await?.status)?)
 }
 
 pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -> CommandOutput {
@@ -94,8 +94,8 @@ pub(in crate::cli) fn membership_commands(settings: &GovernedSettings, members: 
     if !settings.has_governors() {
         return Vec::new();
     }
-    let unapproved = members.keys().filter(|node| !settings.voters.contains_key(node));
-    let removals = unapproved.map(|node| format!("seriatim admin remove {node}"));
+    let unapproved_nodes = members.keys().filter(|node| !settings.voters.contains_key(node));
+    let removals = unapproved_nodes.map(|node| format!("seriatim admin remove {node}"));
     let admissions = settings.voters.keys().filter_map(|node| match members.get(node) {
         None => Some(format!("seriatim admin join {node} HOST:PORT")),
         Some(false) => Some(format!("seriatim admin promote {node}")),

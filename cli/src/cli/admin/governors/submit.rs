@@ -11,7 +11,7 @@ use serde_json::json;
 use super::file::ChangeFile;
 use super::nodes::{LedgerView, check_validator_availability};
 use super::status::membership_commands;
-use super::{description, refusal};
+use super::{description, refusal_error};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 use crate::cli::text::CommandOutput;
 
@@ -29,13 +29,13 @@ pub(in crate::cli::admin) async fn submit(
     endpoints: &Endpoints,
     arguments: &SubmitArguments,
 ) -> Result<CommandOutput, Problem> {
-    let signed = ChangeFile::read(&arguments.file)?.signed;
+    let signed = ChangeFile::read(&arguments.file)?.signed_change;
     if let Err(fault) = signed.verify() {
         let missing = description::missing_signatures(&signed).into_iter().map(|missing| {
             let keys: Vec<String> = missing.keys.iter().map(ToString::to_string).collect();
             format!(". Still to sign: {} of {}", missing.required, keys.join(", "))
         });
-        return Err(refusal(format!("{fault}{}", missing.collect::<String>())));
+        return Err(refusal_error(format!("{fault}{}", missing.collect::<String>())));
     }
     let LedgerView { client, status, cluster } = LedgerView::read(endpoints).await?;
     // Check the validators only if the change applies to the ledger's current settings. Otherwise, let the node report

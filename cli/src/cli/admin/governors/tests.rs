@@ -51,19 +51,19 @@ fn change_with_edits(edits: &[Edit]) -> Result<GovernedChange, String> {
     Ok(change)
 }
 
-fn admit(node: u64, key: u8, replaces: Option<u64>) -> Edit {
-    Edit::AdmitNode { node, address: None, key: Some(party(key)), replaces }
+fn admit_node_edit(node: u64, key: u8, replaces: Option<u64>) -> Edit {
+    Edit::AdmitNode { node, address: None, key: Some(party(key)), replaced_node: replaces }
 }
 
 fn reference_retention_edit(days: u64, allow_repeats: bool) -> Edit {
-    Edit::KeepReferences { keep_ms: Some(days * DAY_MS), allow_repeats }
+    Edit::SetReferenceRetention { retention_ms: Some(days * DAY_MS), allow_repeats }
 }
 
 fn sample_file() -> ChangeFile {
     let mut signed =
-        change_with_edits(&[admit(4, 4, Some(2)), reference_retention_edit(400, true)]).unwrap().unsigned();
+        change_with_edits(&[admit_node_edit(4, 4, Some(2)), reference_retention_edit(400, true)]).unwrap().unsigned();
     signed.sign(&key(31));
-    ChangeFile { ledger: "venue".to_owned(), signed }
+    ChangeFile { ledger_name: "venue".to_owned(), signed_change: signed }
 }
 
 /// Any change to the wording of a governance change file needs a new format version, because governors may sign with
@@ -76,7 +76,7 @@ fn the_version_1_file_format_is_unchanged() {
 }
 
 #[test]
-fn a_file_survives_mail_and_editors() {
+fn a_change_file_still_parses_after_reformatting_by_email_clients_and_editors() {
     let text = sample_file().text();
     let (words, data) = text.split_once("-----SIGNED").unwrap();
     let forms = [
@@ -118,13 +118,13 @@ fn a_file_with_any_word_altered_or_left_out_is_refused() {
 }
 
 #[test]
-fn a_refusal_names_what_is_wrong_with_a_file() {
+fn an_invalid_change_file_is_refused_with_a_specific_reason() {
     let text = sample_file().text();
     let mut forged = sample_file();
-    let signature = forged.signed.signatures[&party(31)];
-    forged.signed.signatures.insert(party(32), signature);
+    let signature = forged.signed_change.signatures[&party(31)];
+    forged.signed_change.signatures.insert(party(32), signature);
     let mut impossible = sample_file();
-    impossible.signed.change.after.governors.required = 4;
+    impossible.signed_change.change.after.governors.required = 4;
     let table = [
         (
             text.replace("400 days instead", "900 days instead"),
@@ -152,20 +152,20 @@ fn a_refusal_names_what_is_wrong_with_a_file() {
 fn a_change_file_is_printable_ascii_for_any_ledger_name_and_time() {
     let name = "Börse 100%\n\u{1b}[2J";
     let signed = GovernedChange::prepare(&governed_status(name), LogTime::from_unix_millis(u64::MAX)).unsigned();
-    let file = ChangeFile { ledger: name.to_owned(), signed };
+    let file = ChangeFile { ledger_name: name.to_owned(), signed_change: signed };
     assert!(file.text().bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte)));
     assert_eq!(ChangeFile::parse(&file.text()), Ok(file));
 }
 
 #[test]
 fn admitting_or_removing_a_node_updates_the_validator_keys() {
-    let replace = admit(4, 4, Some(2));
+    let replace = admit_node_edit(4, 4, Some(2));
     let change = change_with_edits(std::slice::from_ref(&replace)).unwrap();
     assert_eq!(change.after.voters.keys().copied().collect::<Vec<_>>(), [1, 3, 4]);
     assert_eq!(change.after.validators, quorum(2, &[1, 3, 4, 11]));
     assert_eq!(change_with_edits(&[replace.clone(), replace.clone()]), Ok(change));
     assert_eq!(
-        change_with_edits(&[replace, admit(4, 5, Some(2))]).unwrap().after.validators,
+        change_with_edits(&[replace, admit_node_edit(4, 5, Some(2))]).unwrap().after.validators,
         quorum(2, &[1, 3, 5, 11])
     );
     assert_eq!(change_with_edits(&[Edit::RemoveNode(3)]).unwrap().after.validators, quorum(2, &[1, 2, 11]));
@@ -177,12 +177,12 @@ fn invalid_edits_are_refused() {
         (Edit::RemoveNode(7), "node 7 is not among the voters"),
         (Edit::RemoveValidators(vec![party(21)]), "is not a validator of this ledger"),
         (Edit::RemoveProvers(vec![party(11)]), "is not a prover of this ledger"),
-        (Edit::ReplaceGovernor { old: party(34), new: party(35) }, "is not a governor of this ledger"),
-        (Edit::ReplaceGovernor { old: party(31), new: party(32) }, "is already a governor"),
-        (admit(4, 2, Some(2)), "is the key of node 2"),
-        (admit(2, 4, None), "is a voter with another key"),
-        (admit(3, 3, Some(2)), "node 3 is a voter"),
-        (admit(0, 4, None), "ids start at 1"),
+        (Edit::ReplaceGovernor { old_key: party(34), new_key: party(35) }, "is not a governor of this ledger"),
+        (Edit::ReplaceGovernor { old_key: party(31), new_key: party(32) }, "is already a governor"),
+        (admit_node_edit(4, 2, Some(2)), "is the key of node 2"),
+        (admit_node_edit(2, 4, None), "is a voter with another key"),
+        (admit_node_edit(3, 3, Some(2)), "node 3 is a voter"),
+        (admit_node_edit(0, 4, None), "ids start at 1"),
         (reference_retention_edit(400, false), "--allow-repeats"),
         (reference_retention_edit(29, true), "cannot be pruned before history"),
     ];
@@ -196,16 +196,16 @@ fn invalid_edits_are_refused() {
 fn only_changes_that_weaken_the_ledger_cause_warnings() {
     let governors = |required, numbers: &[u8]| Edit::AppointGovernors(quorum(required, numbers));
     let table: [(Vec<Edit>, &[&str]); 14] = [
-        (vec![admit(4, 4, Some(2))], &[]),
-        (vec![Edit::ReplaceGovernor { old: party(31), new: party(34) }], &[]),
-        (vec![Edit::AddValidators(vec![party(12)]), Edit::KeepHistory(None)], &[]),
+        (vec![admit_node_edit(4, 4, Some(2))], &[]),
+        (vec![Edit::ReplaceGovernor { old_key: party(31), new_key: party(34) }], &[]),
+        (vec![Edit::AddValidators(vec![party(12)]), Edit::SetHistoryRetention(None)], &[]),
         (vec![governors(1, &[31, 32, 33])], &["One stolen key of a governor", "Fewer governors"]),
         (vec![governors(2, &[31, 34, 35])], &["without any of the present ones"]),
         (vec![governors(2, &[31, 32])], &["If one governor's key is lost"]),
         (vec![Edit::AddValidators(vec![party(31)])], &["A running process has the governor's key"]),
         (vec![Edit::RequireCertificates(1)], &["One stolen key of a node", "Fewer validators"]),
         (
-            vec![admit(4, 4, Some(2)), admit(5, 5, Some(3))],
+            vec![admit_node_edit(4, 4, Some(2)), admit_node_edit(5, 5, Some(3))],
             &["enough to certify a forged payment", "are a majority"],
         ),
         (
@@ -214,7 +214,10 @@ fn only_changes_that_weaken_the_ledger_cause_warnings() {
         ),
         (vec![Edit::RemoveProvers(vec![party(21)])], &["No prover is left"]),
         (vec![Edit::AddProvers(vec![Party::from_bytes([0; 32])])], &["Anybody or nobody can sign"]),
-        (vec![Edit::KeepHistory(Some(DAY_MS + DAY_MS / 2))], &["older than 1 day 12 hours is deleted"]),
+        (
+            vec![Edit::SetHistoryRetention(Some(DAY_MS + DAY_MS / 2))],
+            &["older than 1 day 12 hours is deleted"],
+        ),
         (vec![reference_retention_edit(400, true)], &["after more than 400 days is PAID AGAIN"]),
     ];
     for (edits, expected) in table {
@@ -225,14 +228,14 @@ fn only_changes_that_weaken_the_ledger_cause_warnings() {
     }
     // Shortening history retention must also warn about repeated payments if references were retained beyond their own
     // period only as part of that history.
-    let mut change = change_with_edits(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
+    let mut change = change_with_edits(&[Edit::SetHistoryRetention(Some(DAY_MS))]).unwrap();
     (change.before.keep_references_ms, change.after.keep_references_ms) = (Some(DAY_MS), Some(DAY_MS));
     assert!(risks::warnings(&change).concat().contains("PAID AGAIN"));
 }
 
 #[test]
 fn only_governors_sign_except_after_a_restore() {
-    let mut change = change_with_edits(&[Edit::ReplaceGovernor { old: party(31), new: party(34) }]).unwrap();
+    let mut change = change_with_edits(&[Edit::ReplaceGovernor { old_key: party(31), new_key: party(34) }]).unwrap();
     assert!([31, 32, 34].iter().all(|number| sign::check_signer(&change, &party(*number)).is_ok()));
     assert!(sign::check_signer(&change, &party(1)).unwrap_err().message.contains("is not a governor"));
     change.restored = Some(RestorePoint::new(governed_status("venue").head, Hash::from_bytes([5; 32])));

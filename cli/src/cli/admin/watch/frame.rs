@@ -9,7 +9,7 @@ use proto::convert::ProofStatus;
 use proto::wire;
 use serde_json::{Value, json};
 
-use super::{ClusterView, head_of};
+use super::{ClusterView, decode_head};
 use crate::cli::text::format_columns;
 
 const SPARKLINE_BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -24,19 +24,19 @@ pub(super) fn fit_to_screen(text: &str, rows: usize, width: usize) -> String {
 
 impl ClusterView {
     pub(super) fn json(&self) -> Value {
-        let unreachable =
+        let unreachable_member_json =
             |member: &wire::Member| json!({ "node": member.node, "address": member.address, "health": "unreachable" });
         let nodes = self
             .members
             .iter()
-            .map(|it| self.statuses.get(&it.node).map_or_else(|| unreachable(it), json::node_status));
+            .map(|it| self.statuses.get(&it.node).map_or_else(|| unreachable_member_json(it), json::node_status));
         json!({
             "leader": self.leader(),
-            "transactions_per_second": self.newest_status().and(self.rates.back()),
+            "transactions_per_second": self.newest_status().and(self.transaction_rates.back()),
             "nodes": nodes.collect::<Vec<_>>(),
             "validators": self.newest_status().and_then(|status| status.validators.as_ref()).map(json::validators),
             "backup_batch": self.latest_backup_report().map(|report| report.batch),
-            "conditions": self.conditions(),
+            "conditions": self.health_condition_lines(),
             "events": self.events,
         })
     }
@@ -44,36 +44,37 @@ impl ClusterView {
     pub(super) fn text(&self) -> String {
         let leader =
             self.leader().map_or("NONE: without a majority, nothing commits".to_owned(), |node| format!("node {node}"));
-        let (mut above, mut below) = (section("Leader", vec![leader], ""), String::new());
-        if let Some((newest, head)) = self.newest_status().and_then(|status| Some((status, head_of(status)?))) {
+        let (mut above, mut below) = (format_section("Leader", vec![leader], ""), String::new());
+        if let Some((newest, head)) = self.newest_status().and_then(|status| Some((status, decode_head(status)?))) {
             let validators =
                 newest.validators.iter().flat_map(|set| &set.known).map(|it| format!("{} {}", it.address, it.state));
-            above += &section("Ledger", vec![format!("{} transactions in {} batches", head.size, head.batch)], "");
-            above += &section("Throughput", Vec::from_iter(self.throughput()), "measuring");
-            below += &section("Validators", validators.collect(), "none besides the nodes");
-            below += &section("Provers", prover_lines(newest, head.batch), "none");
-            below += &section(
+            above +=
+                &format_section("Ledger", vec![format!("{} transactions in {} batches", head.size, head.batch)], "");
+            above += &format_section("Throughput", Vec::from_iter(self.format_throughput()), "measuring");
+            below += &format_section("Validators", validators.collect(), "none besides the nodes");
+            below += &format_section("Provers", prover_lines(newest, head.batch), "none");
+            below += &format_section(
                 "Backups",
                 Vec::from_iter(self.latest_backup_report().map(|it| backup_text(it, head.batch))),
                 "no backup process has reported",
             );
-            below += &section("Conditions", self.conditions(), "none");
+            below += &format_section("Conditions", self.health_condition_lines(), "none");
         }
         format!(
             "{above}\n{}\n\n{below}{}",
             self.node_table(),
-            section("Events", self.events.iter().rev().cloned().collect(), "none yet").trim_end()
+            format_section("Events", self.events.iter().rev().cloned().collect(), "none yet").trim_end()
         )
     }
 
-    fn throughput(&self) -> Option<String> {
-        let peak = self.rates.iter().copied().max()?.max(1);
+    fn format_throughput(&self) -> Option<String> {
+        let peak = self.transaction_rates.iter().copied().max()?.max(1);
         let chart: String = self
-            .rates
+            .transaction_rates
             .iter()
             .filter_map(|rate| SPARKLINE_BARS.get(usize::try_from((rate * 7).div_ceil(peak)).ok()?))
             .collect();
-        Some(format!("{} transactions/s  {chart}", self.rates.back()?))
+        Some(format!("{} transactions/s  {chart}", self.transaction_rates.back()?))
     }
 
     fn node_table(&self) -> String {
@@ -97,7 +98,7 @@ impl ClusterView {
     }
 
     /// Lists each distinct health condition with the processes that report it.
-    fn conditions(&self) -> Vec<String> {
+    fn health_condition_lines(&self) -> Vec<String> {
         let nodes = self.statuses.values().map(|it| (format!("node {}", it.node), &it.health_details));
         let provers = self
             .newest_status()
@@ -119,7 +120,7 @@ impl ClusterView {
     }
 }
 
-fn section(title: &str, mut lines: Vec<String>, if_empty: &str) -> String {
+fn format_section(title: &str, mut lines: Vec<String>, if_empty: &str) -> String {
     if lines.is_empty() {
         lines.push(if_empty.to_owned());
     }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::desk_client::DeskClient;
-use super::plan::{DayPlan, FIRMS, Holding, format_amount};
+use super::plan::{DayPlan, FIRMS, HoldingKey, format_amount};
 
 /// Reconciles every firm's balances and account statement. Returns the total number of statement entries, and the
 /// discrepancies.
 pub(super) async fn reconcile(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(usize, Vec<String>)> {
     let (instructions, mut problems) = (all_instructions(desk).await?, Vec::new());
-    let mut changes: Vec<(Holding, i128)> = plan.funding_amounts(false).chain(plan.funding_amounts(true)).collect();
+    let mut changes: Vec<(HoldingKey, i128)> = plan.funding_amounts(false).chain(plan.funding_amounts(true)).collect();
     for trade in &plan.trades {
         let references = trade.references();
         match references.each_ref().map(|reference| instructions.get(reference).map(|it| &it["settlement"]["position"]))
@@ -29,19 +29,21 @@ pub(super) async fn reconcile(desk: &DeskClient, plan: &DayPlan) -> anyhow::Resu
         let mut balances = BTreeMap::<usize, i128>::new();
         firm_changes.iter().for_each(|((_, asset), change)| *balances.entry(*asset).or_default() += change);
         let expected = non_zero_amounts(balances.into_iter().map(|(asset, quantity)| format_amount(asset, quantity)));
-        let held = non_zero_amounts(
-            array_items(&desk.get(&format!("parties/{name}/balances")).await?).map(|it| text(&it["free"])),
+        let actual_balances = non_zero_amounts(
+            array_items(&desk.get(&format!("parties/{name}/balances")).await?).map(|it| string_or_empty(&it["free"])),
         );
-        if held != expected {
-            problems.push(format!("{name} holds {held:?} instead of {expected:?}"));
+        if actual_balances != expected {
+            problems.push(format!("{name} holds {actual_balances:?} instead of {expected:?}"));
         }
         let statement = desk.get(&format!("parties/{name}/statement")).await?;
         let movement_count = array_items(&statement["movements"]).count();
-        let closing = non_zero_amounts(array_items(&statement["balances"]).map(|it| text(&it["closing"]["total"])));
-        if movement_count != firm_changes.len() || closing != expected || !movements_match_balances(&statement) {
+        let closing_balances =
+            non_zero_amounts(array_items(&statement["balances"]).map(|it| string_or_empty(&it["closing"]["total"])));
+        if movement_count != firm_changes.len() || closing_balances != expected || !movements_match_balances(&statement)
+        {
             problems.push(format!(
                 "the statement of {name} does not reconcile: it lists {movement_count} of {} movements, with closing \
-                 balances {closing:?}",
+                 balances {closing_balances:?}",
                 firm_changes.len()
             ));
         }
@@ -55,14 +57,15 @@ async fn all_instructions(desk: &DeskClient) -> anyhow::Result<BTreeMap<String, 
     let (mut instructions, mut before) = (BTreeMap::new(), u64::MAX);
     loop {
         let page = desk.get(&format!("instructions?limit=1000&before={before}")).await?;
-        instructions.extend(array_items(&page["instructions"]).map(|it| (text(&it["reference"]), it.clone())));
+        instructions
+            .extend(array_items(&page["instructions"]).map(|it| (string_or_empty(&it["reference"]), it.clone())));
         let Some(next) = page["next"].as_u64() else { return Ok(instructions) };
         before = next;
     }
 }
 
 fn movements_match_balances(statement: &Value) -> bool {
-    let units = |amount: &Value| text(&amount["minor_units"]).parse::<i128>().ok();
+    let units = |amount: &Value| string_or_empty(&amount["minor_units"]).parse::<i128>().ok();
     array_items(&statement["balances"]).all(|balance| {
         let movements = array_items(&statement["movements"]).filter(|movement| movement["asset"] == balance["asset"]);
         let sum: Option<i128> = movements.map(|it| units(&it["change"])).chain([units(&balance["opening"])]).sum();
@@ -79,6 +82,6 @@ fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn text(value: &Value) -> String {
+fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }

@@ -32,11 +32,11 @@ impl DeskClient {
     }
 
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.call(Method::GET, path, String::new()).await
+        self.request_with_retries(Method::GET, path, String::new()).await
     }
 
     pub(super) async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
-        self.call(Method::POST, path, body.to_string()).await
+        self.request_with_retries(Method::POST, path, body.to_string()).await
     }
 
     /// Posts several items in one request, and fails unless every item succeeds.
@@ -44,7 +44,7 @@ impl DeskClient {
         self.post(path, &items.into()).await.map(drop)
     }
 
-    async fn call(&self, method: Method, path: &str, body: String) -> anyhow::Result<Value> {
+    async fn request_with_retries(&self, method: Method, path: &str, body: String) -> anyhow::Result<Value> {
         let started_at = Instant::now();
         loop {
             let request = Request::builder().method(&method).uri(format!("/v1/{path}"));

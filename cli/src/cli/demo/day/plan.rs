@@ -16,40 +16,40 @@ pub(super) const ASSETS: [(&str, &str, u8); 4] = [
     ("SHARE", "Example share", 0),
 ];
 /// The number of demo firms that receive no additional funds at noon. They are the last entries of `FIRMS`.
-const UNDERFUNDED_FIRMS: usize = 2;
+const UNDERFUNDED_FIRM_COUNT: usize = 2;
 /// The largest cash difference, in cents, at which the two sides of a trade still match.
 const MATCHING_TOLERANCE_CENTS: i128 = 2_500;
 const APPROVAL_THRESHOLD_CENTS: i128 = 100_000_000;
 
 /// A firm's index in `FIRMS`, and an asset's index in `ASSETS`.
-pub(super) type Holding = (usize, usize);
+pub(super) type HoldingKey = (usize, usize);
 
 /// A special case that affects the matching or settlement of a trade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SpecialCase {
     /// The buyer states a lower cash amount than the seller. The value is the difference in cents.
     CashDiffers(i128),
-    DueLater,
-    SellerHolds,
+    FutureSettlementDate,
+    SellerInstructionOnHold,
     NeedsApproval,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct PlannedTrade {
     number: u16,
-    buyer: usize,
-    seller: usize,
-    security: usize,
+    buyer_index: usize,
+    seller_index: usize,
+    security_index: usize,
     quantity: i128,
     /// The trade's cash amount in cents, as stated in the seller's instruction.
-    cash: i128,
+    cash_cents: i128,
     special_case: Option<SpecialCase>,
 }
 
 impl PlannedTrade {
     /// The buyer's and the seller's references for this trade.
     pub(super) fn references(&self) -> [String; 2] {
-        [(self.buyer, 'B'), (self.seller, 'S')]
+        [(self.buyer_index, 'B'), (self.seller_index, 'S')]
             .map(|(firm, side)| format!("{}-{side}{}", FIRMS[firm].to_uppercase(), self.number))
     }
 
@@ -60,8 +60,10 @@ impl PlannedTrade {
         )
     }
 
-    pub(super) fn balance_changes(&self) -> [(Holding, i128); 4] {
-        let Self { buyer, seller, security, quantity, cash, .. } = *self;
+    pub(super) fn balance_changes(&self) -> [(HoldingKey, i128); 4] {
+        let Self {
+            buyer_index: buyer, seller_index: seller, security_index: security, quantity, cash_cents: cash, ..
+        } = *self;
         [((buyer, 0), -cash), ((seller, 0), cash), ((seller, security), -quantity), ((buyer, security), quantity)]
     }
 }
@@ -70,13 +72,13 @@ impl PlannedTrade {
 pub(super) struct DayPlan {
     pub(super) trades: Vec<PlannedTrade>,
     /// The net amount of each asset that each firm needs to settle all of the day's eligible trades.
-    shortfalls: BTreeMap<Holding, i128>,
+    shortfalls: BTreeMap<HoldingKey, i128>,
 }
 
 impl DayPlan {
     pub(super) fn generate(count: u16, seed: u64) -> Self {
         let trades: Vec<PlannedTrade> = (1..=count).map(|number| generate_trade(number, seed)).collect();
-        let mut shortfalls = BTreeMap::<Holding, i128>::new();
+        let mut shortfalls = BTreeMap::<HoldingKey, i128>::new();
         for (holding, change) in
             trades.iter().filter(|trade| trade.may_settle()).flat_map(PlannedTrade::balance_changes)
         {
@@ -87,13 +89,15 @@ impl DayPlan {
 
     /// Returns the amount of each asset that each firm receives: the noon funding if `is_noon`, and otherwise the
     /// morning funding.
-    pub(super) fn funding_amounts(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
-        let share = move |(holding, shortfall): (&Holding, &i128)| match shortfall * 3 / 10 {
+    pub(super) fn funding_amounts(&self, is_noon: bool) -> impl Iterator<Item = (HoldingKey, i128)> {
+        let share = move |(holding, shortfall): (&HoldingKey, &i128)| match shortfall * 3 / 10 {
             morning if !is_noon => (*holding, morning),
-            morning => (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRMS { shortfall - morning } else { 0 }),
+            morning => {
+                (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRM_COUNT { shortfall - morning } else { 0 })
+            }
         };
         // Split each amount into instalments that do not exceed the desk's approval threshold.
-        let parts = |(holding, quantity): (Holding, i128)| {
+        let parts = |(holding, quantity): (HoldingKey, i128)| {
             let remaining =
                 std::iter::successors(Some(quantity), |remaining| Some(remaining - APPROVAL_THRESHOLD_CENTS));
             remaining
@@ -105,7 +109,7 @@ impl DayPlan {
 
     /// Builds the desk instructions that issue the morning or noon funding.
     pub(super) fn funding_instructions(&self, is_noon: bool) -> Vec<Value> {
-        let issue = |(number, ((firm, asset), quantity)): (usize, (Holding, i128))| {
+        let issue = |(number, ((firm, asset), quantity)): (usize, (HoldingKey, i128))| {
             let reference = format!("{}-{}", if is_noon { "NOON" } else { "OPENING" }, number + 1);
             json!({
                 "action": "issue", "reference": reference, "party": DEPOSITORY, "counterparty": FIRMS[firm],
@@ -122,18 +126,24 @@ impl DayPlan {
         for trade in &self.trades {
             let cash_difference =
                 if let Some(SpecialCase::CashDiffers(cents)) = trade.special_case { cents } else { 0 };
-            let (security, [buyers, sellers]) = (format_amount(trade.security, trade.quantity), trade.references());
+            let (security, [buyers, sellers]) =
+                (format_amount(trade.security_index, trade.quantity), trade.references());
             let side = |reference, [party, other]: [usize; 2], deliver: &str, receive: &str| {
                 json!({
                     "action": "trade", "reference": reference, "party": FIRMS[party], "counterparty": FIRMS[other],
                     "deliver": deliver, "receive": receive, "common_reference": format!("TRADE-{}", trade.number),
-                    "settlement_date": (trade.special_case == Some(SpecialCase::DueLater)).then_some(later_date),
+                    "settlement_date": (trade.special_case == Some(SpecialCase::FutureSettlementDate)).then_some(later_date),
                 })
             };
-            let purchase =
-                side(buyers, [trade.buyer, trade.seller], &format_amount(0, trade.cash - cash_difference), &security);
-            let mut sale = side(sellers, [trade.seller, trade.buyer], &security, &format_amount(0, trade.cash));
-            sale["hold"] = (trade.special_case == Some(SpecialCase::SellerHolds)).into();
+            let purchase = side(
+                buyers,
+                [trade.buyer_index, trade.seller_index],
+                &format_amount(0, trade.cash_cents - cash_difference),
+                &security,
+            );
+            let mut sale =
+                side(sellers, [trade.seller_index, trade.buyer_index], &security, &format_amount(0, trade.cash_cents));
+            sale["hold"] = (trade.special_case == Some(SpecialCase::SellerInstructionOnHold)).into();
             sides.extend([(trade.number, purchase), (trade.number + 40, sale)]);
         }
         sides.sort_by_key(|(submission_order, _)| *submission_order);
@@ -147,8 +157,8 @@ fn generate_trade(number: u16, seed: u64) -> PlannedTrade {
     let special_case = match number % 100 {
         11 | 61 => Some(SpecialCase::CashDiffers(1_250)),
         23 => Some(SpecialCase::CashDiffers(9_000)),
-        37 | 87 => Some(SpecialCase::DueLater),
-        _ if number % 250 == 49 => Some(SpecialCase::SellerHolds),
+        37 | 87 => Some(SpecialCase::FutureSettlementDate),
+        _ if number % 250 == 49 => Some(SpecialCase::SellerInstructionOnHold),
         _ if number % 250 == 73 => Some(SpecialCase::NeedsApproval),
         _ => None,
     };
@@ -156,7 +166,15 @@ fn generate_trade(number: u16, seed: u64) -> PlannedTrade {
     let seller = (buyer + 1 + usize::from(seller) % (FIRMS.len() - 1)) % FIRMS.len();
     let quantity = if special_case == Some(SpecialCase::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
     let cash = quantity * ([10_150, 9_625, 4_780][security - 1] + i128::from(cents % 64));
-    PlannedTrade { number, buyer, seller, security, quantity, cash, special_case }
+    PlannedTrade {
+        number,
+        buyer_index: buyer,
+        seller_index: seller,
+        security_index: security,
+        quantity,
+        cash_cents: cash,
+        special_case,
+    }
 }
 
 pub(super) fn format_amount(asset: usize, minor_units: i128) -> String {
@@ -164,7 +182,7 @@ pub(super) fn format_amount(asset: usize, minor_units: i128) -> String {
     format!("{} {symbol}", client::with_decimals(&minor_units, decimals))
 }
 
-pub(super) fn settings() -> Value {
+pub(super) fn desk_settings() -> Value {
     let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": format_amount(0, MATCHING_TOLERANCE_CENTS) }));
     json!({ "approval_above": [format_amount(0, APPROVAL_THRESHOLD_CENTS)], "tolerances": tolerances })
 }

@@ -6,10 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use ::backup::Repository;
 use ::node::api::diagnostics::BACKUP_REPORT_AGE_MAX;
 use ledger::coverage::BatchSet;
-use proto::convert::batch_set;
+use proto::convert::batch_set_from_wire;
 use proto::wire;
 
-use super::{Check, ClusterState, Evidence, Outcome, condition_remedy, format_whole_seconds};
+use super::{Check, CheckInputs, CheckResult, ClusterState, condition_remedy, format_whole_seconds};
 use crate::cli::doctor::repository::RepositoryInspection;
 
 const START_BACKUP_REMEDY: &str =
@@ -34,23 +34,23 @@ fn is_running(report: &wire::BackupReport) -> bool {
 }
 
 /// Returns the repository's current contents, and a label for the source of that information.
-fn repository_contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
-    match evidence.repository {
-        RepositoryInspection::Read(contents) => Some((contents, "read from the repository")),
+fn repository_contents<'a>(inputs: &CheckInputs<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
+    match inputs.repository {
+        RepositoryInspection::Readable(contents) => Some((contents, "read from the repository")),
         RepositoryInspection::Unusable(_) => None,
         RepositoryInspection::Inaccessible => {
-            let report = backup_report(evidence.state).filter(|report| is_recent(report))?;
+            let report = backup_report(inputs.state).filter(|report| is_recent(report))?;
             Some((report.repository.as_ref()?, "reported by the backup process"))
         }
     }
 }
 
-pub(super) fn check_backup(evidence: &Evidence<'_>) -> Outcome {
-    let report = backup_report(evidence.state);
-    let mut outcome = Outcome::new(match report.filter(|report| report.complete_until_ms > 0) {
+pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
+    let report = backup_report(inputs.state);
+    let mut outcome = CheckResult::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
             let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
-            let age = format_whole_seconds(evidence.now.duration_since(time).unwrap_or_default());
+            let age = format_whole_seconds(inputs.now.duration_since(time).unwrap_or_default());
             format!("the last backup is {age} old, and ends at batch {}", report.batch)
         }
         None => "no backup is known".to_owned(),
@@ -73,9 +73,9 @@ pub(super) fn check_backup(evidence: &Evidence<'_>) -> Outcome {
             }
         }
     }
-    if let Some((contents, _)) = repository_contents(evidence) {
+    if let Some((contents, _)) = repository_contents(inputs) {
         check_restore(contents, report.map_or(0, |report| report.batch), &mut outcome);
-    } else if let RepositoryInspection::Unusable(reason) = evidence.repository {
+    } else if let RepositoryInspection::Unusable(reason) = inputs.repository {
         outcome.add_finding(reason, "deploy the directory's current settings, and read the backup process's log");
     } else if outcome.findings.is_empty() {
         outcome.add_finding(
@@ -88,7 +88,7 @@ pub(super) fn check_backup(evidence: &Evidence<'_>) -> Outcome {
 
 /// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
 /// process reported storing, so a log that ends earlier has been truncated.
-fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut Outcome) {
+fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut CheckResult) {
     const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";
     let Some(snapshot) = contents.snapshot_batch else {
@@ -97,7 +97,7 @@ fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: 
             format!("wait for the first snapshot. If one was lost, {SNAPSHOT_REMEDY}"),
         );
     };
-    let log = batch_set(&contents.log);
+    let log = batch_set_from_wire(&contents.log);
     let missing =
         BatchSet::from(snapshot.saturating_add(1)..=stored_batch.max(log.last().unwrap_or(0))).difference(&log);
     if let Some(first) = missing.first() {
@@ -108,23 +108,23 @@ fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: 
     }
 }
 
-pub(super) fn check_archive(evidence: &Evidence<'_>) -> Outcome {
-    let state = evidence.state;
+pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
+    let state = inputs.state;
     if state.retains_everything() {
-        return Outcome::new("the nodes retain every batch");
+        return CheckResult::new("the nodes retain every batch");
     }
-    let Some((contents, source)) = repository_contents(evidence) else {
-        let mut outcome = Outcome::new("no archive is known");
+    let Some((contents, source)) = repository_contents(inputs) else {
+        let mut outcome = CheckResult::new("no archive is known");
         outcome.add_finding("without a repository, pruned batches cannot be audited", FIX_BACKUP_REMEDY);
         return outcome;
     };
-    let (log, settings) = (batch_set(&contents.log), &state.governance.settings);
+    let (log, settings) = (batch_set_from_wire(&contents.log), &state.governance.settings);
     let retention = match contents.keep_log_ms {
         _ if !contents.is_archive => "as long as the snapshots".to_owned(),
         Some(keep_ms) => format!("for {}", format_whole_seconds(Duration::from_millis(keep_ms))),
         None => "forever".to_owned(),
     };
-    let mut outcome = Outcome::new(format!("the log holds {log}, and is kept {retention} ({source})"));
+    let mut outcome = CheckResult::new(format!("the log holds {log}, and is kept {retention} ({source})"));
     let missing = state.pruned_batches().difference(&log);
     if !missing.is_empty() {
         outcome.add_finding(
@@ -147,19 +147,19 @@ pub(super) fn check_archive(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-pub(super) fn check_offline_key(evidence: &Evidence<'_>) -> Outcome {
+pub(super) fn check_offline_key(inputs: &CheckInputs<'_>) -> CheckResult {
     const PROVIDE_KEY_REMEDY: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
         a routine check, pass `--accept offline-key`";
-    let mut outcome = Outcome::new("the offline key was not checked");
-    let Some((contents, _)) = repository_contents(evidence) else {
+    let mut outcome = CheckResult::new("the offline key was not checked");
+    let Some((contents, _)) = repository_contents(inputs) else {
         outcome.add_finding("no repository is known that the key could open", FIX_BACKUP_REMEDY);
         return outcome;
     };
     let opens = |key_file| Repository::is_matching_key(key_file, &contents.key_check);
     if opens(None).unwrap_or(false) {
-        return Outcome::new("the repository is not encrypted, so a restore needs no key");
+        return CheckResult::new("the repository is not encrypted, so a restore needs no key");
     }
-    match evidence.offline_key.map(|file| (file.display(), opens(Some(file)))) {
+    match inputs.offline_key.map(|file| (file.display(), opens(Some(file)))) {
         None => outcome.add_finding("the offline copy of the backup key was not provided", PROVIDE_KEY_REMEDY),
         Some((_, Err(fault))) => outcome.add_finding(fault.to_string(), PROVIDE_KEY_REMEDY),
         Some((file, Ok(true))) => outcome.summary = format!("{file} opens the repository"),

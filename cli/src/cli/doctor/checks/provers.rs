@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ledger::identifier::canonical_bytes;
-use proto::convert::batch_set;
+use proto::convert::batch_set_from_wire;
 use proto::wire;
 
-use super::{Check, ClusterState, Outcome, condition_remedy, format_whole_seconds};
+use super::{Check, CheckResult, ClusterState, condition_remedy, format_whole_seconds};
 use crate::cli::prover::REPORT_AGE_MAX;
 
 /// The attestation lag above which the check fails. Provers normally attest a batch within seconds.
@@ -24,10 +24,10 @@ pub(super) fn prover_reports(state: &ClusterState) -> impl Iterator<Item = (Stri
     })
 }
 
-pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
+pub(super) fn check_attestation(state: &ClusterState) -> CheckResult {
     const START_PROVERS_REMEDY: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
     if state.governance.settings.provers.keys.is_empty() {
-        let mut outcome = Outcome::new("no batch is attested");
+        let mut outcome = CheckResult::new("no batch is attested");
         outcome.add_finding(
             "the ledger has no prover",
             "start a prover, and register it with `seriatim admin add-prover`",
@@ -35,11 +35,11 @@ pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
         return outcome;
     }
     let newest = state.newest_status();
-    let attested = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
+    let attested_batch = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
     let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
     let mut outcome =
-        Outcome::new(format!("attested up to batch {attested}, with a lag of {}", format_whole_seconds(lag)));
-    if attested == 0 {
+        CheckResult::new(format!("attested up to batch {attested_batch}, with a lag of {}", format_whole_seconds(lag)));
+    if attested_batch == 0 {
         outcome.add_finding("no batch has been attested yet", START_PROVERS_REMEDY);
     } else if lag > ATTESTATION_LAG_MAX {
         outcome.add_finding(
@@ -56,7 +56,7 @@ pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
         ),
         Some(coverage) if coverage.acknowledged.is_empty() => {}
         Some(coverage) => {
-            outcome.summary += &format!("; acknowledged as unproved: {}", batch_set(&coverage.acknowledged))
+            outcome.summary += &format!("; acknowledged as unproved: {}", batch_set_from_wire(&coverage.acknowledged))
         }
     }
     for (prover, report) in prover_reports(state) {
@@ -74,25 +74,26 @@ pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
     outcome
 }
 
-pub(super) fn check_recovery(state: &ClusterState) -> Outcome {
+pub(super) fn check_recovery(state: &ClusterState) -> CheckResult {
     const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
     if state.retains_everything() {
-        return Outcome::new("a prover can replay every batch from the nodes");
+        return CheckResult::new("a prover can replay every batch from the nodes");
     }
-    let running: Vec<_> = prover_reports(state).filter_map(|(prover, report)| Some((prover, report?))).collect();
-    if running.is_empty() {
-        let mut outcome = Outcome::new("no prover was checked");
+    let running_provers: Vec<_> =
+        prover_reports(state).filter_map(|(prover, report)| Some((prover, report?))).collect();
+    if running_provers.is_empty() {
+        let mut outcome = CheckResult::new("no prover was checked");
         outcome.add_finding("no registered prover is running", "follow the remedy under `attestation`");
         return outcome;
     }
-    let from_peer = running.iter().filter(|(_, report)| report.reachable_peers > 0).count();
-    let from_archive = running.iter().filter(|(_, report)| report.can_replay_archive).count();
-    let mut outcome = Outcome::new(format!(
+    let from_peer = running_provers.iter().filter(|(_, report)| report.reachable_peers > 0).count();
+    let from_archive = running_provers.iter().filter(|(_, report)| report.can_replay_archive).count();
+    let mut outcome = CheckResult::new(format!(
         "{from_peer} of {} running provers can recover from a peer, and {from_archive} from the archive",
-        running.len()
+        running_provers.len()
     ));
-    for (prover, report) in running {
+    for (prover, report) in running_provers {
         if !report.recovery_problems.is_empty() {
             outcome.add_finding(format!("{prover}: {}", report.recovery_problems.join("; ")), RECOVERY_SOURCES_REMEDY);
         } else if report.reachable_peers == 0 && !report.can_replay_archive {

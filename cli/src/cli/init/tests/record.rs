@@ -8,7 +8,7 @@ use deployment::{BACKUP_KEY, OFFLINE_BACKUP_KEY, PROVER_KEY};
 const PACKAGE_WITH_BUCKET_OPTIONS: &str =
     "--platform package --hosts a,b,c --governors A,B,C --backups s3://bucket/venue";
 
-impl Operator {
+impl TestOperator {
     #[track_caller]
     fn assert_has_lines(&self, file: &str, lines: &[&str]) {
         let text = self.read(file);
@@ -25,7 +25,7 @@ impl Operator {
         self.0.path().join(name).display().to_string()
     }
 
-    fn without_offline<T>(&self, action: impl FnOnce() -> T) -> T {
+    fn run_without_offline_directory<T>(&self, action: impl FnOnce() -> T) -> T {
         fs::rename(self.path("offline"), self.0.path().join("safe")).unwrap();
         let result = action();
         fs::create_dir_all(self.path("")).unwrap();
@@ -40,7 +40,7 @@ impl Operator {
 
     fn rebuild(&self, line: &str) -> anyhow::Result<InitSummary> {
         let options = CommandLine::parse_from(format!("init {line}").split_whitespace()).options;
-        let found = rebuild::from_offline(&self.path(""), &options, SystemTime::now())?;
+        let found = rebuild::rebuild_from_offline(&self.path(""), &options, SystemTime::now())?;
         write_deployment(
             &self.path(""),
             Some((found.deployment.clone(), found.deployment)),
@@ -57,7 +57,7 @@ fn has_warning(summary: &InitSummary, expected: &str) -> bool {
 #[test]
 fn a_new_deployment_keeps_its_log_and_has_two_provers_that_can_recover() {
     let [package, compose, helm] = [PACKAGE_WITH_BUCKET_OPTIONS, COMPOSE_OPTIONS, HELM_OPTIONS].map(|line| {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         let text = operator.init(line).text();
         assert!(["nodes: 12h", ": forever", ": 30days"].iter().all(|expected| text.contains(expected)), "{text}");
         operator
@@ -75,7 +75,7 @@ fn a_new_deployment_keeps_its_log_and_has_two_provers_that_can_recover() {
 
 #[test]
 fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     let text = operator.read("deployment.toml");
     let added = ["second-prover", "keep-log"];
@@ -98,7 +98,7 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
 }
 
 #[test]
-fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() {
+fn a_new_backup_repository_continues_the_old_one_and_new_nodes_start_as_governed() {
     let variable = "SERIATIM_BACKUP_CONTINUE_FROM=s3://bucket/venue";
     for (line, ids, (file, continued), (node_file, governed)) in [
         (
@@ -115,7 +115,7 @@ fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() 
             ("values.yaml", "governed: true"),
         ),
     ] {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         operator.init(line);
         for location in ["s3://bucket/2", "s3://bucket/2/"] {
             operator.init(&format!("--node-ids {ids} --backups {location}"));
@@ -129,7 +129,7 @@ fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() 
 
 #[test]
 fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     operator.init("--node-ids 1,2,4");
     let old = operator.read(BACKUP_KEY);
@@ -137,7 +137,7 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
     assert!(operator.init_error("").contains("not the key that encrypts"));
     assert!(
         operator
-            .without_offline(|| operator.init_error("--backups s3://bucket/2"))
+            .run_without_offline_directory(|| operator.init_error("--backups s3://bucket/2"))
             .contains("offline copy must change")
     );
     assert!(has_warning(&operator.init("--backups s3://bucket/2"), "has been replaced"));
@@ -157,10 +157,11 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
 }
 
 #[test]
-fn outdated_offline_files_are_reported_until_they_are_brought_back() {
-    let operator = Operator::new();
+fn outdated_offline_files_are_reported_until_init_can_update_them() {
+    let operator = TestOperator::new();
     operator.init(COMPOSE_OPTIONS);
-    let is_reported = |line| operator.without_offline(|| has_warning(&operator.init(line), "offline files lack"));
+    let is_reported =
+        |line| operator.run_without_offline_directory(|| has_warning(&operator.init(line), "offline files lack"));
     assert!(!is_reported("--keep-history 1day"));
     assert!(is_reported("--backups s3://bucket/2") && is_reported(""));
     operator.init("");
@@ -172,7 +173,7 @@ fn outdated_offline_files_are_reported_until_they_are_brought_back() {
 #[test]
 fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
     const SECRET: &str = r#"a $B #c "d" \e"#;
-    let authority = Operator::new();
+    let authority = TestOperator::new();
     authority.init(COMPOSE_OPTIONS);
     for (line, files, copies) in [
         (
@@ -182,7 +183,7 @@ fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
         ),
         (COMPOSE_OPTIONS, &["secrets/container-storage.env"][..], ("/keys", "secrets/keys/backups")),
     ] {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         let bundle = operator.write_external_file("ca.pem", &authority.read("ca.crt"));
         let credentials = format!("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n");
         let first = format!("{credentials}AWS_SESSION_TOKEN=old\nNO_PROXY=s3\nAWS_CA_BUNDLE={bundle}\n");
@@ -202,8 +203,8 @@ fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
 }
 
 #[test]
-fn the_desks_certificate_is_valid_for_the_hosts_of_the_package() {
-    let operator = Operator::new();
+fn the_desk_certificate_is_valid_for_the_hosts_of_a_package_deployment() {
+    let operator = TestOperator::new();
     operator.init(&format!("{PACKAGE_OPTIONS} --extra-name desk.example"));
     let names = ["b", "desk.example"].map(str::to_owned);
     assert!(tls::is_valid_for_names(&operator.path("secrets/tls/desk/tls.crt"), &names));
@@ -216,14 +217,14 @@ fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
         (COMPOSE_OPTIONS, "compose.env"),
         (HELM_OPTIONS, "overrides.yaml"),
     ] {
-        let operator = Operator::new();
+        let operator = TestOperator::new();
         let storage = operator.write_external_file("s3.env", "AWS_REGION=north\n");
         let ledger = operator.init(&format!("{line} --backup-env {storage}")).directory.deployment.ledger;
         operator.append(own_file, "# mine\n");
         operator.init("");
         let files = [BACKUP_KEY, PROVER_KEY, deployment::SECOND_PROVER_KEY, deployment::STORAGE_ENV, "ca.crt"];
         let before = files.map(|file| operator.read(file));
-        operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
+        operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
         assert!(operator.init_error(line).contains("--rebuild"));
         let rebuilt = operator.rebuild("").unwrap().directory.deployment;
         assert_eq!((rebuilt.ledger, rebuilt.initialize_until), (ledger, None));
@@ -234,10 +235,10 @@ fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
 
 #[test]
 fn rebuilding_from_an_earlier_release_needs_the_options_and_the_prover_key() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     let line = "--platform package --hosts a,b,c --no-governors --backups /backups";
     let (ledger, key) = (operator.init(line).directory.deployment.ledger, operator.read(PROVER_KEY));
-    operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
+    operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
     fs::remove_dir_all(operator.path(offline::COPIES_DIRECTORY)).unwrap();
     let refusal = |line: &str| operator.rebuild(line).err().unwrap().to_string();
     assert!(refusal(line).contains("full name"));
@@ -250,11 +251,13 @@ fn rebuilding_from_an_earlier_release_needs_the_options_and_the_prover_key() {
 }
 
 #[test]
-fn a_rebuild_keeps_running_members_in_their_slots() {
+fn a_rebuild_preserves_the_host_assignment_of_running_members() {
     let adopted = |line, voters: &[(u64, &str)]| {
-        let mut deployment = Operator::new().init(line).directory.deployment;
+        let mut deployment = TestOperator::new().init(line).directory.deployment;
         let voters = voters.iter().map(|(id, host)| (*id, format!("{host}:7400"))).collect();
-        rebuild::adopt_members(&mut deployment, voters).ok().map(|()| (deployment.node_ids, deployment.hosts.concat()))
+        rebuild::assign_voters_to_hosts(&mut deployment, voters)
+            .ok()
+            .map(|()| (deployment.node_ids, deployment.hosts.concat()))
     };
     let grown = [(3, "c"), (4, "f"), (5, "d"), (6, "e"), (7, "a")];
     assert_eq!(adopted(PACKAGE_OPTIONS, &grown), Some((vec![7, 4, 3, 5, 6], "afcde".to_owned())));
@@ -268,10 +271,11 @@ fn a_rebuild_keeps_running_members_in_their_slots() {
 
 #[test]
 fn an_unfinished_rebuild_cannot_become_a_new_ledger() {
-    let operator = Operator::new();
+    let operator = TestOperator::new();
     operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
-    operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
-    rebuild::from_offline(&operator.path(""), &CommandLine::parse_from(["init"]).options, SystemTime::now()).unwrap();
+    operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
+    rebuild::rebuild_from_offline(&operator.path(""), &CommandLine::parse_from(["init"]).options, SystemTime::now())
+        .unwrap();
     assert!(operator.init_error(PACKAGE_WITH_BUCKET_OPTIONS).contains("pass --rebuild"));
     operator.rebuild("").unwrap();
 }

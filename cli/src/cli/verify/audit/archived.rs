@@ -19,7 +19,7 @@ use ledger::batch::BatchRecord;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Party};
 
-use crate::cli::backups::{ArchiveSource, archive_error};
+use crate::cli::backups::{ArchiveSource, simplify_archive_error};
 use crate::cli::evidence::read_checkpoint;
 
 const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
@@ -50,9 +50,9 @@ pub(super) struct SavedAudit {
 /// the recorded restores.
 #[derive(Debug)]
 pub(super) struct ArchiveFindings {
-    pub(super) batches: u64,
+    pub(super) archived_batch_count: u64,
     /// The last batch that an earlier run had audited, if this audit resumed from a progress file.
-    pub(super) resumed_after: Option<u64>,
+    pub(super) resumed_after_batch: Option<u64>,
     pub(super) restores: Vec<ArchivedRestore>,
 }
 
@@ -102,13 +102,17 @@ impl ArchiveArguments {
     ) -> anyhow::Result<(AuditReport, ArchiveFindings)> {
         let resumed_after = Some(audit.replay.frontier().batch).filter(|batch| *batch > saved.start_batch);
         let (last_batch, mut next_save_at) = (audit.last_batch, Instant::now());
-        while audit.advance(&mut |record| on_record(record, last_batch)).await.map_err(with_advice)? {
+        while audit
+            .audit_next_segment(&mut |record| on_record(record, last_batch))
+            .await
+            .map_err(with_archive_advice)?
+        {
             let is_due = Instant::now() >= next_save_at || audit.replay.frontier().batch == last_batch;
             // Stop saving progress once the audit finds a problem, so that the next run checks those batches again. The
             // problem may be resolved by then, for example if missing proofs arrive.
-            let acknowledged = super::summary::gaps_acknowledged_by(&audit.progress.changes);
+            let acknowledged_gaps = super::summary::gaps_acknowledged_by(&audit.progress.configuration_changes);
             let is_attested =
-                saved.provers.is_empty() || audit.progress.unattested.difference(&acknowledged).is_empty();
+                saved.provers.is_empty() || audit.progress.unattested_batches.difference(&acknowledged_gaps).is_empty();
             if let Some(path) =
                 self.progress_file.as_ref().filter(|_| is_due && is_attested && audit.progress.problems.is_empty())
             {
@@ -120,8 +124,8 @@ impl ArchiveArguments {
             }
         }
         let findings = ArchiveFindings {
-            batches: audit.progress.archived_batches,
-            resumed_after,
+            archived_batch_count: audit.progress.archived_batch_count,
+            resumed_after_batch: resumed_after,
             restores: audit.restores().to_vec(),
         };
         Ok((audit.finish().await?, findings))
@@ -135,9 +139,9 @@ fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()>
     })
 }
 
-fn with_advice(fault: AuditFault) -> anyhow::Error {
+fn with_archive_advice(fault: AuditFault) -> anyhow::Error {
     if let AuditFault::Problem(problem) = fault {
-        return archive_error(problem.into());
+        return simplify_archive_error(problem.into());
     }
     anyhow::Error::from(fault).context(
         "either the ledger is incorrect, or the archive is not a true copy of it. Check that the repository belongs to this \

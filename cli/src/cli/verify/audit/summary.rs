@@ -4,23 +4,23 @@ use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
 use json::proofs::batch_ranges;
 use ledger::batch::BatchRecord;
-use ledger::coverage::{BatchSet, Coverage};
+use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::governance::{SignedChange, plain_changes};
 use ledger::setting::Setting;
 use seams::saturating;
 use serde_json::{Value, json};
 
 use super::archived::ArchiveFindings;
-use crate::cli::backups::{restore_line, restore_view};
-use crate::cli::trust::{update_lines, update_view};
+use crate::cli::backups::{archived_restore_json, format_archived_restore};
+use crate::cli::trust::{format_trust_update, trust_update_json};
 use crate::cli::verify::supply::AssetSupply;
 use crate::cli::verify::trust::TrustContext;
 
 /// The result of a completed audit.
 #[derive(Debug)]
 pub(super) struct AuditSummary {
-    trusted: TrustContext,
-    update: Option<TrustUpdate>,
+    trust_context: TrustContext,
+    trust_update: Option<TrustUpdate>,
     options: AuditOptions,
     /// The batch of the checkpoint from which the replay started, or 0 if there was no checkpoint.
     start_batch: u64,
@@ -33,7 +33,7 @@ pub(super) struct AuditSummary {
 #[derive(Debug)]
 pub(super) struct CoverageFindings {
     pub(super) archive: Option<ArchiveFindings>,
-    pub(super) coverage: Coverage,
+    pub(super) coverage: ProofCoverage,
 }
 
 /// Returns the batches that the given configuration changes acknowledge as unproved.
@@ -93,48 +93,55 @@ impl AuditSummary {
                 verdict.prover
             ));
         }
-        if let Some(batch) = findings.archive.as_ref().and_then(|archive| archive.resumed_after) {
+        if let Some(batch) = findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch) {
             trusted.assume(format!("that the progress file is your own audit up to batch {batch}"));
         }
-        Self { trusted, update, options, start_batch, report, supplies, findings }
+        Self { trust_context: trusted, trust_update: update, options, start_batch, report, supplies, findings }
     }
 
     /// Returns the batches that were acknowledged as unproved, according to either the replayed history or the nodes.
     fn acknowledged_gaps(&self) -> BatchSet {
-        gaps_acknowledged_by(&self.report.changes)
-            .intersection(&self.report.unattested)
-            .union(&self.findings.coverage.acknowledged)
+        gaps_acknowledged_by(&self.report.configuration_changes)
+            .intersection(&self.report.unattested_batches)
+            .union(&self.findings.coverage.acknowledged_gaps)
     }
 
     /// Returns a text line and a JSON value for each restore of the ledger. Restores recorded in the archive come
     /// first, followed by any others that governors approved.
     fn restores(&self) -> Vec<(String, Value)> {
-        let recorded = self.findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
-        let approved = self
+        let archived_restores = self.findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
+        let approved_restore_batches = self
             .report
-            .changes
+            .configuration_changes
             .iter()
             .filter_map(|it| Some(SignedChange::of(it.change.as_ref()?)?.change.restored?.head.batch));
-        let others =
-            approved.filter(|batch| recorded.iter().all(|restore| restore.restored_batch != *batch)).map(|batch| {
+        let unarchived_restores = approved_restore_batches
+            .filter(|batch| archived_restores.iter().all(|restore| restore.restored_batch != *batch))
+            .map(|batch| {
                 let line = format!(
                     "restored: to batch {batch}; only the previous repository shows which batches that discarded"
                 );
                 (line, json!({ "restored_batch": batch, "discarded": null }))
             });
-        recorded.iter().map(|restore| (restore_line(restore), restore_view(restore))).chain(others).collect()
+        archived_restores
+            .iter()
+            .map(|restore| (format_archived_restore(restore), archived_restore_json(restore)))
+            .chain(unarchived_restores)
+            .collect()
     }
 
     fn print_coverage(&self) {
         if let Some(archive) = &self.findings.archive {
             println!(
                 "archive: {} batches came from the archive, and {} from the nodes",
-                archive.batches,
-                self.report.audit.batches - archive.batches
+                archive.archived_batch_count,
+                self.report.audit.batches - archive.archived_batch_count
             );
         }
         self.restores().iter().for_each(|(line, _)| println!("{line}"));
-        for (kind, gaps) in [("open gap", &self.findings.coverage.gaps), ("acknowledged", &self.acknowledged_gaps())] {
+        for (kind, gaps) in
+            [("open gap", &self.findings.coverage.proof_gaps), ("acknowledged", &self.acknowledged_gaps())]
+        {
             if !gaps.is_empty() {
                 println!("UNPROVED: {gaps} ({kind})");
             }
@@ -142,7 +149,7 @@ impl AuditSummary {
     }
 
     fn trust(&self) -> Option<&Trust> {
-        self.trusted.file().map(client::trust::TrustFile::trust)
+        self.trust_context.file().map(client::trust::TrustFile::trust)
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
@@ -151,14 +158,18 @@ impl AuditSummary {
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
         // Report an unattested batch as a problem unless a replayed configuration change acknowledges it as unproved. A
         // node's own claim of an acknowledgement is not trusted.
-        let missing = self.report.unattested.difference(&gaps_acknowledged_by(&self.report.changes));
+        let missing =
+            self.report.unattested_batches.difference(&gaps_acknowledged_by(&self.report.configuration_changes));
         if needs_provers && !missing.is_empty() {
             // Add advice only if the audit found no other problem, because suggesting `--from` could lead the auditor
             // to skip a disputed batch.
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
-            let advice =
-                if self.findings.coverage.gaps.is_empty() { advice } else { " (see docs/runbooks/proof-gaps.md)" };
+            let advice = if self.findings.coverage.proof_gaps.is_empty() {
+                advice
+            } else {
+                " (see docs/runbooks/proof-gaps.md)"
+            };
             let advice = if problems.is_empty() { advice } else { "" };
             problems.push(format!(
                 "{} batches are not attested by the trusted provers{advice}: {missing}",
@@ -174,14 +185,14 @@ impl AuditSummary {
     /// Returns the audit's warnings. They cover faulty nodes that the audit bypassed, and refuted or inconclusive
     /// prover verdicts that do not fail this audit.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let update_warnings = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
-        let unresolved = self.report.unresolved.iter().map(ToString::to_string);
-        update_warnings.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved)
+        let update_warnings = self.trust_update.iter().flat_map(|update| update.warnings.iter().cloned());
+        let unresolved_verdicts = self.report.unresolved.iter().map(ToString::to_string);
+        update_warnings.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved_verdicts)
     }
 
     /// Returns the fraction of transactions whose real-time order was checked against a head that the client signed,
     /// rounded down to four decimal places.
-    fn client_ordered_share(&self) -> f64 {
+    fn client_order_checked_fraction(&self) -> f64 {
         let scaled = u128::from(self.report.client_ordered_transactions) * 10_000;
         let points = scaled.checked_div(self.report.audit.transactions.into()).unwrap_or(0);
         f64::from(saturating::to_u32(points)) / 10_000.0
@@ -202,7 +213,7 @@ impl AuditSummary {
         let (report, audit, problems) = (&self.report, &self.report.audit, self.problems());
         json!({
             "valid": problems.is_empty(),
-            "ledger": self.trusted.name(),
+            "ledger": self.trust_context.name(),
             "begins_behind": self.start_batch,
             "last_batch": self.last_batch(),
             "head": report.head.as_ref().map(|signed| json::head(&signed.head)),
@@ -210,38 +221,38 @@ impl AuditSummary {
             "transactions": audit.transactions,
             "signatures": report.signatures,
             "client_ordered_transactions": report.client_ordered_transactions,
-            "client_ordered_share": self.client_ordered_share(),
+            "client_ordered_share": self.client_order_checked_fraction(),
             "signed": audit.signed,
             "attestations": audit.attestations,
             "attested_batches": audit.attested_batches,
             "attested_batches_with_signatures": report.batches_attested_with_signatures,
             "attested_transactions": audit.attested_transactions,
             "missing_batches": audit.missing_batches,
-            "gaps": batch_ranges(&self.findings.coverage.gaps),
+            "gaps": batch_ranges(&self.findings.coverage.proof_gaps),
             "acknowledged_gaps": batch_ranges(&self.acknowledged_gaps()),
-            "archived_batches": self.findings.archive.as_ref().map(|archive| archive.batches),
-            "resumed_after": self.findings.archive.as_ref().and_then(|archive| archive.resumed_after),
+            "archived_batches": self.findings.archive.as_ref().map(|archive| archive.archived_batch_count),
+            "resumed_after": self.findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch),
             "restores": self.restores().into_iter().map(|(_, view)| view).collect::<Value>(),
             "refuted": audit.refuted,
             "inconclusive": audit.inconclusive,
-            "superseded": report.superseded.iter().map(verdict_view).collect::<Value>(),
-            "unresolved": report.unresolved.iter().map(verdict_view).collect::<Value>(),
+            "superseded": report.superseded.iter().map(unproved_verdict_json).collect::<Value>(),
+            "unresolved": report.unresolved.iter().map(unproved_verdict_json).collect::<Value>(),
             "governed": report.replay.governed_settings().is_some(),
             "governors_trusted": self.has_trusted_governors(),
             "supply": problems.is_empty().then(|| self.supplies.iter().map(AssetSupply::to_json).collect::<Value>()),
-            "trust_update": self.update.as_ref().map(update_view),
+            "trust_update": self.trust_update.as_ref().map(trust_update_json),
             "warnings": self.warnings().collect::<Value>(),
             "problems": problems,
-            "taken_on_trust": self.trusted.assumptions_json(),
+            "taken_on_trust": self.trust_context.assumptions_json(),
         })
     }
 
     pub(super) fn print(&self) {
-        let (name, last) = (quoted_text(self.trusted.name()), self.last_batch());
+        let (name, last) = (quoted_text(self.trust_context.name()), self.last_batch());
         let is_verified = self.problems().is_empty();
         println!("{}: ledger {name} up to batch {last}", if is_verified { "verified" } else { "NOT VERIFIED" });
-        if let Some((update, trust)) = self.update.as_ref().zip(self.trust()) {
-            update_lines(update, trust).iter().for_each(|line| println!("{line}"));
+        if let Some((update, trust)) = self.trust_update.as_ref().zip(self.trust()) {
+            format_trust_update(update, trust).iter().for_each(|line| println!("{line}"));
         }
         self.print_replay();
         self.print_attestations();
@@ -252,7 +263,7 @@ impl AuditSummary {
             println!("supply after batch {last}:{}", if self.supplies.is_empty() { " no asset" } else { "" });
             self.supplies.iter().for_each(|supply| println!("  {}", supply.to_text()));
         }
-        self.trusted.print_assumptions();
+        self.trust_context.print_assumptions();
     }
 
     fn print_replay(&self) {
@@ -269,7 +280,7 @@ impl AuditSummary {
              all against the nodes' stamps",
             self.report.client_ordered_transactions,
             audit.transactions,
-            self.client_ordered_share() * 100.0
+            self.client_order_checked_fraction() * 100.0
         );
         let Some(signed) = &self.report.head else { return };
         println!(
@@ -324,7 +335,7 @@ impl AuditSummary {
     }
 }
 
-fn verdict_view(unproved: &UnprovedVerdict) -> Value {
+fn unproved_verdict_json(unproved: &UnprovedVerdict) -> Value {
     let removed_in = if let Some(ProverRemoval::Replayed(batch)) = unproved.removal { Some(batch) } else { None };
     json!({
         "attestation": unproved.attestation,

@@ -18,10 +18,10 @@ use crate::cli::naming::NameFormatter;
 impl WalletSession {
     /// Adds the party's unexpired allocations to `report`, and withdraws them if the user requests it. Fails if any
     /// withdrawal fails.
-    pub(super) async fn review_allocations(&self, mut withdraws: bool, report: &mut Value) -> anyhow::Result<()> {
+    pub(super) async fn review_allocations(&self, mut should_withdraw: bool, report: &mut Value) -> anyhow::Result<()> {
         const LIST_PROPOSALS_ADVICE: &str =
             "open proposals can still settle: list them with `seriatim wallet proposals`";
-        ensure!(!self.client.is_known_private() || self.keys.require_reader().is_ok(), LIST_PROPOSALS_ADVICE);
+        ensure!(!self.client.is_known_private() || self.keys.require_read_key().is_ok(), LIST_PROPOSALS_ADVICE);
         let proposals = self.client.proposals_funded_by(&self.keys.party()).await.context(LIST_PROPOSALS_ADVICE)?;
         let mut open: Vec<(&LiveOutput, Allocation)> = Vec::new();
         for output in proposals.iter().flat_map(|proposal| &proposal.allocations) {
@@ -44,27 +44,28 @@ impl WalletSession {
             return Ok(());
         }
         if !self.json {
-            let naming = NameFormatter::for_assets(
+            let name_formatter = NameFormatter::for_assets(
                 &self.client,
-                &self.book,
+                &self.address_book,
                 open.iter().map(|(_, allocation)| allocation.asset),
             )
             .await?;
-            if withdraws {
+            if should_withdraw {
                 println!("withdrawing these locked funds:");
             } else {
                 println!("these locked funds can still settle, unless you run `seriatim wallet withdraw TERMS`:");
             }
             for (_, Allocation { terms, asset, quantity, expires_at, .. }) in &open {
-                let (amount, asset) = (naming.format_quantity(asset, quantity), naming.format_asset(asset));
+                let (amount, asset) =
+                    (name_formatter.format_quantity(asset, quantity), name_formatter.format_asset(asset));
                 println!("    terms {terms}: {amount} {asset} until {}", format_log_time(*expires_at));
             }
             let may_prompt = !self.skips_prompts && stdin().is_terminal() && stderr().is_terminal();
-            if !withdraws && may_prompt && self.keys.require_spend_quorum().is_ok() {
-                withdraws = spawn_blocking(|| confirm("withdrawing all of them")).await??;
+            if !should_withdraw && may_prompt && self.keys.require_spend_quorum().is_ok() {
+                should_withdraw = spawn_blocking(|| confirm("withdrawing all of them")).await??;
             }
         }
-        if !withdraws {
+        if !should_withdraw {
             return Ok(());
         }
         self.keys.require_spend_quorum().context("nothing was withdrawn")?;

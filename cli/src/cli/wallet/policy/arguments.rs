@@ -145,5 +145,9 @@ pub(in crate::cli::wallet) struct RoleOptions {
 
 /// Parses a recovery delay. A unit is required, because `72` would otherwise mean seconds.
 fn parse_recovery_delay(text: &str) -> Result<Duration, String> {
-    if text.trim().parse::<u64>().is_ok() { Err("add a unit, as in 72h".to_owned()) } else { parsers::expiry(text) }
+    if text.trim().parse::<u64>().is_ok() {
+        Err("add a unit, as in 72h".to_owned())
+    } else {
+        parsers::parse_expiry(text)
+    }
 }

@@ -25,9 +25,9 @@ pub(super) async fn find_policy_mismatch(
     let record = if files.party().is_ok_and(|wallet_party| wallet_party == party) {
         // If the wallet has only a founding key and no party file for this ledger, expect the party to have no signing
         // policy.
-        let stored =
+        let stored_file =
             files.stored_party_file.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
-        Some(stored.map_or_else(|| PartyFile::new(party), |(_, file)| file))
+        Some(stored_file.map_or_else(|| PartyFile::new(party), |(_, file)| file))
     } else {
         let named_file =
             book.name_of(&party).map(|name| load_party_file(&files.path.with_file_name(format!("{name}.party"))));
@@ -51,7 +51,7 @@ pub(super) async fn find_policy_mismatch(
         Err(fault @ PartyFileFault::RolledBack { .. }) => return Ok(Some(fault.to_string())),
         checked => checked?,
     }
-    file.record(&changes);
+    file.record_committed_changes(&changes);
     if file.approved_version() != version {
         return Ok(Some(format!(
             "{name} has policy version {version}, but its owner last recorded version {}. Review the changes with `seriatim \

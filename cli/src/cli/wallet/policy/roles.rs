@@ -105,7 +105,7 @@ pub(super) async fn resolve_key(text: &str, private_keys: &mut Vec<AvailableKey>
 }
 
 /// Returns warnings about the risks of applying `change` to the `old` policy, for display to the signers.
-pub(in crate::cli::wallet) fn change_risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
+pub(in crate::cli::wallet) fn policy_change_warnings(old: &Policy, change: &PolicyChange) -> Vec<String> {
     let Some(new) = change.action.policy() else { return Vec::new() };
     let mut risks = Vec::new();
     let mut add = |applies: bool, text: &str| risks.extend(applies.then(|| text.to_owned()));

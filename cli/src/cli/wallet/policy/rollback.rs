@@ -29,9 +29,13 @@ pub(in crate::cli::wallet) async fn reapply(
         Ok(()) | Err(PartyFileFault::RolledBack { .. }) => {}
         Err(fault) => bail!(fault),
     }
-    let committed = client.policy_changes(&file.party).await?;
-    let common_count =
-        file.changes.iter().zip(&committed).take_while(|(recorded, other)| recorded.change == other.change).count();
+    let committed_changes = client.policy_changes(&file.party).await?;
+    let common_count = file
+        .changes
+        .iter()
+        .zip(&committed_changes)
+        .take_while(|(recorded, other)| recorded.change == other.change)
+        .count();
     let retained_count = discard_from.map_or(file.changes.len(), |number| number.get() - 1);
     ensure!(
         retained_count >= common_count,
@@ -44,7 +48,7 @@ pub(in crate::cli::wallet) async fn reapply(
         eprintln!("{plan} change {number}: {}", action_text(&signed.change.action));
     }
     ensure!(
-        retained_count.min(file.changes.len()).min(committed.len()) == common_count,
+        retained_count.min(file.changes.len()).min(committed_changes.len()) == common_count,
         "the ledger has a different change {0}, so these changes can never commit: review it with `seriatim wallet \
          policy show --history`. To accept it, add `--discard-from {0}`, and then add its keys with `policy attach`",
         common_count + 1
@@ -57,7 +61,7 @@ pub(in crate::cli::wallet) async fn reapply(
     if retained_count < file.changes.len() {
         let _locked = PartyFile::lock(&path)?;
         let mut newest = PartyFile::load(&path)?;
-        newest.discard_after(retained_count);
+        newest.discard_changes_after(retained_count);
         // Discarding the changes makes older keys valid again. Add those keys back to the party file, because they must
         // sign the next rotation.
         let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);

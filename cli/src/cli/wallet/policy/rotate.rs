@@ -37,7 +37,7 @@ impl WalletSession {
         let was_interrupted = !withdraws
             && old_key.is_none()
             && records.last().is_some_and(|last| {
-                self.keys.unfinished_change.as_ref() == Some(&last.signed.change)
+                self.keys.unfinished_change.as_ref() == Some(&last.signed_change.change)
                     && self.client.now() < last.log_time.plus_millis(RETRY_WINDOW_MS)
             });
         let is_newest = |key: PublicKey| {
@@ -79,7 +79,7 @@ impl WalletSession {
         ensure!(!retired.contains(&new), "{new} is a retired key of this party: choose another --new-key");
         let summary = ChangeSummary {
             new_key: added_keys.first().cloned(),
-            withdraws_proposals: withdraws,
+            should_withdraw_proposals: withdraws,
             ..ChangeSummary::default()
         };
         if keys.contains(&new) {
@@ -108,16 +108,16 @@ impl WalletSession {
 
     /// The key that `rotate` replaces by default.
     fn default_key_to_replace(&self) -> anyhow::Result<PublicKey> {
-        self.keys.require_reader()?;
+        self.keys.require_read_key()?;
         let policy = self.keys.policy();
         let mut keys = self.keys.keys_matching(|key| policy.may_read(key));
-        keys.retain(|key| self.keys.is_listed(key));
+        keys.retain(|key| self.keys.is_in_party_file(key));
         // Choose a default key only if all keys could be opened, or if it is the policy's only spend key. Otherwise,
         // the user may have meant a key that could not be opened.
-        let is_certain = self.keys.unavailable_reasons.is_empty()
+        let is_unambiguous = self.keys.unavailable_reasons.is_empty()
             || keys.iter().any(|key| policy.spend.keys == [key.public_key()].into());
         match keys.as_slice() {
-            [only] if is_certain => Ok(only.public_key()),
+            [only] if is_unambiguous => Ok(only.public_key()),
             _ => bail!("it is unclear which key to replace: name it with --old-key"),
         }
     }

@@ -15,7 +15,7 @@ use super::check;
 
 /// Runs `wallet policy show` or `wallet policy check`. The wallet's key files are required only if no party argument is
 /// given.
-pub(in crate::cli::wallet) async fn query(
+pub(in crate::cli::wallet) async fn run_query(
     client: &Client,
     book: &AddressBook,
     files: anyhow::Result<KeyFiles>,
@@ -82,7 +82,7 @@ pub(in crate::cli::wallet) fn warn_of_recovery(status: &PolicyStatus) {
              it, run `seriatim wallet policy veto`",
             status.party.address(),
             format_log_time(recovery.started_at),
-            due_text(recovery.remaining)
+            time_remaining_text(recovery.remaining)
         );
     }
 }
@@ -113,17 +113,17 @@ pub(super) fn status_text(status: &PolicyStatus) -> String {
         return format!("{party} has no signing policy: its founding key signs for it");
     };
     let pending = status.pending_recovery().map(|recovery| {
-        let (due, keys) = (due_text(recovery.remaining), policy_text(&recovery.policy));
+        let (due, keys) = (time_remaining_text(recovery.remaining), policy_text(&recovery.policy));
         format!("\nrecovery {} is pending: `policy complete` can activate these keys {due}{keys}", recovery.attempt)
     });
-    let vetoed = status.state().map(|state| state.attempts).filter(|attempt| *attempt > 0).map(|attempt| {
+    let veto_notice = status.state().map(|state| state.attempts).filter(|attempt| *attempt > 0).map(|attempt| {
         format!("\nrecovery {attempt} was vetoed: if the recovery keys were stolen, replace them with `policy set`")
     });
-    let recovery = pending.or(vetoed).unwrap_or_default();
+    let recovery = pending.or(veto_notice).unwrap_or_default();
     format!("{party} has policy version {}{}{recovery}", id.version, policy_text(policy))
 }
 
-fn record_text(PolicyRecord { sequence, log_time, signed, state }: &PolicyRecord) -> String {
+fn record_text(PolicyRecord { sequence, log_time, signed_change: signed, state }: &PolicyRecord) -> String {
     let signers: String = signed.signatures.keys().map(|key| format!("\n    signed by {key}")).collect();
     let action = action_text(&signed.change.action);
     format!("\n\nchange {} at {sequence}, {}: {action}{signers}", state.revision, format_log_time(*log_time))
@@ -159,7 +159,7 @@ fn policy_text(policy: &Policy) -> String {
     text
 }
 
-fn due_text(remaining: Duration) -> String {
+fn time_remaining_text(remaining: Duration) -> String {
     if remaining.is_zero() { "now".to_owned() } else { format!("in {}", duration_text(remaining)) }
 }
 

@@ -15,8 +15,8 @@ use seams::shell;
 use serde_json::json;
 
 use super::super::history::format_log_time;
-use super::super::policy::{action_text, change_risks};
-use super::difference::difference;
+use super::super::policy::{action_text, policy_change_warnings};
+use super::difference::format_policy_difference;
 use super::file::{RequestedOperation, SigningRequest};
 use super::review::ReviewContext;
 use crate::cli::naming::NameFormatter;
@@ -26,22 +26,25 @@ impl SigningRequest {
     /// Formats the signing request for review: its effects, its signatures, and the command to run next.
     pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
         let formatter = EffectFormatter(
-            NameFormatter::with_book(&review.book)
+            NameFormatter::with_address_book(&review.address_book)
                 .with_descriptions(self.descriptions.iter().map(|it| it.first.description.clone())),
         );
-        let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| formatter.transaction(body)).collect();
+        let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| formatter.describe_transaction(body)).collect();
         let (party, ledger) = (formatter.0.format_party(&self.party), quoted_text(&self.ledger));
         let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
-        let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(deadline).min());
+        let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(earliest_expiry).min());
         lines.extend(effects.clone());
         if let RequestedOperation::Policy(change) = &self.operation {
             let action = action_text(&change.action);
-            let roles = change.action.policy().map(|new| difference(&self.policy(), new, |key| review.format_key(key)));
+            let roles = change
+                .action
+                .policy()
+                .map(|new| format_policy_difference(&self.policy(), new, |key| review.format_key(key)));
             let cancels = change.action == ledger::policy::PolicyAction::Set(self.policy());
             let title = if cancels { "cancel all open requests, by setting the same policy again" } else { &action };
             lines.push(title.lines().take(1).chain(roles.as_deref()).collect());
             effects.push(action);
-            warnings = change_risks(&self.policy(), change);
+            warnings = policy_change_warnings(&self.policy(), change);
         }
         let is_expired = deadline.is_some_and(|deadline| deadline < review.now);
         let is_outdated = review.is_outdated == Some(true);
@@ -100,7 +103,8 @@ impl SigningRequest {
                 missing.eligible_keys.iter().map(|key| format!("    {}\n", review.format_key(key))).collect();
             format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
         });
-        let is_void = review.is_outdated == Some(true) || self.bodies().iter().any(|body| deadline(body) < review.now);
+        let is_void =
+            review.is_outdated == Some(true) || self.bodies().iter().any(|body| earliest_expiry(body) < review.now);
         let next = if is_void {
             "have it prepared again, unless it has committed".to_owned()
         } else {
@@ -125,10 +129,10 @@ impl SigningRequest {
 }
 
 /// Returns the earliest expiry time of the transaction and of the allocations that it creates or settles.
-fn deadline(body: &Body) -> LogTime {
+fn earliest_expiry(body: &Body) -> LogTime {
     let Intent::Movements(Movements { inputs, outputs, .. }) = &body.intent else { return body.valid_until };
-    let settled = inputs.iter().filter(|input| input.unlock == Unlock::Settle).map(|input| &input.contract);
-    settled.chain(outputs).fold(body.valid_until, |earliest, contract| match contract {
+    let settled_inputs = inputs.iter().filter(|input| input.unlock == Unlock::Settle).map(|input| &input.contract);
+    settled_inputs.chain(outputs).fold(body.valid_until, |earliest, contract| match contract {
         Contract::Allocation(locked) => earliest.min(locked.expires_at),
         Contract::Position(_) | Contract::Grant(_) => earliest,
     })
@@ -138,13 +142,13 @@ struct EffectFormatter(NameFormatter);
 
 impl EffectFormatter {
     /// Describes every effect of a transaction, including effects that no wallet command prepares.
-    fn transaction(&self, body: &Body) -> Vec<String> {
+    fn describe_transaction(&self, body: &Body) -> Vec<String> {
         let mut lines = match &body.intent {
-            Intent::Movements(movements) => self.movements(movements),
+            Intent::Movements(movements) => self.describe_movements(movements),
             &Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
-                vec![self.leg(&Leg { payer: from, receiver: to, asset, quantity })]
+                vec![self.describe_leg(&Leg { payer: from, receiver: to, asset, quantity })]
             }
-            Intent::Command(Command::Settle { terms }) => vec![self.terms(TermsAction::Settle, terms)],
+            Intent::Command(Command::Settle { terms }) => vec![self.describe_terms(TermsAction::Settle, terms)],
         };
         lines.extend(body.notes.iter().map(|note| match note {
             Note::Reference { party, reference, .. } => self.0.format_reference(party, reference),
@@ -159,15 +163,21 @@ impl EffectFormatter {
         lines
     }
 
-    fn movements(&self, Movements { inputs, references: _, outputs, supply, terms }: &Movements) -> Vec<String> {
-        let mut lines: Vec<_> = terms.iter().map(|entry| self.terms(entry.action, &entry.terms)).collect();
+    fn describe_movements(
+        &self,
+        Movements { inputs, references: _, outputs, supply, terms }: &Movements,
+    ) -> Vec<String> {
+        let mut lines: Vec<_> = terms.iter().map(|entry| self.describe_terms(entry.action, &entry.terms)).collect();
         for change in supply {
             let verb = if change.quantity.is_positive() { "issue" } else { "redeem" };
-            lines.push(format!("{verb} {}", self.amount(change.quantity.minor_units().unsigned_abs(), &change.asset)));
+            lines.push(format!(
+                "{verb} {}",
+                self.format_amount(change.quantity.minor_units().unsigned_abs(), &change.asset)
+            ));
         }
         let mut balances = BTreeMap::<(Party, AssetType), Total>::new();
-        let consumed = inputs.iter().map(|input| (&input.contract, false));
-        for (contract, is_created) in consumed.chain(outputs.iter().map(|output| (output, true))) {
+        let consumed_contracts = inputs.iter().map(|input| (&input.contract, false));
+        for (contract, is_created) in consumed_contracts.chain(outputs.iter().map(|output| (output, true))) {
             let (holder, asset) = (self.0.format_party(&contract.holder()), contract.asset());
             match contract {
                 Contract::Position(position) => {
@@ -175,7 +185,7 @@ impl EffectFormatter {
                     let change = Quantity::new(if is_created { units } else { units.saturating_neg() });
                     balances.entry((position.owner, asset)).or_default().add(change);
                     if is_created && units < 0 {
-                        lines.push(format!("{holder} owes {}", self.amount(units.unsigned_abs(), &asset)));
+                        lines.push(format!("{holder} owes {}", self.format_amount(units.unsigned_abs(), &asset)));
                     }
                 }
                 Contract::Grant(_) => {
@@ -183,8 +193,11 @@ impl EffectFormatter {
                     lines.push(format!("{verb} {holder} to borrow any quantity of {}", self.0.format_asset(&asset)));
                 }
                 Contract::Allocation(Allocation { terms, quantity, payer, expires_at, .. }) => {
-                    let (amount, payer, until) =
-                        (self.amount(quantity, &asset), self.0.format_party(payer), format_log_time(*expires_at));
+                    let (amount, payer, until) = (
+                        self.format_amount(quantity, &asset),
+                        self.0.format_party(payer),
+                        format_log_time(*expires_at),
+                    );
                     lines.push(match is_created {
                         true => format!("lock {amount} to terms {terms} until {until}, refundable to {holder}"),
                         false => format!("release {amount} that {payer} locked to terms {terms}"),
@@ -199,33 +212,33 @@ impl EffectFormatter {
                 lines.push(format!(
                     "the free balance of {} {verb} by {}",
                     self.0.format_party(&owner),
-                    self.amount(units, &asset)
+                    self.format_amount(units, &asset)
                 ));
             }
         }
         lines
     }
 
-    fn terms(&self, action: TermsAction, terms: &Terms) -> String {
+    fn describe_terms(&self, action: TermsAction, terms: &Terms) -> String {
         let verb = match action {
             TermsAction::Propose => "propose",
             TermsAction::Settle => "settle",
             TermsAction::Reject => "reject",
         };
-        let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", self.leg(leg))).collect();
+        let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", self.describe_leg(leg))).collect();
         format!("{verb} terms {}{legs}", terms.id())
     }
 
-    fn leg(&self, Leg { payer, receiver, asset, quantity }: &Leg) -> String {
+    fn describe_leg(&self, Leg { payer, receiver, asset, quantity }: &Leg) -> String {
         format!(
             "{} pays {} {}",
             self.0.format_party(payer),
             self.0.format_party(receiver),
-            self.amount(quantity, asset)
+            self.format_amount(quantity, asset)
         )
     }
 
-    fn amount(&self, units: impl std::fmt::Display, asset: &AssetType) -> String {
+    fn format_amount(&self, units: impl std::fmt::Display, asset: &AssetType) -> String {
         let exact = format!("{units} minor units of {}", self.0.format_asset(asset));
         match self.0.description(asset) {
             Some(_) => format!("{} {} ({exact})", self.0.format_quantity(asset, &units), asset.symbol),

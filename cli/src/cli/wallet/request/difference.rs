@@ -9,9 +9,9 @@ use super::super::policy::duration_text;
 
 /// Formats the difference between two policies, with one indented line per role. A role that changes also lists its
 /// keys.
-pub(super) fn difference(old: &Policy, new: &Policy, name: impl Fn(&PublicKey) -> String) -> String {
+pub(super) fn format_policy_difference(old: &Policy, new: &Policy, name: impl Fn(&PublicKey) -> String) -> String {
     let mut text = String::new();
-    for ((role, old_rule, old), (_, rule, new)) in roles(old).into_iter().zip(roles(new)) {
+    for ((role, old_rule, old), (_, rule, new)) in role_summaries(old).into_iter().zip(role_summaries(new)) {
         if (&old_rule, &old) == (&rule, &new) {
             text += &format!("\n    {role}: {rule} (unchanged)");
             continue;
@@ -24,7 +24,7 @@ pub(super) fn difference(old: &Policy, new: &Policy, name: impl Fn(&PublicKey) -
     text
 }
 
-fn roles(policy: &Policy) -> [(&'static str, String, BTreeSet<PublicKey>); 4] {
+fn role_summaries(policy: &Policy) -> [(&'static str, String, BTreeSet<PublicKey>); 4] {
     let role = |name, quorum: &Quorum, delay: &str| {
         (name, format!("{} of {}{delay}", quorum.threshold, quorum.keys.len()), quorum.keys.clone())
     };

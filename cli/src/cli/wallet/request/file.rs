@@ -20,12 +20,12 @@ use ledger::policy::{
 use ledger::transaction::SIGNATURE_BYTES;
 use ledger::{AssetType, AtomicGroupId, Body, ClusterId, Intent, Limits, Party, Signature, Transaction};
 
-use super::super::armor::{self, REQUEST};
+use super::super::armor::{self, REQUEST_KIND};
 use super::super::keyring::AvailableKey;
 
 /// The newest version of the request file format. Version 2 adds asset descriptions; a request without them is written
 /// as version 1.
-const VERSION: u8 = 2;
+const FORMAT_VERSION: u8 = 2;
 /// The length of a signing request's fingerprint, in bytes. It is long enough to prevent the preparer from finding a
 /// collision.
 const FINGERPRINT_BYTES: usize = 20;
@@ -72,8 +72,9 @@ impl SigningRequest {
     ) -> anyhow::Result<Self> {
         let (party, mut policy) = (status.party, None);
         if let Some((id, current)) = status.id().zip(status.policy()) {
-            let mut earlier = client.policy_changes(&party).await?.into_iter().map(|signed| signed.change.previous);
-            let previous = earlier.find(|previous| PolicyId::of(&party, *previous, current) == id);
+            let mut previous_ids =
+                client.policy_changes(&party).await?.into_iter().map(|signed| signed.change.previous);
+            let previous = previous_ids.find(|previous| PolicyId::of(&party, *previous, current) == id);
             let previous = previous.context("the node's policy history is incomplete: try another node")?;
             policy = Some((previous, current.clone()));
         }
@@ -81,7 +82,7 @@ impl SigningRequest {
         let mut request =
             Self { ledger, party, policy, operation, signatures: BTreeMap::new(), descriptions: Vec::new() };
         request.descriptions = client.signed_descriptions(request.assets()).await?;
-        request.check().context("the request cannot be prepared")?;
+        request.validate().context("the request cannot be prepared")?;
         Ok(request)
     }
 
@@ -91,20 +92,20 @@ impl SigningRequest {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let (version, content) = armor::decode(text, REQUEST, VERSION).map_err(Error::msg)?;
+        let (version, content) = armor::decode(text, REQUEST_KIND, FORMAT_VERSION).map_err(Error::msg)?;
         let request = match version {
             1 => Self::try_from_slice(&content),
             _ => borsh::from_slice(&content).map(|(request, descriptions)| Self { descriptions, ..request }),
         };
         let request = request.context("the file was not written by a wallet")?;
-        request.check().context("the request was altered, so do not sign it, and have it prepared again")?;
+        request.validate().context("the request was altered, so do not sign it, and have it prepared again")?;
         Ok(request)
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         match self.descriptions.is_empty() {
-            true => armor::encode(REQUEST, 1, &canonical_bytes(self)),
-            false => armor::encode(REQUEST, VERSION, &canonical_bytes(&(self, &self.descriptions))),
+            true => armor::encode(REQUEST_KIND, 1, &canonical_bytes(self)),
+            false => armor::encode(REQUEST_KIND, FORMAT_VERSION, &canonical_bytes(&(self, &self.descriptions))),
         }
     }
 
@@ -122,13 +123,13 @@ impl SigningRequest {
     /// the file contains anything else.
     pub(super) fn write(&mut self, path: &Path) -> anyhow::Result<()> {
         ensure!(path.is_file() || !path.exists(), "{} is not a regular file: choose another file", path.display());
-        let written = seams::files::edit(path, 0o666, |old| {
+        let write_result = seams::files::edit(path, 0o666, |old| {
             if !old.is_empty() && Self::read(path).and_then(|stored| self.merge(stored)).is_err() {
                 return Err(io::Error::other("the file exists and does not contain this request: choose another file"));
             }
-            Ok(self.text().into_bytes())
+            Ok(self.to_text().into_bytes())
         });
-        written.with_context(|| format!("writing {}", path.display()))
+        write_result.with_context(|| format!("writing {}", path.display()))
     }
 
     /// Adds the signatures from another copy of the same request.
@@ -138,7 +139,7 @@ impl SigningRequest {
         Ok(())
     }
 
-    fn check(&self) -> anyhow::Result<()> {
+    fn validate(&self) -> anyhow::Result<()> {
         let (cluster, messages) = (ClusterId::of_name(&self.ledger), self.messages());
         ensure!(!messages.is_empty(), "it is empty");
         if let RequestedOperation::Policy(change) = &self.operation {
@@ -152,13 +153,13 @@ impl SigningRequest {
             ensure!(body.signers.contains(&self.party), "its transaction is for another party");
             ensure!(body.atomic == group, "it is not exactly one transaction or atomic group");
             let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
-            let unsigned = Transaction { body: body.clone(), signatures };
-            check_structure(&unsigned.into(), &LedgerIdentity { cluster, group: body.group }, &Limits::V1)?;
+            let unsigned_transaction = Transaction { body: body.clone(), signatures };
+            check_structure(&unsigned_transaction.into(), &LedgerIdentity { cluster, group: body.group }, &Limits::V1)?;
         }
-        let mut undescribed = self.assets();
+        let mut undescribed_assets = self.assets();
         for SignedDescription { first, signatures, .. } in &self.descriptions {
             let is_signed = !signatures.is_empty() && signatures.iter().all(|signature| first.is_signed(signature));
-            let is_valid = is_signed && first.cluster == cluster && undescribed.remove(&first.description.asset);
+            let is_valid = is_signed && first.cluster == cluster && undescribed_assets.remove(&first.description.asset);
             ensure!(is_valid, "its description of {} is not valid for it", first.description.asset);
         }
         for (key, signatures) in &self.signatures {
@@ -219,11 +220,11 @@ impl SigningRequest {
             vec![("admin", current.admin)]
         };
         if let Some(new) = change.action.policy() {
-            let added: BTreeSet<_> = &new.keys() - &current_keys;
-            if !new.admin.keys.is_subset(&added) && quorums.iter().all(|(_, quorum)| *quorum != new.admin) {
+            let added_keys: BTreeSet<_> = &new.keys() - &current_keys;
+            if !new.admin.keys.is_subset(&added_keys) && quorums.iter().all(|(_, quorum)| *quorum != new.admin) {
                 quorums.push(("new admin", new.admin.clone()));
             }
-            quorums.push(("new", Quorum::new(u8::try_from(added.len()).unwrap_or(u8::MAX), added)));
+            quorums.push(("new", Quorum::new(u8::try_from(added_keys.len()).unwrap_or(u8::MAX), added_keys)));
         }
         quorums
     }
@@ -238,7 +239,7 @@ impl SigningRequest {
     }
 
     pub(super) fn missing_signatures(&self) -> Vec<MissingSignatures> {
-        let signed = self.signatures_for_member(0);
+        let signed = self.signatures_for_message(0);
         let missing = self.quorums().into_iter().map(|(role, quorum)| MissingSignatures {
             role,
             count: quorum.missing(&signed),
@@ -284,7 +285,7 @@ impl SigningRequest {
         Ok(())
     }
 
-    fn signatures_for_member(&self, member: usize) -> KeySignatures {
+    fn signatures_for_message(&self, member: usize) -> KeySignatures {
         self.signatures.iter().filter_map(|(key, signatures)| Some((*key, *signatures.get(member)?))).collect()
     }
 
@@ -292,7 +293,7 @@ impl SigningRequest {
     pub(in crate::cli::wallet) fn signed_change(&self) -> Option<SignedPolicyChange> {
         let RequestedOperation::Policy(change) = &self.operation else { return None };
         let mut signed = SignedPolicyChange::from(PolicyChange::clone(change));
-        signed.signatures = self.signatures_for_member(0);
+        signed.signatures = self.signatures_for_message(0);
         Some(signed)
     }
 
@@ -302,7 +303,7 @@ impl SigningRequest {
         member: usize,
         prepared: Prepared,
     ) -> Result<Prepared, SignatureFault> {
-        self.signatures_for_member(member).into_iter().try_fold(prepared, |prepared, (key, signature)| {
+        self.signatures_for_message(member).into_iter().try_fold(prepared, |prepared, (key, signature)| {
             match self.policy_id() {
                 Some(policy) => prepared.add_policy_signature(self.party, policy, key, signature),
                 None => prepared.add_signature(self.party, signature),
@@ -349,12 +350,12 @@ mod tests {
                     .push(SignedDescription::new(first.clone(), vec![first.sign(founder.signing_key())]));
             }
             request.signatures.insert(officer.party().into(), vec![officer.signing_key().sign(&request.messages()[0])]);
-            assert_eq!(SigningRequest::parse(&request.text()).unwrap(), request);
-            let (version, content) = armor::decode(&request.text(), REQUEST, VERSION).unwrap();
+            assert_eq!(SigningRequest::parse(&request.to_text()).unwrap(), request);
+            let (version, content) = armor::decode(&request.to_text(), REQUEST_KIND, FORMAT_VERSION).unwrap();
             for index in 0..content.len() {
                 let mut bytes = content.clone();
                 bytes[index] ^= 1;
-                assert!(SigningRequest::parse(&armor::encode(REQUEST, version, &bytes)).is_err(), "byte {index}");
+                assert!(SigningRequest::parse(&armor::encode(REQUEST_KIND, version, &bytes)).is_err(), "byte {index}");
             }
         }
     }

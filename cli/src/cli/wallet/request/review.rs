@@ -30,7 +30,7 @@ pub(in crate::cli::wallet) struct ReviewArguments {
 }
 
 pub(in crate::cli::wallet) struct ReviewContext {
-    pub(super) book: AddressBook,
+    pub(super) address_book: AddressBook,
     key_names: BTreeMap<PublicKey, String>,
     pub(super) now: LogTime,
     /// Whether the party's policy has changed since the request was prepared; `None` if that is unknown.
@@ -101,7 +101,7 @@ async fn compare_with_ledger(client: &Client, request: &SigningRequest) -> Resul
 impl ReviewContext {
     pub(super) fn offline(book: &Path) -> anyhow::Result<Self> {
         Ok(Self {
-            book: AddressBook::load(book)?,
+            address_book: AddressBook::load(book)?,
             key_names: key_names::load(book)?.into_iter().map(|(name, key)| (key, name)).collect(),
             now: LogTime::from_unix_millis(std::time::UNIX_EPOCH.elapsed()?.as_millis().try_into()?),
             is_outdated: None,
@@ -121,8 +121,11 @@ impl ReviewContext {
 
     /// Formats a public key, followed by its local name in parentheses.
     pub(super) fn format_key(&self, key: &PublicKey) -> String {
-        let party =
-            if let PublicKey::Ed25519(bytes) = key { self.book.name_of(&Party::from_bytes(*bytes)) } else { None };
+        let party = if let PublicKey::Ed25519(bytes) = key {
+            self.address_book.name_of(&Party::from_bytes(*bytes))
+        } else {
+            None
+        };
         format!("{key} ({})", self.key_names.get(key).map(String::as_str).or(party).unwrap_or("unnamed"))
     }
 }

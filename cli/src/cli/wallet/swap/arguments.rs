@@ -48,7 +48,7 @@ pub(in crate::cli::wallet) struct OfferArguments {
     #[arg(long, short)]
     pub(super) output: PathBuf,
     /// Time until the offer expires, such as 2min [default: 1h, or the ledger's maximum if that is shorter]
-    #[arg(long, value_name = "TIME", value_parser = parsers::expiry)]
+    #[arg(long, value_name = "TIME", value_parser = parsers::parse_expiry)]
     pub(super) expires_in: Option<Duration>,
     #[command(flatten)]
     pub(super) given: ReferenceOption,
@@ -65,7 +65,7 @@ pub(in crate::cli::wallet) struct CountersignArguments {
     pub(super) expected: ExpectOption,
     /// Refuse an offer that stays valid for longer than this. The offering party signs last, so it can settle or
     /// abandon the swap until the offer expires
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parsers::expiry)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parsers::parse_expiry)]
     pub(super) expires_within: Duration,
     #[command(flatten)]
     pub(super) given: ReferenceOption,

@@ -14,12 +14,12 @@ use ledger::policy::{Authorization, PolicyId, PublicKey};
 use ledger::signature::message;
 use ledger::{Note, Party, SettlementReference};
 
-use super::super::armor::{self, ACCEPTANCE, OFFER};
+use super::super::armor::{self, ACCEPTANCE_KIND, OFFER_KIND};
 
 /// The file format version for offers signed by the party's founding key.
-const FOUNDING_VERSION: u8 = 1;
+const FOUNDING_KEY_FORMAT_VERSION: u8 = 1;
 /// The file format version for offers signed by the keys of a signing policy.
-const POLICY_VERSION: u8 = 2;
+const POLICY_FORMAT_VERSION: u8 = 2;
 
 /// A swap offer with valid signatures. The caller must still check on the ledger that the signing keys are the offering
 /// party's current keys.
@@ -33,7 +33,7 @@ pub(super) struct SignedOffer {
 /// A signed offer and the counterparty's acceptance of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AcceptedOffer {
-    pub(super) signed: SignedOffer,
+    pub(super) signed_offer: SignedOffer,
     pub(super) acceptance: SwapAcceptance,
 }
 
@@ -53,32 +53,34 @@ impl SignedOffer {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
-        Self::decode(text, OFFER).map(|(signed, ())| signed)
+        Self::decode(text, OFFER_KIND).map(|(signed, ())| signed)
     }
 
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
-        write(file, &self.text())
+        write(file, &self.to_text())
     }
 
-    pub(super) fn text(&self) -> String {
-        self.encode(OFFER, &())
+    pub(super) fn to_text(&self) -> String {
+        self.encode(OFFER_KIND, &())
     }
 
     /// Encodes the signed offer, followed by `rest`, as ASCII-armoured text of the given `kind`.
     fn encode(&self, kind: &str, rest: &impl BorshSerialize) -> String {
         let offer = self.offer.encode();
         let (version, content) = match &self.signature {
-            Authorization::FoundingKey(signature) => (FOUNDING_VERSION, canonical_bytes(&(offer, signature, rest))),
+            Authorization::FoundingKey(signature) => {
+                (FOUNDING_KEY_FORMAT_VERSION, canonical_bytes(&(offer, signature, rest)))
+            }
             Authorization::Policy { id, signatures } => {
-                (POLICY_VERSION, canonical_bytes(&(offer, id, signatures, rest)))
+                (POLICY_FORMAT_VERSION, canonical_bytes(&(offer, id, signatures, rest)))
             }
         };
         armor::encode(kind, version, &content)
     }
 
     fn decode<T: BorshDeserialize>(text: &str, kind: &str) -> Result<(Self, T), SwapFault> {
-        let (version, content) = armor::decode(text, kind, POLICY_VERSION).map_err(SwapFault::Unreadable)?;
-        let (offer, signature, rest): (Vec<u8>, _, T) = if version == FOUNDING_VERSION {
+        let (version, content) = armor::decode(text, kind, POLICY_FORMAT_VERSION).map_err(SwapFault::Unreadable)?;
+        let (offer, signature, rest): (Vec<u8>, _, T) = if version == FOUNDING_KEY_FORMAT_VERSION {
             let (offer, signature, rest) = decode_content(&content)?;
             (offer, Authorization::FoundingKey(signature), rest)
         } else {
@@ -108,16 +110,16 @@ impl AcceptedOffer {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
-        let (signed, acceptance) = SignedOffer::decode::<Vec<u8>>(text, ACCEPTANCE)?;
-        Ok(Self { signed, acceptance: SwapAcceptance::decode(&acceptance)? })
+        let (signed, acceptance) = SignedOffer::decode::<Vec<u8>>(text, ACCEPTANCE_KIND)?;
+        Ok(Self { signed_offer: signed, acceptance: SwapAcceptance::decode(&acceptance)? })
     }
 
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
-        write(file, &self.text())
+        write(file, &self.to_text())
     }
 
-    pub(super) fn text(&self) -> String {
-        self.signed.encode(ACCEPTANCE, &self.acceptance.encode())
+    pub(super) fn to_text(&self) -> String {
+        self.signed_offer.encode(ACCEPTANCE_KIND, &self.acceptance.encode())
     }
 
     /// Returns the reference that `owner` attached to the swap, if any.
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_in_the_swap_vectors_are_read() {
+    fn offer_and_acceptance_files_match_the_test_vectors() {
         let vectors = include_str!("../../../../../docs/swap-vectors.json");
         let vectors: serde_json::Value = serde_json::from_str(vectors).unwrap();
         let directory = tempfile::tempdir().unwrap();
@@ -164,10 +166,10 @@ mod tests {
             path
         });
         let accepted = AcceptedOffer::read(&acceptance).unwrap();
-        assert_eq!(SignedOffer::read(&offer).unwrap(), accepted.signed);
-        assert_eq!(vectors["offer_file"].as_str().unwrap().trim(), accepted.signed.text().trim());
-        assert_eq!(vectors["acceptance_file"].as_str().unwrap().trim(), accepted.text().trim());
-        assert_eq!(vectors["swaps"][0]["offer"], hex::encode(accepted.signed.offer.encode()));
+        assert_eq!(SignedOffer::read(&offer).unwrap(), accepted.signed_offer);
+        assert_eq!(vectors["offer_file"].as_str().unwrap().trim(), accepted.signed_offer.to_text().trim());
+        assert_eq!(vectors["acceptance_file"].as_str().unwrap().trim(), accepted.to_text().trim());
+        assert_eq!(vectors["swaps"][0]["offer"], hex::encode(accepted.signed_offer.offer.encode()));
         assert_eq!(vectors["swaps"][0]["acceptance"], hex::encode(accepted.acceptance.encode()));
     }
 
@@ -186,7 +188,7 @@ mod tests {
         let offer = SwapOffer::new(&context, terms, SwapShare::new(alice.party(), [], Vec::new())).unwrap();
         let read = |key: &Key| {
             let signature = Authorization::FoundingKey(key.signing_key().sign(&SignedOffer::message(&offer, None)));
-            SignedOffer::parse(&SignedOffer { offer: offer.clone(), signature }.text()).map(|signed| signed.offer)
+            SignedOffer::parse(&SignedOffer { offer: offer.clone(), signature }.to_text()).map(|signed| signed.offer)
         };
         assert_eq!(read(&alice).unwrap(), offer);
         assert_eq!(read(&bob).unwrap_err().code(), 441);

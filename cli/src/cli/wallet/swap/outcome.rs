@@ -15,7 +15,7 @@ use super::file::AcceptedOffer;
 
 /// Runs `wallet outcome`, which prints a swap's status. Returns a success exit code only if the swap has settled.
 pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
-    let AcceptedOffer { signed, acceptance } = AcceptedOffer::read(file)?;
+    let AcceptedOffer { signed_offer: signed, acceptance } = AcceptedOffer::read(file)?;
     let parties = signed.offer.terms().parties();
     if client.is_private().await? && !parties.iter().any(|party| client.can_read_for(party)) {
         bail!(

@@ -22,7 +22,8 @@ fn client(venue: &Venue) -> Client {
 /// Runs a CLI command with a TLS client certificate for `role`, or without a client certificate if `role` is `None`.
 pub(super) async fn run_as_role(venue: &Venue, role: Option<Role>, arguments: &[&str]) -> Result<String, String> {
     let flags = launcher::tls_flags(&venue.tls_files(role));
-    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--endpoint", venue.address("endpoints")]).collect();
+    let flags: Vec<&str> =
+        flags.iter().map(String::as_str).chain(["--endpoint", venue.announced_value("endpoints")]).collect();
     let output = run(&[arguments, &flags].concat()).await;
     if output.status.success() { Ok(stdout_text(&output)) } else { Err(stdout_text(&output) + &stderr_text(&output)) }
 }
@@ -115,7 +116,7 @@ async fn a_stream_closes_when_its_read_credential_expires_unless_the_client_rene
     let header = [format!("Seriatim-Pass: {credential}")];
     let response = https_request(
         &venue.tls_files(None),
-        venue.address("http_endpoints"),
+        venue.announced_value("http_endpoints"),
         "GET /v1/updates",
         &header,
         "",
@@ -135,7 +136,7 @@ async fn a_stream_closes_when_its_read_credential_expires_unless_the_client_rene
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_desk_reads_for_an_externally_signing_party_while_it_has_a_read_credential() {
     let venue = Venue::start(&["--private", "--provers", "0"]).await;
-    let (dave, token) = (Key::from_seed([4; 32]), venue.administrators_token());
+    let (dave, token) = (Key::from_seed([4; 32]), venue.admin_token());
     let issue_credential =
         async || json!({ "pass": venue.read_credential(&dave, Duration::from_secs(3_600)).await.to_string() });
     let refusal = |call: &str, body: &str| String::from_utf8(venue.call_desk(&token, call, body).body).unwrap();

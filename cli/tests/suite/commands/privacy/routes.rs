@@ -13,7 +13,7 @@ use test_cluster::clients::long_deadline_client;
 use tls::Role;
 
 use super::super::basics::run;
-use super::super::support::{asset, commit, issue, key};
+use super::super::support::{asset, build_signed_issuance, commit, key};
 use super::super::support_bundle::unpack_bundle;
 use super::grpc;
 use super::venue::{RawResponse, Venue, contains, https_request};
@@ -24,7 +24,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 struct RouteRow {
     server: &'static str,
     route: &'static str,
-    access: &'static str,
+    access_level: &'static str,
     example: &'static str,
     body: &'static str,
 }
@@ -49,9 +49,9 @@ enum ExpectedResponse {
 
 use ExpectedResponse::{Anything, Forbidden, NoPrivateData, Permitted, PrivateData, Refused, Served};
 
-const NODE_ACCESS: [&str; 6] = ["public", "own", "everything", "admin", "nodes", "provers"];
+const NODE_ACCESS_LEVELS: [&str; 6] = ["public", "own", "everything", "admin", "nodes", "provers"];
 /// The callers of a node: the TLS role, the party whose read credential is presented, and the expected response for
-/// each level in `NODE_ACCESS`.
+/// each level in `NODE_ACCESS_LEVELS`.
 const NODE_CALLERS: [(Option<Role>, Option<&str>, [ExpectedResponse; 6]); 11] = [
     (None, None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Client), None, [Served, Refused, Refused, Refused, Refused, Refused]),
@@ -67,9 +67,9 @@ const NODE_CALLERS: [(Option<Role>, Option<&str>, [ExpectedResponse; 6]); 11] = 
     (Some(Role::Node(9)), None, [Served, PrivateData, Permitted, Permitted, Anything, Refused]),
 ];
 
-const DESK_ACCESS: [&str; 4] = ["public", "own", "signed-in", "admin"];
-/// The callers of a desk: the kind of token, and the expected response for each level in `DESK_ACCESS`. Callers that
-/// may act for Alice do not submit forms, because that would change the test data.
+const DESK_ACCESS_LEVELS: [&str; 4] = ["public", "own", "signed-in", "admin"];
+/// The callers of a desk: the kind of token, and the expected response for each level in `DESK_ACCESS_LEVELS`. Callers
+/// that may act for Alice do not submit forms, because that would change the test data.
 const DESK_CALLERS: [(&str, [ExpectedResponse; 4]); 5] = [
     ("none", [Served, Refused, Refused, Refused]),
     ("confined to carol", [Served, NoPrivateData, NoPrivateData, Refused]),
@@ -78,12 +78,12 @@ const DESK_CALLERS: [(&str, [ExpectedResponse; 4]); 5] = [
     ("administrator", [Served, PrivateData, Anything, Permitted]),
 ];
 
-fn rows() -> Vec<RouteRow> {
+fn route_rows() -> Vec<RouteRow> {
     let lines = include_str!("routes.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let row = |line: &'static str| {
         let mut cells = line.split('|').map(str::trim);
         let [server, route, access, example, body] = std::array::from_fn(|_| cells.next().unwrap_or_default());
-        RouteRow { server, route, access, example, body }
+        RouteRow { server, route, access_level: access, example, body }
     };
     lines.map(row).collect()
 }
@@ -151,23 +151,23 @@ async fn check_node_and_prover_routes(venue: &Venue) -> Vec<String> {
         if let Some(party) = party {
             credentials.push(venue.read_credential(&venue.key(party), HOUR).await);
         }
-        let channel = venue.access(&files).channel(venue.address("endpoints"), HOUR, |it| it).await.unwrap();
+        let channel = venue.access(&files).channel(venue.announced_value("endpoints"), HOUR, |it| it).await.unwrap();
         let headers: Vec<String> =
             credentials.iter().map(|credential| format!("Seriatim-Pass: {credential}")).collect();
         let credentials: Vec<Bytes> = credentials.iter().map(|credential| canonical_bytes(credential).into()).collect();
-        for row in rows().into_iter().filter(|row| row.server != "desk") {
+        for row in route_rows().into_iter().filter(|row| row.server != "desk") {
             let (request, response) = if row.server == "grpc" {
                 let request = grpc::request(venue, row.route, row.example, credentials.clone());
                 (request.clone(), grpc::call(channel.clone(), row.route, request).await)
             } else {
                 let [call, body] = row.request(venue, "");
-                let address = venue.address(if row.server == "node" { "http_endpoints" } else { "provers" });
+                let address = venue.announced_value(if row.server == "node" { "http_endpoints" } else { "provers" });
                 (
                     format!("{call} {body}").into_bytes(),
                     https_request(&files, address, &call, &headers, &body, "data:"),
                 )
             };
-            let expected = expected[NODE_ACCESS.iter().position(|access| *access == row.access).unwrap()];
+            let expected = expected[NODE_ACCESS_LEVELS.iter().position(|access| *access == row.access_level).unwrap()];
             faults.extend(
                 response_mismatch(expected, &canaries, &request, &response)
                     .map(|fault| format!("{role:?} {party:?} {row:?}: {fault}")),
@@ -182,7 +182,7 @@ fn check_desk_routes(venue: &Venue) -> Vec<String> {
     for (number, (caller, expected)) in DESK_CALLERS.into_iter().enumerate() {
         let token = match caller.rsplit_once(' ') {
             None if caller == "none" => String::new(),
-            None => venue.administrators_token(),
+            None => venue.admin_token(),
             Some((kind, party)) => {
                 let (name, is_scoped) = (format!("token-{number}"), kind == "confined to");
                 let new =
@@ -190,8 +190,8 @@ fn check_desk_routes(venue: &Venue) -> Vec<String> {
                 venue.call_desk_as_admin("POST /v1/tokens", &new)["secret"].as_str().unwrap().to_owned()
             }
         };
-        for row in rows().into_iter().filter(|row| row.server == "desk") {
-            let expected = expected[DESK_ACCESS.iter().position(|access| *access == row.access).unwrap()];
+        for row in route_rows().into_iter().filter(|row| row.server == "desk") {
+            let expected = expected[DESK_ACCESS_LEVELS.iter().position(|access| *access == row.access_level).unwrap()];
             if expected == Anything {
                 continue;
             }
@@ -218,14 +218,14 @@ async fn on_a_private_ledger_every_route_shows_callers_only_their_own_data() {
     // above have enabled debug logging.
     let unfunded_payment = json!({ "action": "pay", "reference": "MARK-PAID-2", "party": "marked-bob", "counterparty": "marked-alice", "deliver": "74567804.00 USD" });
     assert_ne!(
-        venue.call_desk(&venue.administrators_token(), "POST /v1/settlements", &unfunded_payment.to_string()).status,
+        venue.call_desk(&venue.admin_token(), "POST /v1/settlements", &unfunded_payment.to_string()).status,
         200
     );
     let file = |name: &str| venue.directory.path().join(name).display().to_string();
     let (bundle, logs) = (file("bundle.tar.gz"), [file("node-1.log"), file("prover-1.log")]);
-    let mut command = vec!["support-bundle", "--out", &bundle, "--endpoint", venue.address("endpoints")];
-    command.extend(["--http", venue.address("provers"), "--log", &logs[0], "--log", &logs[1]]);
-    command.extend(venue.address("tls_flags").split(' '));
+    let mut command = vec!["support-bundle", "--out", &bundle, "--endpoint", venue.announced_value("endpoints")];
+    command.extend(["--http", venue.announced_value("provers"), "--log", &logs[0], "--log", &logs[1]]);
+    command.extend(venue.announced_value("tls_flags").split(' '));
     assert!(run(&command).await.status.success());
     for (name, text) in unpack_bundle(Path::new(&bundle)) {
         assert!(
@@ -239,7 +239,7 @@ async fn on_a_private_ledger_every_route_shows_callers_only_their_own_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_an_open_ledger_a_scoped_token_sees_only_its_parties() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
-    let screen = screen_of_shared_payment(&venue, "mixed", "bank").await;
+    let screen = shared_payment_html(&venue, "mixed", "bank").await;
     assert!(screen.contains("with other parties."));
     // The diagram shows only this payment's input and output amounts, not the totals of its transaction.
     let diagram = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
@@ -250,18 +250,18 @@ async fn on_an_open_ledger_a_scoped_token_sees_only_its_parties() {
     );
     let faults = check_desk_routes(&venue);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert!(screen_of_shared_payment(&venue, "alike", "marked-bob").await.contains("between the same parties."));
+    assert!(shared_payment_html(&venue, "alike", "marked-bob").await.contains("between the same parties."));
     assert_counterparties_are_separated(&venue);
 }
 
 /// Pays Bob and `other` in one transaction. Returns the web UI's HTML page for the payment to Bob.
 ///
 /// The test builds the transaction itself, because a desk's batches depend on timing.
-async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> String {
+async fn shared_payment_html(venue: &Venue, prefix: &str, other: &str) -> String {
     let client = long_deadline_client(&venue.access(&venue.tls_files(None))).connect().unwrap();
     // Use a payer whose key the desk does not have, so that the desk cannot spend these funds first.
     let (payer, bank) = (key(9), venue.key("bank"));
-    commit(&client, &issue(&client, &bank, payer.party(), 500).await).await;
+    commit(&client, &build_signed_issuance(&client, &bank, payer.party(), 500).await).await;
     let mut transaction = client.begin().await.unwrap();
     transaction.spend_all(&client.all_holdings(&payer.party()).await.unwrap());
     for (number, to) in ["marked-bob", other].into_iter().enumerate() {
@@ -272,7 +272,7 @@ async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> S
     let payment =
         venue.call_desk_as_admin(&format!("GET /v1/settlements/{prefix}-0?party={}", payer.party()), &json!(null));
     let call = format!("GET /settlements/{}", payment["position"].as_str().unwrap());
-    String::from_utf8(venue.call_desk(&venue.administrators_token(), &call, "").body).unwrap()
+    String::from_utf8(venue.call_desk(&venue.admin_token(), &call, "").body).unwrap()
 }
 
 /// Submits Alice's alternating payments to Bob and to the bank in one request, and asserts that the desk never pays
@@ -292,7 +292,7 @@ fn assert_counterparties_are_separated(venue: &Venue) {
 
 /// Extracts the HTTP method and path of every `.route(...)` call in `source`. Prepends `prefix` to every path except
 /// `/metrics`.
-fn routes_in(source: &str, prefix: &str) -> Vec<String> {
+fn extract_routes(source: &str, prefix: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]").next().unwrap();
     let calls = source.split(".route(").skip(1).filter_map(|call| call.trim_start().strip_prefix('"')?.split_once('"'));
     let mut found = Vec::new();
@@ -312,13 +312,13 @@ fn routes_in(source: &str, prefix: &str) -> Vec<String> {
     found
 }
 
-fn sources(directory: &Path) -> Vec<std::path::PathBuf> {
+fn list_files_recursively(directory: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] }).collect()
+    entries.flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] }).collect()
 }
 
 #[test]
-fn the_table_has_every_method_and_route() {
+fn the_route_table_lists_every_grpc_method_and_http_route() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut served = BTreeSet::new();
     let directories = [
@@ -329,9 +329,9 @@ fn the_table_has_every_method_and_route() {
         ("cli/src", &["prover"]),
     ];
     for (directory, servers) in directories {
-        for file in sources(&root.join(directory)) {
+        for file in list_files_recursively(&root.join(directory)) {
             let prefix = if file.ends_with("node/src/http.rs") { "/v1" } else { "" };
-            for route in routes_in(&std::fs::read_to_string(&file).unwrap_or_default(), prefix) {
+            for route in extract_routes(&std::fs::read_to_string(&file).unwrap_or_default(), prefix) {
                 served.extend(servers.iter().map(|server| (*server, route.clone())));
             }
         }
@@ -344,7 +344,7 @@ fn the_table_has_every_method_and_route() {
         let methods = methods.split("\n  rpc ").skip(1).map(|method| method.split_once('(').unwrap().0);
         served.extend(methods.map(|method| ("grpc", format!("seriatim.v1.{name}/{method}"))));
     }
-    let listed: BTreeSet<_> = rows().into_iter().map(|row| (row.server, row.route.to_owned())).collect();
+    let listed: BTreeSet<_> = route_rows().into_iter().map(|row| (row.server, row.route.to_owned())).collect();
     let differences: Vec<_> = served.symmetric_difference(&listed).collect();
     assert!(differences.is_empty(), "only in routes.txt, or only in a router: {differences:?}");
 }

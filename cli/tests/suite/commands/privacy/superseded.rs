@@ -8,7 +8,7 @@ use tls::Role;
 
 use super::members::run_as_role;
 use super::venue::Venue;
-use crate::runbooks::alarms::{attest_from, refuted_verdict, wait_for_prover};
+use crate::runbooks::alarms::{attest_from_replay, refuted_verdict, wait_for_prover};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_false_refutation_is_superseded_for_auditors_and_members_of_a_private_ledger() {
@@ -23,7 +23,7 @@ async fn a_false_refutation_is_superseded_for_auditors_and_members_of_a_private_
         (long_deadline_client(&access).connect().unwrap(), venue.settled_swap["batch"].as_u64().unwrap());
     let cluster = client.cluster().await.unwrap().identity.cluster;
     admin("add-prover", &old).await;
-    attest_from(
+    attest_from_replay(
         &client,
         Replay::genesis(cluster, 0, 1),
         venue.key_file("carol").to_str().unwrap(),
@@ -34,7 +34,7 @@ async fn a_false_refutation_is_superseded_for_auditors_and_members_of_a_private_
     admin("add-prover", &new).await;
     admin("remove-prover", &old).await;
     let mut options = AttesterOptions::new(cluster, new.signing_key().clone(), file("successor").into());
-    options.predecessor = Some(old.party());
+    options.previous_key = Some(old.party());
     let prover = Attester::start(options, AttesterDependencies::for_nodes(&access).unwrap()).unwrap();
     wait_for_prover(&client, &new.party().to_string()).await;
     prover.stop().await;

@@ -75,7 +75,7 @@ impl Venue {
         venue
     }
 
-    pub(super) fn address(&self, field: &str) -> &str {
+    pub(super) fn announced_value(&self, field: &str) -> &str {
         let printed = &self.dev.announcement[field];
         printed.get(0).unwrap_or(printed).as_str().unwrap()
     }
@@ -102,7 +102,7 @@ impl Venue {
 
     pub(super) fn access(&self, files: &TlsFiles) -> Access {
         Access {
-            addresses: vec![self.address("endpoints").to_owned()],
+            addresses: vec![self.announced_value("endpoints").to_owned()],
             tls: Some(TlsIdentity::calling(files.clone()).unwrap()),
         }
     }
@@ -112,16 +112,13 @@ impl Venue {
         client.prepare_pass(key.party(), validity).await.unwrap().sign(key.signing_key())
     }
 
-    pub(super) fn administrators_token(&self) -> String {
-        std::fs::read_to_string(self.address("desk_token_file")).unwrap().trim().to_owned()
+    pub(super) fn admin_token(&self) -> String {
+        std::fs::read_to_string(self.announced_value("desk_token_file")).unwrap().trim().to_owned()
     }
 
     pub(super) fn call_desk_as_admin(&self, call: &str, body: &Value) -> Value {
-        let response = self.call_desk(
-            &self.administrators_token(),
-            call,
-            &if body.is_null() { String::new() } else { body.to_string() },
-        );
+        let response =
+            self.call_desk(&self.admin_token(), call, &if body.is_null() { String::new() } else { body.to_string() });
         assert_eq!(response.status, 200, "{call} {body}: {}", String::from_utf8_lossy(&response.body));
         serde_json::from_slice(&response.body).unwrap()
     }
@@ -130,11 +127,11 @@ impl Venue {
     /// empty.
     pub(super) fn call_desk(&self, token: &str, call: &str, body: &str) -> RawResponse {
         let mut headers =
-            vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.address("desk"))];
+            vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.announced_value("desk"))];
         headers.extend((!token.is_empty()).then(|| format!("Authorization: Bearer {token}")));
         headers.extend(call.starts_with("POST /v1/files").then(|| "Content-Type: text/csv".to_owned()));
         headers.extend(body.starts_with('{').then(|| "Content-Type: application/json".to_owned()));
-        https_request(&self.tls_files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
+        https_request(&self.tls_files(None), self.announced_value("desk"), call, &headers, body, LAST_REFERENCE)
     }
 
     /// Returns the canaries: every value that Carol must not learn, in every encoding that a response could use.
@@ -173,7 +170,7 @@ pub(super) fn https_request(
     call: &str,
     headers: &[String],
     body: &str,
-    stop_marker: &str,
+    stop_text: &str,
 ) -> RawResponse {
     let mut request = Request::new(address, call).header("accept", "*/*").body(body);
     for (name, value) in headers.iter().map(|header| header.split_once(": ").unwrap()) {
@@ -189,7 +186,7 @@ pub(super) fn https_request(
             .get("content-type")
             .is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
         let is_last =
-            |line: &[u8]| line.starts_with(b"data:") && line.ends_with(b"\n") && contains(line, stop_marker.as_bytes());
+            |line: &[u8]| line.starts_with(b"data:") && line.ends_with(b"\n") && contains(line, stop_text.as_bytes());
         let mut body = Vec::new();
         while let Some(frame) = response.frame().await {
             body.extend_from_slice(&frame.unwrap().into_data().unwrap());

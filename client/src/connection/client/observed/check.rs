@@ -13,7 +13,7 @@ use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{HeadState, Observation, ObservedHeads};
+use super::{HeadObservation, HeadState, ObservedHeads};
 use crate::connection::api::LedgerApi;
 use crate::connection::client::Client;
 use crate::connection::client::reads::decode_consistency_proof;
@@ -27,24 +27,24 @@ const DISTRUST_DURATION: Duration = Duration::from_secs(600);
 struct ExpectedHistory {
     acknowledged_size: Sequence,
     confirmed_head: Option<SeenHead>,
-    rejected_head: Option<Observation>,
-    unchecked_head: Option<Observation>,
+    rejected_head: Option<HeadObservation>,
+    unchecked_head: Option<HeadObservation>,
     distrusted_source: Option<usize>,
 }
 
 /// How a node's log compares with the client's observations.
-enum Comparison {
+enum LogComparison {
     /// Every head and outcome that the client observed is either in the node's log or in its pruned history.
     Consistent,
     /// The log is missing a head or an outcome that only one node reported. `source` is that node, if it is known.
-    MissingReported { size: Sequence, source: Option<usize> },
+    MissingReportedHistory { size: Sequence, source: Option<usize> },
     /// The log is missing a head that the ledger had accepted in a committed transaction.
-    MissingConfirmed { size: Sequence },
+    MissingConfirmedHead { size: Sequence },
 }
 
-struct NodeLog {
-    latest: Observation,
-    comparison: Comparison,
+struct NodeLogCheck {
+    latest: HeadObservation,
+    comparison: LogComparison,
 }
 
 impl Client {
@@ -62,24 +62,24 @@ impl Client {
                 distrusted_source: state.distrusted_source(),
             }
         };
-        let NodeLog { latest, comparison } = self.await_credible_log(&expected, deadline).await?;
+        let NodeLogCheck { latest, comparison } = self.check_node_logs_with_retries(&expected, deadline).await?;
         let mut state = heads.lock();
         let message = match comparison {
-            Comparison::Consistent => {
-                state.accept(&expected, latest);
+            LogComparison::Consistent => {
+                state.record_successful_check(&expected, latest);
                 return Ok(());
             }
             // Leave the state unchanged, so that the next transaction repeats the check. A faulty node that wrongly
             // reports the head as missing then cannot block the client permanently.
-            Comparison::MissingConfirmed { size } => format!(
+            LogComparison::MissingConfirmedHead { size } => format!(
                 "the ledger no longer contains the head of size {size} that it accepted from this client, so it was restored \
                  from a backup or rolled back. Acknowledged transactions may have been lost: compare your records with the \
                  ledger, then restart the client"
             ),
-            Comparison::MissingReported { size, source } => {
-                state.restart_from(latest, source.filter(|source| *source != latest.source));
+            LogComparison::MissingReportedHistory { size, source } => {
+                state.reset_to_head(latest, source.filter(|source| *source != latest.source));
                 drop(state);
-                let position = self.endpoint();
+                let position = self.current_endpoint_position();
                 if source.is_none_or(|source| source == self.table_index(position)) {
                     self.fail_over_from(position);
                 }
@@ -95,16 +95,22 @@ impl Client {
         Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::DoubtfulAnswer, message))
     }
 
-    async fn await_credible_log(&self, expected: &ExpectedHistory, deadline: Instant) -> Result<NodeLog, Problem> {
+    async fn check_node_logs_with_retries(
+        &self,
+        expected: &ExpectedHistory,
+        deadline: Instant,
+    ) -> Result<NodeLogCheck, Problem> {
         let mut rounds = 0;
         while Instant::now() < deadline {
-            if let Some(log) = self.credible_log(expected, deadline.min(Instant::now() + self.silence_max())).await {
+            if let Some(log) =
+                self.check_node_logs(expected, deadline.min(Instant::now() + self.response_wait_max())).await
+            {
                 return Ok(log);
             }
             // No node responded, so make an ordinary read. The read waits for the cluster, and fails if the incarnation
             // has changed or the nodes are unreachable.
             self.head(Consistency::Linearizable).await?;
-            sleep(self.jittered_pause(rounds)).await;
+            sleep(self.jittered_backoff(rounds)).await;
             rounds += 1;
         }
         Err(Problem::new(
@@ -116,15 +122,15 @@ impl Client {
     /// Compares each node's log with the `expected` history, and returns the best result, so that a lagging or faulty
     /// node cannot cause an error while a healthy node responds. A node that supplied a rejected head is used only if
     /// no other node responds.
-    async fn credible_log(&self, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
-        let query = |position| timeout_at(end, self.query_node_log(position, expected, end));
+    async fn check_node_logs(&self, expected: &ExpectedHistory, deadline: Instant) -> Option<NodeLogCheck> {
+        let query = |position| timeout_at(deadline, self.query_node_log(position, expected, deadline));
         let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
         let suspects = [expected.rejected_head.map(|rejected_head| rejected_head.source), expected.distrusted_source];
-        let rank = |log: &NodeLog| {
+        let rank = |log: &NodeLogCheck| {
             let severity = match log.comparison {
-                Comparison::Consistent => 0,
-                Comparison::MissingReported { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
-                Comparison::MissingConfirmed { .. } => 3,
+                LogComparison::Consistent => 0,
+                LogComparison::MissingReportedHistory { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
+                LogComparison::MissingConfirmedHead { .. } => 3,
             };
             (suspects.contains(&Some(log.latest.source)), severity)
         };
@@ -139,41 +145,46 @@ impl Client {
         logs.into_iter().min_by_key(rank)
     }
 
-    async fn query_node_log(&self, position: usize, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
-        let node = self.verified_node(position, end).await.ok()?;
+    async fn query_node_log(
+        &self,
+        position: usize,
+        expected: &ExpectedHistory,
+        deadline: Instant,
+    ) -> Option<NodeLogCheck> {
+        let node = self.verified_node(position, deadline).await.ok()?;
         let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
         let signed: SignedHead =
-            convert::canonical("signed_head", &node.get_head(request).await.ok()?.signed_head).ok()?;
+            convert::decode_canonical("signed_head", &node.get_head(request).await.ok()?.signed_head).ok()?;
         let head = SeenHead { size: signed.head.size, log_root: signed.head.log_root };
-        let latest = Observation { head, source: self.table_index(position), observed_at: Instant::now() };
-        Some(NodeLog { latest, comparison: expected.compare(&*node, head).await? })
+        let latest = HeadObservation { head, source: self.table_index(position), observed_at: Instant::now() };
+        Some(NodeLogCheck { latest, comparison: expected.compare(&*node, head).await? })
     }
 }
 
 impl ExpectedHistory {
     /// Compares a node's log with the client's observations. Returns `None` if the node fails to respond.
-    async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<Comparison> {
+    async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<LogComparison> {
         if let Some(confirmed_head) = self.confirmed_head
             && is_head_missing(node, current, confirmed_head).await?
         {
-            return Some(Comparison::MissingConfirmed { size: confirmed_head.size });
+            return Some(LogComparison::MissingConfirmedHead { size: confirmed_head.size });
         }
-        for Observation { head, source, .. } in self.rejected_head.into_iter().chain(self.unchecked_head) {
+        for HeadObservation { head, source, .. } in self.rejected_head.into_iter().chain(self.unchecked_head) {
             if is_head_missing(node, current, head).await? {
-                return Some(Comparison::MissingReported { size: head.size, source: Some(source) });
+                return Some(LogComparison::MissingReportedHistory { size: head.size, source: Some(source) });
             }
         }
         if current.size < self.acknowledged_size {
-            return Some(Comparison::MissingReported { size: self.acknowledged_size, source: None });
+            return Some(LogComparison::MissingReportedHistory { size: self.acknowledged_size, source: None });
         }
-        Some(Comparison::Consistent)
+        Some(LogComparison::Consistent)
     }
 }
 
 impl HeadState {
     /// Records a successful head check: clears the heads that were checked, and updates the latest head. A head that
     /// the ledger rejected during the check still needs its own check.
-    fn accept(&mut self, checked: &ExpectedHistory, current: Observation) {
+    fn record_successful_check(&mut self, checked: &ExpectedHistory, current: HeadObservation) {
         if let Some(rejected_head) = checked.rejected_head {
             self.rejected_head = None;
             self.chosen_heads.retain(|chosen| chosen.head != rejected_head.head);
@@ -185,11 +196,12 @@ impl HeadState {
     }
 
     /// Resets the observed history to `current`, discarding all heads that a faulty node may have reported.
-    fn restart_from(&mut self, current: Observation, faulty: Option<usize>) {
+    fn reset_to_head(&mut self, current: HeadObservation, faulty: Option<usize>) {
         (self.latest, self.acknowledged_size) = (Some(current), current.head.size);
         (self.rejected_head, self.unchecked_head) = (None, None);
         self.chosen_heads.clear();
-        self.distrusted = faulty.map(|source| (source, Instant::now() + DISTRUST_DURATION)).or(self.distrusted);
+        self.distrusted_endpoint =
+            faulty.map(|source| (source, Instant::now() + DISTRUST_DURATION)).or(self.distrusted_endpoint);
     }
 }
 

@@ -11,10 +11,10 @@
 use ledger::{AssetType, Quantity};
 
 use super::super::attempt::{AttemptResult, may_succeed_later};
-use super::super::funds::{difference, quantity_of, sum};
+use super::super::funds::{quantity_of, saturating_difference, saturating_sum};
 use super::super::request::{PendingRequest, QueueKind};
 use super::super::reservation::ClaimMode;
-use super::super::selection::{Selection, Selector, split_evenly, total_of};
+use super::super::selection::{InputSelector, Selection, split_evenly, total_quantity};
 use super::queues::LOOKAHEAD_REQUESTS_MAX;
 use super::{Engine, QueueId};
 use crate::connection::holdings::skip_overflowing;
@@ -28,79 +28,90 @@ const MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
 
 impl Engine {
     pub(super) fn conceals_balance(&self) -> bool {
-        matches!(self.selector, Selector::Shards { .. }) && self.sender.client.conceals_balances()
+        matches!(self.selector, InputSelector::Shards { .. }) && self.sender.client.conceals_balances()
     }
 
     /// Returns whether a queue's first request must be paid from a position of the exact amount, with no change output.
     pub(super) fn pays_without_change(&self, id: QueueId) -> bool {
-        let reservation = self.queues.get(&id).and_then(|queue| queue.waiting.front()?.reservation_request());
+        let reservation = self.queues.get(&id).and_then(|queue| queue.waiting_requests.front()?.reservation_request());
         self.conceals_balance()
-            || (matches!(self.selector, Selector::Shards { .. })
-                && reservation.is_some_and(|(reservation, _)| reservation.claim != ClaimMode::Any))
+            || (matches!(self.selector, InputSelector::Shards { .. })
+                && reservation.is_some_and(|(reservation, _)| reservation.claim_mode != ClaimMode::Unrestricted))
     }
 
     /// Returns whether a queued request may be waiting for an exact-amount position of this asset. If so, the asset's
     /// small positions must not be merged.
     pub(super) fn awaits_split_outputs(&self, asset: &AssetType) -> bool {
         self.queues.keys().any(|id| {
-            self.pays_without_change(*id) && self.first_request_needs(*id).iter().any(|(needed, _)| needed == asset)
+            self.pays_without_change(*id)
+                && self.first_request_required_funds(*id).iter().any(|(needed, _)| needed == asset)
         })
     }
 
     /// Sends a split transaction that creates an exact-amount position for the queue's next batch of requests, and for
     /// as many later batches as the funds cover.
-    pub(super) fn launch_split(&mut self, id: QueueId, asset: AssetType, first: Quantity, items: usize) {
-        let Selector::Shards { target } = self.selector else { return };
-        if self.maintenance.contains_key(&asset) {
+    pub(super) fn launch_split(
+        &mut self,
+        id: QueueId,
+        asset: AssetType,
+        next_batch_amount: Quantity,
+        next_batch_size: usize,
+    ) {
+        let InputSelector::Shards { target_count: target } = self.selector else { return };
+        if self.maintenance_in_flight.contains_key(&asset) {
             return;
         }
         let funds = self.funds.lock();
-        let shard = funds.random_largest(&asset, self.sender.client.entropy()).filter(|it| quantity_of(it) >= first);
-        let Some(mut claim) =
-            shard.map(|it| vec![it]).or_else(|| funds.select_inputs(&asset, first, self.limits.inputs_max).ok())
+        let shard = funds
+            .random_large_position(&asset, self.sender.client.entropy())
+            .filter(|it| quantity_of(it) >= next_batch_amount);
+        let Some(mut claim) = shard
+            .map(|it| vec![it])
+            .or_else(|| funds.select_inputs(&asset, next_batch_amount, self.limits.inputs_max).ok())
         else {
             return;
         };
         let surplus = funds
-            .stock(&asset)
+            .asset_totals(&asset)
             .free_positions
             .saturating_sub(MERGE_THRESHOLD)
             .min(self.limits.inputs_max.saturating_sub(claim.len()));
-        let merged: Vec<_> = funds
-            .free(&asset)
+        let surplus_positions: Vec<_> = funds
+            .free_positions(&asset)
             .filter(|it| quantity_of(it).is_positive() && !claim.contains(it))
             .take(surplus)
             .copied()
             .collect();
-        claim = skip_overflowing(claim.into_iter().chain(merged)).collect();
+        claim = skip_overflowing(claim.into_iter().chain(surplus_positions)).collect();
 
-        let (mut rest, mut split_outputs) = (total_of(&claim), Vec::new());
-        for amount in std::iter::once(first).chain(self.predict_later_payments(id, asset, items)) {
+        let (mut rest, mut split_outputs) = (total_quantity(&claim), Vec::new());
+        for amount in std::iter::once(next_batch_amount).chain(self.predict_later_payments(id, asset, next_batch_size))
+        {
             if amount > rest {
                 break;
             }
-            rest = difference(rest, amount);
+            rest = saturating_difference(rest, amount);
             split_outputs.push((asset, amount));
         }
         // Split the change into several large positions, so that processes that share the key rarely select the same
         // position.
-        let others = funds.free(&asset).rev().filter(|it| !claim.contains(it)).take(target);
-        let large = others.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
+        let other_positions = funds.free_positions(&asset).rev().filter(|it| !claim.contains(it)).take(target);
+        let large = other_positions.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
         split_outputs.extend(split_evenly(asset, rest, (target - large).min(SPLIT_OUTPUTS_MAX)));
         drop(funds);
-        self.launch_maintenance(Selection { claim, split_outputs, ..Selection::default() }, None);
+        self.launch_maintenance(Selection { inputs: claim, split_outputs, ..Selection::default() }, None);
     }
 
     /// Handles a failed split transaction by scheduling a read of the holdings, after which the split is retried. If
     /// the error is permanent, fails the requests that are waiting for the split.
     pub(super) fn handle_split_failure(&mut self, asset: AssetType, result: &AttemptResult) {
-        self.refresh_soon();
+        self.schedule_early_refresh();
         if let AttemptResult::Failed(fault) = result
             && !may_succeed_later(fault)
         {
             for kind in [QueueKind::Main, QueueKind::Reservations] {
                 if self.pays_without_change((Some(asset), kind)) {
-                    (0..self.options.batch_max)
+                    (0..self.options.batch_size_max)
                         .for_each(|_| self.fail_first_request((Some(asset), kind), fault.clone()));
                 }
             }
@@ -109,31 +120,35 @@ impl Engine {
 
     /// Predicts the amounts that the queue's later transactions will pay, excluding its next transaction. A wrong
     /// prediction only costs an extra split transaction.
-    fn predict_later_payments(&self, id: QueueId, asset: AssetType, items: usize) -> Vec<Quantity> {
-        let waiting = self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting).take(LOOKAHEAD_REQUESTS_MAX);
+    fn predict_later_payments(&self, id: QueueId, asset: AssetType, next_batch_size: usize) -> Vec<Quantity> {
+        let waiting_requests =
+            self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting_requests).take(LOOKAHEAD_REQUESTS_MAX);
         let amount_of = |needs: &[(AssetType, Quantity)]| match needs {
             [(only, amount)] if *only == asset => Some(*amount),
             _ => None,
         };
         if id.1 == QueueKind::Reservations {
-            let reservations = waiting.skip(1).filter_map(PendingRequest::reservation_request).take(SPLIT_OUTPUTS_MAX);
+            let reservations =
+                waiting_requests.skip(1).filter_map(PendingRequest::reservation_request).take(SPLIT_OUTPUTS_MAX);
             return reservations
                 .filter_map(|(reservation, _)| {
-                    reservation.swaps.iter().filter_map(|needs| amount_of(needs)).reduce(sum)
+                    reservation.funds_per_swap.iter().filter_map(|needs| amount_of(needs)).reduce(saturating_sum)
                 })
                 .collect();
         }
         let mut batches = Vec::<(&PendingRequest, usize, Quantity)>::new();
-        for (item, amount) in waiting.skip(items).map_while(|item| Some((item, amount_of(&item.required_funds)?))) {
+        for (item, amount) in
+            waiting_requests.skip(next_batch_size).map_while(|item| Some((item, amount_of(&item.required_funds)?)))
+        {
             let by_inputs = (self.limits.inputs_max / 2).checked_div(item.request.allocations().count());
             let (batch_max, is_full) = (
-                self.batch_max(id).min(item.batch_max).min(by_inputs.unwrap_or(usize::MAX)),
+                self.batch_size_max(id).min(item.batch_size_max).min(by_inputs.unwrap_or(usize::MAX)),
                 batches.len() == SPLIT_OUTPUTS_MAX,
             );
             match batches.iter_mut().rfind(|(first, count, _)| {
                 *count < batch_max && first.request.terms().has_parties_of(item.request.terms())
             }) {
-                Some((_, count, total)) => (*count, *total) = (*count + 1, sum(*total, amount)),
+                Some((_, count, total)) => (*count, *total) = (*count + 1, saturating_sum(*total, amount)),
                 None if is_full => break,
                 None => batches.push((item, 1, amount)),
             }

@@ -11,52 +11,53 @@ use proto::Problem;
 use tokio::time::Instant;
 
 use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later};
-use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, sum};
+use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, saturating_sum};
 use super::super::request::{PendingRequest, QueueKind};
-use super::super::selection::{Selection, Selector};
+use super::super::selection::{InputSelector, Selection};
 use super::{Engine, HoldingsTask, MergePolicy, QueueId, RefreshMode, TransactionPurpose};
 use crate::connection::holdings::skip_overflowing;
 
 /// The maximum number of other processes that are assumed to share the party's key. For each of them, the strategy
 /// leaves as many positions unmerged as it does for itself.
-const OTHER_PROCESS_POOLS_MAX: usize = 8;
+const OTHER_PROCESSES_MAX: usize = 8;
 /// The number of surplus positions, left for other processes with the same key, that triggers a merge. It exceeds the
 /// number of exact-amount positions that a process creates to conceal its balance.
-const PARKED_SURPLUS_MAX: usize = 512;
+const SURPLUS_MERGE_THRESHOLD: usize = 512;
 
 impl Engine {
     /// Sends a merge or split transaction that carries no requests. `needed_by` is the queue whose first request is
     /// waiting for it, if any.
     pub(super) fn launch_maintenance(&mut self, selection: Selection, needed_by: Option<QueueId>) {
-        let Some(asset) = selection.claim.first().map(|output| output.contract.asset()) else { return };
+        let Some(asset) = selection.inputs.first().map(|output| output.contract.asset()) else { return };
         // Skip the transaction if it has nothing to merge or split, or if the asset's last maintenance failed. A retry
         // would fail again until the holdings are reread.
-        if (selection.claim.len() > 1 || !selection.split_outputs.is_empty())
-            && !self.maintenance_suspended.contains(&asset)
-            && let Entry::Vacant(entry) = self.maintenance.entry(asset)
+        if (selection.inputs.len() > 1 || !selection.split_outputs.is_empty())
+            && !self.maintenance_suspended_assets.contains(&asset)
+            && let Entry::Vacant(entry) = self.maintenance_in_flight.entry(asset)
         {
             entry.insert(needed_by);
-            self.launch(TransactionPurpose::Maintenance(asset), Vec::new(), selection);
+            self.launch_transaction(TransactionPurpose::Maintenance(asset), Vec::new(), selection);
         }
     }
 
     /// Handles the result of a merge or split transaction. If a request was waiting for it, restarts the request's
     /// timeout, schedules a retry, or fails the request with the cause.
     pub(super) fn finish_maintenance(&mut self, asset: AssetType, result: &AttemptResult) {
-        let needs_asset = |id: &QueueId| self.first_request_needs(*id).iter().any(|(needed, _)| *needed == asset);
-        let needed_by = self.maintenance.get(&asset).copied().flatten().filter(needs_asset);
-        self.maintenance.remove(&asset);
+        let needs_asset =
+            |id: &QueueId| self.first_request_required_funds(*id).iter().any(|(needed, _)| *needed == asset);
+        let needed_by = self.maintenance_in_flight.get(&asset).copied().flatten().filter(needs_asset);
+        self.maintenance_in_flight.remove(&asset);
         if matches!(result, AttemptResult::Committed { .. }) {
             if let Some(queue) = needed_by.and_then(|id| self.queues.get_mut(&id)) {
                 queue.last_progress_at = Some(Instant::now());
             }
             return;
         }
-        self.maintenance_suspended.insert(asset);
+        self.maintenance_suspended_assets.insert(asset);
         if self.awaits_split_outputs(&asset) {
             self.handle_split_failure(asset, result);
         } else if let Some(id) = needed_by {
-            self.refresh_soon();
+            self.schedule_early_refresh();
             if let AttemptResult::Failed(fault) = result
                 && !may_succeed_later(fault)
             {
@@ -65,8 +66,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn refresh_soon(&mut self) {
-        self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_pause(1));
+    pub(super) fn schedule_early_refresh(&mut self) {
+        self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_backoff(1));
     }
 
     /// Marks an asset's cached positions as possibly out of date, so that no request fails with insufficient funds
@@ -82,17 +83,17 @@ impl Engine {
     /// Merges and rebalances these assets if necessary. Uses only free positions, so requests do not wait for it.
     pub(super) fn run_maintenance(&mut self, assets: &BTreeSet<AssetType>) {
         for asset in assets {
-            self.mark_dirty(*asset);
+            self.mark_asset_queues_dirty(*asset);
             if !self.used_assets.contains_key(asset)
-                || self.maintenance.contains_key(asset)
-                || self.maintenance_suspended.contains(asset)
+                || self.maintenance_in_flight.contains_key(asset)
+                || self.maintenance_suspended_assets.contains(asset)
             {
                 continue;
             }
             let selection = {
                 let mut funds = self.funds.lock();
-                self.plan_maintenance(&funds, asset, &funds.stock(asset))
-                    .or_else(|| self.parked_surplus(&mut funds, asset))
+                self.plan_maintenance(&funds, asset, &funds.asset_totals(asset))
+                    .or_else(|| self.plan_surplus_merge(&mut funds, asset))
             };
             if let Some(selection) = selection {
                 self.launch_maintenance(selection, None);
@@ -102,13 +103,14 @@ impl Engine {
 
     /// Plans a merge of the smallest positions that were left for other processes with the same key, if there are too
     /// many. They accumulate because incoming payments are also left unused while another process spends the asset.
-    fn parked_surplus(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
+    fn plan_surplus_merge(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
         let surplus = funds
-            .parked(asset)
+            .parked_positions(asset)
             .len()
-            .saturating_sub(self.options.merging?.retain_largest.saturating_mul(OTHER_PROCESS_POOLS_MAX));
-        (surplus >= PARKED_SURPLUS_MAX).then(|| Selection {
-            claim: skip_overflowing(funds.unpark_smallest(asset, surplus.min(self.limits.inputs_max))).collect(),
+            .saturating_sub(self.options.merge_policy?.unmerged_count.saturating_mul(OTHER_PROCESSES_MAX));
+        (surplus >= SURPLUS_MERGE_THRESHOLD).then(|| Selection {
+            inputs: skip_overflowing(funds.unpark_smallest_positions(asset, surplus.min(self.limits.inputs_max)))
+                .collect(),
             ..Selection::default()
         })
     }
@@ -116,42 +118,46 @@ impl Engine {
     /// Whether a queue's first request needs more than half of the party's balance of the asset. Such a request
     /// triggers its own merges, which do not count towards its timeout.
     fn has_large_waiting_request(&self, asset: &AssetType, stock: &Stock) -> bool {
-        let mut needs = self.queues.keys().flat_map(|id| self.first_request_needs(*id));
-        !matches!(self.selector, Selector::Bookkeeping)
+        let mut needs = self.queues.keys().flat_map(|id| self.first_request_required_funds(*id));
+        !matches!(self.selector, InputSelector::Bookkeeping)
             && needs
                 .any(|(needed, required)| needed == asset && required.minor_units() > stock.total().minor_units() / 2)
     }
 
     pub(super) fn plan_maintenance(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
-        if let Some(MergePolicy { threshold, retain_largest }) = self.options.merging
+        if let Some(MergePolicy { threshold, unmerged_count: retain_largest }) = self.options.merge_policy
             && stock.free_positions >= threshold
             && !self.awaits_split_outputs(asset)
             && !self.has_large_waiting_request(asset, stock)
         {
             let count = stock.free_positions.saturating_sub(retain_largest).min(self.limits.inputs_max);
-            let claim = funds.smallest(asset, count);
+            let claim = funds.smallest_free_positions(asset, count);
             if claim.len() <= count / 2 {
                 // Skip the merge. Most positions are too large to add up without an overflow, so their number would
                 // stay above the threshold.
                 return None;
             }
-            let total = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
-            let grants = if total.is_negative() { vec![funds.grant(asset)?] } else { Vec::new() };
-            return Some(Selection { claim, grants, ..Selection::default() });
+            let total = claim.iter().map(quantity_of).fold(Quantity::ZERO, saturating_sum);
+            let grants = if total.is_negative() { vec![funds.grant_for(asset)?] } else { Vec::new() };
+            return Some(Selection { inputs: claim, grants, ..Selection::default() });
         }
         match &self.selector {
-            Selector::Sized(pool) => {
+            InputSelector::Sized(pool) => {
                 let remainder = self.queues.get(&(Some(*asset), QueueKind::Remainder));
-                let idle = remainder.is_none_or(|queue| queue.open_transactions == 0 && queue.waiting.is_empty());
-                if idle { pool.rebalance(funds, asset, self.limits.inputs_max) } else { None }
+                let idle =
+                    remainder.is_none_or(|queue| queue.in_flight_count == 0 && queue.waiting_requests.is_empty());
+                if idle { pool.plan_rebalance(funds, asset, self.limits.inputs_max) } else { None }
             }
-            Selector::AllPositions | Selector::IgnoreClaims | Selector::Shards { .. } | Selector::Bookkeeping => None,
+            InputSelector::AllPositions
+            | InputSelector::IgnoreClaims
+            | InputSelector::Shards { .. }
+            | InputSelector::Bookkeeping => None,
         }
     }
 
     pub(super) fn refresh_unless_idle(&mut self) {
-        let has_expired_funds = self.next_expiry.is_some_and(|at| at <= self.sender.client.now());
-        if self.options.refresh == RefreshMode::Always
+        let has_expired_funds = self.next_allocation_expiry.is_some_and(|at| at <= self.sender.client.now());
+        if self.options.refresh_mode == RefreshMode::Always
             || self.has_work()
             || self.refresh_error.is_some()
             || has_expired_funds
@@ -167,28 +173,29 @@ impl Engine {
             if let Contract::Allocation(locked) = output.contract
                 && locked.payer == self.sender.party()
             {
-                self.next_expiry = Some(self.next_expiry.map_or(locked.expires_at, |at| at.min(locked.expires_at)));
+                self.next_allocation_expiry =
+                    Some(self.next_allocation_expiry.map_or(locked.expires_at, |at| at.min(locked.expires_at)));
             }
         }
     }
 
     pub(super) fn begin_refresh(&mut self) {
-        if self.refresh.is_some() {
+        if self.refresh_task.is_some() {
             return;
         }
-        self.next_refresh_at = Instant::now() + self.options.refresh_every;
+        self.next_refresh_at = Instant::now() + self.options.refresh_interval;
         self.funds.lock().begin_refresh();
         let sender = Arc::clone(&self.sender);
         self.refresh_count += 1;
         // Clear the next expiry time, because it is recomputed from the allocations that this read returns.
-        (self.has_skipped_refresh, self.next_expiry) = (false, None);
+        (self.has_skipped_refresh, self.next_allocation_expiry) = (false, None);
         self.refresh_started_at = Instant::now();
-        self.refresh = Some(seams::tasks::spawn(async move { sender.read_unspent_outputs().await }));
+        self.refresh_task = Some(seams::tasks::spawn(async move { sender.read_unspent_outputs().await }));
     }
 
     pub(super) fn finish_refresh(&mut self, unspent: Result<Vec<LiveOutput>, Problem>) {
-        self.refresh = None;
-        self.resume_deferred();
+        self.refresh_task = None;
+        self.requeue_deferred_requests();
         match unspent {
             Ok(unspent) => {
                 self.holdings_as_of = self.refresh_started_at;
@@ -202,17 +209,20 @@ impl Engine {
                 if crate::connection::policy::is_retired_keys_error(&problem) {
                     // Dispatch all queues, so that the requests that need this read fail now. The signer's keys are
                     // retired, so a retry cannot succeed.
-                    self.mark_all_dirty();
+                    self.mark_all_queues_dirty();
                 }
                 self.refresh_error = Some(problem);
-                self.next_refresh_at = Instant::now() + self.sender.client.jittered_pause(3);
+                self.next_refresh_at = Instant::now() + self.sender.client.jittered_backoff(3);
             }
         }
     }
 
     pub(super) fn refund_expired(&mut self, expired: Vec<LiveOutput>) {
         self.refunds_in_flight.extend(expired.iter().map(|output| (output.id, output.contract.asset())));
-        self.spawn_attempt(TransactionPurpose::Refund, TransactionDraft { expired, ..TransactionDraft::default() });
+        self.spawn_attempt(
+            TransactionPurpose::Refund,
+            TransactionDraft { expired_allocations: expired, ..TransactionDraft::default() },
+        );
     }
 
     /// Applies the holdings that were read from the ledger, and refunds expired allocations.
@@ -220,22 +230,23 @@ impl Engine {
         self.funds.lock().end_refresh(unspent);
         self.unpark_idle_assets();
         self.update_next_expiry(unspent);
-        self.maintenance_suspended.clear();
-        let mut expired = self.sender.expired_allocations(unspent);
+        self.maintenance_suspended_assets.clear();
+        let mut expired_allocations = self.sender.expired_allocations(unspent);
         let party = self.sender.party();
-        expired.retain(|output| is_paid_by(output, &party) || self.used_assets.contains_key(&output.contract.asset()));
-        expired.retain(|output| !self.refunds_in_flight.contains_key(&output.id));
-        for refund in self.sender.group_refunds(expired) {
+        expired_allocations
+            .retain(|output| is_paid_by(output, &party) || self.used_assets.contains_key(&output.contract.asset()));
+        expired_allocations.retain(|output| !self.refunds_in_flight.contains_key(&output.id));
+        for refund in self.sender.group_refunds(expired_allocations) {
             self.refund_expired(refund);
         }
-        self.mark_all_dirty();
+        self.mark_all_queues_dirty();
         let assets = self.used_assets.keys().copied().collect();
         self.run_maintenance(&assets);
     }
 }
 
 /// Waits for the running read of the party's holdings, and returns its result. Never completes if no read is running.
-pub(super) async fn refresh_result(refresh: &mut Option<HoldingsTask>) -> Result<Vec<LiveOutput>, Problem> {
+pub(super) async fn wait_for_refresh(refresh: &mut Option<HoldingsTask>) -> Result<Vec<LiveOutput>, Problem> {
     match refresh {
         Some(refresh) => refresh
             .await

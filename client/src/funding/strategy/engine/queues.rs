@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::super::funds::Stock;
 use super::super::request::{PendingRequest, QueueKind, Unsettled};
 use super::super::selection::{
-    Demand, NotSelected, Selection, Selector, TransactionLimits, positions_to_merge, select_exact,
+    FundsDemand, InputSelector, Selection, SelectionFailure, TransactionLimits, positions_to_merge, select_exact,
 };
 use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, to_u64};
 use crate::transaction::faults::Shortage;
@@ -19,7 +19,7 @@ pub(super) const LOOKAHEAD_REQUESTS_MAX: usize = 4_096;
 
 impl Engine {
     /// Returns a request's queue, and marks the queue for dispatch.
-    pub(super) fn dirty_queue(&mut self, item: &PendingRequest) -> &mut RequestQueue {
+    pub(super) fn mark_queue_dirty(&mut self, item: &PendingRequest) -> &mut RequestQueue {
         let id = self.queue_id(item);
         self.dirty_queues.insert(id);
         self.queues.entry(id).or_default()
@@ -27,92 +27,101 @@ impl Engine {
 
     pub(super) fn queue_id(&self, item: &PendingRequest) -> QueueId {
         (
-            if self.options.queue_per_asset || item.queue == QueueKind::Reservations { item.asset() } else { None },
-            item.queue,
+            if self.options.has_queue_per_asset || item.queue_kind == QueueKind::Reservations {
+                item.first_required_asset()
+            } else {
+                None
+            },
+            item.queue_kind,
         )
     }
 
     /// Marks for dispatch every queue that may be waiting for `asset`, after positions of it were created, spent or
     /// released.
-    pub(super) fn mark_dirty(&mut self, asset: AssetType) {
-        let key = self.options.queue_per_asset.then_some(asset);
+    pub(super) fn mark_asset_queues_dirty(&mut self, asset: AssetType) {
+        let key = self.options.has_queue_per_asset.then_some(asset);
         let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Reservations)];
         self.dirty_queues.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
-        let first = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting.front());
-        let needs_it = |first: &PendingRequest| first.required_funds.iter().any(|(needed, _)| *needed == asset);
-        let (woken, others) = self.blocked_multi_asset.iter().partition(|id| first(id).is_none_or(needs_it));
-        self.blocked_multi_asset = others;
+        let first_request = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting_requests.front());
+        let needs_it =
+            |first_request: &PendingRequest| first_request.required_funds.iter().any(|(needed, _)| *needed == asset);
+        let (woken, others) =
+            self.blocked_multi_asset_queues.iter().partition(|id| first_request(id).is_none_or(needs_it));
+        self.blocked_multi_asset_queues = others;
         let mut woken: BTreeSet<QueueId> = woken;
         self.dirty_queues.append(&mut woken);
     }
 
-    pub(super) fn mark_all_dirty(&mut self) {
+    pub(super) fn mark_all_queues_dirty(&mut self) {
         self.dirty_queues.extend(self.queues.keys().copied());
     }
 
     /// Sends transactions for all requests that are ready and funded. Returns the time of the next queue timer or
     /// holdings refresh.
-    pub(super) fn dispatch(&mut self, accepting: bool) -> Instant {
+    pub(super) fn dispatch(&mut self, is_channel_open: bool) -> Instant {
         let now = Instant::now();
         if now >= self.next_refresh_at {
             // Schedule the next holdings refresh even if one is in progress, because a refresh may take longer than the
             // interval.
-            self.next_refresh_at = now + self.options.refresh_every;
+            self.next_refresh_at = now + self.options.refresh_interval;
             self.refresh_unless_idle();
         }
-        while let Some((_, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now) {
+        while let Some((_, id)) = self.timers.first().copied().filter(|(next_dispatch_at, _)| *next_dispatch_at <= now)
+        {
             self.timers.pop_first();
             if let Some(queue) = self.queues.get_mut(&id) {
-                queue.due = None;
+                queue.next_dispatch_at = None;
             }
             self.dirty_queues.insert(id);
         }
         while !self.dirty_queues.is_empty() {
             let mut ids: Vec<QueueId> = std::mem::take(&mut self.dirty_queues).into_iter().collect();
             // Dispatch the queue with the oldest request first, so that it has the first choice of positions.
-            ids.sort_by_cached_key(|id| self.arrival_order(*id));
+            ids.sort_by_cached_key(|id| self.arrival_sort_key(*id));
             for id in ids {
-                let due = self.dispatch_queue(id, now, accepting);
-                self.schedule(id, due);
+                let next_dispatch_at = self.dispatch_queue(id, now, is_channel_open);
+                self.schedule_dispatch(id, next_dispatch_at);
             }
         }
-        self.timers.first().map_or(self.next_refresh_at, |(due, _)| self.next_refresh_at.min(*due))
+        self.timers
+            .first()
+            .map_or(self.next_refresh_at, |(next_dispatch_at, _)| self.next_refresh_at.min(*next_dispatch_at))
     }
 
     /// Schedules the next dispatch of a queue at `due`. An empty queue needs no timer, and is removed once it has no
     /// transactions in flight.
-    pub(super) fn schedule(&mut self, id: QueueId, due: Instant) {
+    pub(super) fn schedule_dispatch(&mut self, id: QueueId, due: Instant) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        if let Some(before) = queue.due.take() {
+        if let Some(before) = queue.next_dispatch_at.take() {
             self.timers.remove(&(before, id));
         }
-        if !queue.waiting.is_empty() {
-            queue.due = Some(due);
+        if !queue.waiting_requests.is_empty() {
+            queue.next_dispatch_at = Some(due);
             self.timers.insert((due, id));
-        } else if queue.open_transactions == 0 {
+        } else if queue.in_flight_count == 0 {
             self.queues.remove(&id);
         }
     }
 
-    pub(super) fn dispatch_queue(&mut self, id: QueueId, now: Instant, accepting: bool) -> Instant {
+    pub(super) fn dispatch_queue(&mut self, id: QueueId, now: Instant, is_channel_open: bool) -> Instant {
         loop {
             let next_refresh = self.next_refresh_at;
             let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
-            let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.window.limit() };
+            let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.congestion_window.in_flight_limit() };
             // Block the queue that pays from the pool's one large position during a rebalancing transaction, which also
             // spends that position.
-            let rebalanced =
-                id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.maintenance.contains_key(&asset));
-            queue.is_blocked = queue.open_transactions >= open_max || rebalanced;
+            let is_rebalancing = id.1 == QueueKind::Remainder
+                && id.0.is_some_and(|asset| self.maintenance_in_flight.contains_key(&asset));
+            queue.is_blocked = queue.in_flight_count >= open_max || is_rebalancing;
             if queue.is_blocked {
                 return next_refresh;
             }
             let Some(queue) = self.queues.get(&id) else { return next_refresh };
-            let Some(first) = queue.waiting.front() else { return next_refresh };
+            let Some(first) = queue.waiting_requests.front() else { return next_refresh };
             let is_multi_asset = first.required_funds.len() > 1;
             if self.must_yield(id, first) {
                 if is_multi_asset {
-                    self.blocked_multi_asset.insert(id);
+                    self.blocked_multi_asset_queues.insert(id);
                 }
                 if let Some(queue) = self.queues.get_mut(&id) {
                     // Restart the request's timeout, because it is waiting for an older request rather than for funds.
@@ -124,12 +133,18 @@ impl Engine {
                 return next_refresh;
             }
             let lingers_until = first.arrived_at
-                + self.window.linger(self.options.linger, queue.open_transactions, queue.waiting.len(), now);
-            let full = queue.waiting.len() >= self.batch_max(id).min(first.batch_max) || first.retries > 0;
-            if !full && accepting && now < lingers_until {
+                + self.congestion_window.linger_time(
+                    self.options.linger,
+                    queue.in_flight_count,
+                    queue.waiting_requests.len(),
+                    now,
+                );
+            let full = queue.waiting_requests.len() >= self.batch_size_max(id).min(first.batch_size_max)
+                || first.retry_count > 0;
+            if !full && is_channel_open && now < lingers_until {
                 return lingers_until;
             }
-            if self.fail_expired(id) {
+            if self.fail_expired_requests(id) {
                 continue;
             }
             if id.1 != QueueKind::Reservations && self.sender.client.separates_counterparties() {
@@ -138,15 +153,16 @@ impl Engine {
             let selection = if id.1 == QueueKind::Reservations {
                 self.reserve_funds(id).map(|()| None)
             } else {
-                self.select(id).map(Some)
+                self.select_next_batch(id).map(Some)
             };
-            if selection == Err(NotSelected::Wait) && self.defer_first_request(id, now) {
+            if selection == Err(SelectionFailure::Wait) && self.defer_first_request(id, now) {
                 continue;
             }
             // Only a request that could starve needs priority. A single-asset request in the `p99` strategy's main
             // queue cannot starve, because no other queue uses the same positions.
-            let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
-            if selection == Err(NotSelected::Wait) && may_starve {
+            let may_starve =
+                is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, InputSelector::Sized(_));
+            if selection == Err(SelectionFailure::Wait) && may_starve {
                 self.take_asset_priority(id);
             } else {
                 self.release_asset_priority(id);
@@ -154,16 +170,18 @@ impl Engine {
             match selection {
                 Ok(Some(selection)) => self.launch_requests(id, selection),
                 Ok(None) => {}
-                Err(blocked @ (NotSelected::Wait | NotSelected::Merge(_) | NotSelected::Split { .. })) => {
+                Err(
+                    blocked @ (SelectionFailure::Wait | SelectionFailure::Merge(_) | SelectionFailure::Split { .. }),
+                ) => {
                     if is_multi_asset {
-                        self.blocked_multi_asset.insert(id);
+                        self.blocked_multi_asset_queues.insert(id);
                     }
-                    if let NotSelected::Split { asset, amount, items } = blocked {
+                    if let SelectionFailure::Split { asset, amount, request_count: items } = blocked {
                         self.launch_split(id, asset, amount, items);
-                    } else if let NotSelected::Merge(merge) = blocked {
+                    } else if let SelectionFailure::Merge(merge) = blocked {
                         self.launch_maintenance(merge, Some(id));
                     } else {
-                        self.first_request_needs(id)
+                        self.first_request_required_funds(id)
                             .iter()
                             .for_each(|(asset, _)| self.funds.lock().request_spare_replacement(asset));
                     }
@@ -174,15 +192,15 @@ impl Engine {
                         return due;
                     }
                 }
-                Err(NotSelected::MoveToRemainderQueue) => self.move_to_remainder(id),
-                Err(NotSelected::NoGrant) => {
+                Err(SelectionFailure::MoveToRemainderQueue) => self.move_first_request_to_remainder_queue(id),
+                Err(SelectionFailure::NoGrant) => {
                     let fault = Unsettled::Unsupported("pay without a grant for the asset");
-                    if let Some(due) = self.fail_first_after_refresh(id, now, fault) {
+                    if let Some(due) = self.fail_first_request_after_refresh(id, now, fault) {
                         return due;
                     }
                 }
-                Err(NotSelected::InsufficientFunds(shortage)) => {
-                    if let Some(due) = self.fail_first_after_refresh(id, now, Unsettled::Shortage(shortage)) {
+                Err(SelectionFailure::InsufficientFunds(shortage)) => {
+                    if let Some(due) = self.fail_first_request_after_refresh(id, now, Unsettled::Shortage(shortage)) {
                         return due;
                     }
                 }
@@ -191,37 +209,38 @@ impl Engine {
     }
 
     /// The funds that the first request of a queue needs.
-    pub(super) fn first_request_needs(&self, id: QueueId) -> &[(AssetType, Quantity)] {
-        self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.required_funds)
+    pub(super) fn first_request_required_funds(&self, id: QueueId) -> &[(AssetType, Quantity)] {
+        self.queues.get(&id).and_then(|queue| queue.waiting_requests.front()).map_or(&[], |first| &first.required_funds)
     }
 
     /// Returns a sort key that orders queues by the arrival of their first request, oldest first.
-    pub(super) fn arrival_order(&self, id: QueueId) -> Option<(Instant, QueueId)> {
-        self.queues.get(&id)?.waiting.front().map(|first| (first.arrived_at, id))
+    pub(super) fn arrival_sort_key(&self, id: QueueId) -> Option<(Instant, QueueId)> {
+        self.queues.get(&id)?.waiting_requests.front().map(|first| (first.arrived_at, id))
     }
 
     /// Whether an older request in another queue has priority for an asset that this request needs.
     pub(super) fn must_yield(&self, id: QueueId, item: &PendingRequest) -> bool {
-        let is_older =
-            |holder: QueueId| holder != id && self.arrival_order(holder).is_some_and(|age| age < (item.arrived_at, id));
+        let is_older = |holder: QueueId| {
+            holder != id && self.arrival_sort_key(holder).is_some_and(|age| age < (item.arrived_at, id))
+        };
         item.required_funds
             .iter()
-            .any(|(asset, _)| self.asset_priority.get(asset).is_some_and(|holder| is_older(*holder)))
+            .any(|(asset, _)| self.priority_queue_id_by_asset.get(asset).is_some_and(|holder| is_older(*holder)))
     }
 
     /// Gives a queue's first request priority for each asset of which it needs more than is free, so that newer
     /// requests cannot starve it. The queue retains any priority that it already has.
     pub(super) fn take_asset_priority(&mut self, id: QueueId) {
-        let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting.front()) else { return };
+        let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting_requests.front()) else { return };
         let short: Vec<AssetType> = {
             let funds = self.funds.lock();
-            let is_short = |(asset, required): &&(AssetType, Quantity)| funds.stock(asset).free < *required;
+            let is_short = |(asset, required): &&(AssetType, Quantity)| funds.asset_totals(asset).free < *required;
             first.required_funds.iter().filter(is_short).map(|(asset, _)| *asset).collect()
         };
         for asset in short {
             // Take over the priority for this asset, and dispatch the queue that had it. That queue's first request is
             // newer, because otherwise this request would have yielded.
-            if let Some(holder) = self.asset_priority.insert(asset, id).filter(|holder| *holder != id) {
+            if let Some(holder) = self.priority_queue_id_by_asset.insert(asset, id).filter(|holder| *holder != id) {
                 self.dirty_queues.insert(holder);
             }
         }
@@ -229,29 +248,34 @@ impl Engine {
 
     /// Releases a queue's priority access to all assets, so that requests in other queues no longer wait for it.
     pub(super) fn release_asset_priority(&mut self, id: QueueId) {
-        let reserved = self.asset_priority.iter().filter(|(_, holder)| **holder == id);
-        let reserved: Vec<AssetType> = reserved.map(|(asset, _)| *asset).collect();
-        for asset in reserved {
-            self.asset_priority.remove(&asset);
-            self.mark_dirty(asset);
+        let priority_assets = self.priority_queue_id_by_asset.iter().filter(|(_, holder)| **holder == id);
+        let priority_assets: Vec<AssetType> = priority_assets.map(|(asset, _)| *asset).collect();
+        for asset in priority_assets {
+            self.priority_queue_id_by_asset.remove(&asset);
+            self.mark_asset_queues_dirty(asset);
         }
     }
 
-    pub(super) fn batch_max(&self, id: QueueId) -> usize {
+    pub(super) fn batch_size_max(&self, id: QueueId) -> usize {
         match id.1 {
-            QueueKind::Main | QueueKind::Reservations => self.options.batch_max,
-            QueueKind::Remainder => self.options.batch_max.max(REMAINDER_BATCH_SIZE),
+            QueueKind::Main | QueueKind::Reservations => self.options.batch_size_max,
+            QueueKind::Remainder => self.options.batch_size_max.max(REMAINDER_BATCH_SIZE),
         }
     }
 
     /// Fails a queue's first request, which cannot be paid from the cached funds. First waits for a fresh read of the
     /// holdings and for any in-flight refunds, because either may provide the funds. While waiting, returns the time at
     /// which to check again.
-    pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
-        let arrived = self.queues.get(&id)?.waiting.front()?.arrived_at;
-        let needs = self.first_request_needs(id);
+    pub(super) fn fail_first_request_after_refresh(
+        &mut self,
+        id: QueueId,
+        now: Instant,
+        fault: Unsettled,
+    ) -> Option<Instant> {
+        let arrived_at = self.queues.get(&id)?.waiting_requests.front()?.arrived_at;
+        let needs = self.first_request_required_funds(id);
         let is_refreshed =
-            self.holdings_as_of >= arrived && !needs.iter().any(|(asset, _)| self.stale_assets.contains_key(asset));
+            self.holdings_as_of >= arrived_at && !needs.iter().any(|(asset, _)| self.stale_assets.contains_key(asset));
         let is_refunding =
             self.refunds_in_flight.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
         if is_refreshed && self.unpark_for_first_request(id) {
@@ -261,10 +285,11 @@ impl Engine {
             self.fail_first_request(id, fault);
             return None;
         }
-        let until = self.funds_deadline(id)?;
-        let is_error_recent = self.refresh.is_none() && self.refresh_started_at >= arrived;
+        let funds_deadline = self.funds_deadline(id)?;
+        let is_error_recent = self.refresh_task.is_none() && self.refresh_started_at >= arrived_at;
         if let Some(problem) = self.refresh_error.clone()
-            && (now >= until || (is_error_recent && crate::connection::policy::is_retired_keys_error(&problem)))
+            && (now >= funds_deadline
+                || (is_error_recent && crate::connection::policy::is_retired_keys_error(&problem)))
         {
             self.fail_first_request(id, Unsettled::Refused(problem));
             return None;
@@ -272,7 +297,7 @@ impl Engine {
         if !is_refreshed {
             self.begin_refresh();
         }
-        Some(if now < until { until.min(self.next_refresh_at) } else { self.next_refresh_at })
+        Some(if now < funds_deadline { funds_deadline.min(self.next_refresh_at) } else { self.next_refresh_at })
     }
 
     /// Returns when a queue's first request stops waiting for funds. Time spent behind earlier requests does not count.
@@ -282,21 +307,21 @@ impl Engine {
 
     pub(super) fn waiting_since(&self, id: QueueId) -> Option<Instant> {
         let queue = self.queues.get(&id)?;
-        queue.last_progress_at.max(Some(queue.waiting.front()?.arrived_at))
+        queue.last_progress_at.max(Some(queue.waiting_requests.front()?.arrived_at))
     }
 
     /// Reorders a queue so that requests with the same parties as its first request directly follow that request, in
     /// their original order. They overtake other requests only if the free funds cover all of them, so that no older
     /// request fails as a result.
     fn group_by_parties(&mut self, id: QueueId) {
-        let batch_max = self.batch_max(id);
-        let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
+        let batch_max = self.batch_size_max(id);
+        let Some(RequestQueue { waiting_requests: waiting, .. }) = self.queues.get_mut(&id) else { return };
         let Some(first) = waiting.front() else { return };
         let (funds, mut left) = (self.funds.lock(), BTreeMap::new());
         let mut is_paid = |(asset, required): &(AssetType, Quantity)| {
-            let left = left.entry(*asset).or_insert_with(|| funds.stock(asset).free);
+            let left = left.entry(*asset).or_insert_with(|| funds.asset_totals(asset).free);
             *left = left.checked_sub(*required).unwrap_or(Quantity::new(i128::MIN));
-            !left.is_negative() || matches!(self.selector, Selector::Bookkeeping)
+            !left.is_negative() || matches!(self.selector, InputSelector::Bookkeeping)
         };
         let paid =
             waiting.iter().take(LOOKAHEAD_REQUESTS_MAX).take_while(|item| item.required_funds.iter().all(&mut is_paid));
@@ -309,18 +334,18 @@ impl Engine {
         gathered.into_iter().chain(overtaken).rev().for_each(|(_, item)| waiting.push_front(item));
     }
 
-    pub(super) fn select(&self, id: QueueId) -> Result<Selection, NotSelected> {
-        let waiting = self.queues.get(&id).map(|queue| &queue.waiting);
+    pub(super) fn select_next_batch(&self, id: QueueId) -> Result<Selection, SelectionFailure> {
+        let waiting_requests = self.queues.get(&id).map(|queue| &queue.waiting_requests);
         let (mut items, separates) = (Vec::<&PendingRequest>::new(), self.sender.client.separates_counterparties());
         let mut inputs = 0;
-        let mut items_max = self.batch_max(id);
-        for item in waiting.into_iter().flatten() {
+        let mut items_max = self.batch_size_max(id);
+        for item in waiting_requests.into_iter().flatten() {
             if separates
                 && items.first().is_some_and(|first| !first.request.terms().has_parties_of(item.request.terms()))
             {
                 break;
             }
-            items_max = items_max.min(item.batch_max);
+            items_max = items_max.min(item.batch_size_max);
             inputs += item.request.allocations().count();
             // Limit allocations to half of the transaction's inputs, leaving the other half for the party's positions.
             let is_full = items.len() >= items_max || inputs > self.limits.inputs_max / 2 || self.must_yield(id, item);
@@ -330,9 +355,13 @@ impl Engine {
             items.push(item);
         }
         let allocations: usize = items.iter().map(|item| item.request.allocations().count()).sum();
-        let bounds = TransactionLimits { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
+        let bounds = TransactionLimits {
+            requests_max: items_max,
+            inputs_max: self.limits.inputs_max.saturating_sub(allocations),
+        };
         let funds = self.funds.lock();
-        let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.required_funds }).collect();
+        let demands: Vec<FundsDemand<'_>> =
+            items.iter().map(|item| FundsDemand { required_funds: &item.required_funds }).collect();
         if self.conceals_balance() {
             return select_exact(&funds, &demands, bounds);
         }
@@ -343,14 +372,15 @@ impl Engine {
         let may_merge = |item: &&PendingRequest| {
             // Do not merge if a leg is very large, because adding the received amount to the merged positions could
             // overflow.
-            item.retries == 0
+            item.retry_count == 0
                 && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
         };
-        if matches!(self.selector, Selector::AllPositions) && !separates && selected_items.clone().all(may_merge) {
+        if matches!(self.selector, InputSelector::AllPositions) && !separates && selected_items.clone().all(may_merge) {
             let party = self.sender.party();
-            let received = selected_items.flat_map(|item| item.request.assets_received_by(&party));
-            let received = received.filter(|asset| !self.asset_priority.contains_key(asset)).collect();
-            selection.claim.extend(positions_to_merge(&funds, &received, &selection, bounds));
+            let received_assets = selected_items.flat_map(|item| item.request.assets_received_by(&party));
+            let received_assets =
+                received_assets.filter(|asset| !self.priority_queue_id_by_asset.contains_key(asset)).collect();
+            selection.inputs.extend(positions_to_merge(&funds, &received_assets, &selection, bounds));
         }
         Ok(selection)
     }
@@ -358,14 +388,14 @@ impl Engine {
     pub(super) fn launch_requests(&mut self, id: QueueId, mut selection: Selection) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         let items: Vec<PendingRequest> =
-            queue.waiting.drain(..selection.request_count.min(queue.waiting.len())).collect();
-        queue.open_transactions += 1;
+            queue.waiting_requests.drain(..selection.request_count.min(queue.waiting_requests.len())).collect();
+        queue.in_flight_count += 1;
         queue.last_progress_at = Some(Instant::now());
         if id.1 == QueueKind::Remainder {
             self.sender.metrics.lock().on_remainder += to_u64(items.len());
         }
-        self.split_for_spare(&items, &mut selection);
-        self.launch(TransactionPurpose::Requests(id), items, selection);
+        self.split_change_for_spare_position(&items, &mut selection);
+        self.launch_transaction(TransactionPurpose::Requests(id), items, selection);
     }
 
     /// Lets a queue's first request wait for other transactions to release positions, or fails the request if its
@@ -374,27 +404,29 @@ impl Engine {
         if let Some(at) = self.unpark_time(id) {
             return (now < at || !self.unpark_for_first_request(id)).then_some(at);
         }
-        let until = self.funds_deadline(id)?;
-        let first = self.queues.get(&id)?.waiting.front()?;
-        if now < until {
-            return Some(until.min(self.next_refresh_at));
+        let funds_deadline = self.funds_deadline(id)?;
+        let first_request = self.queues.get(&id)?.waiting_requests.front()?;
+        if now < funds_deadline {
+            return Some(funds_deadline.min(self.next_refresh_at));
         }
-        let mut maintenance = first.required_funds.iter().filter_map(|(asset, _)| self.maintenance.get(asset));
+        let mut maintenance =
+            first_request.required_funds.iter().filter_map(|(asset, _)| self.maintenance_in_flight.get(asset));
         if maintenance.any(|needed_by| needed_by.is_some() || self.pays_without_change(id)) {
             // Do not time out, because the request is waiting for a merge or split to finish rather than for funds.
             return Some(self.next_refresh_at);
         }
         let shortage = {
             let funds = self.funds.lock();
-            let inputs_max = self.limits.inputs_max.saturating_sub(first.request.allocations().count());
+            let inputs_max = self.limits.inputs_max.saturating_sub(first_request.request.allocations().count());
             // If there is no other shortage, report the funds as locked: the total is sufficient, but other
             // transactions have reserved the positions that this queue may use.
-            let locked = || {
-                let stock = first.asset().map(|asset| funds.stock(&asset)).unwrap_or_default();
+            let locked_shortage = || {
+                let stock =
+                    first_request.first_required_asset().map(|asset| funds.asset_totals(&asset)).unwrap_or_default();
                 let Stock { free, claimed, allocated, .. } = stock;
-                Shortage::Locked { wanted: first.size(), free, claimed, allocated }
+                Shortage::Locked { wanted: first_request.first_required_quantity(), free, claimed, allocated }
             };
-            funds.shortage_of(&first.required_funds, inputs_max).unwrap_or_else(locked)
+            funds.worst_shortage(&first_request.required_funds, inputs_max).unwrap_or_else(locked_shortage)
         };
         self.fail_first_request(id, Unsettled::Shortage(shortage));
         None
@@ -402,41 +434,45 @@ impl Engine {
 
     /// Fails the requests in the next batch whose proposals have expired, and returns whether there were any. Otherwise
     /// the ledger would reject the whole transaction once for each expired proposal.
-    pub(super) fn fail_expired(&mut self, id: QueueId) -> bool {
-        let (time_lower_bound, batch_max) = (self.sender.client.time_lower_bound(), self.batch_max(id));
+    pub(super) fn fail_expired_requests(&mut self, id: QueueId) -> bool {
+        let (time_lower_bound, batch_max) = (self.sender.client.time_lower_bound(), self.batch_size_max(id));
         let Some(queue) = self.queues.get_mut(&id) else { return false };
-        let next = queue.waiting.iter().take(batch_max).enumerate();
-        let expired =
+        let next = queue.waiting_requests.iter().take(batch_max).enumerate();
+        let expiry_rejections =
             next.filter_map(|(position, item)| Some((position, item.request.expiry_rejection(time_lower_bound)?)));
-        let expired: Vec<(usize, Rejection)> = expired.collect();
-        if expired.is_empty() {
+        let expiry_rejections: Vec<(usize, Rejection)> = expiry_rejections.collect();
+        if expiry_rejections.is_empty() {
             return false;
         }
-        let remove = |(position, rejection)| Some((queue.waiting.remove(position)?, rejection));
-        let failed: Vec<(PendingRequest, Rejection)> = expired.into_iter().rev().filter_map(remove).collect();
+        let remove = |(position, rejection)| Some((queue.waiting_requests.remove(position)?, rejection));
+        let failed_requests: Vec<(PendingRequest, Rejection)> =
+            expiry_rejections.into_iter().rev().filter_map(remove).collect();
         self.release_asset_priority(id);
-        failed.into_iter().rev().for_each(|(item, rejection)| self.fail(item, Unsettled::Rejected(rejection)));
+        failed_requests
+            .into_iter()
+            .rev()
+            .for_each(|(item, rejection)| self.fail_request(item, Unsettled::Rejected(rejection)));
         true
     }
 
     pub(super) fn fail_first_request(&mut self, id: QueueId, fault: Unsettled) {
         self.release_asset_priority(id);
-        if let Some(item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) {
-            self.fail(item, fault);
+        if let Some(item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting_requests.pop_front()) {
+            self.fail_request(item, fault);
         }
     }
 
-    pub(super) fn fail(&self, item: PendingRequest, fault: Unsettled) {
+    pub(super) fn fail_request(&self, item: PendingRequest, fault: Unsettled) {
         // Do not count a failed funds reservation, because the task that requested it updates the metrics for its
         // swaps.
         self.sender.metrics.lock().failed += u64::from(item.reservation_request().is_none());
-        item.respond_failed(fault);
+        item.respond_with_failure(fault);
     }
 
-    pub(super) fn move_to_remainder(&mut self, id: QueueId) {
-        if let Some(mut item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) {
-            item.queue = QueueKind::Remainder;
-            self.dirty_queue(&item).waiting.push_back(item);
+    pub(super) fn move_first_request_to_remainder_queue(&mut self, id: QueueId) {
+        if let Some(mut item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting_requests.pop_front()) {
+            item.queue_kind = QueueKind::Remainder;
+            self.mark_queue_dirty(&item).waiting_requests.push_back(item);
         }
     }
 }

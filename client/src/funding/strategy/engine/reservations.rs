@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::super::attempt::TransactionDraft;
 use super::super::request::PendingRequest;
 use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
-use super::super::selection::{Demand, NotSelected, Selection, TransactionLimits, select_exact};
+use super::super::selection::{FundsDemand, Selection, SelectionFailure, TransactionLimits, select_exact};
 use super::{Engine, QueueId, TransactionPurpose};
 
 /// The maximum number of positions that one party may split off in a multi-asset swap transaction. The limit ensures
@@ -21,35 +21,42 @@ const SPLIT_OUTPUTS_MAX: usize = 128;
 
 impl Engine {
     /// Reserves funds for the first request in a reservation queue.
-    pub(super) fn reserve_funds(&mut self, id: QueueId) -> Result<(), NotSelected> {
-        let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
-        let Some((request, parties)) = first.and_then(PendingRequest::reservation_request) else { return Ok(()) };
-        let (Selection { claim, grants, split_outputs, .. }, covered) =
+    pub(super) fn reserve_funds(&mut self, id: QueueId) -> Result<(), SelectionFailure> {
+        let first_request = self.queues.get(&id).and_then(|queue| queue.waiting_requests.front());
+        let Some((request, parties)) = first_request.and_then(PendingRequest::reservation_request) else {
+            return Ok(());
+        };
+        let (Selection { inputs: claim, grants, split_outputs, .. }, covered) =
             self.select_reservation(id, request, parties)?;
-        let is_offer = request.claim != ClaimMode::Any;
+        let is_offer = request.claim_mode != ClaimMode::Unrestricted;
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         queue.last_progress_at = Some(Instant::now());
-        let Some(first) = queue.waiting.pop_front() else { return Ok(()) };
+        let Some(first_request) = queue.waiting_requests.pop_front() else { return Ok(()) };
         self.funds.lock().claim(&claim);
         if is_offer {
-            self.begin_offer(&claim);
+            self.record_swap_offer_opened(&claim);
         }
-        let mut draft =
-            TransactionDraft { is_offer, claim: claim.clone(), grants: grants.clone(), ..TransactionDraft::default() };
+        let mut draft = TransactionDraft {
+            is_swap_offer: is_offer,
+            claimed_positions: claim.clone(),
+            grants: grants.clone(),
+            ..TransactionDraft::default()
+        };
         let (end, ended) = oneshot::channel();
-        first.grant_reservation(FundsReservation {
-            funds: TransactionDraft { claim, grants, split_outputs, ..TransactionDraft::default() },
-            covered_swaps: covered,
+        first_request.grant_reservation(FundsReservation {
+            funds: TransactionDraft { claimed_positions: claim, grants, split_outputs, ..TransactionDraft::default() },
+            funded_swap_indices: covered,
             result_sender: end,
         });
         let open = async move {
-            let (result, applied_signal) = ended
-                .await
-                .map_or((FundsReservation::UNUSED, None), |(result, applied_signal)| (result, Some(applied_signal)));
-            draft.applied_signal = applied_signal;
+            let (result, applied_signal) =
+                ended.await.map_or((FundsReservation::UNSENT_RESULT, None), |(result, applied_signal)| {
+                    (result, Some(applied_signal))
+                });
+            draft.result_applied_signal = applied_signal;
             (TransactionPurpose::Reservation, draft, result, Duration::ZERO)
         };
-        self.in_flight.push(open.boxed());
+        self.in_flight_attempts.push(open.boxed());
         Ok(())
     }
 
@@ -58,51 +65,54 @@ impl Engine {
     fn select_reservation(
         &self,
         id: QueueId,
-        ReservationRequest { swaps, claim, .. }: &ReservationRequest,
+        ReservationRequest { funds_per_swap: swaps, claim_mode: claim, .. }: &ReservationRequest,
         parties: usize,
-    ) -> Result<(Selection, Vec<usize>), NotSelected> {
+    ) -> Result<(Selection, Vec<usize>), SelectionFailure> {
         let inputs_max = self.limits.inputs_max / parties.max(1);
         let funds = self.funds.lock();
         let (mut reservation, mut covered, mut used) = (Selection::default(), Vec::new(), BTreeSet::new());
         for indices in group_by_asset(swaps) {
             let is_first = covered.is_empty();
-            let demands: Vec<Demand<'_>> =
-                indices.iter().filter_map(|index| swaps.get(*index)).map(|needs| Demand { needs }).collect();
-            if demands.iter().all(|demand| demand.needs.is_empty()) {
+            let demands: Vec<FundsDemand<'_>> = indices
+                .iter()
+                .filter_map(|index| swaps.get(*index))
+                .map(|needs| FundsDemand { required_funds: needs })
+                .collect();
+            if demands.iter().all(|demand| demand.required_funds.is_empty()) {
                 covered.extend(indices);
                 continue;
             }
             let bounds = TransactionLimits {
-                items_max: demands.len(),
-                inputs_max: inputs_max.saturating_sub(reservation.claim.len()),
+                requests_max: demands.len(),
+                inputs_max: inputs_max.saturating_sub(reservation.inputs.len()),
             };
-            let selected = if self.pays_without_change(id) {
+            let selection_result = if self.pays_without_change(id) {
                 match select_exact(&funds, &demands, bounds) {
-                    Err(split @ NotSelected::Split { asset, amount, .. })
-                        if *claim == ClaimMode::Shard && demands[0].needs.len() == 1 =>
+                    Err(split @ SelectionFailure::Split { asset, amount, .. })
+                        if *claim == ClaimMode::WholePosition && demands[0].required_funds.len() == 1 =>
                     {
-                        self.shard_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
+                        self.select_position_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
                     }
-                    selected => selected,
+                    selection_result => selection_result,
                 }
             } else {
                 self.selector.select_for_reservation(&funds, &demands, bounds, self.sender.client.entropy())
             };
-            let selection = match selected {
+            let selection = match selection_result {
                 Ok(selection) => selection,
                 Err(reason) if is_first => return Err(reason),
                 Err(_later) => continue,
             };
             let assets: BTreeSet<AssetType> =
-                selection.claim.iter().chain(&selection.grants).map(|output| output.contract.asset()).collect();
-            let is_reserved = |asset| self.asset_priority.get(asset).is_some_and(|holder| *holder != id);
-            let fits = selection.claim.len() <= bounds.inputs_max
+                selection.inputs.iter().chain(&selection.grants).map(|output| output.contract.asset()).collect();
+            let is_reserved = |asset| self.priority_queue_id_by_asset.get(asset).is_some_and(|holder| *holder != id);
+            let fits = selection.inputs.len() <= bounds.inputs_max
                 && reservation.split_outputs.len() + selection.split_outputs.len() <= SPLIT_OUTPUTS_MAX
                 && reservation.grants.len() + selection.grants.len() <= self.limits.references_max / parties.max(1);
             if is_first || fits && used.is_disjoint(&assets) && !assets.iter().any(is_reserved) {
                 used.extend(assets);
                 covered.extend(indices.into_iter().take(selection.request_count));
-                reservation.claim.extend(selection.claim);
+                reservation.inputs.extend(selection.inputs);
                 reservation.grants.extend(selection.grants);
                 reservation.split_outputs.extend(selection.split_outputs);
             }

@@ -17,50 +17,51 @@ use ledger::{AssetType, Quantity};
 use seams::next_u64;
 use tokio::time::Instant;
 
-use super::super::funds::{difference, quantity_of};
+use super::super::funds::{quantity_of, saturating_difference};
 use super::super::request::PendingRequest;
-use super::super::selection::{Selection, Selector, split_evenly, total_of};
+use super::super::selection::{InputSelector, Selection, split_evenly, total_quantity};
 use super::{Engine, QueueId};
 
 /// How long an asset must be spent continuously before it is considered busy. The asset stops being busy after an
 /// equally long pause.
-const BUSY_AFTER: Duration = Duration::from_secs(1);
+const BUSY_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long the engine assumes that another process is using an asset, after that process spent one of the engine's
 /// inputs first. After the timeout, detecting the other process again costs another rejected transaction.
 const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request waits for reserved positions to be released before it takes positions that were left for other
 /// processes with the same key. The wait is limited, because a swap offer may reserve positions for much longer.
-const UNPARK_AFTER: Duration = Duration::from_secs(1);
+const UNPARK_DELAY: Duration = Duration::from_secs(1);
 /// The largest pool size at which the `shards` strategy leaves a spare position for other processes with the same key.
 /// A larger pool usually has idle positions anyway, and under full load a spare would reduce throughput.
-const SPARE_POOL_MAX: usize = 16;
+const POOL_SIZE_WITH_SPARE_MAX: usize = 16;
 /// When the strategy reclaims a position that it left for other processes with the same key, it picks at random among
 /// at most this number of the largest positions.
-const CANDIDATES_MAX: usize = 16;
+const RANDOM_CANDIDATES_MAX: usize = 16;
 
 /// Tracks when the engine last spent an asset, and whether another process competed for its positions.
 #[derive(Debug, Default)]
-pub(super) struct AssetUse {
+pub(super) struct AssetActivity {
     /// The start and end of the latest period in which transactions spent this asset continuously.
     spending_period: Option<(Instant, Instant)>,
-    lost_race_at: Option<Instant>,
+    last_conflict_at: Option<Instant>,
     /// Whether another process has ever spent a position of this asset that the strategy was also trying to spend.
-    pub(super) was_shared: bool,
+    pub(super) was_ever_contended: bool,
 }
 
-impl AssetUse {
+impl AssetActivity {
     fn is_busy(&self) -> bool {
-        self.spending_period.is_some_and(|(since, until)| until >= since + BUSY_AFTER && until.elapsed() < BUSY_AFTER)
+        self.spending_period
+            .is_some_and(|(since, until)| until >= since + BUSY_THRESHOLD && until.elapsed() < BUSY_THRESHOLD)
     }
 }
 
 impl Engine {
     /// Records that another process spent a position of this asset first. `unspent` lists the other inputs of the
     /// rejected transaction.
-    pub(super) fn record_lost_race(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
-        if !matches!(self.selector, Selector::Bookkeeping) {
-            let used = self.used_assets.entry(asset).or_default();
-            (used.lost_race_at, used.was_shared) = (Some(Instant::now()), true);
+    pub(super) fn record_spending_conflict(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
+        if !matches!(self.selector, InputSelector::Bookkeeping) {
+            let asset_activity = self.used_assets.entry(asset).or_default();
+            (asset_activity.last_conflict_at, asset_activity.was_ever_contended) = (Some(Instant::now()), true);
             self.funds.lock().mark_shared(&asset, unspent);
         }
     }
@@ -69,70 +70,78 @@ impl Engine {
     /// other processes with the same key.
     pub(super) fn record_spending(&mut self, asset: AssetType, latency: Duration) {
         let (used, now) = (self.used_assets.entry(asset).or_default(), Instant::now());
-        let continued = used.spending_period.filter(|(_, until)| now < *until + latency + BUSY_AFTER);
-        used.spending_period = Some((continued.map_or(now, |(since, _)| since), now));
-        if self.needs_spare(&asset) {
-            self.funds.lock().park_spare(&asset);
+        let ongoing_period = used.spending_period.filter(|(_, until)| now < *until + latency + BUSY_THRESHOLD);
+        used.spending_period = Some((ongoing_period.map_or(now, |(since, _)| since), now));
+        if self.needs_spare_position(&asset) {
+            self.funds.lock().set_aside_spare_position(&asset);
         }
     }
 
     /// Returns whether the engine should leave a spare position of this asset for other processes with the same key.
     /// The `p99` strategy needs no spare, because its one large position is rarely in use.
-    fn needs_spare(&self, asset: &AssetType) -> bool {
-        matches!(self.selector, Selector::AllPositions | Selector::Shards { target: ..=SPARE_POOL_MAX })
-            && self.used_assets.get(asset).is_some_and(AssetUse::is_busy)
-            && !self.funds.lock().has_spare(asset)
+    fn needs_spare_position(&self, asset: &AssetType) -> bool {
+        matches!(
+            self.selector,
+            InputSelector::AllPositions | InputSelector::Shards { target_count: ..=POOL_SIZE_WITH_SPARE_MAX }
+        ) && self.used_assets.get(asset).is_some_and(AssetActivity::is_busy)
+            && !self.funds.lock().has_spare_position(asset)
     }
 
     /// Splits a transaction's change in two if it would otherwise be the asset's only position, so that one half can be
     /// left for other processes with the same key.
-    pub(super) fn split_for_spare(&self, items: &[PendingRequest], selection: &mut Selection) {
-        let Some(asset) = items.first().and_then(PendingRequest::asset).filter(|asset| self.needs_spare(asset)) else {
+    pub(super) fn split_change_for_spare_position(&self, items: &[PendingRequest], selection: &mut Selection) {
+        let Some(asset) = items
+            .first()
+            .and_then(PendingRequest::first_required_asset)
+            .filter(|asset| self.needs_spare_position(asset))
+        else {
             return;
         };
         let claim: Vec<LiveOutput> =
-            selection.claim.iter().filter(|it| it.contract.asset() == asset).copied().collect();
-        if selection.split_outputs.is_empty() && claim.len() == self.funds.lock().stock(&asset).positions() {
+            selection.inputs.iter().filter(|it| it.contract.asset() == asset).copied().collect();
+        if selection.split_outputs.is_empty() && claim.len() == self.funds.lock().asset_totals(&asset).positions() {
             let paid = items.iter().flat_map(|item| &item.required_funds).filter(|(needed, _)| *needed == asset);
             selection.split_outputs =
-                split_evenly(asset, paid.map(|(_, paid)| *paid).fold(total_of(&claim), difference), 2);
+                split_evenly(asset, paid.map(|(_, paid)| *paid).fold(total_quantity(&claim), saturating_difference), 2);
         }
     }
 
     /// Returns the time at which a queue's first request may use parked positions (positions left for other processes
     /// with the same key), or `None` if no parked position would help.
     pub(super) fn unpark_time(&self, id: QueueId) -> Option<Instant> {
-        self.shortfall_with_parked_funds(id)?;
-        Some(self.waiting_since(id)? + UNPARK_AFTER.min(self.options.funds_timeout))
+        self.find_asset_to_unpark(id)?;
+        Some(self.waiting_since(id)? + UNPARK_DELAY.min(self.options.funds_timeout))
     }
 
-    fn shortfall_with_parked_funds(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
-        let (first, funds) = (self.queues.get(&id)?.waiting.front()?, self.funds.lock());
+    fn find_asset_to_unpark(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
+        let (first, funds) = (self.queues.get(&id)?.waiting_requests.front()?, self.funds.lock());
         let mut needs = first.required_funds.iter().copied();
-        needs.find(|(asset, required)| funds.parked(asset).len() > 0 && funds.stock(asset).free < *required)
+        needs.find(|(asset, required)| {
+            funds.parked_positions(asset).len() > 0 && funds.asset_totals(asset).free < *required
+        })
     }
 
     /// Takes back parked positions (positions left for other processes with the same key) for a queue's first request:
     /// one position if it covers the request, otherwise all of them. Returns whether any position was taken back.
     pub(super) fn unpark_for_first_request(&mut self, id: QueueId) -> bool {
-        let Some((asset, required)) = self.shortfall_with_parked_funds(id) else { return false };
+        let Some((asset, required)) = self.find_asset_to_unpark(id) else { return false };
         let mut funds = self.funds.lock();
         let sufficient: Vec<_> =
-            funds.parked(&asset).rev().take_while(|it| quantity_of(it) >= required).copied().collect();
+            funds.parked_positions(&asset).rev().take_while(|it| quantity_of(it) >= required).copied().collect();
         // Choose either the oldest position, which is the least likely to be in use, or a random position, so that
         // waiting processes do not all make the same choice.
         let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
-        let chosen = match random % 2 {
+        let chosen_position = match random % 2 {
             0 => sufficient.iter().min_by_key(|position| position.place.sequence),
-            _ => sufficient.get(random / 2 % sufficient.len().clamp(1, CANDIDATES_MAX)),
+            _ => sufficient.get(random / 2 % sufficient.len().clamp(1, RANDOM_CANDIDATES_MAX)),
         };
-        match chosen {
+        match chosen_position {
             Some(position) => funds.insert(position),
-            None => _ = funds.unpark_smallest(&asset, usize::MAX),
+            None => _ = funds.unpark_smallest_positions(&asset, usize::MAX),
         }
         drop(funds);
         self.used_assets.entry(asset).or_default().spending_period = None;
-        self.mark_dirty(asset);
+        self.mark_asset_queues_dirty(asset);
         true
     }
 
@@ -141,8 +150,8 @@ impl Engine {
     pub(super) fn unpark_idle_assets(&mut self) {
         let mut funds = self.funds.lock();
         for (asset, used) in &mut self.used_assets {
-            let was_shared = used.lost_race_at.take_if(|at| at.elapsed() >= SHARING_TIMEOUT).is_some();
-            if was_shared || (used.lost_race_at.is_none() && !used.is_busy()) {
+            let was_shared = used.last_conflict_at.take_if(|at| at.elapsed() >= SHARING_TIMEOUT).is_some();
+            if was_shared || (used.last_conflict_at.is_none() && !used.is_busy()) {
                 funds.mark_unshared(asset);
             }
         }

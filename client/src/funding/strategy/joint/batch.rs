@@ -15,14 +15,14 @@ use super::super::outbox::PendingDelivery;
 use super::super::request::{Settled, Unsettled};
 use super::super::reservation::FundsReservation;
 use super::super::swapper::outcome_to_result;
-use super::{JointFault, JointParties, JointSwap};
-use crate::connection::rebuild::Rebuilds;
+use super::{JointFault, JointSwap, JointSwapParties};
+use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::outcome::{Unresolved, spent_input};
 use crate::transaction::prepared::SignedTransaction;
 
 /// Swaps that share a transaction.
 pub(super) struct SwapBatch {
-    pub(super) parties: Arc<JointParties>,
+    pub(super) parties: Arc<JointSwapParties>,
     pub(super) swaps: Vec<JointSwap>,
 }
 
@@ -51,7 +51,7 @@ impl SwapBatch {
         let result = self.send(reservations).await;
         let latency = started.elapsed();
         let swaps_to_retry = match result {
-            Ok(SendResult::Unauthorised(token)) => self.retry_without_waiting(token),
+            Ok(SendResult::Unauthorised(token)) => self.retry_unauthorised_swaps(token),
             Ok(SendResult::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
                 Vec::new()
@@ -65,7 +65,7 @@ impl SwapBatch {
     /// Returns once every party's funds reservation has been closed.
     async fn send(&self, reservations: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
         let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
-        let mut rebuilds = Rebuilds::default();
+        let mut rebuilds = RebuildCounter::default();
         loop {
             let (signed, body) = match self.build_and_sign(&reservations).await {
                 Ok(built) => built,
@@ -98,9 +98,9 @@ impl SwapBatch {
     }
 
     async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
-        let unattributed = |reason| JointFault { party: None, reason };
+        let unattributed_fault = |reason| JointFault { party: None, reason };
         let transaction = self.parties.submitting_swapper.sender.client.begin().await;
-        let mut transaction = transaction.map_err(Unsettled::Refused).map_err(unattributed)?;
+        let mut transaction = transaction.map_err(Unsettled::Refused).map_err(unattributed_fault)?;
         for swap in &self.swaps {
             transaction.settle(&swap.terms, &[]);
             for (party, reference) in &swap.references {
@@ -108,7 +108,7 @@ impl SwapBatch {
             }
         }
         for (FundsReservation { funds, .. }, swapper) in reservations.iter().zip(&self.parties.swappers) {
-            transaction.spend_all(&funds.claim);
+            transaction.spend_all(&funds.claimed_positions);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
             }
@@ -116,12 +116,12 @@ impl SwapBatch {
                 transaction.transfer(swapper.party(), swapper.party(), *asset, *quantity);
             }
         }
-        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed(fault.into()))?;
+        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed_fault(fault.into()))?;
         for swapper in &self.parties.swappers {
             let signed = swapper.sender.sign(prepared).await;
             prepared = signed.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?;
         }
-        prepared.into_signed().map_err(|fault| unattributed(fault.into()))
+        prepared.into_signed().map_err(|fault| unattributed_fault(fault.into()))
     }
 
     pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
@@ -130,7 +130,7 @@ impl SwapBatch {
             swapper.sender.metrics.lock().settled += saturating::to_u64(self.swaps.len());
         }
         let delivery = delivery.map(Arc::new);
-        for JointSwap { retries, reply, permit, .. } in self.swaps {
+        for JointSwap { retry_count: retries, reply, permit, .. } in self.swaps {
             drop(permit);
             reply.respond(Ok(Settled { retries, ..settled.clone() }), delivery.clone());
         }
@@ -139,18 +139,18 @@ impl SwapBatch {
     /// Handles a transaction with unauthorised signatures by returning its swaps for an immediate retry, so that
     /// unaffected parties' swaps can settle. Terms settle at most once, so the retry is safe even if the original
     /// transaction is signed again.
-    fn retry_without_waiting(self, token: Unresolved) -> Vec<JointSwap> {
+    fn retry_unauthorised_swaps(self, token: Unresolved) -> Vec<JointSwap> {
         let Self { parties, mut swaps } = self;
         let sender = Arc::clone(&parties.submitting_swapper.sender);
         let task = seams::tasks::spawn(async move { outcome_to_result(sender.await_other_signer(&token, 1).await.0) });
         let result = task.map(|result| result.unwrap_or(Err(Unsettled::Stopped))).boxed().shared();
         for swap in &mut swaps {
             swap.abandoned_attempts.push(result.clone());
-            swap.retries += 1;
+            swap.retry_count += 1;
         }
         let reason = Unsettled::Rejected(Rejection::SignatureInvalid { signer: 0 });
-        let is_out_of_retries = |swap: &mut JointSwap| swap.retries > parties.pacing.retries_max;
-        swaps.extract_if(.., is_out_of_retries).for_each(|swap| parties.fail(swap, None, reason.clone()));
+        let is_out_of_retries = |swap: &mut JointSwap| swap.retry_count > parties.batching_limits.retries_max;
+        swaps.extract_if(.., is_out_of_retries).for_each(|swap| parties.fail_swap(swap, None, reason.clone()));
         swaps
     }
 
@@ -160,21 +160,23 @@ impl SwapBatch {
         let is_final = reason.is_node_failure() || matches!(reason, Unsettled::Unknown { .. });
         let parties = Arc::clone(&self.parties);
         if let Some((index, party)) = rejection.and_then(|rejection| self.swap_at_fault(rejection)) {
-            parties.fail(self.swaps.remove(index), party, reason);
+            parties.fail_swap(self.swaps.remove(index), party, reason);
         } else if rejection.and_then(spent_input).is_some() || may_succeed_later(&reason) {
-            let is_out_of_retries = |swap: &mut JointSwap| swap.retries >= parties.pacing.retries_max;
-            self.swaps.extract_if(.., is_out_of_retries).for_each(|swap| parties.fail(swap, party, reason.clone()));
-            self.swaps.iter_mut().for_each(|swap| swap.retries += 1);
-            if let Some(highest_retry_count) = self.swaps.iter().map(|swap| swap.retries).max() {
-                sleep(parties.submitting_swapper.sender.client.jittered_pause(highest_retry_count)).await;
+            let is_out_of_retries = |swap: &mut JointSwap| swap.retry_count >= parties.batching_limits.retries_max;
+            self.swaps
+                .extract_if(.., is_out_of_retries)
+                .for_each(|swap| parties.fail_swap(swap, party, reason.clone()));
+            self.swaps.iter_mut().for_each(|swap| swap.retry_count += 1);
+            if let Some(highest_retry_count) = self.swaps.iter().map(|swap| swap.retry_count).max() {
+                sleep(parties.submitting_swapper.sender.client.jittered_backoff(highest_retry_count)).await;
             }
         } else if self.swaps.len() > 1 && !is_final {
             // Halve the batch size on each retry, until the swap that causes the failure is isolated in its own
             // transaction.
             let half = self.swaps.len() / 2;
-            self.swaps.iter_mut().for_each(|swap| swap.batch_max = half);
+            self.swaps.iter_mut().for_each(|swap| swap.batch_size_max = half);
         } else {
-            self.swaps.drain(..).for_each(|swap| parties.fail(swap, party, reason.clone()));
+            self.swaps.drain(..).for_each(|swap| parties.fail_swap(swap, party, reason.clone()));
         }
         parties.submitting_swapper.sender.metrics.lock().retries += saturating::to_u64(self.swaps.len());
         self.swaps
@@ -205,7 +207,8 @@ pub(in crate::funding::strategy) fn party_at_fault(
     } else {
         spent_input(rejection)?
     };
-    let mut funds =
-        reservations.iter().flat_map(|reservation| reservation.funds.claim.iter().chain(&reservation.funds.grants));
+    let mut funds = reservations
+        .iter()
+        .flat_map(|reservation| reservation.funds.claimed_positions.iter().chain(&reservation.funds.grants));
     funds.find(|output| output.id == spent).map(|output| output.contract.holder())
 }

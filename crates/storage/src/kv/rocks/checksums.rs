@@ -13,7 +13,7 @@ use rocksdb_checksums::TableFile;
 use crate::{StorageFault, directory, uncached};
 
 /// The number of bytes read from a file at a time while its checksums are computed.
-const PIECE_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 /// The open file limit for a database that is only inspected, which prevents RocksDB from opening all of its SST files.
 const OPEN_FILES_MAX: i32 = 32;
 
@@ -32,10 +32,11 @@ impl FileDigest {
 
     /// Reads the next chunk of `file`, bypassing the page cache, and adds it to the digest. Returns the number of bytes
     /// read, which is 0 at the end of the file.
-    pub(super) fn read_next(&mut self, file: &Path) -> Result<u64, StorageFault> {
+    pub(super) fn hash_next_chunk(&mut self, file: &Path) -> Result<u64, StorageFault> {
         let before = self.length();
         self.update(
-            &uncached::read(file, before, PIECE_BYTES).map_err(|error| StorageFault::from_read_error(error, file))?,
+            &uncached::read(file, before, READ_CHUNK_BYTES)
+                .map_err(|error| StorageFault::from_read_error(error, file))?,
         );
         Ok(self.length() - before)
     }
@@ -64,14 +65,14 @@ pub(super) fn checksum_mismatch(file: &Path) -> StorageFault {
 }
 
 /// A checkpoint or a received snapshot, opened read-only. Nothing in its directory is changed.
-pub(super) struct InspectedDatabase {
+pub(super) struct ReadOnlyDatabase {
     database: DB,
     path: PathBuf,
     /// The SST files by name.
     pub(super) files: BTreeMap<String, TableFile>,
 }
 
-impl InspectedDatabase {
+impl ReadOnlyDatabase {
     /// Opens the database read-only, and checks that its MANIFEST is intact and lists exactly the SST files in the
     /// directory.
     pub(super) fn open(path: &Path) -> Result<Self, StorageFault> {
@@ -94,13 +95,13 @@ impl InspectedDatabase {
     /// Verifies the checksum of every block in every table.
     pub(super) fn verify_blocks(&self) -> Result<(), StorageFault> {
         rocksdb_checksums::verify_blocks(&self.database)
-            .map_err(|status| StorageFault::from_status(&status, "verifying the tables", &self.path))
+            .map_err(|status| StorageFault::from_rocks_status(&status, "verifying the tables", &self.path))
     }
 }
 
 /// Returns the SST files that the database currently uses, by name.
 pub(super) fn table_files(database: &DB, path: &Path) -> Result<BTreeMap<String, TableFile>, StorageFault> {
     let files = rocksdb_checksums::table_files(database)
-        .map_err(|status| StorageFault::from_status(&status, "listing the table files", path))?;
+        .map_err(|status| StorageFault::from_rocks_status(&status, "listing the table files", path))?;
     Ok(files.into_iter().map(|file| (file.name.clone(), file)).collect())
 }

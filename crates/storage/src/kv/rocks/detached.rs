@@ -5,12 +5,12 @@ use std::{fmt, fs, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Generation, KvOptions, RocksChanges, RocksInner, generation_path};
+use super::{KvOptions, LedgerDatabase, RocksChanges, RocksInner, database_path};
 use crate::{DetachedContent, DetachedTables, KvChanges, SnapshotSource, StorageFault, Table, WriteOptions, directory};
 
 /// The RocksDB options for temporary copies of the tables. They use little memory, because each row is read or written
 /// only once, in key order.
-const OPTIONS: KvOptions = KvOptions {
+const DETACHED_TABLE_OPTIONS: KvOptions = KvOptions {
     block_cache_bytes: 16 << 20,
     write_buffer_bytes: 64 << 20,
     write_buffers_total_bytes: 128 << 20,
@@ -18,39 +18,39 @@ const OPTIONS: KvOptions = KvOptions {
     write_bytes_per_second: 128 << 20,
 };
 
-pub(super) struct RocksDetached {
-    shared: Arc<RocksInner>,
-    generation: u64,
+pub(super) struct RocksDetachedTables {
+    store: Arc<RocksInner>,
+    database_number: u64,
     /// The open tables, or `None` once they have been installed in the store.
-    content: Option<Generation>,
+    database: Option<LedgerDatabase>,
 }
 
-impl RocksDetached {
+impl RocksDetachedTables {
     pub(super) fn open(shared: Arc<RocksInner>, content: DetachedContent<'_>) -> Result<Self, StorageFault> {
-        let generation = shared.new_generation();
-        let path = generation_path(shared.directory.path(), generation);
-        let opened = match content {
-            DetachedContent::Empty => Generation::open(path.clone(), true, OPTIONS),
-            DetachedContent::Current => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
+        let database_number = shared.allocate_database_number();
+        let path = database_path(shared.directory.path(), database_number);
+        let opened_database = match content {
+            DetachedContent::Empty => LedgerDatabase::open(path.clone(), true, DETACHED_TABLE_OPTIONS),
+            DetachedContent::Current => shared.database().copy_to(&path).and_then(|()| open_copy(&path)),
             DetachedContent::Checkpoint(source) => link_snapshot(source, &path).and_then(|()| open_copy(&path)),
         };
         // Remove the copy if it could not be opened. A failed removal is ignored, because the next start removes the
         // directory.
-        let opened = opened.inspect_err(|_| drop(directory::remove(&path)))?;
-        Ok(Self { shared, generation, content: Some(opened) })
+        let opened_database = opened_database.inspect_err(|_| drop(directory::remove(&path)))?;
+        Ok(Self { store: shared, database_number, database: Some(opened_database) })
     }
 
-    fn content(&self) -> &Generation {
-        self.content.as_ref().expect("it is there until this is installed")
+    fn database(&self) -> &LedgerDatabase {
+        self.database.as_ref().expect("it is there until this is installed")
     }
 }
 
 /// Opens a copy of the database with compaction disabled, because rewriting the shared files would double their disk
 /// usage.
-fn open_copy(path: &Path) -> Result<Generation, StorageFault> {
-    let copy = Generation::open(path.to_owned(), false, OPTIONS)?;
+fn open_copy(path: &Path) -> Result<LedgerDatabase, StorageFault> {
+    let copy = LedgerDatabase::open(path.to_owned(), false, DETACHED_TABLE_OPTIONS)?;
     for table in Table::ALL {
-        let set = copy.set_options_cf(copy.family(table), &[("disable_auto_compactions", "true")]);
+        let set = copy.set_options_cf(copy.column_family(table), &[("disable_auto_compactions", "true")]);
         set.map_err(copy.fault_mapper("opening a copy"))?;
     }
     Ok(copy)
@@ -69,7 +69,7 @@ fn link_snapshot(source: &dyn SnapshotSource, target: &Path) -> Result<(), Stora
     })
 }
 
-impl DetachedTables for RocksDetached {
+impl DetachedTables for RocksDetachedTables {
     fn scan(
         &self,
         table: Table,
@@ -77,40 +77,40 @@ impl DetachedTables for RocksDetached {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        self.content().scan(table, prefix, from, limit)
+        self.database().scan(table, prefix, from, limit)
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         let options = WriteOptions::default();
-        let mut changes = RocksChanges::new(self.content(), usize::MAX, &options);
+        let mut changes = RocksChanges::new(self.database(), usize::MAX, &options);
         emit(&mut changes);
         changes.finish()
     }
 
     fn prepare(&self) -> Result<(), StorageFault> {
-        self.content().sync()
+        self.database().sync()
     }
 
     fn install(mut self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        self.content = None;
-        self.shared.replace_content(self.generation)
+        self.database = None;
+        self.store.switch_database(self.database_number)
     }
 }
 
-impl Drop for RocksDetached {
+impl Drop for RocksDetachedTables {
     fn drop(&mut self) {
-        if let Some(content) = self.content.take() {
-            let path = content.path.clone();
-            drop(content);
+        if let Some(database) = self.database.take() {
+            let path = database.path.clone();
+            drop(database);
             // Remove the temporary tables. Errors are ignored, because the next start removes the directory.
             drop(directory::remove(&path));
         }
     }
 }
 
-impl fmt::Debug for RocksDetached {
+impl fmt::Debug for RocksDetachedTables {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "RocksDetached({})", self.generation)
+        write!(formatter, "RocksDetachedTables({})", self.database_number)
     }
 }

@@ -11,8 +11,8 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Opt
 use seams::priority::Priority;
 use seams::sync::RwLock;
 
-use super::{Generation, RocksKv, merges};
-use crate::pacing::{CompactionPace, PacedCompaction};
+use super::{LedgerDatabase, RocksKv, merges};
+use crate::pacing::{CompactionRateLimiter, CompactionThrottle};
 use crate::{RowExpiry, StorageFault, Table};
 
 /// The maximum number of expired files deleted from a table at a time, which limits how long the caller blocks.
@@ -23,26 +23,26 @@ const FILTER_NAME: &CStr = c"expired";
 /// The rules that RocksDB's compaction threads apply: which rows of each table have expired, and how fast compaction
 /// may run.
 #[derive(Clone, Default)]
-pub(crate) struct Expiries {
-    by_table: Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>,
-    pub(crate) pace: CompactionPace,
+pub(crate) struct CompactionRules {
+    expiry_by_table: Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>,
+    pub(crate) rate_limiter: CompactionRateLimiter,
 }
 
-impl Expiries {
+impl CompactionRules {
     /// Sets a table's row expiry, and returns the previous expiry.
-    pub(crate) fn set(&self, table: Table, expiry: RowExpiry) -> Option<Arc<RowExpiry>> {
-        self.by_table.write().insert(table, Arc::new(expiry))
+    pub(crate) fn set_expiry(&self, table: Table, expiry: RowExpiry) -> Option<Arc<RowExpiry>> {
+        self.expiry_by_table.write().insert(table, Arc::new(expiry))
     }
 
     /// Installs a compaction filter that drops the table's expired rows and paces its compactions.
     pub(crate) fn install_filter(&self, table: Table, options: &mut Options) {
-        options.set_compaction_filter_factory(ExpiryFilterFactory { table, expiries: self.clone() });
+        options.set_compaction_filter_factory(ExpiryFilterFactory { table, compaction_rules: self.clone() });
     }
 }
 
 struct ExpiryFilterFactory {
     table: Table,
-    expiries: Expiries,
+    compaction_rules: CompactionRules,
 }
 
 impl CompactionFilterFactory for ExpiryFilterFactory {
@@ -54,8 +54,11 @@ impl CompactionFilterFactory for ExpiryFilterFactory {
         if !context.is_manual_compaction {
             Priority::Background.apply_to_thread();
         }
-        let expiry = self.expiries.by_table.read().get(&self.table).cloned();
-        ExpiryFilter { expiry, paced: (!context.is_manual_compaction).then(|| self.expiries.pace.begin()) }
+        let expiry = self.compaction_rules.expiry_by_table.read().get(&self.table).cloned();
+        ExpiryFilter {
+            expiry,
+            throttle: (!context.is_manual_compaction).then(|| self.compaction_rules.rate_limiter.begin_compaction()),
+        }
     }
 
     fn name(&self) -> &CStr {
@@ -67,15 +70,15 @@ impl CompactionFilterFactory for ExpiryFilterFactory {
 /// started.
 struct ExpiryFilter {
     expiry: Option<Arc<RowExpiry>>,
-    paced: Option<PacedCompaction>,
+    throttle: Option<CompactionThrottle>,
 }
 
 impl CompactionFilter for ExpiryFilter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
-        if let Some(paced) = &mut self.paced {
-            paced.advance(key.len() + value.len());
+        if let Some(throttle) = &mut self.throttle {
+            throttle.throttle_row(key.len() + value.len());
         }
-        let has_expired = self.expiry.as_ref().is_some_and(|expiry| expiry.includes(key, value));
+        let has_expired = self.expiry.as_ref().is_some_and(|expiry| expiry.is_expired(key, value));
         if has_expired { CompactionDecision::Remove } else { CompactionDecision::Keep }
     }
 
@@ -84,16 +87,16 @@ impl CompactionFilter for ExpiryFilter {
     }
 }
 
-impl Generation {
+impl LedgerDatabase {
     pub(super) fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        if let RowExpiry::Before(first) = &expiry {
+        if let RowExpiry::BeforeKey(first) = &expiry {
             self.remove_files_before(table, first).map_err(self.fault_mapper("removing pruned history"))?;
         }
-        let before = self.expiries.set(table, expiry);
-        if before.is_none() && merges::is_history(table) {
-            let period = merges::rewrite_period_seconds().to_string();
+        let before = self.compaction_rules.set_expiry(table, expiry);
+        if before.is_none() && merges::is_history_table(table) {
+            let period = merges::periodic_compaction_seconds().to_string();
             let set = self.set_options_cf(
-                self.family(table),
+                self.column_family(table),
                 &[merges::EXPIRY_COMPACTION_OPTION, ("periodic_compaction_seconds", &period)],
             );
             set.map_err(self.fault_mapper("preparing to remove pruned history"))?;
@@ -109,16 +112,16 @@ impl Generation {
             files.filter_map(|file| file.end_key).filter(|end| end.as_slice() < first).collect();
         ends.sort_unstable();
         ends.truncate(DELETED_FILES_MAX);
-        ends.pop().map_or(Ok(()), |last| self.delete_file_in_range_cf(self.family(table), Vec::new(), last))
+        ends.pop().map_or(Ok(()), |last| self.delete_file_in_range_cf(self.column_family(table), Vec::new(), last))
     }
 }
 
 impl RocksKv {
     /// Compacts all files of a table now, which removes all of its expired rows.
     pub fn compact(&self, table: Table) {
-        let (content, mut options) = (self.shared.content(), CompactOptions::default());
+        let (database, mut options) = (self.inner.database(), CompactOptions::default());
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-        content.compact_range_cf_opt(content.family(table), None::<&[u8]>, None::<&[u8]>, &options);
+        database.compact_range_cf_opt(database.column_family(table), None::<&[u8]>, None::<&[u8]>, &options);
     }
 }
 
@@ -138,12 +141,17 @@ mod tests {
                 (0..2).for_each(|row| rows.put(Table::Batches, &[file, row], &[]))
             })?;
             kv.sync()?;
-            let content = kv.shared.content();
-            content.compact_range_cf_opt(content.family(Table::Batches), Some([file]), Some([file + 1]), &only_moved);
+            let database = kv.inner.database();
+            database.compact_range_cf_opt(
+                database.column_family(Table::Batches),
+                Some([file]),
+                Some([file + 1]),
+                &only_moved,
+            );
         }
         let first = || kv.scan(Table::Batches, &[], &[], 1).map(|rows| rows[0].0.to_vec());
         for expected in [[16, 0], [18, 0], [18, 0]] {
-            kv.expire(Table::Batches, RowExpiry::Before(vec![18, 1]))?;
+            kv.expire(Table::Batches, RowExpiry::BeforeKey(vec![18, 1]))?;
             assert_eq!(first()?, expected);
         }
         kv.compact(Table::Batches);

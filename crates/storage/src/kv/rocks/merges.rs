@@ -11,11 +11,11 @@ use std::ops::Range;
 
 use rocksdb::{DBCompactionStyle, Options};
 
-use super::Generation;
+use super::LedgerDatabase;
 use crate::Table;
 
 /// The number of sorted runs at which compaction begins in the tables of unspent outputs.
-const UNSPENT_RUNS_MAX: i32 = 8;
+const UNSPENT_TABLE_SORTED_RUNS_MAX: i32 = 8;
 /// The base level size and target file size of the `Meta`, `Tiles` and `Attestations` tables. Each flush overlaps
 /// several key ranges of these tables, so RocksDB's default level size would cause 256 MiB to be rewritten after every
 /// fourth flush.
@@ -24,29 +24,33 @@ const FIRST_LEVEL_BYTES: u64 = 8 << 20;
 /// randomness prevents all replicas from compacting at the same time.
 const MERGE_WIDTH_RANGE: Range<u8> = 12..17;
 /// The number of sorted runs in a history table beyond which the newest runs are merged regardless of their sizes.
-const HISTORY_RUNS_MAX: i32 = 36;
+const HISTORY_TABLE_SORTED_RUNS_MAX: i32 = 36;
 /// The number of sorted runs at which RocksDB slows down writes. It exceeds the number of runs that accumulate during
 /// the largest compaction.
-const WRITE_SLOWDOWN_RUNS: i32 = 100;
-const _: () =
-    assert!(2 * HISTORY_RUNS_MAX < WRITE_SLOWDOWN_RUNS, "compaction begins long before flushes are slowed down");
+const WRITE_SLOWDOWN_SORTED_RUNS: i32 = 100;
+const _: () = assert!(
+    2 * HISTORY_TABLE_SORTED_RUNS_MAX < WRITE_SLOWDOWN_SORTED_RUNS,
+    "compaction begins long before flushes are slowed down"
+);
 /// The compaction option for a table whose rows expire: all runs are merged when the newer runs are twice as large as
 /// the oldest. Only such a full compaction frees the oldest run's disk space.
 pub(super) const EXPIRY_COMPACTION_OPTION: (&str, &str) =
     ("compaction_options_universal", "{max_size_amplification_percent=200}");
 
 /// Returns whether the table is a history table: its rows are immutable, and are not inserted in key order.
-pub(super) fn is_history(table: Table) -> bool {
+pub(super) fn is_history_table(table: Table) -> bool {
     matches!(table, Table::Transactions | Table::Spent)
 }
 
-impl Generation {
+impl LedgerDatabase {
     /// Returns the compaction backlog: the number of excess level-0 files in the table that is furthest behind.
-    pub(super) fn surplus_runs(&self) -> u64 {
+    pub(super) fn compaction_backlog(&self) -> u64 {
         let surplus = |table| {
-            let files =
-                self.property_int_value_cf(self.family(table), rocksdb::properties::num_files_at_level(0)).ok()??;
-            let usual = if is_history(table) { HISTORY_RUNS_MAX } else { UNSPENT_RUNS_MAX };
+            let files = self
+                .property_int_value_cf(self.column_family(table), rocksdb::properties::num_files_at_level(0))
+                .ok()??;
+            let usual =
+                if is_history_table(table) { HISTORY_TABLE_SORTED_RUNS_MAX } else { UNSPENT_TABLE_SORTED_RUNS_MAX };
             files.checked_sub(usual.unsigned_abs().into())
         };
         Table::ALL.into_iter().filter_map(surplus).max().unwrap_or_default()
@@ -54,11 +58,11 @@ impl Generation {
 }
 
 /// Returns a table's base column family options, which configure its compaction.
-pub(super) fn options(table: Table) -> Options {
-    let mut family = if is_history(table) { history_options() } else { Options::default() };
-    if matches!(table, Table::Live | Table::Owners) {
+pub(super) fn compaction_options(table: Table) -> Options {
+    let mut family = if is_history_table(table) { history_options() } else { Options::default() };
+    if matches!(table, Table::Unspent | Table::Owners) {
         family.set_compaction_style(DBCompactionStyle::Universal);
-        family.set_level_zero_file_num_compaction_trigger(UNSPENT_RUNS_MAX);
+        family.set_level_zero_file_num_compaction_trigger(UNSPENT_TABLE_SORTED_RUNS_MAX);
     }
     if matches!(table, Table::Meta | Table::Tiles | Table::Attestations) {
         family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
@@ -66,8 +70,8 @@ pub(super) fn options(table: Table) -> Options {
     }
     // Slow down writes only if there are too many sorted runs, and not because of pending compaction bytes, which grow
     // with the ledger. All tables are flushed together, so a write stall in any table would stall the log.
-    family.set_level_zero_slowdown_writes_trigger(WRITE_SLOWDOWN_RUNS);
-    family.set_level_zero_stop_writes_trigger(2 * WRITE_SLOWDOWN_RUNS);
+    family.set_level_zero_slowdown_writes_trigger(WRITE_SLOWDOWN_SORTED_RUNS);
+    family.set_level_zero_stop_writes_trigger(2 * WRITE_SLOWDOWN_SORTED_RUNS);
     family.set_soft_pending_compaction_bytes_limit(0);
     family.set_hard_pending_compaction_bytes_limit(0);
     family.set_level_compaction_dynamic_level_bytes(true);
@@ -80,9 +84,9 @@ pub(super) fn options(table: Table) -> Options {
 
 /// Returns a random interval of 30 to 40 days for periodic compaction, which drops expired rows even if the ledger
 /// hardly grows.
-pub(super) fn rewrite_period_seconds() -> u64 {
-    const DAY: u64 = 86_400;
-    30 * DAY + RandomState::new().hash_one(0) % (10 * DAY)
+pub(super) fn periodic_compaction_seconds() -> u64 {
+    const SECONDS_PER_DAY: u64 = 86_400;
+    30 * SECONDS_PER_DAY + RandomState::new().hash_one(0) % (10 * SECONDS_PER_DAY)
 }
 
 fn history_options() -> Options {
@@ -91,7 +95,7 @@ fn history_options() -> Options {
     // Pass these options as a string, because the Rust bindings have no setter for `max_read_amp`, the limit on sorted
     // runs.
     let text = format!(
-        "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_RUNS_MAX};\
+        "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_TABLE_SORTED_RUNS_MAX};\
          max_size_amplification_percent={}}}",
         i32::MAX
     );
@@ -112,7 +116,7 @@ mod tests {
     use super::*;
     use crate::{KvOptions, KvStore, RocksKv, RowExpiry, WriteOptions};
 
-    const ROWS: u32 = 32;
+    const ROWS_PER_FLUSH: u32 = 32;
 
     /// Flushes `flushes` times, and returns the average number of times that compaction rewrote a row and the final
     /// number of files.
@@ -123,23 +127,23 @@ mod tests {
         let (mut merged, mut files) = (BTreeMap::new(), Vec::new());
         for flush in 0..flushes {
             // Use large, incompressible rows, so that a compaction's output is as large as its input files.
-            let mut random = vec![[0; 4_096]; usize::try_from(ROWS).unwrap()];
+            let mut random = vec![[0; 4_096]; usize::try_from(ROWS_PER_FLUSH).unwrap()];
             blake3::Hasher::new().update(&flush.to_be_bytes()).finalize_xof().fill(random.as_flattened_mut());
             let write =
                 |rows: &mut dyn crate::KvChanges| random.iter().for_each(|row| rows.put(table, &row[..32], row));
             kv.write(WriteOptions::default(), &write).unwrap();
             kv.sync().unwrap();
-            kv.shared.content().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-            files = kv.shared.content().live_files().unwrap();
+            kv.inner.database().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            files = kv.inner.database().live_files().unwrap();
             let rows = files.iter().map(|file| (file.name.clone(), u32::try_from(file.num_entries).unwrap()));
-            merged.extend(rows.filter(|(_, rows)| *rows > ROWS));
+            merged.extend(rows.filter(|(_, rows)| *rows > ROWS_PER_FLUSH));
         }
-        (f64::from(merged.values().sum::<u32>()) / f64::from(flushes * ROWS), files.len())
+        (f64::from(merged.values().sum::<u32>()) / f64::from(flushes * ROWS_PER_FLUSH), files.len())
     }
 
     #[test]
     fn history_rows_are_rewritten_at_most_once_in_a_hundred_flushes() {
-        let (unspent, _) = measure_rewrites(Table::Live, 100, None);
+        let (unspent, _) = measure_rewrites(Table::Unspent, 100, None);
         for table in [Table::Transactions, Table::Spent] {
             let (history, files) = measure_rewrites(table, 100, None);
             assert!(history <= 1.0 && unspent > 1.5 && files < 25, "{history} against {unspent}, in {files} files");
@@ -157,9 +161,9 @@ mod tests {
                 };
                 kv.write(WriteOptions::default(), &write).unwrap();
                 kv.sync().unwrap();
-                kv.shared.content().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+                kv.inner.database().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
             }
-            let files = kv.shared.content().live_files().unwrap().into_iter();
+            let files = kv.inner.database().live_files().unwrap().into_iter();
             files
                 .filter(|file| file.num_entries > 2)
                 .map(|file| (file.name, file.num_entries))
@@ -176,7 +180,7 @@ mod tests {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let periods = || {
-            let database = kv.shared.content().path.clone();
+            let database = kv.inner.database().path.clone();
             let names = crate::directory::list_names(&database).unwrap();
             let newest = names.iter().filter(|name| name.starts_with("OPTIONS-")).max().unwrap();
             let options = std::fs::read_to_string(database.join(newest)).unwrap();
@@ -187,13 +191,13 @@ mod tests {
             ages.map(|(_, seconds)| seconds.parse::<u64>().unwrap() / 86_400).collect::<Vec<_>>()
         };
         assert_eq!(periods(), [0; 2 * Table::ALL.len()]);
-        kv.expire(Table::Spent, RowExpiry::Before(vec![1])).unwrap();
+        kv.expire(Table::Spent, RowExpiry::BeforeKey(vec![1])).unwrap();
         assert!((30..40).contains(&periods().iter().sum::<u64>()));
     }
 
     #[test]
-    fn once_rows_expire_the_oldest_period_is_merged_as_well() {
-        let (history, _) = measure_rewrites(Table::Transactions, 100, Some(RowExpiry::Before(Vec::new())));
+    fn enabling_row_expiry_also_compacts_the_oldest_sorted_run() {
+        let (history, _) = measure_rewrites(Table::Transactions, 100, Some(RowExpiry::BeforeKey(Vec::new())));
         assert!(history > 1.0 && history < 2.5, "{history}");
     }
 }

@@ -8,8 +8,8 @@ use std::{
     sync::Arc,
 };
 
-use super::checksums::{FileDigest, InspectedDatabase, checksum_mismatch, matches_recorded_checksum};
-use super::{RocksInner, generation_path};
+use super::checksums::{FileDigest, ReadOnlyDatabase, checksum_mismatch, matches_recorded_checksum};
+use super::{RocksInner, database_path};
 use crate::{
     StorageFault,
     directory::{self, PARTIAL_SUFFIX},
@@ -20,10 +20,10 @@ use crate::{
 /// A running restore. Dropping it discards what was received.
 #[derive(Debug)]
 pub(super) struct Restore {
-    shared: Arc<RocksInner>,
+    store: Arc<RocksInner>,
     manifest: Manifest,
-    generation: u64,
-    staging: PathBuf,
+    database_number: u64,
+    staging_directory: PathBuf,
     /// The name and running digest of the file being received, as long as its bytes arrive sequentially.
     current_file: Option<(String, FileDigest)>,
     /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
@@ -34,27 +34,27 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn begin(shared: Arc<RocksInner>, manifest: Manifest) -> Result<Self, StorageFault> {
-        let generation = shared.new_generation();
-        let mut staging = generation_path(shared.directory.path(), generation).into_os_string();
-        staging.push(PARTIAL_SUFFIX);
+        let database_number = shared.allocate_database_number();
+        let mut staging_directory = database_path(shared.directory.path(), database_number).into_os_string();
+        staging_directory.push(PARTIAL_SUFFIX);
         let restore = Self {
-            shared,
+            store: shared,
             manifest,
-            generation,
-            staging: staging.into(),
+            database_number,
+            staging_directory: staging_directory.into(),
             current_file: None,
             verified_checksums: BTreeMap::new(),
             is_prepared: false,
         };
-        fs::create_dir(&restore.staging).map_err(|error| restore.io_fault(error))?;
+        fs::create_dir(&restore.staging_directory).map_err(|error| restore.io_fault(error))?;
         for file in restore.manifest.files() {
-            File::create_new(restore.staging.join(file.name())).map_err(|error| restore.io_fault(error))?;
+            File::create_new(restore.staging_directory.join(file.name())).map_err(|error| restore.io_fault(error))?;
         }
         Ok(restore)
     }
 
     fn io_fault(&self, error: std::io::Error) -> StorageFault {
-        StorageFault::from_io(error, "receiving a snapshot", &self.staging)
+        StorageFault::from_io(error, "receiving a snapshot", &self.staging_directory)
     }
 
     /// Verifies the received files against the manifest and against RocksDB's own checksums. The manifest alone is not
@@ -62,7 +62,7 @@ impl Restore {
     fn verify(&self) -> Result<(), StorageFault> {
         let files = self.manifest.files();
         let checksums = files.iter().map(|file| self.verify_hash(file)).collect::<Result<Vec<_>, _>>()?;
-        let database = InspectedDatabase::open(&self.staging)?;
+        let database = ReadOnlyDatabase::open(&self.staging_directory)?;
         for (file, crc32c) in files.iter().zip(checksums) {
             if database
                 .files
@@ -77,19 +77,19 @@ impl Restore {
 
     /// Compares a file with the manifest, and returns its CRC32C.
     fn verify_hash(&self, file: &FileEntry) -> Result<u32, StorageFault> {
-        let path = self.staging.join(file.name());
+        let path = self.staging_directory.join(file.name());
         let length = fs::metadata(&path).map_err(|error| self.io_fault(error))?.len();
         if length != file.length() {
-            return Err(mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
+            return Err(snapshot_mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
         }
         if let Some(crc32c) = self.verified_checksums.get(file.name()) {
             return Ok(*crc32c);
         }
         let mut digest = FileDigest::default();
-        while digest.read_next(&path)? > 0 {}
+        while digest.hash_next_chunk(&path)? > 0 {}
         let hash = digest.hash();
         if hash != file.hash() {
-            return Err(mismatch(format!("{} has the hash {hash} instead of {}", file.name(), file.hash())));
+            return Err(snapshot_mismatch(format!("{} has the hash {hash} instead of {}", file.name(), file.hash())));
         }
         Ok(digest.crc32c())
     }
@@ -97,15 +97,16 @@ impl Restore {
 
 impl SnapshotSink for Restore {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        let entry = self.manifest.file(file).ok_or_else(|| mismatch(format!("it has no file \"{file}\"")))?;
+        let entry = self.manifest.file(file).ok_or_else(|| snapshot_mismatch(format!("it has no file \"{file}\"")))?;
         let end = u64::try_from(bytes.len()).ok().and_then(|length| offset.checked_add(length));
         if end.is_none_or(|end| end > entry.length()) {
-            return Err(mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
+            return Err(snapshot_mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
         }
         self.is_prepared = false;
         self.verified_checksums.remove(file);
         let current_file = self.current_file.take().filter(|(name, digest)| name == file && digest.length() == offset);
-        uncached::write(&self.staging.join(entry.name()), offset, bytes).map_err(|error| self.io_fault(error))?;
+        uncached::write(&self.staging_directory.join(entry.name()), offset, bytes)
+            .map_err(|error| self.io_fault(error))?;
         self.current_file = if offset == 0 { Some((file.to_owned(), FileDigest::default())) } else { current_file };
         if let Some((_, digest)) = &mut self.current_file {
             digest.update(bytes);
@@ -118,8 +119,10 @@ impl SnapshotSink for Restore {
 
     fn prepare(&mut self) -> Result<(), StorageFault> {
         if !self.is_prepared {
-            self.verify().map_err(|fault| if fault.is_corruption() { mismatch(fault.cause()) } else { fault })?;
-            directory::sync_all(&self.staging)?;
+            self.verify().map_err(|fault| {
+                if fault.is_corruption() { snapshot_mismatch(fault.message_without_advice()) } else { fault }
+            })?;
+            directory::sync_all(&self.staging_directory)?;
             self.is_prepared = true;
         }
         Ok(())
@@ -127,20 +130,20 @@ impl SnapshotSink for Restore {
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        directory::rename(&self.staging, &generation_path(self.shared.directory.path(), self.generation))?;
-        self.shared.replace_content(self.generation)
+        directory::rename(&self.staging_directory, &database_path(self.store.directory.path(), self.database_number))?;
+        self.store.switch_database(self.database_number)
     }
 }
 
 impl Drop for Restore {
     fn drop(&mut self) {
-        if self.staging.exists() {
+        if self.staging_directory.exists() {
             // Remove the received files. Errors are ignored, because the next start removes the directory.
-            drop(directory::remove(&self.staging));
+            drop(directory::remove(&self.staging_directory));
         }
     }
 }
 
-fn mismatch(detail: String) -> StorageFault {
+fn snapshot_mismatch(detail: String) -> StorageFault {
     StorageFault::SnapshotMismatch { detail }
 }

@@ -22,7 +22,7 @@ use seams::priority::Priority;
 use seams::stages::Stage;
 use seams::sync::Mutex;
 
-use super::checksums::{FileDigest, InspectedDatabase, matches_recorded_checksum};
+use super::checksums::{FileDigest, ReadOnlyDatabase, matches_recorded_checksum};
 use crate::{
     StorageFault, directory,
     directory::PARTIAL_SUFFIX,
@@ -32,16 +32,16 @@ use crate::{
 };
 
 const MANIFEST_FILE: &str = "MANIFEST.seriatim";
-const VERIFIED_FILE: &str = "VERIFIED.seriatim";
+const VERIFIED_MARKER_FILE: &str = "VERIFIED.seriatim";
 /// The maximum pause between two chunks while a snapshot file is hashed. The pauses leave disk bandwidth for the Raft
 /// log.
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+const HASHING_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// The snapshots of a store, oldest first.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     path: PathBuf,
-    stored: Mutex<Vec<Arc<StoredSnapshot>>>,
+    stored_snapshots: Mutex<Vec<Arc<StoredSnapshot>>>,
     /// The lock that ensures that only one snapshot is created at a time.
     create_lock: Mutex<()>,
     /// The corruption that caused a snapshot to be deleted at startup. It is stored here until the next scrub reports
@@ -57,15 +57,15 @@ pub(super) struct StoredSnapshot {
     path: PathBuf,
     manifest: Manifest,
     is_verified: bool,
-    retired: AtomicBool,
-    discarded: AtomicBool,
+    is_superseded: AtomicBool,
+    is_discarded: AtomicBool,
 }
 
 impl Snapshots {
     /// Opens the stored snapshots, and removes unfinished, surplus and unreadable ones.
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
         directory::create(&path)?;
-        directory::discard_partial(&path)?;
+        directory::remove_partial_files(&path)?;
         // Remove the `trash` directory, into which release 0.4.0 moved files before deleting them.
         drop(directory::remove(&path.with_file_name("trash")));
         let mut numbers = snapshot_numbers(&path)?;
@@ -86,7 +86,7 @@ impl Snapshots {
         }
         Ok(Self {
             path,
-            stored: Mutex::new(stored),
+            stored_snapshots: Mutex::new(stored),
             create_lock: Mutex::default(),
             startup_fault: Mutex::new(startup_fault),
         })
@@ -94,13 +94,13 @@ impl Snapshots {
 
     /// Opens all readable snapshots in a directory, newest first, without modifying the directory.
     pub(super) fn open_readable(path: &Path) -> Vec<Arc<dyn SnapshotSource>> {
-        let opened =
+        let snapshots =
             snapshot_numbers(path).into_iter().flatten().rev().flat_map(|number| StoredSnapshot::open(path, number));
-        opened.map(|snapshot| -> Arc<dyn SnapshotSource> { Arc::new(snapshot) }).collect()
+        snapshots.map(|snapshot| -> Arc<dyn SnapshotSource> { Arc::new(snapshot) }).collect()
     }
 
     pub(super) fn newest(&self) -> Option<Arc<StoredSnapshot>> {
-        self.stored.lock().last().filter(|newest| !newest.is_discarded()).cloned()
+        self.stored_snapshots.lock().last().filter(|newest| !newest.is_discarded()).cloned()
     }
 
     pub(super) fn take_startup_fault(&self) -> Option<StorageFault> {
@@ -115,11 +115,11 @@ impl Snapshots {
         fill: impl FnOnce(&Path) -> Result<(), StorageFault>,
     ) -> Result<Arc<StoredSnapshot>, StorageFault> {
         let _creating = self.create_lock.lock();
-        let previous = self.stored.lock().last().cloned();
+        let previous = self.stored_snapshots.lock().last().cloned();
         let number = previous.as_ref().map_or(1, |newest| newest.number.saturating_add(1));
         let path = self.path.join(number.to_string());
         let partial = self.path.join(format!("{number}{PARTIAL_SUFFIX}"));
-        directory::discard_partial(&self.path)?;
+        directory::remove_partial_files(&self.path)?;
         let _activity = Stage::Snapshot.activity("creating a snapshot");
         fill(&partial)?;
         let manifest = Priority::Background.run(|| build_manifest(&partial, label, previous.as_deref()))?;
@@ -129,23 +129,30 @@ impl Snapshots {
             "a manifest can be read again"
         );
         directory::replace_file(&partial.join(MANIFEST_FILE), &manifest.encode())?;
-        directory::replace_file(&partial.join(VERIFIED_FILE), manifest.digest().to_hex().as_bytes())?;
+        directory::replace_file(&partial.join(VERIFIED_MARKER_FILE), manifest.digest().to_hex().as_bytes())?;
         directory::sync_all(&partial)?;
         directory::rename(&partial, &path)?;
-        let created = Arc::new(StoredSnapshot::new(number, path, manifest, true));
-        let mut stored = self.stored.lock();
-        stored.push(Arc::clone(&created));
-        let surplus = stored.len().saturating_sub(SNAPSHOTS_RETAINED);
-        for old in stored.drain(..surplus) {
-            old.retired.store(true, Ordering::Release);
+        let new_snapshot = Arc::new(StoredSnapshot::new(number, path, manifest, true));
+        let mut stored_snapshots = self.stored_snapshots.lock();
+        stored_snapshots.push(Arc::clone(&new_snapshot));
+        let surplus = stored_snapshots.len().saturating_sub(SNAPSHOTS_RETAINED);
+        for old in stored_snapshots.drain(..surplus) {
+            old.is_superseded.store(true, Ordering::Release);
         }
-        Ok(created)
+        Ok(new_snapshot)
     }
 }
 
 impl StoredSnapshot {
     fn new(number: u64, path: PathBuf, manifest: Manifest, is_verified: bool) -> Self {
-        Self { number, path, manifest, is_verified, retired: AtomicBool::new(false), discarded: AtomicBool::new(false) }
+        Self {
+            number,
+            path,
+            manifest,
+            is_verified,
+            is_superseded: AtomicBool::new(false),
+            is_discarded: AtomicBool::new(false),
+        }
     }
 
     fn open(parent: &Path, number: u64) -> Result<Self, StorageFault> {
@@ -160,7 +167,7 @@ impl StoredSnapshot {
                 return Err(corrupt(&format!("{} is missing or has the wrong length", file.name())));
             }
         }
-        let digest = directory::read_optional(&path.join(VERIFIED_FILE))?;
+        let digest = directory::read_optional(&path.join(VERIFIED_MARKER_FILE))?;
         if digest.as_ref().is_some_and(|digest| digest != manifest.digest().to_hex().as_bytes()) {
             return Err(corrupt("its manifest has changed since it was written"));
         }
@@ -176,7 +183,7 @@ impl StoredSnapshot {
         let entry = self.manifest.file(name).filter(|_| self.is_verified && !self.is_discarded())?;
         let (linked, other) = (fs::metadata(self.path.join(name)).ok()?, fs::metadata(file).ok()?);
         let is_same = (linked.ino(), linked.dev(), entry.length()) == (other.ino(), other.dev(), other.len());
-        Some(entry.hash()).filter(|hash| is_same && *hash != FileEntry::CORRUPT)
+        Some(entry.hash()).filter(|hash| is_same && *hash != FileEntry::CORRUPT_FILE_HASH)
     }
 }
 
@@ -201,17 +208,17 @@ impl SnapshotSource for StoredSnapshot {
     }
 
     fn discard(&self) {
-        self.discarded.store(true, Ordering::Release);
+        self.is_discarded.store(true, Ordering::Release);
     }
 
     fn is_discarded(&self) -> bool {
-        self.discarded.load(Ordering::Acquire)
+        self.is_discarded.load(Ordering::Acquire)
     }
 }
 
 impl Drop for StoredSnapshot {
     fn drop(&mut self) {
-        if self.retired.load(Ordering::Acquire) {
+        if self.is_superseded.load(Ordering::Acquire) {
             // Remove the snapshot's files. Errors are ignored, because the next start removes surplus snapshots.
             drop(directory::remove(&self.path));
         }
@@ -228,7 +235,7 @@ fn snapshot_numbers(path: &Path) -> Result<Vec<u64>, StorageFault> {
 /// Verifies and hashes the files of a checkpoint. Files shared with the previous snapshot reuse their earlier hashes,
 /// so a reader still detects any corruption that has occurred since.
 fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Result<Manifest, StorageFault> {
-    let database = none_if_corrupt(InspectedDatabase::open(path))?;
+    let database = none_if_corrupt(ReadOnlyDatabase::open(path))?;
     let (mut files, mut are_blocks_intact) = (Vec::new(), None);
     let mut new_hash = |name: &str, file: &Path| {
         let Some(database) = &database else { return Ok(None) };
@@ -249,10 +256,10 @@ fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) 
             fs::metadata(&file).map_err(|error| StorageFault::from_io(error, "reading a file's size", &file))?;
         let hash = match previous.and_then(|previous| previous.verified_hash(&name, &file)) {
             Some(known) => known,
-            None => new_hash(&name, &file)?.unwrap_or(FileEntry::CORRUPT),
+            None => new_hash(&name, &file)?.unwrap_or(FileEntry::CORRUPT_FILE_HASH),
         };
-        let unusable = || StorageFault::corruption(&file, "a snapshot's file", "its name is not recognised");
-        files.push(FileEntry::new(name, found.len(), hash).ok_or_else(unusable)?);
+        let invalid_name_fault = || StorageFault::corruption(&file, "a snapshot's file", "its name is not recognised");
+        files.push(FileEntry::new(name, found.len(), hash).ok_or_else(invalid_name_fault)?);
     }
     Manifest::new(label, files)
         .ok_or_else(|| StorageFault::corruption(path, "a snapshot", "it has more files than a manifest can list"))
@@ -268,9 +275,9 @@ fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {
         let started_at = Instant::now();
-        if digest.read_next(file)? == 0 {
+        if digest.hash_next_chunk(file)? == 0 {
             return Ok(digest);
         }
-        sleep(started_at.elapsed().min(PAUSE_MAX));
+        sleep(started_at.elapsed().min(HASHING_PAUSE_MAX));
     }
 }

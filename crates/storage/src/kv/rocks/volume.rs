@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use super::snapshots::Snapshots;
 use super::{
-    FORMAT, GENERATION_PREFIX, KvOptions, POINTER_FILE, RocksKv, SNAPSHOTS_DIRECTORY, current_generation,
-    generation_path, write_generation_pointer,
+    CURRENT_DATABASE_FILE, DATABASE_DIRECTORY_PREFIX, FORMAT, KvOptions, RocksKv, SNAPSHOTS_DIRECTORY,
+    current_database_number, database_path, write_current_database_pointer,
 };
-use crate::directory::{self, Directory, PARTIAL_SUFFIX};
+use crate::directory::{self, LockedDirectory, PARTIAL_SUFFIX};
 use crate::{KvStore, KvVolume, SnapshotSource, StorageFault};
 
 const STAGING_DIRECTORY: &str = "repair";
@@ -33,14 +33,16 @@ pub struct RocksVolume {
 }
 
 impl RocksVolume {
-    fn quarantine(&self) -> Result<(), StorageFault> {
+    fn quarantine_current_store(&self) -> Result<(), StorageFault> {
         let (partial, target) = (
             self.path.join(format!("{QUARANTINE_DIRECTORY}{PARTIAL_SUFFIX}")),
             self.path.join(QUARANTINE_DIRECTORY),
         );
         directory::create(&partial)?;
         for name in directory::list_names(&self.path)? {
-            if name.starts_with(GENERATION_PREFIX) || [POINTER_FILE, SNAPSHOTS_DIRECTORY].contains(&name.as_str()) {
+            if name.starts_with(DATABASE_DIRECTORY_PREFIX)
+                || [CURRENT_DATABASE_FILE, SNAPSHOTS_DIRECTORY].contains(&name.as_str())
+            {
                 link_tree(&self.path.join(&name), &partial.join(&name))?;
             }
         }
@@ -61,24 +63,25 @@ impl KvVolume for RocksVolume {
         Snapshots::open_readable(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
-    fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
-        let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
+    fn create_staged_store(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
+        let _lock = LockedDirectory::open(&self.path, FORMAT, &self.identity)?;
         remove_atomically(&self.path.join(STAGING_DIRECTORY))?;
         Ok(Arc::new(RocksKv::open(&self.path.join(STAGING_DIRECTORY), &self.identity, self.options)?))
     }
 
-    fn promote_staged(&self) -> Result<(), StorageFault> {
-        let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
-        let staged = Directory::claim(&self.path.join(STAGING_DIRECTORY), FORMAT, &self.identity)?;
-        assert!(!staged.is_fresh(), "only a staged store is promoted");
-        self.quarantine()?;
+    fn promote_staged_store(&self) -> Result<(), StorageFault> {
+        let _lock = LockedDirectory::open(&self.path, FORMAT, &self.identity)?;
+        let staging_directory = LockedDirectory::open(&self.path.join(STAGING_DIRECTORY), FORMAT, &self.identity)?;
+        assert!(!staging_directory.is_uninitialised(), "only a staged store is promoted");
+        self.quarantine_current_store()?;
         let names = directory::list_names(&self.path)?;
-        let used_generations =
-            names.iter().filter_map(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<u64>().ok());
-        let next = used_generations.max().unwrap_or_default().saturating_add(1);
-        let prepared = generation_path(staged.path(), current_generation(&staged)?);
-        directory::rename(&prepared, &generation_path(&self.path, next))?;
-        write_generation_pointer(&self.path, next)?;
+        let used_numbers =
+            names.iter().filter_map(|name| name.strip_prefix(DATABASE_DIRECTORY_PREFIX)?.parse::<u64>().ok());
+        let next = used_numbers.max().unwrap_or_default().saturating_add(1);
+        let staged_database_path =
+            database_path(staging_directory.path(), current_database_number(&staging_directory)?);
+        directory::rename(&staged_database_path, &database_path(&self.path, next))?;
+        write_current_database_pointer(&self.path, next)?;
         // Remove the snapshots, because they share the corrupt files. The next `open` removes the old database and the
         // rest of the staging directory.
         remove_atomically(&self.path.join(SNAPSHOTS_DIRECTORY))
@@ -108,7 +111,7 @@ fn remove_atomically(path: &Path) -> Result<(), StorageFault> {
     if !path.exists() {
         return Ok(());
     }
-    let renamed = path.with_file_name(format!("removed{PARTIAL_SUFFIX}"));
-    directory::rename(path, &renamed)?;
-    directory::remove(&renamed)
+    let partial_path = path.with_file_name(format!("removed{PARTIAL_SUFFIX}"));
+    directory::rename(path, &partial_path)?;
+    directory::remove(&partial_path)
 }

@@ -35,8 +35,8 @@ const RETAINED_BUFFER_BYTES_MAX: usize = 4 << 20;
 /// The size to which a small write is padded with zeros when it reaches an unwritten block. The first write to a
 /// preallocated block changes file system metadata, which makes the sync slower. Padding lets the following writes
 /// avoid that cost.
-const WRITE_AHEAD_BYTES: usize = 128 << 10;
-const _: () = assert!(WRITE_AHEAD_BYTES.is_multiple_of(BLOCK_BYTES), "direct writes are whole blocks");
+const ZERO_FILL_BYTES: usize = 128 << 10;
+const _: () = assert!(ZERO_FILL_BYTES.is_multiple_of(BLOCK_BYTES), "direct writes are whole blocks");
 const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are aligned in the buffer as in the file");
 
 /// The state of the log when a segment began.
@@ -44,12 +44,13 @@ const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are 
 pub(super) struct SegmentHeader {
     /// The segment's number. Numbers are consecutive.
     pub(super) number: u64,
-    /// A random value. Each frame in this segment starts with this salt plus the frame's offset; see [`marker`].
+    /// A random value. Each frame in this segment starts with this salt plus the frame's offset; see
+    /// [`frame_start_marker`].
     pub(super) salt: u64,
     /// Offset at which the previous segment ended.
-    pub(super) previous_end: u64,
+    pub(super) previous_segment_end: u64,
     /// The range of indices that the log held, encoded by [`super::Extent::to_bytes`].
-    pub(super) extent: [u8; 16],
+    pub(super) index_range: [u8; 16],
     /// The log's metadata as (key code, value) pairs, sorted by [`crate::MetaKey::code`].
     pub(super) meta: Vec<(u8, Vec<u8>)>,
 }
@@ -94,7 +95,8 @@ pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, Stor
         .map_err(|error| StorageFault::from_io(error, "reading a log segment", &path))?;
     let corruption =
         |detail: &str| StorageFault::corruption(&path, format!("the header of log segment {number}"), detail);
-    let range = frame::find(&content, 0, HEADER_MARKER).ok_or_else(|| corruption("its checksum does not match"))?;
+    let range =
+        frame::find_payload(&content, 0, HEADER_MARKER).ok_or_else(|| corruption("its checksum does not match"))?;
     let begin = range.end.next_multiple_of(frame::ALIGNMENT);
     let header: SegmentHeader = borsh::from_slice(&content[range]).map_err(|error| corruption(&error.to_string()))?;
     if header.number != number {
@@ -111,9 +113,9 @@ pub(super) struct ActiveSegment {
     number: u64,
     salt: u64,
     /// Offset of the next frame.
-    end: usize,
+    end_offset: usize,
     /// The file offset up to which blocks have been written, either with frames or with zero padding.
-    written_end: usize,
+    initialised_end_offset: usize,
     capacity: usize,
     tail: TailBuffer,
 }
@@ -130,8 +132,8 @@ impl ActiveSegment {
         let partial_path = directory.join(format!("{:020}{}", header.number, directory::PARTIAL_SUFFIX));
         let to_fault = |error| StorageFault::from_io(error, "creating a log segment", &partial_path);
         let content = frame::encode_raw(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
-        let needed = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
-        let capacity = segment_bytes.next_multiple_of(BLOCK_BYTES).max(needed);
+        let required_bytes = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
+        let capacity = segment_bytes.next_multiple_of(BLOCK_BYTES).max(required_bytes);
 
         let mut options = OpenOptions::new();
         options.create(true).truncate(true).write(true);
@@ -145,8 +147,8 @@ impl ActiveSegment {
             path,
             number: header.number,
             salt: header.salt,
-            end: 0,
-            written_end: 0,
+            end_offset: 0,
+            initialised_end_offset: 0,
             capacity,
             tail: TailBuffer::default(),
         };
@@ -166,13 +168,13 @@ impl ActiveSegment {
     }
 
     /// Offset of the next frame.
-    pub(super) fn end(&self) -> usize {
-        self.end
+    pub(super) fn end_offset(&self) -> usize {
+        self.end_offset
     }
 
     /// Whether a frame of this length still fits.
-    pub(super) fn fits(&self, length: usize) -> bool {
-        self.end.next_multiple_of(BLOCK_BYTES).saturating_add(length + BLOCK_BYTES) <= self.capacity
+    pub(super) fn has_room_for(&self, length: usize) -> bool {
+        self.end_offset.next_multiple_of(BLOCK_BYTES).saturating_add(length + BLOCK_BYTES) <= self.capacity
     }
 
     /// Appends `ops` as one frame and syncs it. Returns the byte range of each checksummed record in the file, in
@@ -182,15 +184,15 @@ impl ActiveSegment {
         length: usize,
         ops: impl Iterator<Item = &'a LogOp>,
     ) -> Result<Vec<Range<usize>>, StorageFault> {
-        let begin = self.end;
+        let begin = self.end_offset;
         let end = begin + length.next_multiple_of(frame::ALIGNMENT);
         assert!(begin.is_multiple_of(frame::ALIGNMENT), "recovery looks for frames only at aligned offsets");
         assert!(end <= self.capacity, "a frame fits into its segment");
-        let marker = marker(self.salt, begin);
+        let marker = frame_start_marker(self.salt, begin);
         let buffer = self.tail.reserve(length + frame::ALIGNMENT);
         let mut records = frame::encode(buffer, marker, ops);
         self.write_tail()?;
-        assert_eq!(self.end, end, "a frame has the length that was computed for it");
+        assert_eq!(self.end_offset, end, "a frame has the length that was computed for it");
         self.file.sync_data().map_err(|error| StorageFault::from_io(error, "syncing the log", &self.path))?;
         for range in &mut records {
             *range = range.start + begin..range.end + begin;
@@ -213,20 +215,20 @@ impl ActiveSegment {
 
     /// Writes the buffered bytes to the file, padded with zeros to a block boundary.
     fn write_tail(&mut self) -> Result<(), StorageFault> {
-        let from = self.end - self.end % BLOCK_BYTES;
+        let from = self.end_offset - self.end_offset % BLOCK_BYTES;
         let offset = u64::try_from(from).expect("a segment is shorter than 2^64 bytes");
         let content_bytes = self.tail.length();
         let mut length = content_bytes.next_multiple_of(BLOCK_BYTES);
         // Zero-fill the following blocks only for a small write, because large writes would use up the zeroed blocks
         // too quickly to benefit.
-        if from + length > self.written_end && length <= WRITE_AHEAD_BYTES / 8 {
-            length = WRITE_AHEAD_BYTES.min(self.capacity - from);
+        if from + length > self.initialised_end_offset && length <= ZERO_FILL_BYTES / 8 {
+            length = ZERO_FILL_BYTES.min(self.capacity - from);
         }
-        self.written_end = self.written_end.max(from + length);
+        self.initialised_end_offset = self.initialised_end_offset.max(from + length);
         self.file
             .write_all_at(self.tail.padded_blocks(length), offset)
             .map_err(|error| StorageFault::from_io(error, "appending to the log", &self.path))?;
-        self.end = from + content_bytes;
+        self.end_offset = from + content_bytes;
         self.tail.retain_partial_block(content_bytes);
         Ok(())
     }
@@ -237,17 +239,17 @@ pub(super) fn seal(path: &Path, end: usize) -> Result<(), StorageFault> {
     OpenOptions::new()
         .write(true)
         .open(path)
-        .and_then(|file| free_unused(&file, end))
+        .and_then(|file| truncate_unused_space(&file, end))
         .map_err(|error| StorageFault::from_io(error, "closing a log segment", path))
 }
 
-fn free_unused(file: &File, end: usize) -> io::Result<()> {
+fn truncate_unused_space(file: &File, end: usize) -> io::Result<()> {
     let length = u64::try_from(end.next_multiple_of(BLOCK_BYTES)).expect("a segment is shorter than 2^64 bytes");
     if file.metadata()?.len() > length { file.set_len(length) } else { Ok(()) }
 }
 
 /// Returns the value with which a valid frame at `offset` must start: the segment's salt plus the offset.
-pub(super) fn marker(salt: u64, offset: usize) -> u64 {
+pub(super) fn frame_start_marker(salt: u64, offset: usize) -> u64 {
     salt.wrapping_add(u64::try_from(offset).expect("a segment is shorter than 2^64 bytes"))
 }
 
@@ -273,9 +275,9 @@ struct TailBuffer {
 impl TailBuffer {
     /// Returns the buffer, with capacity for `additional` bytes and for the padding of the last block.
     fn reserve(&mut self, additional: usize) -> &mut Vec<u8> {
-        let needed = (self.length() + additional).next_multiple_of(BLOCK_BYTES);
-        if self.memory.capacity() < self.aligned_start + needed {
-            self.reallocate(needed);
+        let required_bytes = (self.length() + additional).next_multiple_of(BLOCK_BYTES);
+        if self.memory.capacity() < self.aligned_start + required_bytes {
+            self.reallocate(required_bytes);
         }
         &mut self.memory
     }

@@ -30,7 +30,7 @@ pub(super) fn encoded_length<'a>(ops: impl Iterator<Item = &'a LogOp>) -> usize 
 
 fn op_length(op: &LogOp) -> usize {
     match op {
-        LogOp::Put { record, .. } => 1 + 4 + record::FRAME_BYTES + record.len(),
+        LogOp::Put { record, .. } => 1 + 4 + record::RECORD_HEADER_BYTES + record.len(),
         LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_) => 1 + 8,
         LogOp::PutMeta { value, .. } => 1 + 1 + 4 + value.len(),
     }
@@ -46,7 +46,7 @@ pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<I
         match op {
             LogOp::Put { index, record } => {
                 buffer.push(PUT_TAG);
-                put_length(buffer, record::FRAME_BYTES + record.len());
+                put_length(buffer, record::RECORD_HEADER_BYTES + record.len());
                 let from = buffer.len();
                 record::seal_into(buffer, *index, record);
                 records.push(from - begin..buffer.len() - begin);
@@ -103,14 +103,14 @@ fn encode_header(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_B
 
 /// Returns the byte range of the payload of the frame at `offset`, or `None` unless the frame starts with `marker` and
 /// has a valid checksum.
-pub(super) fn find(content: &[u8], offset: usize, marker: u64) -> Option<Range<usize>> {
-    let stored = content.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
-    if stored[..8] != marker.to_be_bytes() {
+pub(super) fn find_payload(content: &[u8], offset: usize, marker: u64) -> Option<Range<usize>> {
+    let stored_header = content.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
+    if stored_header[..8] != marker.to_be_bytes() {
         return None;
     }
-    let length = usize::try_from(u32::from_be_bytes(*stored[8..].first_chunk()?)).ok()?;
+    let length = usize::try_from(u32::from_be_bytes(*stored_header[8..].first_chunk()?)).ok()?;
     let operations = offset + HEADER_BYTES..(offset + HEADER_BYTES).checked_add(length)?;
-    (encode_header(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
+    (encode_header(marker, length, content.get(operations.clone())?) == *stored_header).then_some(operations)
 }
 
 /// Decodes the operations of a frame. Each `Put` is paired with the byte range of its checksummed record in `content`.
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
     use crate::LogBatch;
 
-    fn batch() -> LogBatch {
+    fn sample_batch() -> LogBatch {
         LogBatch::new().put(7, "seven").truncate_from(9).purge_through(3).put_meta(MetaKey::Vote, "me").put(8, "")
     }
 
@@ -184,13 +184,13 @@ mod tests {
     #[test]
     fn a_frame_decodes_to_its_operations() {
         let mut bytes = vec![0xee; 8];
-        let records = encode(&mut bytes, 0x0102, batch().ops().iter());
+        let records = encode(&mut bytes, 0x0102, sample_batch().ops().iter());
         assert_eq!(bytes.len() % ALIGNMENT, 0);
         let content = Bytes::from(bytes);
-        let found = find(&content, 8, 0x0102).unwrap();
-        assert_eq!(found.end - 8, encoded_length(batch().ops().iter()));
+        let found = find_payload(&content, 8, 0x0102).unwrap();
+        assert_eq!(found.end - 8, encoded_length(sample_batch().ops().iter()));
         let ops = decode(&content, found).unwrap();
-        assert_eq!(ops.iter().map(|(op, _)| op.clone()).collect::<Vec<_>>(), batch().ops());
+        assert_eq!(ops.iter().map(|(op, _)| op.clone()).collect::<Vec<_>>(), sample_batch().ops());
         let record_ranges: Vec<_> =
             [&ops[0].1, &ops[4].1].into_iter().map(|range| range.start - 8..range.end - 8).collect();
         assert_eq!(records, record_ranges);
@@ -199,16 +199,16 @@ mod tests {
     #[test]
     fn a_frame_with_a_changed_byte_or_another_marker_is_refused() {
         let mut bytes = Vec::new();
-        encode(&mut bytes, 0x0102, batch().ops().iter());
-        let length = encoded_length(batch().ops().iter());
-        assert!(find(&bytes, 0, 0x0102).is_some());
-        assert!(find(&bytes, 0, 0x0103).is_none());
-        assert!(find(&[0; HEADER_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
-        assert!(find(&bytes[..length - 1], 0, 0x0102).is_none());
+        encode(&mut bytes, 0x0102, sample_batch().ops().iter());
+        let length = encoded_length(sample_batch().ops().iter());
+        assert!(find_payload(&bytes, 0, 0x0102).is_some());
+        assert!(find_payload(&bytes, 0, 0x0103).is_none());
+        assert!(find_payload(&[0; HEADER_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
+        assert!(find_payload(&bytes[..length - 1], 0, 0x0102).is_none());
         for position in 0..length {
             let mut corrupted = bytes.clone();
             corrupted[position] ^= 0x10;
-            assert!(find(&corrupted, 0, 0x0102).is_none(), "byte {position}");
+            assert!(find_payload(&corrupted, 0, 0x0102).is_none(), "byte {position}");
         }
     }
 }

@@ -7,7 +7,7 @@ use seams::saturating;
 /// The location of a checksummed record in a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordPosition {
-    pub(super) segment: u64,
+    pub(super) segment_number: u64,
     /// Offset of the record's first byte in the segment.
     pub(super) offset: u64,
     /// The length of the record in bytes, including its index and checksum.
@@ -25,7 +25,7 @@ impl RecordPosition {
     pub(super) fn new(segment: u64, range: &Range<usize>) -> Self {
         let (start, length) = (u64::try_from(range.start), u32::try_from(range.len()));
         Self {
-            segment,
+            segment_number: segment,
             offset: start.expect("a segment is shorter than 2^64 bytes"),
             length: length.expect("a group of batches is far below 4 GiB"),
         }
@@ -62,8 +62,8 @@ impl RecordPositions {
     }
 
     pub(super) fn purge_through(&mut self, index: u64) {
-        let purged = index.saturating_add(1).saturating_sub(self.first_index).min(self.count());
-        self.positions.drain(..usize::try_from(purged).expect("the purged count is at most the length"));
-        self.first_index += purged;
+        let purged_count = index.saturating_add(1).saturating_sub(self.first_index).min(self.count());
+        self.positions.drain(..usize::try_from(purged_count).expect("the purged count is at most the length"));
+        self.first_index += purged_count;
     }
 }

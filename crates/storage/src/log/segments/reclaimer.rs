@@ -13,12 +13,12 @@ use crate::directory;
 /// A thread that removes segment files in the sequence in which they were queued. It stops at the first segment that it
 /// cannot remove, because a log must have no gaps. Dropping the reclaimer waits for the queued removals.
 #[derive(Debug)]
-pub(super) struct Reclaimer {
+pub(super) struct SegmentReclaimer {
     queue: Option<Sender<PathBuf>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Reclaimer {
+impl SegmentReclaimer {
     pub(super) fn start(shared: Arc<SegmentLogInner>) -> io::Result<Self> {
         let (queue, segments) = mpsc::channel();
         let run = move || remove_all(&segments, &shared);
@@ -44,7 +44,7 @@ fn remove_all(segments: &Receiver<PathBuf>, shared: &SegmentLogInner) {
     }
 }
 
-impl Drop for Reclaimer {
+impl Drop for SegmentReclaimer {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {

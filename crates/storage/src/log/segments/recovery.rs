@@ -7,37 +7,37 @@ use seams::saturating;
 
 use super::file::{self, ScannedSegment};
 use super::{DurableLog, frame};
-use crate::{LogOp, MetaKey, StorageFault, directory, log::Extent, uncached::BLOCK_BYTES};
+use crate::{LogOp, MetaKey, StorageFault, directory, log::LogIndexRange, uncached::BLOCK_BYTES};
 
-static UNUSED_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// Rebuilds the log's state from its segment files. Also returns the number and end offset of the last segment. A
 /// directory without segments is an error unless `is_fresh` is set.
-pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Option<(u64, usize)>), StorageFault> {
-    let mut durable = DurableLog::default();
-    let numbers = segment_numbers(directory, fresh)?;
-    let Some((&first, &last)) = numbers.first().zip(numbers.last()) else { return Ok((durable, None)) };
+pub(super) fn recover(directory: &Path, is_fresh: bool) -> Result<(DurableLog, Option<(u64, usize)>), StorageFault> {
+    let mut durable_log = DurableLog::default();
+    let numbers = segment_numbers(directory, is_fresh)?;
+    let Some((&first, &last)) = numbers.first().zip(numbers.last()) else { return Ok((durable_log, None)) };
     // Sync only the last segment, because each earlier segment was synced before its successor was created.
     file::sync_and_evict(directory, last)?;
     let mut segment = file::read(directory, first)?;
-    restore_from_header(&mut durable, &segment)?;
+    restore_from_header(&mut durable_log, &segment)?;
     for &number in &numbers[1..] {
         let next = file::read(directory, number)?;
-        let end = saturating::to_usize(next.header.previous_end);
-        replay(&mut durable, &segment, Some(end))?;
-        check_header(&durable, &next)?;
+        let end = saturating::to_usize(next.header.previous_segment_end);
+        replay(&mut durable_log, &segment, Some(end))?;
+        check_header(&durable_log, &next)?;
         segment = next;
     }
-    let end = replay(&mut durable, &segment, None)?;
-    check_complete(&durable, directory)?;
-    Ok((durable, Some((segment.header.number, end))))
+    let end = replay(&mut durable_log, &segment, None)?;
+    check_no_missing_entries(&durable_log, directory)?;
+    Ok((durable_log, Some((segment.header.number, end))))
 }
 
 /// Lists the numbers of the segment files, and fails if they are not consecutive.
-fn segment_numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFault> {
+fn segment_numbers(directory: &Path, is_fresh: bool) -> Result<Vec<u64>, StorageFault> {
     let numbers: Vec<u64> =
         directory::list_names(directory)?.iter().filter_map(|name| file::parse_segment_number(name)).collect();
-    if numbers.is_empty() && !fresh {
+    if numbers.is_empty() && !is_fresh {
         return Err(StorageFault::corruption(directory, "the log", "it has no segment"));
     }
     match numbers.windows(2).find(|pair| pair[0].checked_add(1) != Some(pair[1])) {
@@ -50,11 +50,11 @@ fn segment_numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFau
 }
 
 /// Initialises the log's index range and metadata from the oldest segment's header. The range may include entries from
-/// segments that have since been removed; [`check_complete`] later verifies that those entries were purged.
+/// segments that have since been removed; [`check_no_missing_entries`] later verifies that those entries were purged.
 fn restore_from_header(durable: &mut DurableLog, segment: &ScannedSegment) -> Result<(), StorageFault> {
-    let extent = Extent::from_bytes(&segment.header.extent)
+    let extent = LogIndexRange::from_bytes(&segment.header.index_range)
         .ok_or_else(|| corruption_fault(segment, 0, "the extent is invalid"))?;
-    durable.extent = extent;
+    durable.index_range = extent;
     for (code, value) in &segment.header.meta {
         let key = MetaKey::from_code(*code).ok_or_else(|| corruption_fault(segment, 0, "unknown metadata"))?;
         durable.meta.insert(key, Bytes::copy_from_slice(value));
@@ -68,7 +68,9 @@ fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>
     durable.add_segment(&segment.header, &segment.path, segment.frames_offset)?;
     let mut offset = segment.frames_offset;
     while end.is_none_or(|end| offset < end) {
-        let Some(operations) = frame::find(&segment.content, offset, file::marker(segment.header.salt, offset)) else {
+        let Some(operations) =
+            frame::find_payload(&segment.content, offset, file::frame_start_marker(segment.header.salt, offset))
+        else {
             return match end {
                 None if !has_valid_frame_after(segment, offset) => Ok(offset),
                 _ => Err(corruption_fault(segment, offset, "its checksum does not match, and later writes follow it")),
@@ -78,11 +80,13 @@ fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>
         let ops = frame::decode(&segment.content, operations)
             .ok_or_else(|| corruption_fault(segment, offset, "it holds no operations"))?;
         for (op, range) in ops {
-            let after =
-                durable.extent.after_op(&op).map_err(|fault| corruption_fault(segment, offset, &fault.to_string()))?;
+            let after = durable
+                .index_range
+                .after_op(&op)
+                .map_err(|fault| corruption_fault(segment, offset, &fault.to_string()))?;
             let records = matches!(op, LogOp::Put { .. }).then_some(range);
             durable.apply(segment.header.number, std::iter::once(&op), records);
-            durable.extent = after;
+            durable.index_range = after;
         }
         offset = next;
         durable.extend_segment(segment.header.number, offset);
@@ -101,30 +105,37 @@ fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>
 fn has_valid_frame_after(segment: &ScannedSegment, offset: usize) -> bool {
     // Skip the trailing zero blocks, which usually make up most of a segment. Zeros cannot start a valid frame, because
     // their checksum is not zero.
-    let last_used = segment.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);
+    let last_used = segment.content.chunks(BLOCK_BYTES).rposition(|block| block != &ZERO_BLOCK[..block.len()]);
     let used_bytes = last_used.map_or(0, |block| (block + 1) * BLOCK_BYTES);
     let mut candidates = (offset..used_bytes).step_by(frame::ALIGNMENT).skip(1);
-    candidates.any(|offset| frame::find(&segment.content, offset, file::marker(segment.header.salt, offset)).is_some())
+    candidates.any(|offset| {
+        frame::find_payload(&segment.content, offset, file::frame_start_marker(segment.header.salt, offset)).is_some()
+    })
 }
 
 fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
-    let expected = durable.header(next.header.number, 0);
-    if (expected.extent, &expected.meta) == (next.header.extent, &next.header.meta) {
+    let expected = durable.next_segment_header(next.header.number, 0);
+    if (expected.index_range, &expected.meta) == (next.header.index_range, &next.header.meta) {
         return Ok(());
     }
     Err(corruption_fault(next, 0, "its start does not match the end of the preceding segments"))
 }
 
 /// Checks that every entry in the log's index range was found in a segment.
-fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
-    let Some((begin, last)) = durable.extent.bounds() else { return Ok(()) };
+fn check_no_missing_entries(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
+    let Some((begin, last)) = durable.index_range.bounds() else { return Ok(()) };
     let indexed_range = durable.positions.range();
-    if indexed_range == (begin..durable.extent.end()) {
+    if indexed_range == (begin..durable.index_range.end()) {
         return Ok(());
     }
     let index = if indexed_range.start == begin { indexed_range.end } else { begin };
     debug_assert!(index <= last, "the indexed entries lie inside the extent");
-    Err(StorageFault::MissingEntry { location: directory.to_path_buf(), index, begin, end: durable.extent.end() })
+    Err(StorageFault::MissingEntry {
+        location: directory.to_path_buf(),
+        index,
+        first_index: begin,
+        end_index: durable.index_range.end(),
+    })
 }
 
 fn corruption_fault(segment: &ScannedSegment, offset: usize, detail: &str) -> StorageFault {

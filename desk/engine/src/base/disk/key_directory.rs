@@ -34,10 +34,10 @@ impl KeyDirectory {
     /// # Errors
     /// Fails if the stem does not decode to a valid party name.
     pub fn party_name_from_stem(stem: &str) -> Result<String, client::NameFault> {
-        let restored = ESCAPES
+        let unescaped_name = ESCAPES
             .iter()
             .fold(stem.to_owned(), |text, (character, _, substitute)| text.replace(substitute, character));
-        let stem = if Self::file_stem_for(&restored) == stem { restored.as_str() } else { stem };
+        let stem = if Self::file_stem_for(&unescaped_name) == stem { unescaped_name.as_str() } else { stem };
         let unescape = |text: String, (character, escape, _): &(&str, &str, &str)| {
             text.replace(escape, character).replace(&escape.to_ascii_lowercase(), character)
         };
@@ -47,10 +47,10 @@ impl KeyDirectory {
     /// Returns the file stem for a party name. Special characters are percent-escaped, or replaced with one-byte
     /// substitutes if escaping would make the file name too long.
     pub(crate) fn file_stem_for(name: &str) -> String {
-        let escaped =
+        let escaped_name =
             ESCAPES.iter().fold(name.to_owned(), |text, (character, escape, _)| text.replace(character, escape));
-        if escaped.len() <= STEM_BYTES_MAX {
-            return escaped;
+        if escaped_name.len() <= STEM_BYTES_MAX {
+            return escaped_name;
         }
         ESCAPES.iter().fold(name.to_owned(), |text, (character, _, substitute)| text.replace(character, substitute))
     }
@@ -64,9 +64,9 @@ impl KeyDirectory {
     /// Returns the paths of the party files by party name, including party files next to the target of a symlinked key
     /// file.
     pub(crate) fn party_paths(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
-        let links = self.files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
-        let linked = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
-        Ok(linked.chain(self.files(".party", |path| !is_unrelated_file(path))?).collect())
+        let links = self.list_files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
+        let linked_party_files = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
+        Ok(linked_party_files.chain(self.list_files(".party", |path| !is_unrelated_file(path))?).collect())
     }
 
     fn founding_key_paths(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
@@ -78,11 +78,15 @@ impl KeyDirectory {
                     && Key::load(path).is_ok_and(|key| key.party() != file.party)
             })
         };
-        self.files(".key", |path| !is_policy_key(path) && !is_replacement(path))
+        self.list_files(".key", |path| !is_policy_key(path) && !is_replacement(path))
     }
 
     /// Lists the files with `suffix` that satisfy `is_selected`, each with its party name.
-    fn files(&self, suffix: &str, is_selected: impl Fn(&Path) -> bool) -> Result<Vec<(String, PathBuf)>, DeskFault> {
+    fn list_files(
+        &self,
+        suffix: &str,
+        is_selected: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<(String, PathBuf)>, DeskFault> {
         let entries = match fs::read_dir(&self.0) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,
             entries => Some(entries.map_err(|fault| DeskFault::file(&self.0, fault))?),
@@ -113,12 +117,12 @@ impl KeyService for KeyDirectory {
                 );
                 return Err(DeskFault::file(&path, reason));
             }
-            let unusable = |fault| {
-                DeskFault::Settings(format!(
+            let directory_error = |fault| {
+                DeskFault::InvalidSettings(format!(
                     "{fault}. Keep or restore this key, because a new key would be a different party"
                 ))
             };
-            signers.insert(name, Arc::new(Key::load(&path).map_err(unusable)?));
+            signers.insert(name, Arc::new(Key::load(&path).map_err(directory_error)?));
         }
         if signers.is_empty() && self.party_paths()?.is_empty() {
             tracing::info!(folder = %self.0.display(), "no NAME.key files found: the desk cannot act for any party until a key is created");
@@ -128,13 +132,13 @@ impl KeyService for KeyDirectory {
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         let load = |(name, path): (String, PathBuf)| {
-            (name, PartyFile::load(&path).map_err(|fault| DeskFault::Settings(fault.to_string())))
+            (name, PartyFile::load(&path).map_err(|fault| DeskFault::InvalidSettings(fault.to_string())))
         };
         Ok(self.party_paths()?.into_iter().map(load).collect())
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+        let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();
         let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_paths()?);
@@ -143,7 +147,7 @@ impl KeyService for KeyDirectory {
         }
         let stem = Self::file_stem_for(&name);
         let (path, key) = (self.0.join(format!("{stem}.key")), Key::generate(&OsEntropy));
-        key.save(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
+        key.save(&path).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         for created in [&path, &self.0] {
             seams::files::sync_directory_of(created).map_err(|fault| DeskFault::file(created, fault))?;
         }

@@ -42,7 +42,7 @@ impl DeskDisk for LocalDisk {
         path.exists()
     }
 
-    fn modified(&self, path: &Path) -> io::Result<SystemTime> {
+    fn modified_at(&self, path: &Path) -> io::Result<SystemTime> {
         fs::metadata(path)?.modified()
     }
 
@@ -89,13 +89,14 @@ impl DeskDisk for LocalDisk {
         Ok(Arc::new(Mutex::new(connection)))
     }
 
-    fn scratch_database(&self, path: &Path, setup: &str) -> io::Result<Connection> {
-        let opened = Connection::open(path).and_then(|connection| connection.execute_batch(setup).map(|()| connection));
+    fn create_scratch_database(&self, path: &Path, setup: &str) -> io::Result<Connection> {
+        let open_result =
+            Connection::open(path).and_then(|connection| connection.execute_batch(setup).map(|()| connection));
         fs::remove_file(path)?;
-        opened.map_err(io::Error::other)
+        open_result.map_err(io::Error::other)
     }
 
-    fn scratch_file(&self, path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
+    fn create_scratch_file(&self, path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
         fs::remove_file(path)?;
         Ok(Arc::new(file))

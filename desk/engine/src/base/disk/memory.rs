@@ -34,7 +34,7 @@ type MemoryFiles = BTreeMap<PathBuf, MemoryFile>;
 #[derive(Debug, Clone)]
 enum MemoryFile {
     Bytes(Vec<u8>),
-    Book(AddressBook),
+    AddressBook(AddressBook),
     Database(SharedDatabase),
 }
 
@@ -64,7 +64,7 @@ impl MemoryDisk {
     }
 
     /// Returns a random delay for the next job, or `None` if the job should run immediately.
-    fn delay(&self) -> Option<Duration> {
+    fn next_job_delay(&self) -> Option<Duration> {
         let mut random = [0];
         self.delay_entropy.as_ref()?.fill(&mut random);
         let [random] = random;
@@ -72,7 +72,7 @@ impl MemoryDisk {
     }
 
     fn run_job(&self, job: BlockingJob) {
-        let Some(delay) = self.delay() else { return job() };
+        let Some(delay) = self.next_job_delay() else { return job() };
         drop(seams::tasks::spawn(async move {
             tokio::time::sleep(delay).await;
             job();
@@ -112,7 +112,7 @@ impl DeskDisk for MemoryDisk {
         let (disk, (jobs, mut queue)) = (self.clone(), mpsc::unbounded_channel::<BlockingJob>());
         drop(seams::tasks::spawn(async move {
             while let Some(job) = queue.recv().await {
-                if let Some(delay) = disk.delay() {
+                if let Some(delay) = disk.next_job_delay() {
                     tokio::time::sleep(delay).await;
                 }
                 job();
@@ -131,7 +131,7 @@ impl DeskDisk for MemoryDisk {
 
     /// Always fails as unsupported. Only the engine writes to the in-memory disk, so the engine never needs to detect
     /// changed files.
-    fn modified(&self, _path: &Path) -> io::Result<SystemTime> {
+    fn modified_at(&self, _path: &Path) -> io::Result<SystemTime> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -150,7 +150,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn read_address_book(&self, path: &Path, mut base: AddressBook) -> io::Result<AddressBook> {
-        if let Some(MemoryFile::Book(book)) = self.files.lock().get(path) {
+        if let Some(MemoryFile::AddressBook(book)) = self.files.lock().get(path) {
             book.parties().try_for_each(|(name, party)| base.name_party(name, party)).map_err(io::Error::other)?;
             book.assets().try_for_each(|asset| base.name_asset(asset)).map_err(io::Error::other)?;
         }
@@ -158,7 +158,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()> {
-        self.files.lock().insert(path.to_owned(), MemoryFile::Book(book.clone()));
+        self.files.lock().insert(path.to_owned(), MemoryFile::AddressBook(book.clone()));
         Ok(())
     }
 
@@ -175,13 +175,13 @@ impl DeskDisk for MemoryDisk {
         Ok(database)
     }
 
-    fn scratch_database(&self, _path: &Path, setup: &str) -> io::Result<Connection> {
+    fn create_scratch_database(&self, _path: &Path, setup: &str) -> io::Result<Connection> {
         let connection = Connection::open_in_memory().map_err(io::Error::other)?;
         connection.execute_batch(setup).map_err(io::Error::other)?;
         Ok(connection)
     }
 
-    fn scratch_file(&self, _path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
+    fn create_scratch_file(&self, _path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
         Ok(Arc::new(MemoryScratchFile::default()))
     }
 }

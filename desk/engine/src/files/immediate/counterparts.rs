@@ -12,10 +12,10 @@ use rusqlite::types::Type;
 use rusqlite::{OptionalExtension, Params, Result, Row, params};
 use trades::{CalendarDay, TradeDifference};
 
-use super::line_state::{LineIdentity, references_of};
+use super::line_state::{LineIdentity, references_used_by};
 use super::matching::first_difference;
 use crate::files::planned::PlannedLine;
-use crate::files::repeats::{FileIndex, ReferenceUse, RelatedLines, content_hash, hash_legs, sql_integer};
+use crate::files::repeats::{FileIndex, LineEffect, RelatedLines, content_hash, hash_legs, to_sql_integer};
 use crate::model::calendar::DeskTimeZone;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
@@ -42,9 +42,9 @@ const CANDIDATES_MAX: u32 = 100;
 #[derive(Debug, Clone)]
 pub(in crate::files) enum Counterpart {
     /// Another message in the file has matching terms.
-    Equal { line: u64, instruction: SettlementReference, others: RelatedLines },
+    MatchingTerms { line: u64, instruction: SettlementReference, related_lines: RelatedLines },
     /// Another unpaired message in the file has the same trade reference but different terms.
-    Different { line: u64, mismatch: TradeDifference, legs: Vec<Leg>, date: String },
+    DifferentTerms { line: u64, mismatch: TradeDifference, legs: Vec<Leg>, date: String },
     /// The counterparty has instructed the same legs under a different reference. Contains that reference.
     OtherReference(String),
     /// A party other than the expected counterparty has proposed a trade to the message's party under the same
@@ -57,10 +57,10 @@ struct IndexedSide {
     line: u64,
     party: Party,
     counterparty: Party,
-    trade: String,
+    trade_reference: String,
     terms_hash: [u8; 32],
-    rank: i64,
-    instruction: String,
+    occurrence_number: i64,
+    instruction_reference: String,
     content_hash: [u8; 32],
     legs_hash: [u8; 32],
     legs: Vec<Leg>,
@@ -76,15 +76,15 @@ impl FileIndex {
         };
         let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
         let Some(counterparty) = parties.find(|party| *party != name.party) else { return Ok(()) };
-        if self.side_of(name)?.is_some() {
+        if self.find_side(name)?.is_some() {
             return Ok(());
         }
-        let date = keys.date.map(|day| day.to_string()).unwrap_or_default();
+        let date = keys.settlement_date.map(|day| day.to_string()).unwrap_or_default();
         let row = params![
-            sql_integer(line.number),
+            to_sql_integer(line.line_number),
             name.party.as_bytes(),
             counterparty.as_bytes(),
-            plain_text(name.trade.as_str()),
+            plain_text(name.trade_reference.as_str()),
             hash_legs(&plan.legs, &format!("{date} {}", keys.is_face_amount)),
             plain_text(name.own_reference().as_str()),
             content_hash(line),
@@ -101,7 +101,7 @@ impl FileIndex {
     /// Adds an open proposal or a payment to the index.
     pub(in crate::files) fn record_settlement(&self, record: &SettlementRecord, zone: DeskTimeZone) -> Result<()> {
         for leg in &record.legs {
-            let Some(reference) = references_of(record, &leg.payer).next() else { continue };
+            let Some(reference) = references_used_by(record, &leg.payer).next() else { continue };
             let legs_hash = hash_legs(&record.legs, "");
             if record.event == EventKind::Paid {
                 let day = zone.date_at(record.time).to_string();
@@ -139,49 +139,60 @@ impl FileIndex {
     /// Finds the file line that cancels, holds or postpones a party's proposal, and returns it with the proposal's
     /// instruction id. A proposal from a table row or an older desk version has no instruction id, so it is found by
     /// its trade reference.
-    pub(in crate::files) fn find_stopping_line(
+    pub(in crate::files) fn find_blocking_line(
         &self,
         party: &Party,
         trade: &str,
         instruction: Option<String>,
-    ) -> Result<Option<(String, (u64, ReferenceUse))>> {
+    ) -> Result<Option<(String, (u64, LineEffect))>> {
         let instructions = match instruction {
             Some(instruction) => vec![instruction],
             None => {
                 let sides = self.query_sides("trade = ? AND party = ?", params![trade, party.as_bytes()])?;
-                sides.into_iter().map(|side| side.instruction).chain([trade.to_owned()]).collect()
+                sides.into_iter().map(|side| side.instruction_reference).chain([trade.to_owned()]).collect()
             }
         };
         for instruction in instructions {
-            if let Some(stop) = self.lines_with_reference(&instruction, party, &[0; 32])?.stop {
+            if let Some(stop) = self.lines_with_reference(&instruction, party, &[0; 32])?.blocking_line {
                 return Ok(Some((instruction, stop)));
             }
         }
         Ok(None)
     }
 
-    pub(in crate::files) fn counterpart(&self, name: &LineIdentity) -> Result<Option<Counterpart>> {
-        let Some(own_side) = self.side_of(name)? else { return Ok(None) };
-        if let Some(equal) = self.paired_with(&own_side)? {
-            let others = self.lines_with_reference(&equal.instruction, &equal.party, &equal.content_hash)?;
-            let instruction = equal.instruction.parse().map_err(|fault| conversion_error(Box::new(fault)))?;
-            return Ok(Some(Counterpart::Equal { line: equal.line, instruction, others }));
+    pub(in crate::files) fn find_counterpart(&self, name: &LineIdentity) -> Result<Option<Counterpart>> {
+        let Some(own_side) = self.find_side(name)? else { return Ok(None) };
+        if let Some(equal) = self.find_paired_side(&own_side)? {
+            let counterpart_related_lines =
+                self.lines_with_reference(&equal.instruction_reference, &equal.party, &equal.content_hash)?;
+            let instruction = equal.instruction_reference.parse().map_err(|fault| conversion_error(Box::new(fault)))?;
+            return Ok(Some(Counterpart::MatchingTerms {
+                line: equal.line,
+                instruction,
+                related_lines: counterpart_related_lines,
+            }));
         }
         let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
-        let mut opposing = self.query_sides("trade = ? AND party = ?", params![own_side.trade, counterparty])?;
-        opposing.extend(self.query_sides("trade = ? AND other = ?", params![own_side.trade, party])?);
+        let mut opposing_sides =
+            self.query_sides("trade = ? AND party = ?", params![own_side.trade_reference, counterparty])?;
+        opposing_sides.extend(self.query_sides("trade = ? AND other = ?", params![own_side.trade_reference, party])?);
         // Require both parties to match unless the message has a common id (`CmonId`), because unrelated firms may use
         // the same instruction ids.
-        opposing.retain(|side| {
+        opposing_sides.retain(|side| {
             name.has_common_id || (side.party, side.counterparty) == (own_side.counterparty, own_side.party)
         });
-        if let Some(side) = self.first_unpaired(opposing)? {
+        if let Some(side) = self.first_unpaired_side(opposing_sides)? {
             let mismatch = match side.legs_hash == own_side.legs_hash {
                 true if side.is_face_amount != own_side.is_face_amount => TradeDifference::QuantityKind,
                 true if side.date == own_side.date => return Ok(None),
                 _ => first_difference(&own_side.party, &own_side.legs, &side.legs),
             };
-            return Ok(Some(Counterpart::Different { line: side.line, mismatch, legs: side.legs, date: side.date }));
+            return Ok(Some(Counterpart::DifferentTerms {
+                line: side.line,
+                mismatch,
+                legs: side.legs,
+                date: side.date,
+            }));
         }
         self.find_near_match(&own_side)
     }
@@ -189,8 +200,10 @@ impl FileIndex {
     fn find_near_match(&self, own_side: &IndexedSide) -> Result<Option<Counterpart>> {
         let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
         let same_legs = self.query_sides("moves = ? AND party = ?", params![own_side.legs_hash, counterparty])?;
-        if let Some(side) = self.first_unpaired(same_legs)?.filter(|side| side.trade != own_side.trade) {
-            return Ok(Some(Counterpart::OtherReference(side.trade)));
+        if let Some(side) =
+            self.first_unpaired_side(same_legs)?.filter(|side| side.trade_reference != own_side.trade_reference)
+        {
+            return Ok(Some(Counterpart::OtherReference(side.trade_reference)));
         }
         // Exclude proposals that another message in the file refers to.
         let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
@@ -201,27 +214,29 @@ impl FileIndex {
         }
         let mut query =
             self.0.prepare_cached("SELECT party FROM proposed WHERE trade = ? AND other = ? AND party != ?")?;
-        let third =
-            query.query_row(params![own_side.trade, party, counterparty], |row| decode_column(row, 0)).optional()?;
+        let third = query
+            .query_row(params![own_side.trade_reference, party, counterparty], |row| decode_column(row, 0))
+            .optional()?;
         Ok(third.map(Counterpart::OtherParty))
     }
 
-    fn first_unpaired(&self, sides: Vec<IndexedSide>) -> Result<Option<IndexedSide>> {
+    fn first_unpaired_side(&self, sides: Vec<IndexedSide>) -> Result<Option<IndexedSide>> {
         for side in sides {
-            let stop = self.lines_with_reference(&side.instruction, &side.party, &side.content_hash)?.stop;
-            if !matches!(stop, Some((_, ReferenceUse::Cancels))) && self.paired_with(&side)?.is_none() {
+            let stop =
+                self.lines_with_reference(&side.instruction_reference, &side.party, &side.content_hash)?.blocking_line;
+            if !matches!(stop, Some((_, LineEffect::Cancels))) && self.find_paired_side(&side)?.is_none() {
                 return Ok(Some(side));
             }
         }
         Ok(None)
     }
 
-    fn paired_with(&self, side: &IndexedSide) -> Result<Option<IndexedSide>> {
-        let key = params![side.trade, side.counterparty.as_bytes(), side.terms_hash, side.rank];
+    fn find_paired_side(&self, side: &IndexedSide) -> Result<Option<IndexedSide>> {
+        let key = params![side.trade_reference, side.counterparty.as_bytes(), side.terms_hash, side.occurrence_number];
         Ok(self.query_sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
     }
 
-    fn side_of(&self, name: &LineIdentity) -> Result<Option<IndexedSide>> {
+    fn find_side(&self, name: &LineIdentity) -> Result<Option<IndexedSide>> {
         let key = params![plain_text(name.own_reference().as_str()), name.party.as_bytes()];
         Ok(self.query_sides("instruction = ? AND party = ?", key)?.pop())
     }
@@ -232,10 +247,10 @@ impl FileIndex {
                 line: row.get::<_, i64>(0)?.unsigned_abs(),
                 party: decode_column(row, 1)?,
                 counterparty: decode_column(row, 2)?,
-                trade: row.get(3)?,
+                trade_reference: row.get(3)?,
                 terms_hash: row.get(4)?,
-                rank: row.get(5)?,
-                instruction: row.get(6)?,
+                occurrence_number: row.get(5)?,
+                instruction_reference: row.get(6)?,
                 content_hash: row.get(7)?,
                 legs_hash: row.get(8)?,
                 legs: decode_column(row, 9)?,

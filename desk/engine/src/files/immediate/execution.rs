@@ -5,16 +5,16 @@ use std::sync::Arc;
 use ledger::{Party, SettlementReference};
 use seams::saturating;
 use tokio::sync::Mutex;
-use trades::{LineDue, LineReason, LineStatus, TradeDifference};
+use trades::{DueStatus, LineStatus, TradeDifference, UnsettledReason};
 
 use super::counterparts::Counterpart;
 use super::line_state::{LineIdentity, LineSettlement, instruction_reference};
-use super::matching::{LineSide, SideWork};
-use super::stops::LineStop;
+use super::matching::{LineSide, SideAction};
+use super::stops::NotDueReason;
 use crate::base::error::EngineError;
 use crate::base::keyed::EntryHandle;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LinePlan, LineStage, LineWork, TradeSide, reference_taken};
+use crate::files::plan::{LineAction, LinePlan, LineStage, TradeSide, reference_taken_error};
 use crate::files::planned::PlannedLine;
 use crate::files::repeats::RelatedLines;
 use crate::files::report::LineReport;
@@ -25,7 +25,7 @@ use crate::model::record::SettlementStatus;
 
 impl FileSession {
     pub(in crate::files) async fn execute_and_report(&self, line: &PlannedLine) -> LineReport {
-        let mut report = match self.report_queued(line).await {
+        let mut report = match self.report_queued_line(line).await {
             Some(report) => report,
             None => self.with_queued_status(self.execute_immediately(line).await),
         };
@@ -39,7 +39,7 @@ impl FileSession {
     }
 
     async fn execute_immediately(&self, line: &PlannedLine) -> LineReport {
-        let mut report = LineReport::new(line.number, line.reference.clone());
+        let mut report = LineReport::new(line.line_number, line.reference.clone());
         let plan = match &line.plan {
             Ok(plan) => plan,
             Err(error) => return Box::pin(self.report_invalid_line(line, error, report)).await,
@@ -52,7 +52,7 @@ impl FileSession {
             }
             (Ok(()), _) => report,
             (Err(EngineError::ProposalEnded(detail)), Some(responding_line)) => {
-                report.set_stopped(LineReason::Cancelled, &format!("{detail}: see line {responding_line}"));
+                report.set_not_due(UnsettledReason::Cancelled, &format!("{detail}: see line {responding_line}"));
                 report
             }
             (Err(error), _) => report.with_error(error),
@@ -68,16 +68,18 @@ impl FileSession {
         if line.own_reference().is_none() || line.belongs_to_other_party() || line.is_cancellation_request() {
             return report.with_error(error.clone());
         }
-        let Some(stop) = LineStop::for_line(line).filter(|_| line.due == LineDue::Cancelled) else {
+        let Some(stop) = NotDueReason::for_line(line).filter(|_| line.due_status == DueStatus::Cancelled) else {
             if matches!(self.has_open_proposal(line).await, Ok(true)) {
                 report.description = Some("its proposal stays open, and the counterparty can settle it".to_owned());
             }
             return report.with_error(error.clone());
         };
         report.description = Some("cancels the reference".to_owned());
-        match self.stop_line(line, &stop, &mut report).await {
+        match self.prevent_settlement(line, &stop, &mut report).await {
             Ok(()) => report,
-            Err(_nothing_to_cancel) if report.reason == Some(LineReason::Reference) => report.with_error(error.clone()),
+            Err(_nothing_to_cancel) if report.reason == Some(UnsettledReason::InvalidReference) => {
+                report.with_error(error.clone())
+            }
             Err(error) => report.with_error(error),
         }
     }
@@ -86,8 +88,8 @@ impl FileSession {
         let text = line.own_reference().unwrap_or_default();
         for party in self.reference_owners(text).await? {
             let name = self.identity_for_reference(party, text, line.message.is_some()).await?;
-            let own = self.runner.matcher.line_states().own_settlement(&name, false).await?;
-            if own.is_some_and(|own| own.status() == SettlementStatus::Open) {
+            let own_settlement = self.runner.matcher.line_settlements().own_settlement(&name, false).await?;
+            if own_settlement.is_some_and(|own_settlement| own_settlement.status() == SettlementStatus::Open) {
                 return Ok(true);
             }
         }
@@ -100,38 +102,38 @@ impl FileSession {
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        if let Some(stop) = LineStop::for_line(line) {
-            if let (LineWork::AwaitDelivery(leg, _), [name]) = (&plan.work, line.identities.as_slice()) {
-                Box::pin(self.await_delivery(line, name, leg, report)).await?;
+        if let Some(stop) = NotDueReason::for_line(line) {
+            if let (LineAction::AwaitDelivery(leg, _), [name]) = (&plan.action, line.identities.as_slice()) {
+                Box::pin(self.match_receipt_to_delivery(line, name, leg, report)).await?;
                 if report.status == LineStatus::Settled || report.has_settled_before {
                     report.add_remark("already delivered, which cannot be undone");
                     return Ok(());
                 }
                 report.add_remark("the counterparty can still deliver");
             }
-            return Box::pin(self.stop_line(line, &stop, report)).await;
+            return Box::pin(self.prevent_settlement(line, &stop, report)).await;
         }
-        if line.may_be_stopped && Box::pin(self.is_cancelled(&line.identities)).await? {
-            Box::pin(self.stop_line(line, &LineStop::previously_cancelled(), report)).await?;
+        if line.may_be_held_or_cancelled && Box::pin(self.is_cancelled(&line.identities)).await? {
+            Box::pin(self.prevent_settlement(line, &NotDueReason::previously_cancelled(), report)).await?;
             let detail = "cancelled by an earlier file: a new trade needs a new reference".to_owned();
             return if report.status == LineStatus::NotDue { Err(EngineError::ProposalEnded(detail)) } else { Ok(()) };
         }
-        if line.may_be_stopped && Box::pin(self.awaits_release(line, report)).await? {
+        if line.may_be_held_or_cancelled && Box::pin(self.release_hold_and_check_counterparty(line, report)).await? {
             return Ok(());
         }
-        if line.related_lines.conflicting.is_some() || line.counterpart.is_some() {
+        if line.related_lines.conflicting_line.is_some() || line.counterpart.is_some() {
             Box::pin(self.check_no_contradiction(line, plan, report)).await?;
         }
         self.check_not_settled_under_other_reference(line, plan).await?;
-        if let Some(earlier) = line.related_lines.identical {
+        if let Some(earlier) = line.related_lines.identical_line {
             report.add_remark(&format!("repeats line {earlier}, and settles once"));
         }
         match self.dry_run {
             true => Box::pin(self.dry_run_line(line, plan, report)).await?,
             false => Box::pin(self.execute_plan(line, plan, report)).await?,
         }
-        if matches!(report.status, LineStatus::Open | LineStatus::Understood) && !report.has_settled_before {
-            self.add_hint(line, report);
+        if matches!(report.status, LineStatus::Open | LineStatus::DryRunPassed) && !report.has_settled_before {
+            self.add_near_match_hint(line, report);
         }
         Ok(())
     }
@@ -148,7 +150,7 @@ impl FileSession {
         {
             Box::pin(self.check_no_dropped_leading_zeros(line, plan)).await?;
         }
-        if line.message.is_none() && line.may_be_delivered {
+        if line.message.is_none() && line.may_be_already_delivered {
             Box::pin(self.check_not_already_delivered(line)).await?;
         }
         Ok(())
@@ -158,8 +160,9 @@ impl FileSession {
     async fn check_no_dropped_leading_zeros(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            let others = self.runner.journal.find_leading_zero_variants(name.party, name.own_reference()).await?;
-            if let Some((other, _)) = others.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
+            let leading_zero_variants =
+                self.runner.journal.find_leading_zero_variants(name.party, name.own_reference()).await?;
+            if let Some((other, _)) = leading_zero_variants.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
                 return Err(EngineError::ReferenceTaken(format!(
                     "the same trade was sent as {other}, and a spreadsheet may have dropped the zeros: use that \
                      reference, or include a letter in the reference of a new trade"
@@ -173,9 +176,12 @@ impl FileSession {
     async fn check_not_already_delivered(&self, line: &PlannedLine) -> Result<(), EngineError> {
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            for delivery in self.runner.journal.deliveries_of_trade(name.party, &name.trade).await? {
-                let found = self.runner.matcher.line_states().find_visible_to(name.party, name.party, delivery).await?;
-                if let Some(LineSettlement { reference, record }) = found.filter(|it| it.reference != name.trade) {
+            for delivery in self.runner.journal.deliveries_of_trade(name.party, &name.trade_reference).await? {
+                let found =
+                    self.runner.matcher.line_settlements().find_visible_to(name.party, name.party, delivery).await?;
+                if let Some(LineSettlement { reference, record }) =
+                    found.filter(|it| it.reference != name.trade_reference)
+                {
                     return Err(EngineError::ReferenceTaken(format!(
                         "already delivered by the instruction {reference}, in transaction {}",
                         record.transaction
@@ -203,29 +209,36 @@ impl FileSession {
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let (reason, error) = match (line.related_lines.conflicting, &line.counterpart) {
+        let (reason, error) = match (line.related_lines.conflicting_line, &line.counterpart) {
             (Some(other), _) => {
                 let detail =
                     format!("line {other} has the same reference with different details: correct one of the lines");
-                (LineReason::Reference, EngineError::ReferenceTaken(detail))
+                (UnsettledReason::InvalidReference, EngineError::ReferenceTaken(detail))
             }
-            (None, Some(Counterpart::Different { line, mismatch, legs, date })) => {
+            (None, Some(Counterpart::DifferentTerms { line, mismatch, legs, date })) => {
                 let legs = self.runner.matcher.describe_legs(legs).await?;
                 let detail = match (*mismatch == TradeDifference::Date, *mismatch == TradeDifference::QuantityKind) {
                     (true, _) => format!("line {line} has the settlement date {date}"),
                     (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
                     _ => format!("line {line} states that {legs}"),
                 };
-                (LineReason::Mismatch(*mismatch), EngineError::TradeMismatch(detail))
+                (UnsettledReason::Mismatch(*mismatch), EngineError::TradeMismatch(detail))
             }
-            (None, Some(Counterpart::Equal { line, others: RelatedLines { conflicting: Some(other), .. }, .. })) => {
+            (
+                None,
+                Some(Counterpart::MatchingTerms {
+                    line,
+                    related_lines: RelatedLines { conflicting_line: Some(other), .. },
+                    ..
+                }),
+            ) => {
                 let detail = format!("the counterparty's lines {line} and {other} contradict each other");
-                (LineReason::Reference, EngineError::TradeMismatch(detail))
+                (UnsettledReason::InvalidReference, EngineError::TradeMismatch(detail))
             }
             (None, _) => return Ok(()),
         };
         for name in &line.identities {
-            match self.runner.matcher.line_states().own_settlement(name, false).await? {
+            match self.runner.matcher.line_settlements().own_settlement(name, false).await? {
                 Some(own) if own.status() == SettlementStatus::Open => report.add_remark("its proposal stays open"),
                 Some(own) if own.status() == SettlementStatus::Settled && own.record.has_legs(&plan.legs) => {
                     return Ok(());
@@ -237,23 +250,23 @@ impl FileSession {
         Err(error)
     }
 
-    fn add_hint(&self, line: &PlannedLine, report: &mut LineReport) {
+    fn add_near_match_hint(&self, line: &PlannedLine, report: &mut LineReport) {
         let (reason, hint) = match &line.counterpart {
             Some(Counterpart::OtherReference(other)) => (
-                LineReason::OtherReference,
+                UnsettledReason::ReferenceMismatch,
                 format!(
                     "the counterparty uses a different reference, {other:?}: if this is the same trade, send \
                     that reference as CmonId"
                 ),
             ),
             Some(Counterpart::OtherParty(third)) => {
-                let third = self.runner.matcher.names().book().party_text(third);
+                let third = self.runner.matcher.names().address_book().party_text(third);
                 (
-                    LineReason::Mismatch(TradeDifference::Counterparty),
+                    UnsettledReason::Mismatch(TradeDifference::Counterparty),
                     format!("{third} has proposed a trade under this reference"),
                 )
             }
-            Some(Counterpart::Equal { .. } | Counterpart::Different { .. }) | None => return,
+            Some(Counterpart::MatchingTerms { .. } | Counterpart::DifferentTerms { .. }) | None => return,
         };
         report.reason = report.reason.or(Some(reason));
         report.add_remark(&hint);
@@ -266,13 +279,13 @@ impl FileSession {
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        if matches!(plan.work, LineWork::AwaitDelivery(..)) {
+        if matches!(plan.action, LineAction::AwaitDelivery(..)) {
             return Ok(());
         }
-        let submitted = self.check_references(line, plan).await?;
-        report.has_settled_before = submitted.iter().any(|(_, status)| *status == SettlementStatus::Settled);
-        if !report.has_settled_before && line.related_lines.identical.is_none() {
-            let is_locked = |party| submitted.contains(&(party, SettlementStatus::Open));
+        let prior_submissions = self.check_references(line, plan).await?;
+        report.has_settled_before = prior_submissions.iter().any(|(_, status)| *status == SettlementStatus::Settled);
+        if !report.has_settled_before && line.related_lines.identical_line.is_none() {
+            let is_locked = |party| prior_submissions.contains(&(party, SettlementStatus::Open));
             report.movements = movements_of(line, plan);
             report.movements.retain(|it| !matches!(it, LineMovement::Delivers(leg) if is_locked(leg.payer)));
         }
@@ -281,7 +294,7 @@ impl FileSession {
         }
         if !report.has_settled_before || line.message.is_some() {
             for side in sides_of(line, plan) {
-                self.runner.matcher.check_side(side, report).await?;
+                self.runner.matcher.check_no_mismatch(side, report).await?;
             }
         }
         Ok(())
@@ -294,19 +307,19 @@ impl FileSession {
         line: &PlannedLine,
         plan: &LinePlan,
     ) -> Result<Vec<(Party, SettlementStatus)>, EngineError> {
-        let mut submitted = Vec::new();
+        let mut prior_submissions = Vec::new();
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            let Some(own) = self.runner.matcher.line_states().own_settlement(name, false).await? else {
-                self.caller.may_deliver(&name.party, &plan.legs)?;
+            let Some(own) = self.runner.matcher.line_settlements().own_settlement(name, false).await? else {
+                self.caller.check_may_deliver(&name.party, &plan.legs)?;
                 continue;
             };
             if !plan.legs.is_empty() && !own.record.has_legs(&plan.legs) {
-                return Err(reference_taken(name.own_reference(), &own.record));
+                return Err(reference_taken_error(name.own_reference(), &own.record));
             }
-            submitted.push((name.party, own.status()));
+            prior_submissions.push((name.party, own.status()));
         }
-        Ok(submitted)
+        Ok(prior_submissions)
     }
 
     async fn execute_plan(
@@ -315,11 +328,13 @@ impl FileSession {
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        match (&plan.work, line.identities.as_slice()) {
-            (LineWork::Instruct(instruction), _) if line.message.is_none() => {
+        match (&plan.action, line.identities.as_slice()) {
+            (LineAction::Execute(instruction), _) if line.message.is_none() => {
                 self.execute_instruction(line, plan, instruction, report).await
             }
-            (LineWork::AwaitDelivery(leg, _), [name]) => Box::pin(self.await_delivery(line, name, leg, report)).await,
+            (LineAction::AwaitDelivery(leg, _), [name]) => {
+                Box::pin(self.match_receipt_to_delivery(line, name, leg, report)).await
+            }
             _ => Box::pin(self.settle_sides(line, plan, report)).await,
         }
     }
@@ -331,22 +346,23 @@ impl FileSession {
         instruction: &Instruction,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let settle =
-            |it: Instruction| self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.number), it);
+        let settle = |it: Instruction| {
+            self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.line_number), it)
+        };
         let has_ended = |it: &SettlementView| !matches!(it.status, SettlementStatus::Open | SettlementStatus::Settled);
         let mut settlement = settle(instruction.clone()).await?;
-        if let ([name], true) = (line.identities.as_slice(), has_ended(&settlement) && plan.only_proposes())
-            && let Some(own) = Box::pin(self.runner.matcher.line_states().own_settlement(name, false)).await?
+        if let ([name], true) = (line.identities.as_slice(), has_ended(&settlement) && plan.is_proposal())
+            && let Some(own) = Box::pin(self.runner.matcher.line_settlements().own_settlement(name, false)).await?
         {
             settlement = match own.status() == SettlementStatus::Settled {
                 true => self.runner.presenter.view(&own.record, Some(name.party)).await?,
                 false => {
-                    Box::pin(settle(self.runner.matcher.release_instruction(name.party, &own, instruction).await?))
+                    Box::pin(settle(self.runner.matcher.renewal_instruction(name.party, &own, instruction).await?))
                         .await?
                 }
             };
         }
-        if has_ended(&settlement) && plan.stage() != LineStage::FollowUp {
+        if has_ended(&settlement) && plan.stage() != LineStage::AfterTransfer {
             return Err(EngineError::ProposalEnded(format!("the proposal is {}", settlement.status.name())));
         }
         report.set_settlement(settlement);
@@ -360,16 +376,19 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let (sides, matcher) = (sides_of(line, plan), &self.runner.matcher);
-        let trade = match &plan.work {
-            LineWork::Trade(sides) => sides.first(),
-            LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
+        let trade = match &plan.action {
+            LineAction::Trade(sides) => sides.first(),
+            LineAction::Execute(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => None,
         };
-        if let Some(side) = trade.filter(|_| self.properties.has_stops && line.message.is_some()) {
-            self.withdraw_stopped_counterparty_proposals(side).await?;
+        if let Some(side) = trade.filter(|_| self.properties.has_lines_not_due && line.message.is_some()) {
+            self.withdraw_blocked_counterparty_proposals(side).await?;
         }
         // Lock the trade, so that the lines for its two sides cannot both propose it concurrently.
-        let references =
-            line.identities.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
+        let references = line
+            .identities
+            .iter()
+            .map(|name| &name.trade_reference)
+            .chain(trade.map(|side| &side.counterparty_reference));
         let lock = self.trade_lock(references);
         let _guard = lock.lock().await;
         if let [own, theirs] = *sides {
@@ -382,32 +401,37 @@ impl FileSession {
         if let (Some(side), [own], Some((_, name, None))) = (trade, sides.as_slice(), counterpart_of(line, trade))
             && !self.is_cancelled(std::slice::from_ref(&name)).await?
         {
-            let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
-            if self.try_swap(line, [*own, LineSide { name: &name, work }], report).await? {
+            let work = SideAction::Trade { side: &side.reversed(), has_counterpart: true };
+            if self.try_swap(line, [*own, LineSide { identity: &name, action: work }], report).await? {
                 return Ok(());
             }
         }
         for side in &sides {
             if report.status != LineStatus::Settled {
-                matcher.settle_side(&self.caller, instruction_index(line.number), *side, report).await?;
+                matcher.settle_side(&self.caller, instruction_index(line.line_number), *side, report).await?;
             }
         }
         if let (LineStatus::Open, Some(side), [own]) = (report.status, trade, sides.as_slice())
             && self.settle_counterpart(line, side, report).await?
         {
-            matcher.settle_side(&self.caller, instruction_index(line.number), *own, report).await?;
+            matcher.settle_side(&self.caller, instruction_index(line.line_number), *own, report).await?;
         }
         Ok(())
     }
 
     /// Withdraws the counterparty's proposals that are cancelled, held or postponed elsewhere in the file, so that
     /// `side` cannot accept them.
-    async fn withdraw_stopped_counterparty_proposals(&self, side: &TradeSide) -> Result<(), EngineError> {
-        let (party, other) = (side.delivered.payer, side.received.payer);
+    async fn withdraw_blocked_counterparty_proposals(&self, side: &TradeSide) -> Result<(), EngineError> {
+        let (party, other) = (side.delivered_leg.payer, side.received_leg.payer);
         if self.runner.planner.check_acts_for(&*self.caller, &other).is_err() {
             return Ok(());
         }
-        for theirs in self.runner.matcher.line_states().trade_parts(other, &side.counterparty_reference, &party).await?
+        for theirs in self
+            .runner
+            .matcher
+            .line_settlements()
+            .settlements_of_trade(other, &side.counterparty_reference, &party)
+            .await?
         {
             if theirs.status() != SettlementStatus::Open {
                 continue;
@@ -415,13 +439,13 @@ impl FileSession {
             let (reference, instruction) =
                 (theirs.reference.to_string(), instruction_reference(&theirs.record, &other));
             let instruction = instruction.map(str::to_owned);
-            let stop = self.with_index(move |index| index.find_stopping_line(&other, &reference, instruction)).await?;
+            let stop = self.with_index(move |index| index.find_blocking_line(&other, &reference, instruction)).await?;
             if let Some((instruction, stop)) = stop {
                 let name = LineIdentity {
-                    trade: theirs.reference,
+                    trade_reference: theirs.reference,
                     ..self.identity_for_reference(other, &instruction, true).await?
                 };
-                self.withdraw(stop.0, &name, &LineStop::from_other_line(stop)).await?;
+                self.withdraw(stop.0, &name, &NotDueReason::from_other_line(stop)).await?;
             }
         }
         Ok(())
@@ -440,22 +464,22 @@ impl FileSession {
             report.add_remark(&format!("the counterparty's line {number} is not due"));
             return Ok(false);
         }
-        let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
+        let work = SideAction::Trade { side: &side.reversed(), has_counterpart: true };
         // Discard this report, because the counterparty's line also runs separately and produces its own.
         let mut discarded_report = LineReport::new(number, None);
         let result = self.runner.matcher.settle_side(
             &self.caller,
             instruction_index(number),
-            LineSide { name: &name, work },
+            LineSide { identity: &name, action: work },
             &mut discarded_report,
         );
         match result.await {
-            Err(EngineError::Insufficient(_)) => {
-                report.reason = Some(LineReason::CounterpartyInsufficientFunds);
+            Err(EngineError::InsufficientFunds(_)) => {
+                report.reason = Some(UnsettledReason::CounterpartyInsufficientFunds);
                 report.add_remark("the counterparty has insufficient funds");
                 Ok(false)
             }
-            Err(error) if error.is_unknown() => Err(error),
+            Err(error) if error.is_outcome_unknown() => Err(error),
             result => Ok(result.is_ok()),
         }
     }
@@ -477,24 +501,28 @@ impl FileSession {
 /// Finds the counterparty's matching message in the file. Returns the message's line number and identity, and the
 /// number of any line that cancels, holds or postpones the message.
 fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
-    let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) =
+    let (Some(Counterpart::MatchingTerms { line: number, instruction, related_lines: others }), [own]) =
         (&line.counterpart, &*line.identities)
     else {
         return None;
     };
-    let name = LineIdentity { party: side?.received.payer, instruction: Some(instruction.clone()), ..own.clone() };
-    Some((*number, name, others.stop.map(|(line, _)| line)))
+    let name = LineIdentity {
+        party: side?.received_leg.payer,
+        instruction_reference: Some(instruction.clone()),
+        ..own.clone()
+    };
+    Some((*number, name, others.blocking_line.map(|(line, _)| line)))
 }
 
 /// Returns the trade sides or the delivery that the matcher must execute for a line.
 fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> {
-    let has_counterpart = matches!(line.counterpart, Some(Counterpart::Equal { .. }));
-    let works = match &plan.work {
-        LineWork::Trade(sides) => sides.iter().map(|side| SideWork::Trade { side, has_counterpart }).collect(),
-        LineWork::Instruct(payment) if line.message.is_some() => vec![SideWork::Delivery(payment, &plan.legs)],
-        LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
+    let has_counterpart = matches!(line.counterpart, Some(Counterpart::MatchingTerms { .. }));
+    let works = match &plan.action {
+        LineAction::Trade(sides) => sides.iter().map(|side| SideAction::Trade { side, has_counterpart }).collect(),
+        LineAction::Execute(payment) if line.message.is_some() => vec![SideAction::Delivery(payment, &plan.legs)],
+        LineAction::Execute(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => Vec::new(),
     };
-    line.identities.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
+    line.identities.iter().zip(works).map(|(name, work)| LineSide { identity: name, action: work }).collect()
 }
 
 /// Converts a file line number to the index under which the caller records that line's instruction.

@@ -11,7 +11,7 @@ use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::planned::PlannedLine;
 use crate::files::report::LineReport;
-use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 
 impl FileSession {
     /// Tries to settle both sides in one transaction. Returns `false` if nothing was done, in which case each side must
@@ -23,30 +23,30 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
         let matcher = &self.runner.matcher;
-        let Some(own_proposal) = matcher.first_proposal(sides[0]).await else { return Ok(false) };
-        let Some(their_proposal) = matcher.first_proposal(sides[1]).await else { return Ok(false) };
+        let Some(own_proposal) = matcher.proposal_for_swap(sides[0]).await else { return Ok(false) };
+        let Some(their_proposal) = matcher.proposal_for_swap(sides[1]).await else { return Ok(false) };
         let swap = Instruction {
             action: InstructionAction::Swap,
             expires_in: None,
             counterparty_reference: their_proposal
                 .reference
                 .filter(|their_proposal| Some(their_proposal) != own_proposal.reference.as_ref()),
-            further: FurtherReferences {
+            further: AdditionalReferences {
                 counterparty_second_reference: their_proposal.further.second_reference,
                 ..own_proposal.further
             },
             ..own_proposal
         };
-        match self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.number), swap).await {
+        match self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.line_number), swap).await {
             Ok(settlement) => {
                 report.set_settlement(settlement);
                 Ok(true)
             }
-            Err(error) if error.is_unknown() => Err(error),
+            Err(error) if error.is_outcome_unknown() => Err(error),
             // Fall back to settling each side separately. An ISO 20022 message stays valid even if the other side
             // cannot deliver, and each side needs its own failure reason.
             Err(error) if is_concurrent_change(&error) || line.message.is_some() => {
-                matcher.follower().until_current().await?;
+                matcher.follower().wait_until_caught_up().await?;
                 Ok(false)
             }
             Err(error) => Err(error),

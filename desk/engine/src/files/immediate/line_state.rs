@@ -18,22 +18,22 @@ use proto::Problem;
 
 use crate::base::error::EngineError;
 use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::model::instruction::FurtherReferences;
+use crate::history::lookup::SettlementLookup;
+use crate::model::instruction::AdditionalReferences;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The maximum number of instructions into which a party can split one trade. Each instruction adds a lookup to the
 /// processing of the others.
 pub(in crate::files) const TRADE_PARTS_MAX: u32 = 100;
-const RELEASES_MISSED_MAX: usize = 100;
+const RELEASE_REFERENCE_PROBES_MAX: usize = 100;
 
 /// The party and references that identify a file line.
 #[derive(Debug, Clone)]
 pub(in crate::files) struct LineIdentity {
     pub(in crate::files) party: Party,
-    pub(in crate::files) trade: SettlementReference,
+    pub(in crate::files) trade_reference: SettlementReference,
     /// The message's own reference (`TxId`), or `None` for a table row.
-    pub(in crate::files) instruction: Option<SettlementReference>,
+    pub(in crate::files) instruction_reference: Option<SettlementReference>,
     /// Whether the message identifies its trade with a common id (`CmonId`). If not, the trade reference is the
     /// message's own reference.
     pub(in crate::files) has_common_id: bool,
@@ -48,13 +48,13 @@ pub(in crate::files) struct LineSettlement {
 
 impl LineIdentity {
     pub(in crate::files) const fn for_row(party: Party, trade: SettlementReference) -> Self {
-        Self { party, trade, instruction: None, has_common_id: false }
+        Self { party, trade_reference: trade, instruction_reference: None, has_common_id: false }
     }
 
     /// Returns the reference by which a cancellation identifies the line: the instruction's if there is one, otherwise
     /// the trade's.
     pub(in crate::files) fn own_reference(&self) -> &SettlementReference {
-        self.instruction.as_ref().unwrap_or(&self.trade)
+        self.instruction_reference.as_ref().unwrap_or(&self.trade_reference)
     }
 
     pub(in crate::files) fn note_id(&self) -> NoteId {
@@ -63,13 +63,13 @@ impl LineIdentity {
 
     /// Returns the note ids of the line's own reference and of its trade reference.
     pub(in crate::files) fn note_ids(&self) -> [NoteId; 2] {
-        [self.note_id(), NoteId::of_reference(&self.party, &self.trade)]
+        [self.note_id(), NoteId::of_reference(&self.party, &self.trade_reference)]
     }
 
     /// Whether `reference` is the line's trade reference, or was derived from it.
     pub(in crate::files) fn is_trade_reference(&self, reference: &SettlementReference) -> bool {
-        look_alike(reference.as_str(), self.trade.as_str())
-            || reference.as_str().strip_prefix(self.trade.as_str()).is_some_and(|rest| rest.starts_with(" ("))
+        look_alike(reference.as_str(), self.trade_reference.as_str())
+            || reference.as_str().strip_prefix(self.trade_reference.as_str()).is_some_and(|rest| rest.starts_with(" ("))
     }
 }
 
@@ -81,13 +81,13 @@ impl LineSettlement {
 
 /// Looks up the settlements that file lines have created.
 #[derive(Debug)]
-pub(crate) struct LineStates {
+pub(crate) struct LineSettlementLookup {
     journal: Arc<Journal>,
-    lookup: Arc<Lookup>,
+    lookup: Arc<SettlementLookup>,
 }
 
-impl LineStates {
-    pub(crate) fn new(journal: &Arc<Journal>, lookup: &Arc<Lookup>) -> Arc<Self> {
+impl LineSettlementLookup {
+    pub(crate) fn new(journal: &Arc<Journal>, lookup: &Arc<SettlementLookup>) -> Arc<Self> {
         Arc::new(Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) })
     }
 
@@ -98,23 +98,24 @@ impl LineStates {
         name: &LineIdentity,
         may_claim: bool,
     ) -> Result<Option<LineSettlement>, EngineError> {
-        let first = match &name.instruction {
+        let first_settlement = match &name.instruction_reference {
             Some(instruction) => Box::pin(self.find_by_instruction(name, instruction, may_claim)).await?,
-            None => self.find_by_reference(name.party, name.trade.clone()).await?,
+            None => self.find_by_reference(name.party, name.trade_reference.clone()).await?,
         };
-        let Some(first) = first else { return Ok(None) };
-        if matches!(first.status(), SettlementStatus::Open | SettlementStatus::Settled) {
-            return Ok(Some(first));
+        let Some(first_settlement) = first_settlement else { return Ok(None) };
+        if matches!(first_settlement.status(), SettlementStatus::Open | SettlementStatus::Settled) {
+            return Ok(Some(first_settlement));
         }
-        let matched = self.find_by_reference(name.party, matched_reference(&first.reference)).await?;
+        let matched_settlement =
+            self.find_by_reference(name.party, matched_reference(&first_settlement.reference)).await?;
         Ok(Some(LineSettlement {
-            record: matched.map_or(first.record, |it| it.record),
-            reference: first.reference,
+            record: matched_settlement.map_or(first_settlement.record, |it| it.record),
+            reference: first_settlement.reference,
         }))
     }
 
     /// Whether none of the given lines has an open proposal or a completed settlement.
-    pub(in crate::files) async fn is_idle(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
+    pub(in crate::files) async fn are_none_open_or_settled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
             let status = self.own_settlement(name, false).await?.map(|settlement| settlement.status());
             if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
@@ -136,27 +137,35 @@ impl LineStates {
         };
         for reference in [with_suffix(instruction, "TxId"), instruction.clone()] {
             if let Some(found) = self.find_by_reference(party, reference).await?.filter(belongs_to_instruction) {
-                let first = references_of(&found.record, &party).next().cloned();
-                return Ok(Some(LineSettlement { reference: first.unwrap_or(found.reference), record: found.record }));
+                let first_reference = references_used_by(&found.record, &party).next().cloned();
+                return Ok(Some(LineSettlement {
+                    reference: first_reference.unwrap_or(found.reference),
+                    record: found.record,
+                }));
             }
         }
         // Fall back to the trade reference, which is the only reference that older desk versions, table rows and JSON
         // instructions use.
-        if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
+        if let Some(claimed) = self.journal.references_assigned_to([party; 2], instruction).await?.pop() {
             return Ok(self.find_by_reference(party, claimed).await?);
         }
-        let Some(found) = self.find_by_reference(party, name.trade.clone()).await?.filter(belongs_to_instruction)
+        let Some(found) =
+            self.find_by_reference(party, name.trade_reference.clone()).await?.filter(belongs_to_instruction)
         else {
             return Ok(None);
         };
         if self.journal.trade_of_delivery(party, &found.reference).await?.is_some() {
             return Ok(None);
         }
-        match self.journal.claim([party; 2], &found.reference, Some(instruction).filter(|_| may_claim)).await? {
+        match self
+            .journal
+            .get_or_assign_instruction([party; 2], &found.reference, Some(instruction).filter(|_| may_claim))
+            .await?
+        {
             Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(
                 "{:?} was used without a TxId, and is assumed to be \"{other}\". If this is a further delivery, give \
                  it a different CmonId",
-                name.trade.as_str()
+                name.trade_reference.as_str()
             ))),
             Some(_) | None => Ok(Some(found)),
         }
@@ -164,14 +173,14 @@ impl LineStates {
 
     /// Returns the settlements between `party` and `viewer` for one trade reference. There are several, in order, if
     /// `party` split the trade across instructions.
-    pub(in crate::files) async fn trade_parts(
+    pub(in crate::files) async fn settlements_of_trade(
         &self,
         party: Party,
         trade: &SettlementReference,
         viewer: &Party,
     ) -> Result<Vec<LineSettlement>, Problem> {
         let mut found = Vec::new();
-        for reference in part_references(trade) {
+        for reference in split_trade_references(trade) {
             let Some(part) = self.find_visible_to(*viewer, party, reference).await? else { break };
             found.extend(Some(part).filter(|part| part.record.involves(viewer)));
         }
@@ -179,30 +188,32 @@ impl LineStates {
     }
 
     /// Chooses the references for a line that has no settlement yet.
-    pub(in crate::files) async fn unused_references(
+    pub(in crate::files) async fn choose_unused_references(
         &self,
         name: &LineIdentity,
-    ) -> Result<(SettlementReference, FurtherReferences), EngineError> {
-        let Some(instruction) = &name.instruction else {
-            return Ok((name.trade.clone(), FurtherReferences::default()));
+    ) -> Result<(SettlementReference, AdditionalReferences), EngineError> {
+        let Some(instruction) = &name.instruction_reference else {
+            return Ok((name.trade_reference.clone(), AdditionalReferences::default()));
         };
-        for part in part_references(&name.trade) {
+        for part in split_trade_references(&name.trade_reference) {
             if !self.belongs_to_other_instruction(name, &part).await? {
                 let is_taken = *instruction == part || self.belongs_to_other_instruction(name, instruction).await?;
                 let second = if is_taken { with_suffix(instruction, "TxId") } else { instruction.clone() };
                 return Ok((
                     part,
-                    FurtherReferences { second_reference: Some(second), ..FurtherReferences::default() },
+                    AdditionalReferences { second_reference: Some(second), ..AdditionalReferences::default() },
                 ));
             }
         }
-        let detail =
-            format!("{:?} already has {TRADE_PARTS_MAX} instructions: use a different CmonId", name.trade.as_str());
+        let detail = format!(
+            "{:?} already has {TRADE_PARTS_MAX} instructions: use a different CmonId",
+            name.trade_reference.as_str()
+        );
         Err(EngineError::ReferenceTaken(detail))
     }
 
     /// Chooses the reference for a new delivery. With `record_trade`, also records the delivery's trade in the journal.
-    pub(in crate::files) async fn unused_delivery_reference(
+    pub(in crate::files) async fn choose_delivery_reference(
         &self,
         name: &LineIdentity,
         record_trade: bool,
@@ -210,7 +221,7 @@ impl LineStates {
         let is_taken = self.belongs_to_other_instruction(name, name.own_reference()).await?;
         let reference = if is_taken { with_suffix(name.own_reference(), "TxId") } else { name.own_reference().clone() };
         if record_trade && name.has_common_id {
-            self.journal.set_delivery_trade(name.party, reference.clone(), name.trade.clone()).await?;
+            self.journal.set_trade_of_delivery(name.party, reference.clone(), name.trade_reference.clone()).await?;
         }
         Ok(reference)
     }
@@ -235,18 +246,21 @@ impl LineStates {
     /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
     pub(in crate::files) async fn record_hold(&self, party: Party, settlement: &LineSettlement) -> Result<(), Problem> {
         self.journal
-            .set_held(NoteId::of_reference(&party, &settlement.reference), release_count(&settlement.record, &party))
+            .set_held(
+                NoteId::of_reference(&party, &settlement.reference),
+                hold_release_count(&settlement.record, &party),
+            )
             .await
     }
 
     /// Returns the references under which a held proposal is proposed again, or `None` if this desk did not put the
     /// proposal on hold.
-    pub(in crate::files) async fn release_references(
+    pub(in crate::files) async fn references_for_release(
         &self,
         party: Party,
         settlement: &LineSettlement,
-    ) -> Result<Option<(SettlementReference, FurtherReferences)>, Problem> {
-        let earlier_releases = release_count(&settlement.record, &party);
+    ) -> Result<Option<(SettlementReference, AdditionalReferences)>, Problem> {
+        let earlier_releases = hold_release_count(&settlement.record, &party);
         let is_held = matches!(settlement.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
             && self.journal.is_held(NoteId::of_reference(&party, &settlement.reference), earlier_releases).await?;
         if !is_held {
@@ -254,11 +268,13 @@ impl LineStates {
         }
         // Search for the first unused `(released N)` suffix, because a journal with gaps may be missing earlier
         // releases of the hold.
-        for count in (earlier_releases + 1..).take(RELEASES_MISSED_MAX) {
+        for count in (earlier_releases + 1..).take(RELEASE_REFERENCE_PROBES_MAX) {
             let reference = with_suffix(&settlement.reference, &format!("released {count}"));
             if !self.is_used(party, &reference).await? {
-                let further =
-                    FurtherReferences { terms_nonce: Some(settlement.record.nonce), ..FurtherReferences::default() };
+                let further = AdditionalReferences {
+                    terms_nonce: Some(settlement.record.nonce),
+                    ..AdditionalReferences::default()
+                };
                 return Ok(Some((reference, further)));
             }
         }
@@ -267,15 +283,18 @@ impl LineStates {
 
     /// Returns the parties in `candidates` that have used `reference`, each with the journal position of its
     /// settlement.
-    pub(in crate::files) async fn parties_using(
+    pub(in crate::files) async fn parties_using_reference(
         &self,
         candidates: &[Party],
         reference: &SettlementReference,
     ) -> Result<Vec<(Party, u64)>, Problem> {
-        let (recorded, mut users) = (self.journal.parties_using(reference.clone()).await?, Vec::new());
+        let (recorded, mut users) = (self.journal.parties_using_reference(reference.clone()).await?, Vec::new());
         for party in candidates.iter().filter(|party| recorded.contains(party) || self.lookup.has_gaps(party)) {
             users.extend(
-                self.lookup.find_recorded(*party, *party, reference).await?.map(|record| (*party, record.position)),
+                self.lookup
+                    .find_for_own_party(*party, *party, reference)
+                    .await?
+                    .map(|record| (*party, record.position)),
             );
         }
         Ok(users)
@@ -290,8 +309,8 @@ impl LineStates {
         reference: SettlementReference,
     ) -> Result<Option<LineSettlement>, Problem> {
         let found =
-            self.lookup.find_recorded(viewer, party, &reference).await?.filter(|record| record.involves(&viewer));
-        found.iter().try_for_each(SettlementRecord::expect_known_outcome)?;
+            self.lookup.find_for_own_party(viewer, party, &reference).await?.filter(|record| record.involves(&viewer));
+        found.iter().try_for_each(SettlementRecord::check_outcome_known)?;
         Ok(found.map(|record| LineSettlement { reference, record }))
     }
 
@@ -310,7 +329,7 @@ impl LineStates {
         name: &LineIdentity,
         reference: &SettlementReference,
     ) -> Result<bool, Problem> {
-        let Some(record) = self.lookup.find_recorded(name.party, name.party, reference).await? else {
+        let Some(record) = self.lookup.find_for_own_party(name.party, name.party, reference).await? else {
             return Ok(false);
         };
         Ok(match instruction_reference(&record, &name.party) {
@@ -323,7 +342,7 @@ impl LineStates {
     }
 
     async fn is_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {
-        Ok(self.lookup.find_recorded(party, party, reference).await?.is_some())
+        Ok(self.lookup.find_for_own_party(party, party, reference).await?.is_some())
     }
 }
 
@@ -335,12 +354,12 @@ pub(in crate::files) fn matched_reference(first: &SettlementReference) -> Settle
 
 /// Returns the `TxId` of the message with which `party` instructed this settlement.
 pub(in crate::files) fn instruction_reference<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
-    let second = references_of(record, party).nth(1).filter(|second| !is_release(second))?.as_str();
+    let second = references_used_by(record, party).nth(1).filter(|second| !is_hold_release_reference(second))?.as_str();
     let second = Some(second).filter(|second| OfferReference::parse(second).is_none())?;
     Some(second.strip_suffix(" (TxId)").unwrap_or(second))
 }
 
-pub(in crate::files) fn references_of<'a>(
+pub(in crate::files) fn references_used_by<'a>(
     record: &'a SettlementRecord,
     party: &Party,
 ) -> impl Iterator<Item = &'a SettlementReference> + use<'a> {
@@ -350,25 +369,29 @@ pub(in crate::files) fn references_of<'a>(
 
 /// Whether `party` proposed the settlement under `found`'s reference, or initiated it as a swap. Also `true` if no
 /// event has that reference, because the proposal may predate the retained history.
-pub(in crate::files) fn is_proposal_of(party: &Party, found: &LineSettlement) -> bool {
+pub(in crate::files) fn is_proposed_by(party: &Party, found: &LineSettlement) -> bool {
     found.record.event_with_reference(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
         || found.record.is_initiated_by(party, &found.reference)
 }
 
-fn release_count(record: &SettlementRecord, party: &Party) -> u32 {
-    u32::try_from(references_of(record, party).filter(|it| is_release(it)).count()).unwrap_or(u32::MAX - 1)
+fn hold_release_count(record: &SettlementRecord, party: &Party) -> u32 {
+    u32::try_from(references_used_by(record, party).filter(|it| is_hold_release_reference(it)).count())
+        .unwrap_or(u32::MAX - 1)
 }
 
-fn is_release(reference: &SettlementReference) -> bool {
+fn is_hold_release_reference(reference: &SettlementReference) -> bool {
     reference.as_str().contains(" (released ")
 }
 
-fn part_references(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
+fn split_trade_references(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
     (1..=TRADE_PARTS_MAX)
         .map(|part| if part == 1 { trade.clone() } else { with_suffix(trade, &format!("part {part}")) })
 }
 
 fn with_suffix(reference: &SettlementReference, suffix: &str) -> SettlementReference {
-    let hashed = |_too_long| format!("{} ({suffix})", blake3::hash(reference.as_str().as_bytes())).parse();
-    format!("{reference} ({suffix})").parse().or_else(hashed).expect("a hash with a suffix is a valid reference")
+    let hashed_reference = |_too_long| format!("{} ({suffix})", blake3::hash(reference.as_str().as_bytes())).parse();
+    format!("{reference} ({suffix})")
+        .parse()
+        .or_else(hashed_reference)
+        .expect("a hash with a suffix is a valid reference")
 }

@@ -18,19 +18,20 @@ use std::sync::Arc;
 
 use client::{Client, look_alike};
 use ledger::{Leg, Party, SettlementReference};
-use trades::{LineReason, TradeDifference};
+use trades::{TradeDifference, UnsettledReason};
 
 use super::line_state::{
-    LineIdentity, LineSettlement, LineStates, instruction_reference, is_proposal_of, matched_reference, references_of,
+    LineIdentity, LineSettlement, LineSettlementLookup, instruction_reference, is_proposed_by, matched_reference,
+    references_used_by,
 };
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::files::plan::{TradeSide, reference_taken};
+use crate::files::plan::{TradeSide, reference_taken_error};
 use crate::files::report::LineReport;
 use crate::history::follower::Follower;
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
-use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
+use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::settle::settler::Settler;
 
@@ -41,12 +42,12 @@ const MATCHING_STEPS_MAX: usize = 6;
 /// One party's side of the trade or delivery in a file line.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::files) struct LineSide<'a> {
-    pub(in crate::files) name: &'a LineIdentity,
-    pub(in crate::files) work: SideWork<'a>,
+    pub(in crate::files) identity: &'a LineIdentity,
+    pub(in crate::files) action: SideAction<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::files) enum SideWork<'a> {
+pub(in crate::files) enum SideAction<'a> {
     /// One side of a trade. If the same file has the counterparty's matching side (`has_counterpart`), other proposals
     /// of the counterparty do not count as a mismatch.
     Trade { side: &'a TradeSide, has_counterpart: bool },
@@ -56,7 +57,7 @@ pub(in crate::files) enum SideWork<'a> {
 
 /// The next step in matching one side of a trade.
 enum MatchingStep {
-    Instruct(Box<Instruction>),
+    Execute(Box<Instruction>),
     /// Report this settlement, which has settled or is waiting for the counterparty.
     Report(Box<SettlementRecord>),
     /// The counterparty has proposed different terms.
@@ -67,9 +68,9 @@ enum MatchingStep {
 #[derive(Debug)]
 pub(crate) struct Matcher {
     client: Client,
-    line_states: Arc<LineStates>,
+    line_settlements: Arc<LineSettlementLookup>,
     follower: Arc<Follower>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     presenter: Arc<Presenter>,
     settler: Arc<Settler>,
 }
@@ -77,15 +78,15 @@ pub(crate) struct Matcher {
 impl Matcher {
     pub(crate) fn new(
         client: &Client,
-        line_states: Arc<LineStates>,
+        line_states: Arc<LineSettlementLookup>,
         follower: &Arc<Follower>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         presenter: &Arc<Presenter>,
         settler: &Arc<Settler>,
     ) -> Self {
         Self {
             client: client.clone(),
-            line_states,
+            line_settlements: line_states,
             follower: Arc::clone(follower),
             names: Arc::clone(names),
             presenter: Arc::clone(presenter),
@@ -93,15 +94,15 @@ impl Matcher {
         }
     }
 
-    pub(in crate::files) fn line_states(&self) -> &LineStates {
-        &self.line_states
+    pub(in crate::files) fn line_settlements(&self) -> &LineSettlementLookup {
+        &self.line_settlements
     }
 
     pub(in crate::files) fn follower(&self) -> &Follower {
         &self.follower
     }
 
-    pub(in crate::files) fn names(&self) -> &Names {
+    pub(in crate::files) fn names(&self) -> &NameRegistry {
         &self.names
     }
 
@@ -121,10 +122,10 @@ impl Matcher {
                 }
             });
             let instruction = match next? {
-                MatchingStep::Instruct(instruction) => *instruction,
+                MatchingStep::Execute(instruction) => *instruction,
                 MatchingStep::Report(record) => {
                     report.set_settlement(
-                        self.presenter.view(&record, Some(side.name.party)).await.map_err(outcome_unknown)?,
+                        self.presenter.view(&record, Some(side.identity.party)).await.map_err(outcome_unknown)?,
                     );
                     return Ok(());
                 }
@@ -134,7 +135,8 @@ impl Matcher {
             };
             // An acceptance is the last step for a table row. For an ISO 20022 message, read the result again, because
             // another message may have used the same reference at another desk.
-            let is_last = instruction.action == InstructionAction::Accept && side.name.instruction.is_none();
+            let is_last =
+                instruction.action == InstructionAction::Accept && side.identity.instruction_reference.is_none();
             match self.settler.settle(Arc::clone(caller), index, instruction).await {
                 Ok(settlement) if is_last => {
                     report.set_settlement(settlement);
@@ -142,7 +144,7 @@ impl Matcher {
                 }
                 Ok(_) => last_error = outcome_unknown("this trade is being changed concurrently").into(),
                 Err(error) if is_concurrent_change(&error) => {
-                    self.follower.until_current().await?;
+                    self.follower.wait_until_caught_up().await?;
                     last_error = error;
                 }
                 Err(error) => return Err(error),
@@ -153,25 +155,31 @@ impl Matcher {
 
     /// Returns the proposal that would start this side of a trade, from which the caller builds a single-transaction
     /// swap. Returns `None` if the trade has already started or cannot settle as a swap.
-    pub(in crate::files) async fn first_proposal(&self, LineSide { name, work }: LineSide<'_>) -> Option<Instruction> {
-        let SideWork::Trade { side, has_counterpart } = work else { return None };
-        let can_swap =
-            side.proposal.expires_in().is_ok() && self.settler.can_swap([side.delivered.asset, side.received.asset]);
-        if !can_swap || self.line_states.own_settlement(name, false).await.ok()?.is_some() {
+    pub(in crate::files) async fn proposal_for_swap(
+        &self,
+        LineSide { identity: name, action: work }: LineSide<'_>,
+    ) -> Option<Instruction> {
+        let SideAction::Trade { side, has_counterpart } = work else { return None };
+        let can_swap = side.proposal.expires_in().is_ok()
+            && self.settler.can_swap([side.delivered_leg.asset, side.received_leg.asset]);
+        if !can_swap || self.line_settlements.own_settlement(name, false).await.ok()?.is_some() {
             return None;
         }
         // For a table row, skip the search for the counterparty's proposals. A row has one instruction per side, and
         // the other side's reference is checked separately.
-        if name.instruction.is_none() {
-            return Some(with_references(&side.proposal, self.line_states.unused_references(name).await.ok()?));
+        if name.instruction_reference.is_none() {
+            return Some(with_references(
+                &side.proposal,
+                self.line_settlements.choose_unused_references(name).await.ok()?,
+            ));
         }
         match self.next_trade_step(name, None, side, has_counterpart).await.ok()? {
-            MatchingStep::Instruct(next) if next.action == InstructionAction::Propose => Some(*next),
-            MatchingStep::Instruct(_) | MatchingStep::Report(_) | MatchingStep::Mismatch(..) => None,
+            MatchingStep::Execute(next) if next.action == InstructionAction::Propose => Some(*next),
+            MatchingStep::Execute(_) | MatchingStep::Report(_) | MatchingStep::Mismatch(..) => None,
         }
     }
 
-    pub(in crate::files) async fn check_side(
+    pub(in crate::files) async fn check_no_mismatch(
         &self,
         side: LineSide<'_>,
         report: &mut LineReport,
@@ -180,46 +188,51 @@ impl Matcher {
             MatchingStep::Mismatch(theirs, trade_difference) => {
                 Err(self.mismatch_error(side, &theirs, trade_difference, report).await?)
             }
-            MatchingStep::Instruct(_) | MatchingStep::Report(_) => Ok(()),
+            MatchingStep::Execute(_) | MatchingStep::Report(_) => Ok(()),
         }
     }
 
     async fn next_step(
         &self,
-        LineSide { name, work }: LineSide<'_>,
+        LineSide { identity: name, action: work }: LineSide<'_>,
         may_claim: bool,
     ) -> Result<MatchingStep, EngineError> {
-        let own_settlement = self.line_states.own_settlement(name, may_claim).await?;
+        let own_settlement = self.line_settlements.own_settlement(name, may_claim).await?;
         let legs = match work {
-            SideWork::Trade { side, .. } => &[side.delivered, side.received],
-            SideWork::Delivery(_, legs) => legs,
+            SideAction::Trade { side, .. } => &[side.delivered_leg, side.received_leg],
+            SideAction::Delivery(_, legs) => legs,
         };
         if let Some(own_settlement) = &own_settlement {
             if !own_settlement.record.has_legs(legs) {
-                return Err(reference_taken(name.own_reference(), &own_settlement.record));
+                return Err(reference_taken_error(name.own_reference(), &own_settlement.record));
             }
             if own_settlement.status() == SettlementStatus::Settled {
-                self.line_states
+                self.line_settlements
                     .with_trade_reference(name.party, own_settlement)
                     .await?
                     .iter()
-                    .try_for_each(|own_settlement| expect_same_trade(name, own_settlement))?;
+                    .try_for_each(|own_settlement| check_same_trade(name, own_settlement))?;
                 return Ok(MatchingStep::Report(own_settlement.record.clone().into()));
             }
         }
         match work {
-            SideWork::Trade { side, has_counterpart } => {
+            SideAction::Trade { side, has_counterpart } => {
                 self.next_trade_step(name, own_settlement, side, has_counterpart).await
             }
-            SideWork::Delivery(payment, legs) => {
+            SideAction::Delivery(payment, legs) => {
                 for leg in legs {
-                    let theirs = self.line_states.trade_parts(leg.receiver, &name.trade, &name.party).await?;
-                    if let Some(open) = theirs.into_iter().find(|it| it.status() == SettlementStatus::Open) {
-                        return Ok(MatchingStep::Mismatch(open.into(), TradeDifference::Payment));
+                    let counterparty_settlements = self
+                        .line_settlements
+                        .settlements_of_trade(leg.receiver, &name.trade_reference, &name.party)
+                        .await?;
+                    if let Some(open) =
+                        counterparty_settlements.into_iter().find(|it| it.status() == SettlementStatus::Open)
+                    {
+                        return Ok(MatchingStep::Mismatch(open.into(), TradeDifference::PaymentType));
                     }
                 }
-                let reference = self.line_states.unused_delivery_reference(name, may_claim).await?;
-                Ok(instruction_step(payment, (reference, FurtherReferences::default())))
+                let reference = self.line_settlements.choose_delivery_reference(name, may_claim).await?;
+                Ok(instruction_step(payment, (reference, AdditionalReferences::default())))
             }
         }
     }
@@ -231,18 +244,23 @@ impl Matcher {
         side: &TradeSide,
         has_counterpart: bool,
     ) -> Result<MatchingStep, EngineError> {
-        let (party, other, legs) = (side.delivered.payer, side.received.payer, [side.delivered, side.received]);
-        let mut proposals = self.line_states.trade_parts(other, &side.counterparty_reference, &party).await?;
-        proposals.retain(|theirs| is_proposal_of(&other, theirs) && !settled_against_other_part(name, side, theirs));
+        let (party, other, legs) =
+            (side.delivered_leg.payer, side.received_leg.payer, [side.delivered_leg, side.received_leg]);
+        let mut proposals =
+            self.line_settlements.settlements_of_trade(other, &side.counterparty_reference, &party).await?;
+        proposals.retain(|counterparty_settlement| {
+            is_proposed_by(&other, counterparty_settlement)
+                && !has_settled_against_other_instruction(name, side, counterparty_settlement)
+        });
         let (matching, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| it.record.has_legs(&legs));
         let now = self.client.now();
         let is_open = |it: &LineSettlement| it.status() == SettlementStatus::Open;
         let is_settled = |it: &LineSettlement| it.status() == SettlementStatus::Settled;
         let is_unexpired =
             |it: &LineSettlement| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
-        let theirs = matching.into_iter().find(|it| is_settled(it) || is_unexpired(it));
+        let counterparty_settlement = matching.into_iter().find(|it| is_settled(it) || is_unexpired(it));
         if let Some(different) =
-            different.into_iter().find(is_unexpired).filter(|_| theirs.is_none() && !has_counterpart)
+            different.into_iter().find(is_unexpired).filter(|_| counterparty_settlement.is_none() && !has_counterpart)
         {
             let trade_difference = first_difference(&party, &legs, &different.record.legs);
             return Ok(MatchingStep::Mismatch(different.into(), trade_difference));
@@ -255,18 +273,18 @@ impl Matcher {
             expires_in: None,
             ..side.proposal.clone()
         };
-        let accept = |theirs: LineSettlement| Instruction {
-            terms: theirs.record.terms.map(|terms| terms.to_string()),
+        let accept = |counterparty_settlement: LineSettlement| Instruction {
+            terms: counterparty_settlement.record.terms.map(|terms| terms.to_string()),
             ..without_legs(InstructionAction::Accept)
         };
-        let single_reference = |reference| (reference, FurtherReferences::default());
-        Ok(match (own_settlement, theirs) {
-            (Some(own_settlement), Some(theirs)) if is_open(&own_settlement) => {
+        let single_reference = |reference| (reference, AdditionalReferences::default());
+        Ok(match (own_settlement, counterparty_settlement) {
+            (Some(own_settlement), Some(counterparty_settlement)) if is_open(&own_settlement) => {
                 // Withdraw our proposal if it does not use the trade reference, because the counterparty could never
                 // find it.
                 let is_hidden_from_counterparty = !name.is_trade_reference(&own_settlement.reference);
-                match is_settled(&theirs)
-                    || theirs.record.position < own_settlement.record.position
+                match is_settled(&counterparty_settlement)
+                    || counterparty_settlement.record.position < own_settlement.record.position
                     || !is_unexpired(&own_settlement)
                     || is_hidden_from_counterparty
                 {
@@ -277,21 +295,27 @@ impl Matcher {
                     false => MatchingStep::Report(own_settlement.record.into()),
                 }
             }
-            (_, Some(theirs)) if is_settled(&theirs) => {
-                expect_own_acceptance(side, &theirs.record)?;
-                MatchingStep::Report(theirs.record.into())
+            (_, Some(counterparty_settlement)) if is_settled(&counterparty_settlement) => {
+                check_accepted_under_own_reference(side, &counterparty_settlement.record)?;
+                MatchingStep::Report(counterparty_settlement.record.into())
             }
-            (None, Some(theirs)) => instruction_step(&accept(theirs), self.line_states.unused_references(name).await?),
-            (Some(own_settlement), Some(theirs)) => {
-                instruction_step(&accept(theirs), single_reference(matched_reference(&own_settlement.reference)))
+            (None, Some(counterparty_settlement)) => instruction_step(
+                &accept(counterparty_settlement),
+                self.line_settlements.choose_unused_references(name).await?,
+            ),
+            (Some(own_settlement), Some(counterparty_settlement)) => instruction_step(
+                &accept(counterparty_settlement),
+                single_reference(matched_reference(&own_settlement.reference)),
+            ),
+            (None, None) => {
+                instruction_step(&side.proposal, self.line_settlements.choose_unused_references(name).await?)
             }
-            (None, None) => instruction_step(&side.proposal, self.line_states.unused_references(name).await?),
             (Some(own_settlement), None) => {
-                expect_same_trade(name, &own_settlement)?;
+                check_same_trade(name, &own_settlement)?;
                 match is_unexpired(&own_settlement) {
                     true => MatchingStep::Report(own_settlement.record.into()),
-                    false => MatchingStep::Instruct(
-                        self.release_instruction(party, &own_settlement, &side.proposal).await?.into(),
+                    false => MatchingStep::Execute(
+                        self.renewal_instruction(party, &own_settlement, &side.proposal).await?.into(),
                     ),
                 }
             }
@@ -300,13 +324,13 @@ impl Matcher {
 
     /// Returns the instruction that renews a withdrawn or expired proposal. Fails unless this desk put the proposal on
     /// hold.
-    pub(in crate::files) async fn release_instruction(
+    pub(in crate::files) async fn renewal_instruction(
         &self,
         party: Party,
         own_settlement: &LineSettlement,
         proposal: &Instruction,
     ) -> Result<Instruction, EngineError> {
-        if let Some(references) = self.line_states.release_references(party, own_settlement).await? {
+        if let Some(references) = self.line_settlements.references_for_release(party, own_settlement).await? {
             return Ok(with_references(proposal, references));
         }
         let status = if own_settlement.status() == SettlementStatus::Open {
@@ -332,11 +356,12 @@ impl Matcher {
         trade_difference: TradeDifference,
         report: &mut LineReport,
     ) -> Result<EngineError, EngineError> {
-        report.reason = Some(LineReason::Mismatch(trade_difference));
-        let other = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.name.party);
-        let other = other.map(|other| self.names.book().party_text(&other)).unwrap_or_default();
+        report.reason = Some(UnsettledReason::Mismatch(trade_difference));
+        let other_party = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.identity.party);
+        let other_party =
+            other_party.map(|other_party| self.names.address_book().party_text(&other_party)).unwrap_or_default();
         let (reference, legs) = (theirs.reference.as_str(), self.describe_legs(&theirs.record.legs).await?);
-        Ok(EngineError::TradeMismatch(format!("{other}'s proposal {reference:?} states that {legs}")))
+        Ok(EngineError::TradeMismatch(format!("{other_party}'s proposal {reference:?} states that {legs}")))
     }
 
     /// Describes `legs` in words, such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
@@ -362,12 +387,12 @@ pub(in crate::files) fn first_difference(party: &Party, own_legs: &[Leg], other_
     let [assets, their_assets] = [mine, theirs].map(|legs| legs.map(|leg| leg.map(|leg| leg.asset)));
     let checks = [
         (partner(mine) != partner(theirs), TradeDifference::Counterparty),
-        (own_legs.len() != other_legs.len(), TradeDifference::Payment),
+        (own_legs.len() != other_legs.len(), TradeDifference::PaymentType),
         (assets[0] != assets[1] && assets == [their_assets[1], their_assets[0]], TradeDifference::Direction),
-        (assets[0] != their_assets[0], TradeDifference::GivenAsset),
+        (assets[0] != their_assets[0], TradeDifference::DeliveredAsset),
         (assets[1] != their_assets[1], TradeDifference::ReceivedAsset),
         (mine[0] != theirs[0] && mine[1] != theirs[1], TradeDifference::BothQuantities),
-        (mine[0] != theirs[0], TradeDifference::GivenQuantity),
+        (mine[0] != theirs[0], TradeDifference::DeliveredQuantity),
         (mine[1] != theirs[1], TradeDifference::ReceivedQuantity),
     ];
     checks.into_iter().find(|(differs, _)| *differs).map_or(TradeDifference::Date, |(_, difference)| difference)
@@ -375,16 +400,19 @@ pub(in crate::files) fn first_difference(party: &Party, own_legs: &[Leg], other_
 
 /// Whether another desk or the counterparty has changed the trade since the journal was read.
 pub(in crate::files) fn is_concurrent_change(error: &EngineError) -> bool {
-    error.is_conflict() && !matches!(error, EngineError::Insufficient(_) | EngineError::NotSent(_))
+    error.is_conflict() && !matches!(error, EngineError::InsufficientFunds(_) | EngineError::NotSent(_))
 }
 
-fn instruction_step(instruction: &Instruction, references: (SettlementReference, FurtherReferences)) -> MatchingStep {
-    MatchingStep::Instruct(with_references(instruction, references).into())
+fn instruction_step(
+    instruction: &Instruction,
+    references: (SettlementReference, AdditionalReferences),
+) -> MatchingStep {
+    MatchingStep::Execute(with_references(instruction, references).into())
 }
 
 fn with_references(
     instruction: &Instruction,
-    (reference, further): (SettlementReference, FurtherReferences),
+    (reference, further): (SettlementReference, AdditionalReferences),
 ) -> Instruction {
     Instruction {
         reference: Some(reference.to_string()),
@@ -396,22 +424,22 @@ fn with_references(
 
 /// Whether the counterparty's proposal `theirs` has already settled against a different instruction for the same trade,
 /// and so cannot match this line.
-fn settled_against_other_part(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
+fn has_settled_against_other_instruction(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
     let belongs_to_trade =
-        references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_trade_reference(it));
+        references_used_by(&theirs.record, &name.party).next().is_some_and(|it| name.is_trade_reference(it));
     theirs.status() == SettlementStatus::Settled
         && (theirs.reference != side.counterparty_reference
-            || (name.instruction.is_some()
+            || (name.instruction_reference.is_some()
                 && (belongs_to_trade || instruction_reference(&theirs.record, &name.party).is_some())))
 }
 
 /// Fails if an instruction is resent with a different or missing common id (`CmonId`). Otherwise its earlier settlement
 /// would be reported as confirming a different trade.
-fn expect_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Result<(), EngineError> {
+fn check_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Result<(), EngineError> {
     let mut references =
         own_settlement.record.references.iter().map(|(_, reference, _)| reference).chain([&own_settlement.reference]);
     let is_own = |reference: &SettlementReference| {
-        name.instruction.as_ref() == Some(reference) && *reference != own_settlement.reference
+        name.instruction_reference.as_ref() == Some(reference) && *reference != own_settlement.reference
     };
     if references.any(|reference| name.is_trade_reference(reference) && !is_own(reference)) {
         return Ok(());
@@ -426,13 +454,14 @@ fn expect_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Re
 
 /// Fails if our party accepted the counterparty's proposal under a reference other than this side's. Otherwise two
 /// trades with the same counterparty reference could both be reported as settled.
-fn expect_own_acceptance(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
+fn check_accepted_under_own_reference(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
     let is_own = |reference: &SettlementReference| {
         [&side.reference, &matched_reference(&side.reference)]
             .iter()
             .any(|own_reference| look_alike(reference.as_str(), own_reference.as_str()))
     };
-    let Some(other) = references_of(settled, &side.delivered.payer).next().filter(|reference| !is_own(reference))
+    let Some(other) =
+        references_used_by(settled, &side.delivered_leg.payer).next().filter(|reference| !is_own(reference))
     else {
         return Ok(());
     };

@@ -5,7 +5,7 @@
 //! receipt with a `CmonId` therefore matches a delivery from another desk by parties, security, quantity and date.
 
 use ledger::{Leg, SettlementReference};
-use trades::{LineReason, LineStatus};
+use trades::{LineStatus, UnsettledReason};
 
 use super::line_state::{LineIdentity, LineSettlement};
 use super::matching::first_difference;
@@ -16,7 +16,7 @@ use crate::files::report::LineReport;
 use crate::model::record::SettlementStatus;
 
 impl FileSession {
-    pub(in crate::files) async fn await_delivery(
+    pub(in crate::files) async fn match_receipt_to_delivery(
         &self,
         line: &PlannedLine,
         name: &LineIdentity,
@@ -24,9 +24,9 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let (journal, mut mismatched) = (&self.runner.journal, None);
-        let mut candidates = journal.claimed_by([name.party, leg.payer], name.own_reference()).await?;
-        candidates.push(name.trade.clone());
-        candidates.extend(journal.deliveries_of_trade(leg.payer, &name.trade).await?);
+        let mut candidates = journal.references_assigned_to([name.party, leg.payer], name.own_reference()).await?;
+        candidates.push(name.trade_reference.clone());
+        candidates.extend(journal.deliveries_of_trade(leg.payer, &name.trade_reference).await?);
         for reference in candidates {
             match self.find_delivery(leg, reference).await? {
                 Some(found) if !found.record.has_legs(&[*leg]) => mismatched = Some(found.record),
@@ -34,7 +34,7 @@ impl FileSession {
                 Some(_) | None => {}
             }
         }
-        let (leg, date) = (*leg, line.message.as_ref().and_then(|message| message.date));
+        let (leg, date) = (*leg, line.message.as_ref().and_then(|message| message.settlement_date));
         if let Some(date) = date.filter(|_| name.has_common_id && mismatched.is_none()) {
             while let Some(reference) = self.with_index(move |index| index.take_payment(&leg, date)).await? {
                 let Ok(reference) = reference.parse() else { continue };
@@ -49,7 +49,7 @@ impl FileSession {
         }
         report.status = LineStatus::Open;
         if let Some(record) = mismatched {
-            report.reason = Some(LineReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
+            report.reason = Some(UnsettledReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
             report.add_remark(&format!(
                 "under this reference, {}",
                 self.runner.matcher.describe_legs(&record.legs).await?
@@ -63,7 +63,7 @@ impl FileSession {
         leg: &Leg,
         reference: SettlementReference,
     ) -> Result<Option<LineSettlement>, EngineError> {
-        let found = self.runner.matcher.line_states().find_visible_to(leg.receiver, leg.payer, reference).await?;
+        let found = self.runner.matcher.line_settlements().find_visible_to(leg.receiver, leg.payer, reference).await?;
         let is_open_or_settled =
             |it: &LineSettlement| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
         Ok(found.filter(|it| it.record.involves(&leg.receiver) && is_open_or_settled(it)))
@@ -79,7 +79,11 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
         let new_claimant = Some(name.own_reference()).filter(|_| !self.dry_run);
-        let claimant = self.runner.journal.claim([name.party, leg.payer], &found.reference, new_claimant).await?;
+        let claimant = self
+            .runner
+            .journal
+            .get_or_assign_instruction([name.party, leg.payer], &found.reference, new_claimant)
+            .await?;
         let is_claimant = claimant.is_none_or(|claimant| claimant == *name.own_reference());
         if is_claimant {
             self.report_settled(self.runner.presenter.view(&found.record, Some(leg.receiver)).await?, report);

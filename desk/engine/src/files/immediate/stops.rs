@@ -15,91 +15,98 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::Problem;
 use seams::saturating;
-use trades::{LineDue, LineReason};
+use trades::{DueStatus, UnsettledReason};
 
 use super::line_state::{LineIdentity, LineSettlement};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LineWork, reference_taken};
+use crate::files::plan::{LineAction, reference_taken_error};
 use crate::files::planned::PlannedLine;
 use crate::files::queued::QueueMode;
-use crate::files::repeats::ReferenceUse;
+use crate::files::repeats::LineEffect;
 use crate::files::report::LineReport;
 use crate::instructions::LOCAL_ONLY_NOTICE;
-use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
-use crate::model::record::{SettlementStatus, time_text};
+use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
+use crate::model::record::{SettlementStatus, format_rfc3339};
 
 /// The reason why a file line must not settle: it is cancelled, on hold or future-dated.
 #[derive(Debug, Clone)]
-pub(in crate::files) struct LineStop {
-    reason: LineReason,
+pub(in crate::files) struct NotDueReason {
+    reason: UnsettledReason,
     remark: String,
 }
 
-impl LineStop {
+impl NotDueReason {
     /// Returns the reason not to settle `line`, taken from the line itself or else from another line of its file. A
     /// cancellation always takes precedence.
     pub(in crate::files) fn for_line(line: &PlannedLine) -> Option<Self> {
-        let (reason, remark) = match (line.due, line.related_lines.stop) {
-            (LineDue::Cancelled, _) => (LineReason::Cancelled, "cancelled".to_owned()),
-            (LineDue::Now, Some(other)) | (_, Some(other @ (_, ReferenceUse::Cancels))) => {
+        let (reason, remark) = match (line.due_status, line.related_lines.blocking_line) {
+            (DueStatus::Cancelled, _) => (UnsettledReason::Cancelled, "cancelled".to_owned()),
+            (DueStatus::Now, Some(other)) | (_, Some(other @ (_, LineEffect::Cancels))) => {
                 return Some(Self::from_other_line(other));
             }
-            (LineDue::Held, _) => (LineReason::Held, "on hold: send it again without the hold".to_owned()),
-            (LineDue::On(day), _) => (LineReason::FutureDate, format!("send it again on {day}")),
-            (LineDue::At(instant), _) => (
-                LineReason::FutureDate,
-                format!("send it again at {}", time_text(ledger::LogTime::from_unix_millis(instant))),
+            (DueStatus::Held, _) => (UnsettledReason::Held, "on hold: send it again without the hold".to_owned()),
+            (DueStatus::OnDate(day), _) => (UnsettledReason::FutureDate, format!("send it again on {day}")),
+            (DueStatus::AtTime(instant), _) => (
+                UnsettledReason::FutureDate,
+                format!("send it again at {}", format_rfc3339(ledger::LogTime::from_unix_millis(instant))),
             ),
-            (LineDue::Now, None) => return None,
+            (DueStatus::Now, None) => return None,
         };
         Some(Self { reason, remark })
     }
 
-    pub(in crate::files) fn from_other_line((line, kind): (u64, ReferenceUse)) -> Self {
+    pub(in crate::files) fn from_other_line((line, kind): (u64, LineEffect)) -> Self {
         let (reason, effect) = match kind {
-            ReferenceUse::Cancels => (LineReason::Cancelled, "cancels it"),
-            ReferenceUse::Delays => (LineReason::FutureDate, "postpones it"),
-            ReferenceUse::Holds | ReferenceUse::Settles | ReferenceUse::IsUnreadable => (LineReason::Held, "holds it"),
+            LineEffect::Cancels => (UnsettledReason::Cancelled, "cancels it"),
+            LineEffect::Postpones => (UnsettledReason::FutureDate, "postpones it"),
+            LineEffect::Holds | LineEffect::Settles | LineEffect::Unreadable => (UnsettledReason::Held, "holds it"),
         };
         Self { reason, remark: format!("line {line} has the same reference, and {effect}") }
     }
 
     pub(in crate::files) fn previously_cancelled() -> Self {
-        Self { reason: LineReason::Cancelled, remark: "cancelled".to_owned() }
+        Self { reason: UnsettledReason::Cancelled, remark: "cancelled".to_owned() }
     }
 }
 
 impl FileSession {
     /// Ensures that the line can no longer settle, and reports its resulting state.
-    pub(in crate::files) async fn stop_line(
+    pub(in crate::files) async fn prevent_settlement(
         &self,
         line: &PlannedLine,
-        stop: &LineStop,
+        stop: &NotDueReason,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let is_cancellation = line.due == LineDue::Cancelled;
-        let (names, is_in_file) = self.stopped_identities(line).await?;
+        let is_cancellation = line.due_status == DueStatus::Cancelled;
+        let (names, is_in_file) = self.identities_to_withdraw(line).await?;
         let mut found = Vec::new();
-        for name in names.iter().filter(|_| !is_injected(InjectedBug::HoldLeavesProposal)) {
+        for name in names.iter().filter(|_| !is_injected(InjectedBug::HoldLeavesProposalOpen)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            found.extend(self.withdraw(line.number, name, stop).await?.map(|own_settlement| (name, own_settlement)));
+            found.extend(
+                self.withdraw(line.line_number, name, stop).await?.map(|own_settlement| (name, own_settlement)),
+            );
         }
         let references: Vec<_> = names.iter().map(LineIdentity::note_id).collect();
-        if stop.reason == LineReason::Cancelled
+        if stop.reason == UnsettledReason::Cancelled
             && !self.dry_run
-            && !self.runner.instruction_service.file_changes().until_cancelled_everywhere(&references).await
+            && !self
+                .runner
+                .instruction_service
+                .file_change_processor()
+                .wait_until_cancellations_published(&references)
+                .await
         {
             report.local_only = true;
             report.add_remark(LOCAL_ONLY_NOTICE);
         }
         // If the file is queued, a cancellation may also refer to another row of the same file with the same reference.
         let has_row = self.queue_mode == QueueMode::Requested
-            && line.related_lines.identical.or(line.related_lines.conflicting).is_some();
+            && line.related_lines.identical_line.or(line.related_lines.conflicting_line).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
             is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.note_id()).await?;
-            if stop.reason != LineReason::Cancelled && !self.dry_run {
+            if stop.reason != UnsettledReason::Cancelled && !self.dry_run {
                 self.runner.journal.set_awaiting_release(name.note_ids(), true).await?;
             }
         }
@@ -112,17 +119,17 @@ impl FileSession {
         let Some((name, own_settlement)) = found.into_iter().max_by_key(|(_, own_settlement)| rank(own_settlement))
         else {
             if is_cancellation && !is_known {
-                report.reason = Some(LineReason::Reference);
-                return Err(self.nothing_to_cancel(&names).into());
+                report.reason = Some(UnsettledReason::InvalidReference);
+                return Err(self.nothing_to_cancel_error(&names).into());
             }
-            report.set_stopped(stop.reason, &stop.remark);
+            report.set_not_due(stop.reason, &stop.remark);
             return Ok(());
         };
         let view = self.runner.presenter.view(&own_settlement.record, Some(name.party)).await?;
         if own_settlement.status() == SettlementStatus::Open {
             report.add_remark(&format!("{}; its proposal is open, and would be withdrawn", stop.remark));
         } else if own_settlement.status() != SettlementStatus::Settled {
-            report.set_stopped(
+            report.set_not_due(
                 stop.reason,
                 &format!("{}; its proposal is {}", stop.remark, own_settlement.status().name()),
             );
@@ -138,7 +145,7 @@ impl FileSession {
             .as_ref()
             .is_ok_and(|plan| !plan.legs.is_empty() && !own_settlement.record.has_legs(&plan.legs))
         {
-            return Err(reference_taken(name.own_reference(), &own_settlement.record));
+            return Err(reference_taken_error(name.own_reference(), &own_settlement.record));
         } else {
             report.add_remark("already settled, which cannot be undone");
             self.report_settled(view, report);
@@ -150,7 +157,7 @@ impl FileSession {
 
     /// Releases any earlier hold by the line's own party, because the line is now due. Returns `true` if the
     /// counterparty still has the trade on hold.
-    pub(in crate::files) async fn awaits_release(
+    pub(in crate::files) async fn release_hold_and_check_counterparty(
         &self,
         line: &PlannedLine,
         report: &mut LineReport,
@@ -164,11 +171,11 @@ impl FileSession {
         }
         for other in others {
             if journal.is_awaiting_release(other.note_id()).await?
-                && self.runner.matcher.line_states().is_idle(&line.identities).await?
+                && self.runner.matcher.line_settlements().are_none_open_or_settled(&line.identities).await?
             {
-                let party = self.runner.matcher.names().book().party_text(&other.party);
-                report.set_stopped(
-                    LineReason::Held,
+                let party = self.runner.matcher.names().address_book().party_text(&other.party);
+                report.set_not_due(
+                    UnsettledReason::Held,
                     &format!("{party} has held or postponed the trade, and must send it again"),
                 );
                 return Ok(true);
@@ -182,14 +189,14 @@ impl FileSession {
         &self,
         line: u64,
         name: &LineIdentity,
-        stop: &LineStop,
+        stop: &NotDueReason,
     ) -> Result<Option<LineSettlement>, EngineError> {
-        let lock = self.trade_lock([&name.trade]);
+        let lock = self.trade_lock([&name.trade_reference]);
         let _guard = lock.lock().await;
         let (line_states, service) =
-            (self.runner.matcher.line_states(), self.runner.instruction_service.file_changes());
-        let cancels = stop.reason == LineReason::Cancelled && !self.dry_run;
-        let claim = if cancels { Some(service.claim_reference(name.party, name.own_reference()).await?) } else { None };
+            (self.runner.matcher.line_settlements(), self.runner.instruction_service.file_change_processor());
+        let cancels = stop.reason == UnsettledReason::Cancelled && !self.dry_run;
+        let claim = if cancels { Some(service.lock_reference(name.party, name.own_reference()).await?) } else { None };
         let own_settlement = line_states.own_settlement(name, false).await?;
         if self.dry_run
             || own_settlement
@@ -216,7 +223,7 @@ impl FileSession {
         };
         let withdrawal = Instruction {
             action: InstructionAction::Withdraw,
-            party: self.runner.matcher.names().book().party_text(&name.party),
+            party: self.runner.matcher.names().address_book().party_text(&name.party),
             reference: Some(open.reference.to_string()),
             counterparty: None,
             deliver: None,
@@ -225,12 +232,12 @@ impl FileSession {
             counterparty_reference: None,
             terms: None,
             earlier_references: Vec::new(),
-            further: FurtherReferences::default(),
+            further: AdditionalReferences::default(),
         };
         let index = saturating::to_usize(line);
         let failure = self.runner.settler.settle(Arc::clone(&self.caller), index, withdrawal).await.err();
         if failure.is_some() {
-            self.runner.matcher.follower().until_current().await?;
+            self.runner.matcher.follower().wait_until_caught_up().await?;
         }
         match line_states.own_settlement(name, false).await? {
             Some(own_settlement) if own_settlement.status() == SettlementStatus::Open => Err(still_open_error(failure)),
@@ -238,18 +245,18 @@ impl FileSession {
             // withdrawn.
             None => {
                 let Some(terms) = open.record.terms else { return Ok(None) };
-                let ended = self.runner.journal.find_by_terms(terms).await?;
-                Ok(ended.map(|record| LineSettlement { reference: open.reference.clone(), record }))
+                let ended_record = self.runner.journal.find_by_terms(terms).await?;
+                Ok(ended_record.map(|record| LineSettlement { reference: open.reference.clone(), record }))
             }
-            ended => Ok(ended),
+            ended_record => Ok(ended_record),
         }
     }
 
     /// Returns the identities of the instructions that `line` cancels, holds or postpones, and whether it cancels an
     /// instruction in the same file.
-    async fn stopped_identities(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
-        let party = match line.plan.as_ref().map(|plan| &plan.work) {
-            Ok(LineWork::Cancel(party)) => Some(*party),
+    async fn identities_to_withdraw(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
+        let party = match line.plan.as_ref().map(|plan| &plan.action) {
+            Ok(LineAction::Cancel(party)) => Some(*party),
             Ok(_) => return Ok((line.identities.clone(), false)),
             Err(_) => None,
         };
@@ -274,11 +281,12 @@ impl FileSession {
     /// Infers the parties of a line that has only a reference. If the file can belong to only one party, returns that
     /// party; otherwise returns the candidates that have used the reference.
     pub(in crate::files) async fn reference_owners(&self, text: &str) -> Result<Vec<Party>, Problem> {
-        if self.owners.len() == 1 {
-            return Ok(self.owners.clone());
+        if self.possible_senders.len() == 1 {
+            return Ok(self.possible_senders.clone());
         }
         let reference = crate::model::reference_forms::parse_reference_forms("reference", text)?.plain().clone();
-        let found = self.runner.matcher.line_states().parties_using(&self.owners, &reference).await?;
+        let found =
+            self.runner.matcher.line_settlements().parties_using_reference(&self.possible_senders, &reference).await?;
         let (users, mut positions): (Vec<Party>, Vec<u64>) = found.into_iter().unzip();
         positions.dedup();
         match positions.len() > 1 {
@@ -290,8 +298,8 @@ impl FileSession {
         }
     }
 
-    fn nothing_to_cancel(&self, names: &[LineIdentity]) -> Problem {
-        let book = self.runner.matcher.names().book();
+    fn nothing_to_cancel_error(&self, names: &[LineIdentity]) -> Problem {
+        let book = self.runner.matcher.names().address_book();
         let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
         let reason = match (parties.join(" or "), self.dry_run) {
             (no_parties, _) if no_parties.is_empty() => {
@@ -302,7 +310,7 @@ impl FileSession {
                 format!("was not found: {parties} has no such proposal. All desks will refuse this reference")
             }
         };
-        let advice = match names.iter().any(|name| name.instruction.is_some()) {
+        let advice = match names.iter().any(|name| name.instruction_reference.is_some()) {
             true => ". If proposed without TxId, send both messages together",
             false => "",
         };

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::{Problem, ProblemKind};
-use trades::{FileLines, LineDue};
+use trades::{DueStatus, FileLines};
 
 use super::QueueMode;
 use crate::base::error::EngineError;
-use crate::files::immediate::stops::LineStop;
+use crate::files::immediate::stops::NotDueReason;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LinePlan, LineWork};
+use crate::files::plan::{LineAction, LinePlan};
 use crate::files::planned::PlannedLine;
 use crate::files::spool::SpoolReader;
 use crate::model::record::SettlementStatus;
@@ -34,8 +34,8 @@ impl FileSession {
             }
             for (line, _) in read {
                 let line = self.plan_line(line).await;
-                let is_counted = line.due == LineDue::Now
-                    || (self.queue_mode == QueueMode::Requested && line.due != LineDue::Cancelled);
+                let is_counted = line.due_status == DueStatus::Now
+                    || (self.queue_mode == QueueMode::Requested && line.due_status != DueStatus::Cancelled);
                 let Some(plan) = line.plan.as_ref().ok().filter(|_| is_counted) else { continue };
                 let is_own = |leg: &Leg| {
                     line.identities.iter().any(|name| name.party == leg.payer)
@@ -59,9 +59,11 @@ impl FileSession {
 
     /// Returns the plan's legs, reading them from the journal if an acceptance names only the id of its terms.
     async fn legs_of(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
-        let terms = match &plan.work {
-            LineWork::Instruct(it) if plan.only_accepts() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
-            LineWork::Instruct(_) | LineWork::Trade(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
+        let terms = match &plan.action {
+            LineAction::Execute(it) if plan.is_acceptance() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
+            LineAction::Execute(_) | LineAction::Trade(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => {
+                None
+            }
         };
         match terms {
             Some(terms) => {
@@ -72,19 +74,21 @@ impl FileSession {
     }
 
     /// If the file needs an approval, refuses a line that cannot be queued and would deliver something immediately.
-    pub(super) async fn expect_no_approval_needed(&self, line: &PlannedLine) -> Result<(), EngineError> {
+    pub(super) async fn check_no_approval_needed(&self, line: &PlannedLine) -> Result<(), EngineError> {
         let delivers =
-            line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && LineStop::for_line(line).is_none();
+            line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && NotDueReason::for_line(line).is_none();
         if !self.source_file.needs_approval
             || !delivers
-            || (line.may_be_stopped && self.is_cancelled(&line.identities).await?)
+            || (line.may_be_held_or_cancelled && self.is_cancelled(&line.identities).await?)
         {
             return Ok(());
         }
         let mut statuses = Vec::new();
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            statuses.push(self.runner.matcher.line_states().own_settlement(name, false).await?.map(|own| own.status()));
+            statuses.push(
+                self.runner.matcher.line_settlements().own_settlement(name, false).await?.map(|own| own.status()),
+            );
         }
         if statuses.contains(&Some(SettlementStatus::Settled))
             || statuses.iter().all(|it| *it == Some(SettlementStatus::Open))

@@ -3,16 +3,16 @@
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, SettlementReference};
 use proto::Problem;
-use trades::{CalendarDay, LineDue};
+use trades::{CalendarDay, DueStatus};
 
 use super::{QueueMode, conflicting_line_error};
 use crate::base::error::{EngineError, parse_field};
 use crate::files::amendments::RowOptions;
 use crate::files::immediate::line_state::LineSettlement;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
+use crate::files::plan::{DEFAULT_TRADE_EXPIRY, LineAction, LinePlan};
 use crate::files::planned::PlannedLine;
-use crate::instructions::StatedTerms;
+use crate::instructions::FileLineTerms;
 use crate::model::calendar::SettlementDate;
 use crate::model::instruction::InstructionAction;
 use crate::model::record::{OfferReference, SettlementStatus};
@@ -21,15 +21,15 @@ use crate::model::request::{QueuedAction, QueuedRequest};
 impl FileSession {
     /// Whether a new line with this plan would be queued. Only payments, issues and trades can be queued; other lines
     /// are single ledger operations or queries.
-    pub(in crate::files) fn is_queueable(&self, plan: &LinePlan, due: LineDue) -> bool {
-        let has_queueable_action = match &plan.work {
-            LineWork::Instruct(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
-            LineWork::Trade(_) => true,
-            LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => false,
+    pub(in crate::files) fn is_queueable(&self, plan: &LinePlan, due: DueStatus) -> bool {
+        let has_queueable_action = match &plan.action {
+            LineAction::Execute(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
+            LineAction::Trade(_) => true,
+            LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => false,
         };
         has_queueable_action
             && (self.queue_mode == QueueMode::Requested
-                || (self.queue_mode == QueueMode::ForApproval && due != LineDue::Held))
+                || (self.queue_mode == QueueMode::ForApproval && due != DueStatus::Held))
     }
 
     /// Returns the line's optional terms, which an amendment in the same file can inherit.
@@ -39,18 +39,18 @@ impl FileSession {
     }
 
     /// Returns the terms that the line states, with omitted fields filled in from earlier amendments in the same file.
-    pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<StatedTerms, Problem> {
+    pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<FileLineTerms, Problem> {
         let day = |field, day: Option<CalendarDay>| {
             day.map(|day| parse_field::<SettlementDate>(field, &day.to_string())).transpose()
         };
         let zone = self.runner.instruction_service.time_zone();
         let date = match line.queued_terms.due_at_ms.map(LogTime::from_unix_millis) {
             Some(instant) => Some(zone.date_at(instant)),
-            None => day("settlement_date", line.queued_terms.date)?,
+            None => day("settlement_date", line.queued_terms.settlement_date)?,
         };
-        Ok(line.amended_rows.amendments.fill_missing(StatedTerms {
+        Ok(line.merged_options.from_amendments.fill_missing(FileLineTerms {
             legs: plan.legs.clone(),
-            is_issue: matches!(&plan.work, LineWork::Instruct(it) if it.action == InstructionAction::Issue),
+            is_issue: matches!(&plan.action, LineAction::Execute(it) if it.action == InstructionAction::Issue),
             common_reference: common_reference(line, plan),
             date,
             last_day: day("last_day", line.queued_terms.last_day)?,
@@ -66,7 +66,7 @@ impl FileSession {
         let is_left_to_sender = self.queue_mode == QueueMode::ForApproval && line.is_held();
         if line.is_cancelled()
             || is_left_to_sender
-            || (line.queued_instructions.is_empty() && self.was_started_unqueued(line).await?)
+            || (line.queued_instructions.is_empty() && self.was_started_outside_queue(line).await?)
         {
             return Ok(None);
         }
@@ -78,17 +78,17 @@ impl FileSession {
                 Ok(None)
             };
         }
-        self.expect_queueable(line, plan).await?;
-        let (terms, book) = (self.stated_terms(line, plan)?, self.planner.names().book());
-        let terms = line.amended_rows.original.clone().unwrap_or_default().fill_missing(terms);
+        self.check_queueable(line, plan).await?;
+        let (terms, book) = (self.stated_terms(line, plan)?, self.planner.names().address_book());
+        let terms = line.merged_options.from_original_rows.clone().unwrap_or_default().fill_missing(terms);
         let mut amounts = [None, None];
         for leg in &plan.legs {
             amounts[usize::from(leg.payer != identity.party)] =
                 Some(self.planner.assets().amount_text(&leg.asset, leg.quantity).await?);
         }
-        let action = match (&plan.work, names.len()) {
-            (LineWork::Trade(_), 1) => QueuedAction::Trade,
-            (LineWork::Trade(_), _) => QueuedAction::Swap,
+        let action = match (&plan.action, names.len()) {
+            (LineAction::Trade(_), 1) => QueuedAction::Trade,
+            (LineAction::Trade(_), _) => QueuedAction::Swap,
             _ if terms.is_issue => QueuedAction::Issue,
             _ => QueuedAction::Pay,
         };
@@ -97,7 +97,11 @@ impl FileSession {
             // delivery.
             self.runner
                 .journal
-                .set_delivery_trade(identity.party, identity.own_reference().clone(), identity.trade.clone())
+                .set_trade_of_delivery(
+                    identity.party,
+                    identity.own_reference().clone(),
+                    identity.trade_reference.clone(),
+                )
                 .await?;
         }
         let [deliver, receive] = amounts;
@@ -122,13 +126,13 @@ impl FileSession {
     }
 
     /// Whether the line was already proposed, settled, held or cancelled outside the instruction queue.
-    async fn was_started_unqueued(&self, line: &PlannedLine) -> Result<bool, EngineError> {
+    async fn was_started_outside_queue(&self, line: &PlannedLine) -> Result<bool, EngineError> {
         let journal = &self.runner.journal;
         for (index, name) in line.identities.iter().enumerate() {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             // Ignore a hold by the line's own party (index 0), because this line releases it. A counterparty's hold
             // still applies.
-            let is_stopped = line.may_be_stopped
+            let is_stopped = line.may_be_held_or_cancelled
                 && (journal.is_cancelled(name.note_id()).await?
                     || (index > 0 && journal.is_awaiting_release(name.note_id()).await?));
             // Queue a held line even if its party already has an open offer. Another desk made that offer from its own
@@ -137,13 +141,13 @@ impl FileSession {
                 line.is_held()
                     && settlement.status() == SettlementStatus::Open
                     && OfferReference::from_record(&settlement.record).is_some_and(|(seller, _)| seller == name.party)
-                    && !is_injected(InjectedBug::FileHoldStaysLocal)
+                    && !is_injected(InjectedBug::TradeFileHoldNotPublished)
             };
             if is_stopped
                 || self
                     .runner
                     .matcher
-                    .line_states()
+                    .line_settlements()
                     .own_settlement(name, false)
                     .await?
                     .is_some_and(|settlement| !is_held_offer(&settlement))
@@ -154,15 +158,15 @@ impl FileSession {
         Ok(false)
     }
 
-    async fn expect_queueable(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
-        if let Some(other) = line.related_lines.conflicting.filter(|_| line.is_contradicted()) {
+    async fn check_queueable(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
+        if let Some(other) = line.related_lines.conflicting_line.filter(|_| line.is_contradicted()) {
             return Err(conflicting_line_error(other));
         }
-        if line.queued_terms.is_amendment && line.amended_rows.original.is_none() {
+        if line.queued_terms.is_amendment && line.merged_options.from_original_rows.is_none() {
             let reason = "is not queued, so there is nothing to amend: send it as a new trade instead of an amendment";
             return Err(Problem::bad_request("reference", reason).into());
         }
-        if matches!(&plan.work, LineWork::Trade(sides) if sides.iter().any(|it| it.proposal.expires_in.as_deref() != Some(TRADE_EXPIRES_IN)))
+        if matches!(&plan.action, LineAction::Trade(sides) if sides.iter().any(|it| it.proposal.expires_in.as_deref() != Some(DEFAULT_TRADE_EXPIRY)))
         {
             return Err(
                 Problem::bad_request("expires_in", "is not valid for a queued line: use `last day` instead").into()
@@ -170,7 +174,7 @@ impl FileSession {
         }
         let zone = self.runner.instruction_service.time_zone();
         if let Some(instant) = line.queued_terms.due_at_ms.map(LogTime::from_unix_millis)
-            && instant != zone.start_of(zone.date_at(instant))
+            && instant != zone.start_of_day(zone.date_at(instant))
             && !self.is_time_reached(instant).await
         {
             let reason = format!(
@@ -186,9 +190,9 @@ impl FileSession {
 /// Returns the reference that both sides of a trade share. If each side names the other's reference, this is the one
 /// that sorts first.
 fn common_reference(line: &PlannedLine, plan: &LinePlan) -> Option<SettlementReference> {
-    let (LineWork::Trade(sides), Some(name)) = (&plan.work, line.identities.first()) else { return None };
+    let (LineAction::Trade(sides), Some(name)) = (&plan.action, line.identities.first()) else { return None };
     if name.has_common_id {
-        return Some(name.trade.clone());
+        return Some(name.trade_reference.clone());
     }
     let side = sides.first().filter(|side| side.reference != side.counterparty_reference)?;
     [&side.reference, &side.counterparty_reference].into_iter().min_by_key(|it| it.as_str()).cloned()

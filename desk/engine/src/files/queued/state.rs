@@ -2,12 +2,12 @@
 
 use ledger::Party;
 use proto::Problem;
-use trades::{LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference};
+use trades::{LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason};
 
 use crate::files::lines::FileSession;
 use crate::files::report::LineReport;
 use crate::instructions::{FieldDifference, QueuedState, QueuedView};
-use crate::model::position::ReaderPosition;
+use crate::model::position::JournalCursor;
 use crate::model::request::{QueuedAction, QueuedChange};
 
 impl FileSession {
@@ -20,8 +20,12 @@ impl FileSession {
         changes: &[QueuedChange],
         report: &mut LineReport,
     ) -> Result<bool, Problem> {
-        let (view, is_purchase) =
-            self.runner.instruction_service.file_changes().view_for_line(&self.caller.visibility(), number).await?;
+        let (view, is_purchase) = self
+            .runner
+            .instruction_service
+            .file_change_processor()
+            .view_for_line(&self.caller.visibility(), number)
+            .await?;
         let is_final = view.state.is_final();
         report.description.get_or_insert_with(|| view.understood.clone());
         if view.version > 1 && !self.dry_run {
@@ -51,7 +55,7 @@ impl FileSession {
                 report.add_remark(&format!("the instruction is already queued, is {}, and {effect}", status.name()));
             }
             Some(status) => {
-                let party_name = self.planner.names().book().party_text(&party);
+                let party_name = self.planner.names().address_book().party_text(&party);
                 let is_caused_by_counterparty = match status {
                     QueuedStatus::OnHold => !view.hold,
                     QueuedStatus::InsufficientFunds => !view.lacking.is_empty() && !view.lacking.contains(&party_name),
@@ -66,9 +70,9 @@ impl FileSession {
                     .then_some(view.matched || view.action == QueuedAction::Swap);
                 report.status = if is_final { LineStatus::NotDue } else { LineStatus::Open };
                 report.queued_outcome = Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty });
-                report.add_remark(&explanation(&view));
-                let first = view.near_matches.first().and_then(|near| near.differences.first());
-                report.reason = first.map(|difference| mismatch_reason(difference, is_purchase));
+                report.add_remark(&explain_queued_state(&view));
+                let first_difference = view.near_matches.first().and_then(|near| near.differences.first());
+                report.reason = first_difference.map(|difference| mismatch_reason(difference, is_purchase));
             }
         }
         report.instruction = Some(Box::new(view));
@@ -76,14 +80,18 @@ impl FileSession {
     }
 
     /// Adds the unchanged queued instruction to the report of a failed line.
-    pub(super) async fn describe_unchanged(
+    pub(super) async fn describe_unchanged_instruction(
         &self,
         party: Party,
         number: u64,
         report: &mut LineReport,
     ) -> Result<(), Problem> {
-        let (view, _) =
-            self.runner.instruction_service.file_changes().view_for_line(&self.caller.visibility(), number).await?;
+        let (view, _) = self
+            .runner
+            .instruction_service
+            .file_change_processor()
+            .view_for_line(&self.caller.visibility(), number)
+            .await?;
         let remark = format!("the queued instruction under its reference is {}", view.state.display_name());
         match report.description.is_some() {
             true => report.add_remark(&remark),
@@ -96,7 +104,7 @@ impl FileSession {
 
     async fn add_settlement(&self, party: Party, view: &QueuedView, report: &mut LineReport) -> Result<(), Problem> {
         let Some(settled) = &view.settlement else { return Ok(()) };
-        let position = settled.position.parse().ok().and_then(ReaderPosition::journal_position);
+        let position = settled.position.parse().ok().and_then(JournalCursor::journal_position);
         let record = match position {
             Some(position) => self.runner.journal.event_at(position).await?,
             None => None,
@@ -109,7 +117,7 @@ impl FileSession {
     }
 }
 
-fn explanation(view: &QueuedView) -> String {
+fn explain_queued_state(view: &QueuedView) -> String {
     let near = view.near_matches.first().map(|near| {
         let fields =
             near.differences.iter().map(|it| format!("{} {}, not {}", it.field.replace('_', " "), it.theirs, it.ours));
@@ -139,19 +147,19 @@ const fn report_status(state: QueuedState) -> Option<QueuedStatus> {
     })
 }
 
-fn mismatch_reason(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> LineReason {
+fn mismatch_reason(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> UnsettledReason {
     let asset_of = |amount: &str| amount.split_once(' ').map(|(_, asset)| asset.to_owned());
-    LineReason::Mismatch(match (*field, is_purchase) {
+    UnsettledReason::Mismatch(match (*field, is_purchase) {
         ("direction", _) => TradeDifference::Direction,
         ("security", true) => TradeDifference::ReceivedAsset,
-        ("security", false) => TradeDifference::GivenAsset,
+        ("security", false) => TradeDifference::DeliveredAsset,
         ("quantity", true) => TradeDifference::ReceivedQuantity,
-        ("quantity", false) => TradeDifference::GivenQuantity,
-        ("cash", true) if asset_of(ours) != asset_of(theirs) => TradeDifference::GivenAsset,
+        ("quantity", false) => TradeDifference::DeliveredQuantity,
+        ("cash", true) if asset_of(ours) != asset_of(theirs) => TradeDifference::DeliveredAsset,
         ("cash", false) if asset_of(ours) != asset_of(theirs) => TradeDifference::ReceivedAsset,
-        ("cash", true) => TradeDifference::GivenQuantity,
+        ("cash", true) => TradeDifference::DeliveredQuantity,
         ("cash", false) => TradeDifference::ReceivedQuantity,
         ("settlement_date", _) => TradeDifference::Date,
-        _ => return LineReason::OtherReference,
+        _ => return UnsettledReason::ReferenceMismatch,
     })
 }

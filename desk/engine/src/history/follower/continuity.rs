@@ -1,6 +1,6 @@
 //! Checks whether the ledger's history extends the journal's. Continuity that cannot be verified is never assumed.
 
-use client::continuity::contains_log;
+use client::continuity::has_log_prefix;
 use client::{Client, Consistency, Update, Watch};
 use futures::StreamExt;
 use ledger::Head;
@@ -11,7 +11,7 @@ use crate::model::record::SettlementRecord;
 
 /// The page size for searching a party's holdings for an output that the journal's last event created. At most
 /// `PAGES_MAX` pages are read per party.
-const PAGE_OUTPUTS: u32 = 1_000;
+const OUTPUTS_PER_PAGE: u32 = 1_000;
 const PAGES_MAX: usize = 100;
 
 /// The result of checking whether the ledger's history contains the history recorded in the journal.
@@ -49,7 +49,11 @@ pub(super) async fn fetch_incarnation(client: &Client) -> Result<ClusterIncarnat
     })
 }
 
-pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<LedgerContinuity, Problem> {
+pub(super) async fn check_continuity(
+    client: &Client,
+    journal: &JournalEnd,
+    newest: &Head,
+) -> Result<LedgerContinuity, Problem> {
     let is_same_incarnation = journal.is_same_incarnation == Some(true);
     if let Some(journal_head) = &journal.head {
         if journal_head.cluster != newest.cluster || journal_head.size > newest.size {
@@ -57,12 +61,14 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
         }
         // Compare the logs even if the incarnation is unchanged, because all disks of the cluster may have been rolled
         // back.
-        match contains_log(client, newest, journal_head.size, &journal_head.log_root).await? {
+        match has_log_prefix(client, newest, journal_head.size, &journal_head.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Diverged),
             Some(true) | None if is_same_incarnation && journal_head.batch <= newest.batch => {
                 return Ok(LedgerContinuity::HasHead);
             }
-            Some(true) if has_batch_of(client, journal_head, newest).await? => return Ok(LedgerContinuity::HasHead),
+            Some(true) if has_matching_batch(client, journal_head, newest).await? => {
+                return Ok(LedgerContinuity::HasHead);
+            }
             Some(true) => return Ok(LedgerContinuity::HasTransactions),
             None => {}
         }
@@ -82,7 +88,7 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
     })
 }
 
-async fn has_batch_of(client: &Client, journal_head: &Head, newest: &Head) -> Result<bool, Problem> {
+async fn has_matching_batch(client: &Client, journal_head: &Head, newest: &Head) -> Result<bool, Problem> {
     if journal_head.batch == 0 || journal_head.batch >= newest.batch {
         return Ok(journal_head.batch == 0 || journal_head == newest);
     }
@@ -117,7 +123,7 @@ async fn has_unspent_output(client: &Client, record: &SettlementRecord) -> Resul
     for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
         let mut after = None;
         for _ in 0..PAGES_MAX {
-            let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, Consistency::Linearizable).await?;
+            let page = client.holdings(&party, after.as_ref(), OUTPUTS_PER_PAGE, Consistency::Linearizable).await?;
             let mut origin = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
             if origin.any(|origin| origin == (record.transaction, record.sequence())) {
                 return Ok(true);
@@ -136,17 +142,17 @@ pub(crate) async fn retained_history_start(client: &Client) -> Result<HistoryPoi
     let mut batch = 1;
     loop {
         let watch = Watch { from_batch: batch, parties: Vec::new(), with_records: true };
-        let first = match client.updates(&watch).await {
+        let first_update = match client.updates(&watch).await {
             Ok(_all) if batch == 1 => return Ok(HistoryPoint::BEGINNING),
-            Ok(mut updates) => updates.next().await.unwrap_or_else(|| Err(stream_ended())),
+            Ok(mut updates) => updates.next().await.unwrap_or_else(|| Err(stream_ended_error())),
             Err(problem) => Err(problem),
         };
-        match first {
+        match first_update {
             // On a private ledger, use the end of the batch, because the visible records do not show where the batch
             // begins.
             Ok(Update { head, .. }) if client.is_known_private() => return Ok(HistoryPoint::after_head(&head)),
             Ok(Update { head, records, .. }) => {
-                let sequence = records.first().map_or(head.size, |first| first.sequence);
+                let sequence = records.first().map_or(head.size, |first_update| first_update.sequence);
                 return Ok(HistoryPoint { batch: head.batch, sequence, time: head.log_time });
             }
             Err(Problem { earliest_batch: Some(earliest), .. }) if earliest > batch => batch = earliest,
@@ -157,9 +163,9 @@ pub(crate) async fn retained_history_start(client: &Client) -> Result<HistoryPoi
 
 async fn fetch_update(client: &Client, batch: u64) -> Result<Update, Problem> {
     let mut updates = client.updates(&Watch { from_batch: batch, ..Watch::default() }).await?;
-    updates.next().await.unwrap_or_else(|| Err(stream_ended()))
+    updates.next().await.unwrap_or_else(|| Err(stream_ended_error()))
 }
 
-pub(super) fn stream_ended() -> Problem {
+pub(super) fn stream_ended_error() -> Problem {
     Problem::new(ProblemKind::ShuttingDown, "the node closed the stream")
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::holdings::LOOKUPS_MAX;
+use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{BatchEvents, Client, Consistency, Proposal, TermsStatus};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -13,13 +13,13 @@ use ledger::view::LiveOutput;
 use ledger::{Allocation, Contract, EventKind, Head, Origin, Party, SettlementEvent, TermsId};
 use proto::Problem;
 
-use super::{Interruption, journal_failed};
+use super::{Interruption, classify_journal_error};
 use crate::history::journal::{HistoryPoint, Journal};
-use crate::model::record::{EventTime, SettlementRecord, SettlementStatus, first_position_of};
+use crate::model::record::{EventTime, SettlementRecord, SettlementStatus, first_event_position};
 
 /// Adds the proposals of these parties that were made before `gap_end` and are still open. Closes the proposals that
 /// ended before `next_batch`, where the journal resumes.
-pub(super) async fn reconcile(
+pub(super) async fn reconcile_open_proposals(
     client: &Client,
     journal: &Journal,
     parties: &BTreeSet<Party>,
@@ -29,7 +29,7 @@ pub(super) async fn reconcile(
     let open = fetch_open_proposals(client, parties).await?;
     let state_batch = client.position(Consistency::Linearizable).await?.batch;
     let (mut lookups, mut corrections, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for record in journal.open_proposals().await.map_err(journal_failed)? {
+    for record in journal.open_proposals().await.map_err(classify_journal_error)? {
         if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
             continue;
         }
@@ -46,35 +46,37 @@ pub(super) async fn reconcile(
     for (end, record) in run_concurrently(lookups).await? {
         match end.filter(|(_, head)| head.batch < next_batch) {
             Some((event, head)) if releases_all_allocations(&event, &record) => {
-                ends.insert(SettlementRecord::position_of(&event), BatchEvents { head, events: vec![event] });
+                ends.insert(SettlementRecord::event_position(&event), BatchEvents { head, events: vec![event] });
             }
-            Some(_) | None => corrections.push(without_ended_allocations(client, record, gap_end, next_batch).boxed()),
+            Some(_) | None => {
+                corrections.push(without_released_allocations(client, record, gap_end, next_batch).boxed())
+            }
         }
     }
-    let corrected = run_concurrently(corrections).await?.into_iter().flatten().collect();
-    journal.backfill(ends.into_values().collect()).await.map_err(journal_failed)?;
-    journal.correct_records(corrected, gap_end.position()).await.map_err(journal_failed)?;
+    let corrected_records = run_concurrently(corrections).await?.into_iter().flatten().collect();
+    journal.backfill(ends.into_values().collect()).await.map_err(classify_journal_error)?;
+    journal.correct_records(corrected_records, gap_end.position()).await.map_err(classify_journal_error)?;
 
-    let (mut corrected, mut lookups) = (Vec::new(), Vec::new());
+    let (mut corrected_records, mut lookups) = (Vec::new(), Vec::new());
     for (terms, mut proposal) in open {
         proposal.allocations.retain(|output| output.place.sequence < gap_end.sequence);
         proposal.allocations.sort_by_key(|output| (output.place.sequence, output.place.index));
-        match journal.find_by_terms_unverified(terms).await.map_err(journal_failed)? {
-            Some(record) => corrected.extend(with_missing_allocations(record, &proposal)),
+        match journal.find_by_terms_unverified(terms).await.map_err(classify_journal_error)? {
+            Some(record) => corrected_records.extend(with_missing_allocations(record, &proposal)),
             None => lookups.push(async move { proposal_record(client, &proposal, gap_end).await }.boxed()),
         }
     }
-    let mut adopted: Vec<_> = run_concurrently(lookups).await?.into_iter().flatten().collect();
-    adopted.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
-    journal.correct_records(corrected, gap_end.position()).await.map_err(journal_failed)?;
-    journal.adopt(adopted, state_batch).await.map_err(journal_failed)
+    let mut imported_records: Vec<_> = run_concurrently(lookups).await?.into_iter().flatten().collect();
+    imported_records.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
+    journal.correct_records(corrected_records, gap_end.position()).await.map_err(classify_journal_error)?;
+    journal.import_proposals(imported_records, state_batch).await.map_err(classify_journal_error)
 }
 
 /// Runs lookups concurrently, because anybody can make hundreds of proposals to a party.
 fn run_concurrently<'a, T: Send + 'a>(
     lookups: Vec<BoxFuture<'a, Result<T, Problem>>>,
 ) -> BoxFuture<'a, Result<Vec<T>, Problem>> {
-    stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().boxed()
+    stream::iter(lookups).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().boxed()
 }
 
 async fn fetch_open_proposals(
@@ -103,8 +105,8 @@ async fn retained_end_event(
 ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
     let proposed_as = record.references.iter().rfind(|(.., kind)| *kind == EventKind::Proposed);
     let Some((party, reference, _)) = proposed_as else { return Ok(None) };
-    let ended = client.reference_status(party, reference, Consistency::Linearizable).await?.ended;
-    Ok(ended.filter(|(event, _)| event.terms == record.terms))
+    let closing_event = client.reference_status(party, reference, Consistency::Linearizable).await?.ended;
+    Ok(closing_event.filter(|(event, _)| event.terms == record.terms))
 }
 
 /// Whether the event releases all of the record's allocations.
@@ -115,7 +117,7 @@ fn releases_all_allocations(event: &SettlementEvent, record: &SettlementRecord) 
 
 /// Removes the allocations that are no longer locked on the ledger from a proposal's record. Keeps an allocation if an
 /// unread event will report its release. Returns `None` if the record is unchanged.
-async fn without_ended_allocations(
+async fn without_released_allocations(
     client: &Client,
     mut record: SettlementRecord,
     gap_end: &HistoryPoint,
@@ -162,8 +164,9 @@ async fn without_ended_allocations(
 /// Adds the allocations of `proposal` that the record is missing because the journal did not receive their events.
 /// Returns `None` if the record is unchanged.
 fn with_missing_allocations(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
-    let locked = proposal.allocations.iter().filter_map(allocation_of);
-    let missing: Vec<_> = locked.filter(|locked| !record.allocations.contains(locked)).collect();
+    let locked_allocations = proposal.allocations.iter().filter_map(allocation_of);
+    let missing: Vec<_> =
+        locked_allocations.filter(|locked_allocations| !record.allocations.contains(locked_allocations)).collect();
     let is_changed = !missing.is_empty() && record.status() != SettlementStatus::Settled;
     record.allocations.extend(missing);
     is_changed.then_some(record)
@@ -194,7 +197,7 @@ async fn proposal_record(
         return Ok(Some(SettlementRecord { allocations, ..record }));
     }
     Ok(Some(SettlementRecord {
-        position: first_position_of(last.place.sequence),
+        position: first_event_position(last.place.sequence),
         event: EventKind::Proposed,
         transaction,
         batch: 0,

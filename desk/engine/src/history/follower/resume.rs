@@ -13,16 +13,16 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
 
-use super::continuity::{self, JournalEnd, LedgerContinuity, retained_history_start, stream_ended};
-use super::open_proposals::reconcile;
-use super::{COMMIT_BATCHES_MAX, Follower, Interruption, journal_failed};
+use super::continuity::{self, JournalEnd, LedgerContinuity, retained_history_start, stream_ended_error};
+use super::open_proposals::reconcile_open_proposals;
+use super::{COMMIT_BATCHES_MAX, Follower, Interruption, classify_journal_error};
 use crate::base::error::DeskFault;
 use crate::history::journal::{ClusterIncarnation, FollowedLedger, GapCause, HistoryPoint, JournalGap};
 
 type EventBatches = BoxStream<'static, Result<BatchEvents, Problem>>;
 
 /// The stream of events that starts where the journal ends.
-pub(super) struct Resumption {
+pub(super) struct ResumedStream {
     pub(super) events: EventBatches,
     /// The first batch of `events`.
     pub(super) next_batch: u64,
@@ -35,32 +35,35 @@ impl Follower {
         &self,
         followed: &mut FollowedLedger,
         parties: BTreeSet<Party>,
-    ) -> Result<Resumption, Interruption> {
+    ) -> Result<ResumedStream, Interruption> {
         let incarnation = continuity::fetch_incarnation(&self.client).await?;
         let (parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.into_iter().partition(|party| self.client.can_read_for(party));
         let newest = self.client.position(Consistency::Linearizable).await?;
-        let previous_incarnation = self.journal.incarnation().await.map_err(journal_failed)?;
-        let mut next = self.verified_end(followed, previous_incarnation.as_ref(), &incarnation, &newest).await?;
+        let previous_incarnation = self.journal.incarnation().await.map_err(classify_journal_error)?;
+        let mut next = self.verify_journal_end(followed, previous_incarnation.as_ref(), &incarnation, &newest).await?;
         for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
             tracing::warn!(
                 party = party.address(),
                 "cannot follow the party: the ledger is private, and the desk has no valid read credential"
             );
-            self.journal.record_credential_lapse(party, next).await.map_err(journal_failed)?;
+            self.journal.record_credential_lapse(party, next).await.map_err(classify_journal_error)?;
         }
         // If the desk cannot read one of its own parties, record that read access was lost at the beginning of the
         // ledger, unless a loss is already recorded. The party's whole history is then backfilled once its current keys
         // are installed.
-        for party in unreadable.into_iter().filter(|party| self.names.is_own(party)) {
+        for party in unreadable.into_iter().filter(|party| self.names.is_own_party(party)) {
             self.names.mark_unfollowed(&party);
-            if self.journal.credential_lapse_point(party).await.map_err(journal_failed)?.is_none() {
-                self.journal.record_credential_lapse(party, HistoryPoint::BEGINNING).await.map_err(journal_failed)?;
+            if self.journal.credential_lapse_point(party).await.map_err(classify_journal_error)?.is_none() {
+                self.journal
+                    .record_credential_lapse(party, HistoryPoint::BEGINNING)
+                    .await
+                    .map_err(classify_journal_error)?;
             }
         }
         for party in &parties - &followed.parties {
-            if let Some(from) = self.journal.credential_lapse_point(party).await.map_err(journal_failed)? {
-                self.backfill_lapse(party, from, next).await?;
+            if let Some(from) = self.journal.credential_lapse_point(party).await.map_err(classify_journal_error)? {
+                self.backfill_unreadable_period(party, from, next).await?;
                 followed.parties.insert(party);
             }
         }
@@ -69,24 +72,24 @@ impl Follower {
         }
         // Open the streams of new and past events before doing anything slow, because the ledger keeps pruning in the
         // meantime.
-        let (events, mut retained_from) = self.retained_events(next.batch, &parties).await?;
+        let (events, mut retained_from) = self.open_retained_events(next.batch, &parties).await?;
         let (next_batch, added) = (next.batch.max(retained_from.batch), &parties - &followed.parties);
         let mut past_events = None;
         if !self.is_verified() && !added.is_empty() && retained_from.batch < next_batch {
-            let (events, beginning) = self.retained_events(1, &added).await?;
+            let (events, beginning) = self.open_retained_events(1, &added).await?;
             (past_events, retained_from) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
         } else if previous_incarnation.is_none() && retained_from == HistoryPoint::BEGINNING {
             retained_from = retained_history_start(&self.client).await?;
         }
-        let gaps = self.gaps_at(followed, &parties, &next, &retained_from, previous_incarnation.is_none()).await?;
+        let gaps = self.compute_gaps(followed, &parties, &next, &retained_from, previous_incarnation.is_none()).await?;
         for gap in &gaps {
             tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal is missing batches");
-            self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
+            self.journal.add_gap(gap.clone()).await.map_err(classify_journal_error)?;
         }
         if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
             && !is_injected(InjectedBug::OldProposalsUnlisted)
         {
-            reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
+            reconcile_open_proposals(&self.client, &self.journal, &parties, &end, next_batch).await?;
         }
         if let Some(past_events) = past_events {
             let from = HistoryPoint::BEGINNING;
@@ -94,13 +97,16 @@ impl Follower {
                 .await?;
         }
         followed.parties = parties;
-        self.journal.set_followed(followed.clone(), incarnation.clone()).await.map_err(journal_failed)?;
-        Ok(Resumption { events, next_batch, incarnation })
+        self.journal
+            .set_followed_ledger(followed.clone(), incarnation.clone())
+            .await
+            .map_err(classify_journal_error)?;
+        Ok(ResumedStream { events, next_batch, incarnation })
     }
 
     /// Returns the point up to which the journal's history matches the ledger's. Fails if the ledger may be missing an
     /// event of the journal.
-    async fn verified_end(
+    async fn verify_journal_end(
         &self,
         followed: &mut FollowedLedger,
         previous_incarnation: Option<&ClusterIncarnation>,
@@ -109,33 +115,37 @@ impl Follower {
     ) -> Result<HistoryPoint, Interruption> {
         let is_same_incarnation =
             previous_incarnation.and_then(|previous_incarnation| previous_incarnation.is_same(incarnation));
-        let last = self.journal.last_event().await.map_err(journal_failed)?;
-        let end = JournalEnd { head: followed.head, last_event: last, is_same_incarnation };
-        let mut continuity = continuity::check(&self.client, &end, newest).await?;
+        let last_journal_event = self.journal.last_event().await.map_err(classify_journal_error)?;
+        let end = JournalEnd { head: followed.head, last_event: last_journal_event, is_same_incarnation };
+        let mut continuity = continuity::check_continuity(&self.client, &end, newest).await?;
         if is_injected(InjectedBug::RestoreUnnoticed)
             && matches!(continuity, LedgerContinuity::Diverged | LedgerContinuity::Unverifiable)
         {
             continuity = LedgerContinuity::HasLastEvent;
         }
-        let batch =
-            end.head.map(|head| head.batch).or(end.last_event.as_ref().map(|last| last.batch)).unwrap_or_default();
+        let batch = end
+            .head
+            .map(|head| head.batch)
+            .or(end.last_event.as_ref().map(|last_journal_event| last_journal_event.batch))
+            .unwrap_or_default();
         let is_continuity_assumed = self.is_continuity_assumed.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last_event) {
             (LedgerContinuity::HasHead, _) => end.head,
-            (LedgerContinuity::HasTransactions, last) => {
-                end.head.map(|head| Head { batch: last.as_ref().map_or(0, |last| last.batch), ..head })
-            }
+            (LedgerContinuity::HasTransactions, last_journal_event) => end.head.map(|head| Head {
+                batch: last_journal_event.as_ref().map_or(0, |last_journal_event| last_journal_event.batch),
+                ..head
+            }),
             (LedgerContinuity::HasLastEvent, _) => None,
             (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_verified() => {
-                self.journal.reset().await.map_err(journal_failed)?;
+                self.journal.reset().await.map_err(classify_journal_error)?;
                 *followed = FollowedLedger::default();
                 return Ok(HistoryPoint::BEGINNING);
             }
             (LedgerContinuity::Unverifiable, Some(_)) if is_continuity_assumed => None,
             (LedgerContinuity::Unverifiable, _) => {
-                return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch }));
+                return Err(Interruption::Fatal(DeskFault::LedgerUnverifiable { batch }));
             }
-            (LedgerContinuity::Diverged, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
+            (LedgerContinuity::Diverged, _) => return Err(Interruption::Fatal(DeskFault::OtherLedger { batch })),
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last_event.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
@@ -147,26 +157,26 @@ impl Follower {
         // had no incarnation id or node keys to compare.
         let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::HasHead;
         if is_same_incarnation != Some(true) && !is_first_start && !is_uninterrupted {
-            self.journal.end_incarnation(point.position()).await.map_err(journal_failed)?;
+            self.journal.end_incarnation(point.position()).await.map_err(classify_journal_error)?;
         }
         Ok(point)
     }
 
     /// Opens the event stream of `parties` at batch `from`. If that batch was pruned, the stream starts at the oldest
     /// retained batch instead, and the returned point marks that start.
-    async fn retained_events(
+    async fn open_retained_events(
         &self,
         from: u64,
         parties: &BTreeSet<Party>,
     ) -> Result<(EventBatches, HistoryPoint), Problem> {
         // Watch the placeholder party if there are no parties, because an empty list would select all parties.
-        let watched: Vec<Party> =
+        let watched_parties: Vec<Party> =
             parties.iter().copied().chain(parties.is_empty().then_some(self.placeholder_party)).collect();
         let mut retained_from = HistoryPoint::BEGINNING;
         loop {
-            let first = from.max(retained_from.batch);
-            match self.client.events_with_inferred(first, &watched).await {
-                Err(pruned) if pruned.earliest_batch > Some(first) => {
+            let start_batch = from.max(retained_from.batch);
+            match self.client.events_with_inferred(start_batch, &watched_parties).await {
+                Err(pruned) if pruned.earliest_batch > Some(start_batch) => {
                     retained_from = retained_history_start(&self.client).await?
                 }
                 events => return Ok((events?, retained_from)),
@@ -176,7 +186,7 @@ impl Follower {
 
     /// Computes the ranges of history that the journal will be missing if it resumes at `next`, given that the ledger
     /// retains history only from `retained_from`.
-    async fn gaps_at(
+    async fn compute_gaps(
         &self,
         followed: &FollowedLedger,
         parties: &BTreeSet<Party>,
@@ -194,7 +204,8 @@ impl Follower {
             (&HistoryPoint::BEGINNING, if retained_from.sequence < next.sequence { retained_from } else { next });
         let (old, added): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.iter().partition(|party| followed.parties.contains(party));
-        let keyless = |parties: &BTreeSet<Party>| parties.iter().filter(|it| !self.names.is_own(it)).copied().collect();
+        let keyless =
+            |parties: &BTreeSet<Party>| parties.iter().filter(|it| !self.names.is_own_party(it)).copied().collect();
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
         let mut gaps = vec![gap(cause, next, retained_from, parties.clone())];
         gaps.push(match self.is_verified() {
@@ -204,7 +215,7 @@ impl Follower {
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
         });
-        if is_first_start && self.journal.untagged_positions_until().await.map_err(journal_failed)?.is_some() {
+        if is_first_start && self.journal.legacy_cursor_limit().await.map_err(classify_journal_error)?.is_some() {
             gaps.push(gap(GapCause::NotRecorded, beginning, next, keyless(&old)));
             gaps.push(gap(GapCause::NotRecorded, beginning, pruned_end, &old - &keyless(&old)));
         }
@@ -213,18 +224,24 @@ impl Follower {
     }
 
     /// Backfills a party's events from the period in which the desk had no read credential for the party.
-    async fn backfill_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
+    async fn backfill_unreadable_period(
+        &self,
+        party: Party,
+        from: HistoryPoint,
+        until: HistoryPoint,
+    ) -> Result<(), Interruption> {
         if from.sequence >= until.sequence || from.batch >= until.batch {
             return Ok(());
         }
-        let missed = JournalGap { from, until, cause: GapCause::AddedPast, parties: [party].into() };
-        let (events, retained_from) = self.retained_events(from.batch, &missed.parties).await?;
+        let backfill_gap = JournalGap { from, until, cause: GapCause::AddedPast, parties: [party].into() };
+        let (events, retained_from) = self.open_retained_events(from.batch, &backfill_gap.parties).await?;
         if retained_from.sequence > from.sequence {
-            let pruned = JournalGap { cause: GapCause::Pause, ..missed.clone() };
-            self.journal.add_gap(pruned).await.map_err(journal_failed)?;
-            return reconcile(&self.client, &self.journal, &missed.parties, &until, until.batch).await;
+            let pruned_gap = JournalGap { cause: GapCause::Pause, ..backfill_gap.clone() };
+            self.journal.add_gap(pruned_gap).await.map_err(classify_journal_error)?;
+            return reconcile_open_proposals(&self.client, &self.journal, &backfill_gap.parties, &until, until.batch)
+                .await;
         }
-        self.backfill(events, missed).await
+        self.backfill(events, backfill_gap).await
     }
 
     /// Backfills past events into the journal, up to the end of `gap`. If there are any such events, also records
@@ -234,14 +251,14 @@ impl Follower {
         tracing::info!(until, "reading the history of newly added parties");
         let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         loop {
-            let received = events.next().await.ok_or_else(stream_ended)?;
-            let mut batches = received.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let stream_item = events.next().await.ok_or_else(stream_ended_error)?;
+            let mut batches = stream_item.into_iter().collect::<Result<Vec<_>, _>>()?;
             let is_last = batches.last().is_some_and(|last| last.head.batch + 1 >= until);
             batches.retain(|batch| batch.head.batch < until && !batch.events.is_empty());
             if let Some(gap) = gap.take_if(|_| !batches.is_empty()) {
-                self.journal.add_gap(gap).await.map_err(journal_failed)?;
+                self.journal.add_gap(gap).await.map_err(classify_journal_error)?;
             }
-            self.journal.backfill(batches).await.map_err(journal_failed)?;
+            self.journal.backfill(batches).await.map_err(classify_journal_error)?;
             if is_last {
                 return Ok(());
             }

@@ -12,24 +12,24 @@ use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
 use super::tables::JournalTables;
-use crate::base::sqlite::{decode_first_column, sql_integer};
+use crate::base::sqlite::{decode_first_column, to_sql_integer};
 use crate::model::record::SettlementRecord;
 
 impl Journal {
     /// Imports open proposals whose terms are not in the journal. The ledger's state was read no later than `batch`.
-    pub(crate) async fn adopt(&self, records: Vec<SettlementRecord>, batch: u64) -> Result<(), Problem> {
+    pub(crate) async fn import_proposals(&self, records: Vec<SettlementRecord>, batch: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
-            records.into_iter().try_for_each(|record| tables.adopt(record))?;
-            tables.execute("UPDATE origin SET adopted_at = ?", [sql_integer(batch)])?;
+            records.into_iter().try_for_each(|record| tables.import_record(record))?;
+            tables.execute("UPDATE origin SET adopted_at = ?", [to_sql_integer(batch)])?;
             transaction.commit()
         };
-        self.run_unverified(write).await.map(|()| _ = self.adoption_count.fetch_add(1, Ordering::Relaxed))
+        self.run_unverified(write).await.map(|()| _ = self.proposal_import_count.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns how many times open proposals have been imported from the ledger's state since startup.
-    pub(crate) fn adoption_count(&self) -> u64 {
-        self.adoption_count.load(Ordering::Relaxed)
+    pub(crate) fn proposal_import_count(&self) -> u64 {
+        self.proposal_import_count.load(Ordering::Relaxed)
     }
 
     /// Corrects settlement records to match the ledger's state. If a settlement has ended, adds an event at an unused
@@ -45,11 +45,12 @@ impl Journal {
                 if record.allocations.is_empty() && free_position > record.position {
                     tables.execute(
                         "UPDATE events SET status = NULL WHERE position = ?",
-                        [sql_integer(record.position)],
+                        [to_sql_integer(record.position)],
                     )?;
-                    tables.adopt(SettlementRecord { position: free_position, ..record })?;
+                    tables.import_record(SettlementRecord { position: free_position, ..record })?;
                 } else {
-                    let row = params![record.status().name(), canonical_bytes(&record), sql_integer(record.position)];
+                    let row =
+                        params![record.status().name(), canonical_bytes(&record), to_sql_integer(record.position)];
                     tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
                 }
             }
@@ -75,19 +76,19 @@ impl Journal {
 }
 
 impl JournalTables<'_> {
-    fn adopt(&self, mut record: SettlementRecord) -> Result<()> {
+    fn import_record(&self, mut record: SettlementRecord) -> Result<()> {
         // Use the next free position, because one transaction may have made several proposals, and their event indexes
         // are unknown.
         while self.event_at(record.position)?.is_some() {
             record.position += 1;
         }
-        let (position, terms) = (sql_integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
+        let (position, terms) = (to_sql_integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
         // For a record built from the ledger's state, reuse the preceding event's time. The record's own time is only
         // an upper bound, and the `time` column must never decrease.
         let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
-        let time = match record.is_from_state() {
+        let time = match record.is_from_ledger_state() {
             true => self.connection.query_row(query, [position], |row| row.get(0)).optional()?.unwrap_or(0),
-            false => sql_integer(record.time.unix_millis()),
+            false => to_sql_integer(record.time.unix_millis()),
         };
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?)", row)?;
@@ -95,7 +96,7 @@ impl JournalTables<'_> {
             self.index_reference(party, reference, position)?;
         }
         for (_, locked) in record.allocations.iter().filter(|_| record.references.is_empty()) {
-            self.has_unnamed_proposals.store(true, Ordering::Relaxed);
+            self.has_proposals_without_reference.store(true, Ordering::Relaxed);
             let row = params![locked.payer.as_bytes(), record.nonce.to_be_bytes(), position];
             self.execute("INSERT OR IGNORE INTO unnamed VALUES (?, ?, ?)", row)?;
         }
@@ -105,7 +106,7 @@ impl JournalTables<'_> {
     /// Adds `reference` to a proposal that was imported from the ledger's state without one. The proposal is identified
     /// by its nonce, which is derived from `party`'s reference. Returns whether a proposal was found.
     pub(super) fn attach_reference(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
-        if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
+        if !self.has_proposals_without_reference.load(Ordering::Relaxed) {
             return Ok(false);
         }
         let nonce = Terms::referenced(Vec::new(), party, reference).nonce;
@@ -113,14 +114,14 @@ impl JournalTables<'_> {
         let query = "SELECT record FROM unnamed JOIN events USING (position) WHERE party = ? AND nonce = ?";
         let Some(adopted) = self.query_one::<SettlementRecord>(query, key)? else { return Ok(false) };
         let transaction = self.connection.unchecked_transaction()?;
-        for mut record in self.history_of(adopted.position)? {
+        for mut record in self.settlement_history_at(adopted.position)? {
             if record.event_with_reference(party, reference).is_none() {
                 record.references.insert(0, (*party, reference.clone(), EventKind::Proposed));
             }
-            let row = params![canonical_bytes(&record), sql_integer(record.position)];
+            let row = params![canonical_bytes(&record), to_sql_integer(record.position)];
             self.execute("UPDATE events SET record = ? WHERE position = ?", row)?;
         }
-        self.index_reference(party, reference, sql_integer(adopted.position))?;
+        self.index_reference(party, reference, to_sql_integer(adopted.position))?;
         self.execute("DELETE FROM unnamed WHERE party = ? AND nonce = ?", key)?;
         transaction.commit().map(|()| true)
     }
@@ -128,7 +129,7 @@ impl JournalTables<'_> {
     /// Adds `reference` to any party's proposal that was imported from the ledger's state, if the proposal's nonce was
     /// derived from that reference.
     pub(super) fn attach_reference_for_all_parties(&self, reference: &SettlementReference) -> Result<()> {
-        if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
+        if !self.has_proposals_without_reference.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut statement = self.connection.prepare_cached("SELECT DISTINCT party FROM unnamed")?;

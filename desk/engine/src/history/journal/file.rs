@@ -11,7 +11,7 @@ use super::tables::{SCHEMA_V1, SCHEMA_V2};
 use crate::base::disk::{DeskDisk, LOCK_TIMEOUT};
 use crate::base::error::DeskFault;
 use crate::base::sqlite::{Database, Schema, format_version, in_transaction, is_locked, rename};
-use crate::model::record::time_text;
+use crate::model::record::format_rfc3339;
 
 /// The journal's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "journal.sqlite";
@@ -19,13 +19,14 @@ pub(crate) const FILE_NAME: &str = "journal.sqlite";
 const CORRUPTION_ADVICE: &str =
     "Restore it from a backup, or start once with --new-journal to rebuild it from the history that the ledger retains";
 
-const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], describe_error: explain };
+const SCHEMA: Schema =
+    Schema { worker_name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], describe_error: explain_error };
 
 /// Opens the journal, creating it if necessary. With `set_aside_at`, an existing journal is first renamed with that
 /// timestamp.
 pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTime>) -> Result<Database, DeskFault> {
     if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
-        let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
+        let aside = path.with_extension(format!("until-{}.sqlite", format_rfc3339(now).replace(':', "-")));
         rename(disk, path, &aside)?;
         tracing::warn!(file = %aside.display(), "the old journal was set aside");
     }
@@ -49,7 +50,7 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
         }
         _ => Ok(()),
     })?;
-    database.run_blocking(checkpoint).map_err(|fault| DeskFault::file(path, explain(&fault)))?;
+    database.run_blocking(checkpoint).map_err(|fault| DeskFault::file(path, explain_error(&fault)))?;
     Ok(database)
 }
 
@@ -79,7 +80,7 @@ pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 /// Formats an SQLite error with advice for the operator. A new journal is suggested only for corruption.
-pub(super) fn explain(fault: &rusqlite::Error) -> String {
+pub(super) fn explain_error(fault: &rusqlite::Error) -> String {
     let is_one_of = |codes: &[ErrorCode]| fault.sqlite_error_code().is_some_and(|code| codes.contains(&code));
     let advice = if is_locked(fault) {
         "Another process has locked the file, such as `sqlite3` in a transaction: release that lock. The journal is \

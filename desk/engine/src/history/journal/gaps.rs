@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use super::Journal;
 use super::tables::JournalTables;
 use crate::base::sqlite::decode_first_column;
-use crate::model::record::{SettlementRecord, first_position_of};
+use crate::model::record::{SettlementRecord, first_event_position};
 
 /// A point in the ledger's history, between two transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -42,7 +42,7 @@ impl HistoryPoint {
 
     /// Returns a lower bound on the position of any event after this point.
     pub const fn position(&self) -> u64 {
-        first_position_of(self.sequence)
+        first_event_position(self.sequence)
     }
 }
 
@@ -130,8 +130,8 @@ impl Journal {
     /// Accepts the operator's assertion that the older desk version that wrote this journal did not miss any events.
     pub async fn assume_history_complete(&self) -> Result<(), Problem> {
         self.change_gaps(|tables| {
-            let mut unrecorded = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
-            unrecorded.try_for_each(|gap| tables.execute("DELETE FROM gaps WHERE gap = ?", [canonical_bytes(&gap)]))
+            let mut legacy_gaps = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
+            legacy_gaps.try_for_each(|gap| tables.execute("DELETE FROM gaps WHERE gap = ?", [canonical_bytes(&gap)]))
         })
         .await
     }
@@ -142,10 +142,10 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> Result<()> + Send + 'static,
     ) -> Result<(), Problem> {
-        let published = self.gaps.clone();
+        let gaps_sender = self.gaps.clone();
         let change = move |tables: &JournalTables<'_>| {
             job(tables)?;
-            tables.gaps().map(|gaps| drop(published.send_replace(Arc::new(gaps))))
+            tables.gaps().map(|gaps| drop(gaps_sender.send_replace(Arc::new(gaps))))
         };
         self.run_unverified(change).await
     }

@@ -10,7 +10,7 @@ use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
 use super::tables::{FollowedLedger, JournalTables};
-use crate::base::sqlite::sql_integer;
+use crate::base::sqlite::to_sql_integer;
 
 /// Identifies one incarnation of a cluster. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -35,8 +35,8 @@ impl ClusterIncarnation {
 
     /// Returns a short hash of this incarnation. A cursor that does not point to an event includes this hash to
     /// identify its ledger.
-    pub(crate) fn tag(&self) -> u64 {
-        crate::model::position::tag_of(&match self.incarnation {
+    pub(crate) fn short_hash(&self) -> u64 {
+        crate::model::position::hash_to_tag(&match self.incarnation {
             Some(incarnation) => canonical_bytes(&(self.cluster, incarnation)),
             None => canonical_bytes(self),
         })
@@ -51,18 +51,18 @@ impl Journal {
     }
 
     /// Records the followed parties, the journal's head and the cluster incarnation.
-    pub(crate) async fn set_followed(
+    pub(crate) async fn set_followed_ledger(
         &self,
         followed: FollowedLedger,
         incarnation: ClusterIncarnation,
     ) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
-            tables.set_followed(&followed)?;
+            tables.set_followed_ledger(&followed)?;
             tables.execute("UPDATE origin SET life = ?", [canonical_bytes(&incarnation)])?;
             tables.execute(
                 "INSERT OR REPLACE INTO lives VALUES (?, ?)",
-                params![incarnation.tag().to_be_bytes(), i64::MAX],
+                params![incarnation.short_hash().to_be_bytes(), i64::MAX],
             )?;
             transaction.commit()
         };
@@ -73,9 +73,9 @@ impl Journal {
     pub(crate) async fn end_incarnation(&self, position: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
-            tables.execute("UPDATE lives SET until = min(until, ?)", [sql_integer(position)])?;
+            tables.execute("UPDATE lives SET until = min(until, ?)", [to_sql_integer(position)])?;
             let query = "UPDATE origin SET is_outbox_own = 0, plain_until = min(plain_until, ?)";
-            tables.execute(query, [sql_integer(position)])?;
+            tables.execute(query, [to_sql_integer(position)])?;
             transaction.commit()
         };
         self.run_unverified(write).await
@@ -98,14 +98,14 @@ impl Journal {
     pub(crate) async fn shares_history(&self, tag: u64, position: u64) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM lives WHERE tag = ? AND until >= ?";
         self.run(move |tables| {
-            tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), sql_integer(position)))
+            tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), to_sql_integer(position)))
         })
         .await
     }
 
     /// Returns the position below which legacy cursors are valid for this journal. Older desk versions issued these
     /// cursors, which do not identify their ledger. Returns `None` if the journal never had format 1.
-    pub(crate) async fn untagged_positions_until(&self) -> Result<Option<u64>, Problem> {
+    pub(crate) async fn legacy_cursor_limit(&self) -> Result<Option<u64>, Problem> {
         let query = "SELECT plain_until FROM origin WHERE plain_until IS NOT NULL";
         let read =
             move |tables: &JournalTables<'_>| tables.connection.query_row(query, [], |row| row.get(0)).optional();

@@ -27,8 +27,8 @@ impl Journal {
 impl JournalTables<'_> {
     fn find_leading_zero_variants(&self, party: &Party, number: &str) -> Result<Vec<(String, SettlementRecord)>> {
         // Fast path: most desks have no reference that starts with a zero.
-        let padded = "SELECT 1 FROM given WHERE reference >= '0' AND reference < '1' LIMIT 1";
-        if !number.starts_with('0') && !self.connection.prepare_cached(padded)?.exists([])? {
+        let leading_zero_query = "SELECT 1 FROM given WHERE reference >= '0' AND reference < '1' LIMIT 1";
+        if !number.starts_with('0') && !self.connection.prepare_cached(leading_zero_query)?.exists([])? {
             return Ok(Vec::new());
         }
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";

@@ -48,9 +48,9 @@ impl Journal {
     }
 
     /// Marks the references as held or postponed by their party, or clears that mark when the party releases them.
-    pub(crate) async fn set_awaiting_release(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
+    pub(crate) async fn set_awaiting_release(&self, references: [NoteId; 2], is_held: bool) -> Result<(), Problem> {
         self.run(move |tables| {
-            let statement = match is_stopped {
+            let statement = match is_held {
                 true => "INSERT OR IGNORE INTO unreleased VALUES (?), (?)",
                 false => "DELETE FROM unreleased WHERE reference IN (?, ?)",
             };
@@ -76,7 +76,7 @@ impl Journal {
     /// Returns which of `party`'s instructions a settlement belongs to. The settlement is identified by
     /// `reference_owner` and `reference`. If it belongs to no instruction yet, it is first assigned to `new_claimant`,
     /// if given.
-    pub(crate) async fn claim(
+    pub(crate) async fn get_or_assign_instruction(
         &self,
         [party, reference_owner]: [Party; 2],
         reference: &SettlementReference,
@@ -102,7 +102,7 @@ impl Journal {
 
     /// Finds the settlements that belong to one of `party`'s instructions, and returns the references that
     /// `reference_owner` used for them.
-    pub(crate) async fn claimed_by(
+    pub(crate) async fn references_assigned_to(
         &self,
         [party, reference_owner]: [Party; 2],
         instruction: &SettlementReference,
@@ -111,7 +111,7 @@ impl Journal {
         self.query_references(query, vec![party, reference_owner], instruction).await
     }
 
-    pub(crate) async fn set_delivery_trade(
+    pub(crate) async fn set_trade_of_delivery(
         &self,
         party: Party,
         delivery: SettlementReference,

@@ -8,23 +8,23 @@ use rusqlite::Connection;
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::model::marker::{MARKER_PREFIX, NAME_BYTES};
+use crate::model::marker::{MARKER_NAME_BYTES, MARKER_PREFIX};
 
 #[derive(Debug)]
-pub(crate) struct MarkerIndex(Mutex<Markers>);
+pub(crate) struct MarkerIndex(Mutex<MarkerIndexState>);
 
 #[derive(Debug)]
-struct Markers {
-    names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
+struct MarkerIndexState {
+    names_by_party: BTreeMap<Party, BTreeSet<[u8; MARKER_NAME_BYTES]>>,
     /// The names of each party's markers (on-ledger records of holds and cancellations), in insertion order.
-    insertion_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
+    insertion_order: BTreeMap<Party, Vec<[u8; MARKER_NAME_BYTES]>>,
     last_added_at: Instant,
 }
 
 impl MarkerIndex {
     pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
-        let index = Self(Mutex::new(Markers {
-            names: BTreeMap::new(),
+        let index = Self(Mutex::new(MarkerIndexState {
+            names_by_party: BTreeMap::new(),
             insertion_order: BTreeMap::new(),
             last_added_at: Instant::now(),
         }));
@@ -41,17 +41,17 @@ impl MarkerIndex {
         event.references.iter().for_each(|(party, reference)| self.insert(*party, reference.as_str()));
     }
 
-    pub(crate) fn has_any(&self, party: &Party) -> bool {
-        self.0.lock().names.contains_key(party)
+    pub(crate) fn has_markers(&self, party: &Party) -> bool {
+        self.0.lock().names_by_party.contains_key(party)
     }
 
-    pub(crate) fn contains(&self, party: &Party, name: &[u8; NAME_BYTES]) -> bool {
-        self.0.lock().names.get(party).is_some_and(|names| names.contains(name))
+    pub(crate) fn contains(&self, party: &Party, name: &[u8; MARKER_NAME_BYTES]) -> bool {
+        self.0.lock().names_by_party.get(party).is_some_and(|names| names.contains(name))
     }
 
     /// Returns the name of the party's marker (on-ledger record of a hold or cancellation) at `index`, in insertion
     /// order.
-    pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
+    pub(crate) fn nth_marker_name(&self, party: &Party, index: usize) -> Option<[u8; MARKER_NAME_BYTES]> {
         self.0.lock().insertion_order.get(party)?.get(index).copied()
     }
 
@@ -62,10 +62,10 @@ impl MarkerIndex {
     }
 
     fn insert(&self, party: Party, reference: &str) {
-        let mut name = [0; NAME_BYTES];
+        let mut name = [0; MARKER_NAME_BYTES];
         if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
             let mut markers = self.0.lock();
-            if markers.names.entry(party).or_default().insert(name) {
+            if markers.names_by_party.entry(party).or_default().insert(name) {
                 markers.insertion_order.entry(party).or_default().push(name);
             }
             markers.last_added_at = Instant::now();

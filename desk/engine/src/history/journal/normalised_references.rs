@@ -86,7 +86,7 @@ mod tests {
         let journal = Journal::open(&disk, path, None).unwrap();
         journal.set_verified(true);
         for plain in ["INV-2", "A B", "C", "Müller"] {
-            assert_eq!(journal.parties_using(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
+            assert_eq!(journal.parties_using_reference(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
         }
     }
 }

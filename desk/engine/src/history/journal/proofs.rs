@@ -13,8 +13,8 @@ use seams::saturating;
 
 use super::Journal;
 use super::tables::JournalTables;
-use crate::base::sqlite::sql_integer;
-use crate::model::record::{SettlementRecord, first_position_of};
+use crate::base::sqlite::to_sql_integer;
+use crate::model::record::{SettlementRecord, first_event_position};
 
 /// A transaction's proof, with the statements of the signing policies that authorised the transaction.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ pub(crate) struct PendingProof {
     pub(crate) batch: u64,
     /// The number of attestations in the stored proof, or `None` if no proof is stored. The count is zero if the proof
     /// has a REFUTED or INCONCLUSIVE verdict.
-    pub(crate) attestations: Option<u16>,
+    pub(crate) attestation_count: Option<u16>,
 }
 
 /// Whether a proof includes a REFUTED or INCONCLUSIVE verdict, which may be superseded later.
@@ -102,12 +102,15 @@ impl Journal {
             let transaction = tables.connection.unchecked_transaction()?;
             for archived @ ArchivedProof { proof, .. } in &proofs {
                 let attestations = saturating::to_u16(proof.attestations.len());
-                let row =
-                    params![sql_integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(archived)];
+                let row = params![
+                    to_sql_integer(proof.receipt.record.sequence.get()),
+                    attestations,
+                    canonical_bytes(archived)
+                ];
                 tables.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", row)?;
             }
             let query = format!("UPDATE proved SET {} = ?", stage.column());
-            tables.execute(&query, [sql_integer(first_position_of(next))])?;
+            tables.execute(&query, [to_sql_integer(first_event_position(next))])?;
             transaction.commit()
         };
         self.run(write).await
@@ -116,31 +119,31 @@ impl Journal {
 
 impl JournalTables<'_> {
     fn proof_at(&self, sequence: Sequence) -> Result<Option<ArchivedProof>> {
-        self.query_one("SELECT proof FROM proofs WHERE sequence = ?", [sql_integer(sequence.get())])
+        self.query_one("SELECT proof FROM proofs WHERE sequence = ?", [to_sql_integer(sequence.get())])
     }
 
     fn pending_proofs(&self, stage: ProofStage, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
         let query = format!("SELECT {}, receipts FROM proved", stage.column());
         let (stored, receipts): (i64, i64) =
             self.connection.prepare_cached(&query)?.query_row([], |row| row.try_into())?;
-        let mut from = skip_to.map_or(stored, |sequence| sql_integer(first_position_of(sequence)));
-        let until = if stage == ProofStage::Receipts { i64::MAX } else { receipts };
+        let mut from = skip_to.map_or(stored, |sequence| to_sql_integer(first_event_position(sequence)));
+        let end_position = if stage == ProofStage::Receipts { i64::MAX } else { receipts };
         let mut pending = Vec::new();
         // Read only the first event of each transaction, because a transaction may have hundreds of events.
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position LIMIT 1";
         while pending.len() < limit
-            && let Some(record) = self.query_one::<SettlementRecord>(query, [from, until])?
+            && let Some(record) = self.query_one::<SettlementRecord>(query, [from, end_position])?
         {
             let SettlementRecord { transaction, batch, .. } = record;
             let (sequence, query) = (record.sequence(), "SELECT provers FROM proofs WHERE sequence = ?");
             let stored_count =
-                self.connection.prepare_cached(query)?.query_row([sql_integer(sequence.get())], |row| row.get(0));
+                self.connection.prepare_cached(query)?.query_row([to_sql_integer(sequence.get())], |row| row.get(0));
             let mut attestations: Option<u16> = stored_count.optional()?;
             if attestations > Some(0) && self.proof_at(sequence)?.as_ref().is_some_and(is_disputed) {
                 attestations = Some(0);
             }
-            pending.push(PendingProof { transaction, sequence, batch, attestations });
-            from = sql_integer(first_position_of(sequence.plus(1)));
+            pending.push(PendingProof { transaction, sequence, batch, attestation_count: attestations });
+            from = to_sql_integer(first_event_position(sequence.plus(1)));
         }
         Ok(pending)
     }

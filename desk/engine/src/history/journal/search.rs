@@ -9,8 +9,8 @@ use rusqlite::{Result, ToSql};
 
 use super::tables::JournalTables;
 use crate::base::error::parse_field;
-use crate::base::sqlite::{decode_first_column, sql_integer};
-use crate::history::names::Names;
+use crate::base::sqlite::{decode_first_column, to_sql_integer};
+use crate::history::names::NameRegistry;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
 
@@ -33,41 +33,41 @@ pub struct SettlementFilter {
     /// Matches settlements for which any party used this reference, or a reference that looks identical.
     pub reference: Option<SettlementReference>,
     /// Matches settlements in which any party's reference contains this text.
-    pub reference_part: Option<ReferencePart>,
+    pub reference_substring: Option<ReferenceSubstring>,
     /// Matches settlements that have a leg with this amount. The journal compares only digits, because it does not know
-    /// decimals; [`crate::Reader::page`] removes the false matches.
+    /// decimals; [`crate::Reader::read_page`] removes the false matches.
     pub amount: Option<AmountFilter>,
     /// Matches settlements with this status.
     pub status: Option<SettlementStatus>,
     /// Matches events at or after this time.
-    pub since: Option<LogTime>,
+    pub start_time: Option<LogTime>,
     /// Matches events before this time.
-    pub until: Option<LogTime>,
+    pub end_time: Option<LogTime>,
 }
 
 /// A substring to search for in references, ignoring letter case and look-alike characters.
 #[derive(Debug, Clone)]
-pub struct ReferencePart {
+pub struct ReferenceSubstring {
     /// The search text in upper case, with look-alike characters unchanged. The normalised text alone is not enough,
     /// because a substring may normalise to a different alphabet than the whole reference does.
-    written: String,
-    normalised: String,
+    original_text: String,
+    normalised_text: String,
 }
 
-impl ReferencePart {
+impl ReferenceSubstring {
     /// Parses a search text entered by a user.
     ///
     /// # Errors
     /// Fails if the text has no visible characters.
     pub fn parse(field: &str, text: &str) -> std::result::Result<Self, Problem> {
-        let part = Self { written: text.trim().to_uppercase(), normalised: plain_text(text).to_uppercase() };
-        (!part.normalised.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
+        let part = Self { original_text: text.trim().to_uppercase(), normalised_text: plain_text(text).to_uppercase() };
+        (!part.normalised_text.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
     }
 
     /// Whether `reference` contains this substring.
     pub fn is_contained_in(&self, reference: &str) -> bool {
-        plain_text(reference).to_uppercase().contains(&self.normalised)
-            || (!reference.is_ascii() && reference.to_uppercase().contains(&self.written))
+        plain_text(reference).to_uppercase().contains(&self.normalised_text)
+            || (!reference.is_ascii() && reference.to_uppercase().contains(&self.original_text))
     }
 }
 
@@ -86,7 +86,7 @@ impl AmountFilter {
     /// # Errors
     /// Fails if the text is not an amount, or its asset is unknown.
     pub fn parse(
-        names: &Names,
+        names: &NameRegistry,
         field: &str,
         text: &str,
         default_asset: Option<AssetType>,
@@ -118,11 +118,11 @@ pub struct JournalSearch {
     /// The conditions that the results must satisfy.
     pub filter: SettlementFilter,
     /// The position at which the previous page ended.
-    pub after: Option<u64>,
+    pub after_position: Option<u64>,
     /// Whether to return results in descending order of position.
     pub newest_first: bool,
     /// Whether to return every event of each settlement, instead of only its last event.
-    pub all_events: bool,
+    pub include_all_events: bool,
     /// The maximum number of records to return.
     pub limit: usize,
 }
@@ -133,7 +133,7 @@ pub struct JournalPage {
     /// The matching records.
     pub records: Vec<SettlementRecord>,
     /// The last position that was scanned.
-    pub end: Option<u64>,
+    pub last_scanned_position: Option<u64>,
     /// Whether more rows remain to be scanned after this page.
     pub has_more: bool,
 }
@@ -147,25 +147,25 @@ impl SettlementFilter {
                 record.references.iter().any(|(_, stored, _)| look_alike(stored.as_str(), requested.as_str()))
             })
             && self
-                .reference_part
+                .reference_substring
                 .as_ref()
                 .is_none_or(|part| record.references.iter().any(|(_, stored, _)| part.is_contained_in(stored.as_str())))
             && self.amount.as_ref().is_none_or(|amount| record.legs.iter().any(|leg| amount.may_match(leg)))
             && self.status.is_none_or(|status| record.status() == status)
-            && self.since.is_none_or(|since| record.time >= since)
-            && self.until.is_none_or(|until| record.time < until)
+            && self.start_time.is_none_or(|since| record.time >= since)
+            && self.end_time.is_none_or(|until| record.time < until)
     }
 }
 
 impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
-        let JournalSearch { filter, after, newest_first, all_events, .. } = search;
+        let JournalSearch { filter, after_position: after, newest_first, include_all_events: all_events, .. } = search;
         filter.reference.iter().try_for_each(|reference| self.attach_reference_for_all_parties(reference))?;
         // Convert the time range to a range of positions, in which both `low` and `high` are exclusive.
         let mut low =
-            filter.since.map(|since| self.first_position_since(since)).transpose()?.map_or(-1, |first| first - 1);
-        let mut high = filter.until.map(|until| self.first_position_since(until)).transpose()?.unwrap_or(i64::MAX);
-        match after.map(sql_integer) {
+            filter.start_time.map(|since| self.first_position_since(since)).transpose()?.map_or(-1, |first| first - 1);
+        let mut high = filter.end_time.map(|until| self.first_position_since(until)).transpose()?.unwrap_or(i64::MAX);
+        match after.map(to_sql_integer) {
             Some(after) if *newest_first => high = high.min(after),
             Some(after) => low = low.max(after),
             None => {}
@@ -187,10 +187,10 @@ impl JournalTables<'_> {
         let query = format!(
             "SELECT record FROM events WHERE position > ?1 AND position < ?2 {condition} ORDER BY position {order}"
         );
-        let normalised = reference.filter(|_| !all_events).map(plain_text);
+        let normalised_reference = reference.filter(|_| !all_events).map(plain_text);
         let mut values: Vec<&dyn ToSql> = vec![&low, &high];
         values.extend(value.iter().map(|value| -> &dyn ToSql { value }));
-        values.extend(normalised.iter().map(|normalised| -> &dyn ToSql { normalised }));
+        values.extend(normalised_reference.iter().map(|normalised_reference| -> &dyn ToSql { normalised_reference }));
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut page = JournalPage::default();
         for (examined, record) in
@@ -201,29 +201,29 @@ impl JournalTables<'_> {
                 break;
             }
             let record = record?;
-            page.end = Some(record.position);
+            page.last_scanned_position = Some(record.position);
             page.records.extend(Some(record).filter(|record| filter.matches(record)));
         }
         Ok(page)
     }
 
-    pub(super) fn events_in(&self, positions: Range<u64>, limit: usize) -> Result<Vec<SettlementRecord>> {
+    pub(super) fn events_in_range(&self, positions: Range<u64>, limit: usize) -> Result<Vec<SettlementRecord>> {
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position";
         let mut statement = self.connection.prepare_cached(query)?;
         statement
-            .query_map([sql_integer(positions.start), sql_integer(positions.end)], decode_first_column)?
+            .query_map([to_sql_integer(positions.start), to_sql_integer(positions.end)], decode_first_column)?
             .take(limit)
             .collect()
     }
 
     /// Finds the settlement of the event at `position`, and returns that settlement's most recent events, oldest first.
-    pub(super) fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>> {
+    pub(super) fn settlement_history_at(&self, position: u64) -> Result<Vec<SettlementRecord>> {
         let query =
             "SELECT record FROM events WHERE position = ?1 OR terms = (SELECT terms FROM events WHERE position = ?1)
                      ORDER BY position DESC LIMIT ?2";
         let mut statement = self.connection.prepare_cached(query)?;
         let mut events = statement
-            .query_map([sql_integer(position), HISTORY_EVENTS_MAX], decode_first_column)?
+            .query_map([to_sql_integer(position), HISTORY_EVENTS_MAX], decode_first_column)?
             .collect::<Result<Vec<_>>>()?;
         events.reverse();
         Ok(events)
@@ -232,7 +232,7 @@ impl JournalTables<'_> {
     /// The position of the first event at this time or later. Times never run backwards.
     fn first_position_since(&self, time: LogTime) -> Result<i64> {
         let query = "SELECT record FROM events WHERE time >= ? ORDER BY time, position LIMIT 1";
-        let first: Option<SettlementRecord> = self.query_one(query, [sql_integer(time.unix_millis())])?;
-        Ok(first.map_or(i64::MAX, |record| sql_integer(record.position)))
+        let first_record: Option<SettlementRecord> = self.query_one(query, [to_sql_integer(time.unix_millis())])?;
+        Ok(first_record.map_or(i64::MAX, |record| to_sql_integer(record.position)))
     }
 }

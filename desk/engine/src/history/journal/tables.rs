@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
 use super::normalised_references;
-use crate::base::sqlite::{decode_first_column, sql_integer};
+use crate::base::sqlite::{decode_first_column, to_sql_integer};
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The schema of journal format 1.
@@ -86,7 +86,7 @@ pub(super) struct JournalTables<'a> {
     /// Whether the table `forgotten` (pruned outcomes) has any rows. It rarely does, so most instructions skip a query.
     pub(super) has_pruned_outcomes: &'a AtomicBool,
     /// Whether the table `unnamed` (proposals with unknown references) has any rows. If not, lookups skip a query.
-    pub(super) has_unnamed_proposals: &'a AtomicBool,
+    pub(super) has_proposals_without_reference: &'a AtomicBool,
 }
 
 impl JournalTables<'_> {
@@ -97,14 +97,14 @@ impl JournalTables<'_> {
     }
 
     /// Stores the followed parties and the journal's head.
-    pub(super) fn set_followed(&self, followed: &FollowedLedger) -> Result<()> {
+    pub(super) fn set_followed_ledger(&self, followed: &FollowedLedger) -> Result<()> {
         let row = params![followed.head.as_ref().map(canonical_bytes), canonical_bytes(&followed.parties)];
         self.connection.execute("UPDATE followed SET head = ?, parties = ?", row).map(drop)
     }
 
     /// Atomically and durably adds the events of `batches`, and stores the journal's new head. Events that are already
     /// stored are left unchanged. Returns whether a gap was recorded.
-    pub(super) fn add(&self, batches: &[BatchEvents], new_head: Option<&Head>) -> Result<bool> {
+    pub(super) fn add_batches(&self, batches: &[BatchEvents], new_head: Option<&Head>) -> Result<bool> {
         let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
         for BatchEvents { head, events } in batches {
             for event in events {
@@ -124,7 +124,7 @@ impl JournalTables<'_> {
     fn rewind_proof_fetching(&self, batches: &[BatchEvents]) -> Result<()> {
         let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
         let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
-        self.execute(query, [sql_integer(SettlementRecord::position_of(first))])
+        self.execute(query, [to_sql_integer(SettlementRecord::event_position(first))])
     }
 
     /// Records a [`JournalGap`] for a refund whose proposal the journal may have missed. The refund's event cannot be
@@ -133,7 +133,7 @@ impl JournalTables<'_> {
         // Ignore refunds after the last import of open proposals, because that import added every proposal of the
         // desk's parties that was still open.
         let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
-        if !self.connection.prepare_cached(query)?.exists([sql_integer(head.batch)])?
+        if !self.connection.prepare_cached(query)?.exists([to_sql_integer(head.batch)])?
             || refund.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten().is_some()
         {
             return Ok(false);
@@ -142,24 +142,24 @@ impl JournalTables<'_> {
         // incomplete.
         let parties = self.gaps()?.into_iter().flat_map(|gap| gap.parties).collect();
         let from = HistoryPoint { batch: head.batch, sequence: refund.sequence, time: head.log_time };
-        let until = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
-        self.add_gap(&JournalGap { from, until, cause: GapCause::UnknownProposal, parties }).map(|()| true)
+        let gap_end = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
+        self.add_gap(&JournalGap { from, until: gap_end, cause: GapCause::UnknownProposal, parties }).map(|()| true)
     }
 
     fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
         let previous = event.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten();
-        if previous.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
+        if previous.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::event_position(event)) {
             return Ok(());
         }
         // Start a new settlement if these terms have already settled, because terms can settle again once the ledger
         // has pruned them.
         let previous = previous.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
-        let superseded = previous.as_ref().map(|previous| previous.position);
+        let superseded_position = previous.as_ref().map(|previous| previous.position);
         let Some(record) = SettlementRecord::after_event(previous, event, head.into()) else { return Ok(()) };
-        if let Some(superseded) = superseded {
-            self.execute("UPDATE events SET status = NULL WHERE position = ?", [sql_integer(superseded)])?;
+        if let Some(superseded_position) = superseded_position {
+            self.execute("UPDATE events SET status = NULL WHERE position = ?", [to_sql_integer(superseded_position)])?;
         }
-        let (position, time) = (sql_integer(record.position), sql_integer(record.time.unix_millis()));
+        let (position, time) = (to_sql_integer(record.position), to_sql_integer(record.time.unix_millis()));
         let terms = record.terms.as_ref().map(TermsId::as_bytes);
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?)", row)?;
@@ -175,10 +175,12 @@ impl JournalTables<'_> {
         let Some((seller, seller_reference)) = OfferReference::seller_reference_of(record) else { return Ok(()) };
         match record.status() {
             SettlementStatus::Open => {
-                let row = params![seller_reference.as_str(), seller.as_bytes(), sql_integer(record.position)];
+                let row = params![seller_reference.as_str(), seller.as_bytes(), to_sql_integer(record.position)];
                 self.execute("INSERT OR IGNORE INTO given VALUES (?, ?, ?)", row)
             }
-            SettlementStatus::Settled => self.index_reference(&seller, &seller_reference, sql_integer(record.position)),
+            SettlementStatus::Settled => {
+                self.index_reference(&seller, &seller_reference, to_sql_integer(record.position))
+            }
             SettlementStatus::Unknown => Ok(()),
             SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
                 let delete_alias = "DELETE FROM given WHERE reference = ? AND party = ?
@@ -205,15 +207,15 @@ impl JournalTables<'_> {
         if self.attach_reference(party, reference)? {
             return self.find_by_reference(party, reference);
         }
-        let pruned = self
+        let pruned_transaction = self
             .has_pruned_outcomes
             .load(Ordering::Relaxed)
             .then(|| self.query_one("SELECT sent FROM forgotten WHERE reference = ? AND party = ?", key));
-        Ok(pruned.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::OutcomePruned))
+        Ok(pruned_transaction.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::OutcomePruned))
     }
 
     /// The parties that have used a reference.
-    pub(super) fn parties_using(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
+    pub(super) fn parties_using_reference(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
         self.attach_reference_for_all_parties(reference)?;
         let query =
             "SELECT party FROM given WHERE reference = ?1 UNION SELECT party FROM forgotten WHERE reference = ?1";
@@ -253,7 +255,7 @@ impl JournalTables<'_> {
     }
 
     pub(super) fn event_at(&self, position: u64) -> Result<Option<SettlementRecord>> {
-        self.query_one("SELECT record FROM events WHERE position = ?", [sql_integer(position)])
+        self.query_one("SELECT record FROM events WHERE position = ?", [to_sql_integer(position)])
     }
 
     pub(super) fn execute(&self, statement: &str, values: impl Params) -> Result<()> {

@@ -21,15 +21,17 @@ pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &
     if head.len() == text.len() {
         return text.split_once(is_space).map(|(asset, number)| (number, asset)).ok_or(syntax);
     }
-    let known: Vec<_> = splits.filter(|(_, asset)| book.asset(asset).is_ok()).collect();
-    let mut valid = known.iter().filter(|(number, _)| number.parse::<DecimalAmount>().is_ok());
+    let valid_splits: Vec<_> = splits.filter(|(_, asset)| book.asset(asset).is_ok()).collect();
+    let mut valid = valid_splits.iter().filter(|(number, _)| number.parse::<DecimalAmount>().is_ok());
     match (valid.next(), valid.next()) {
         (Some(_), Some(_)) => Err("is ambiguous, because two issuers match: write the number first"),
         (Some(only), None) => Ok(*only),
         // No split is valid, so return the most plausible split and let the caller report which part is invalid.
-        (None, _) => {
-            known.last().copied().or(text.rsplit_once(is_space).map(|(asset, number)| (number, asset))).ok_or(syntax)
-        }
+        (None, _) => valid_splits
+            .last()
+            .copied()
+            .or(text.rsplit_once(is_space).map(|(asset, number)| (number, asset)))
+            .ok_or(syntax),
     }
 }
 

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use client::AddressBook;
 use ledger::{Party, Symbol};
 
-const HEADING: &str =
+const FILE_HEADER: &str =
     "# The party that each name refers to at this desk. To retire a name, stop the desk and delete its line.";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(super) struct NameBindings {
     pub(super) issuers: BTreeMap<Symbol, Party>,
     /// The parties whose keys went missing before the desk started recording party names. Their names are therefore
     /// unknown.
-    pub(super) lost_parties: BTreeSet<Party>,
+    pub(super) unnamed_keyless_parties: BTreeSet<Party>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,8 +33,8 @@ impl NameBindings {
     pub(super) fn get(&self, name: &str) -> Option<&NameBinding> {
         let key = AddressBook::name_key(name).ok()?;
         let other_bic = || {
-            let other = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
-            self.names.get(&other).filter(|binding| AddressBook::is_same_name(&binding.name, name))
+            let alternative_key = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
+            self.names.get(&alternative_key).filter(|binding| AddressBook::is_same_name(&binding.name, name))
         };
         self.names.get(&key).or_else(other_bic)
     }
@@ -56,7 +56,7 @@ impl NameBindings {
                 self.insert(NameBinding { name: AddressBook::valid_name(name).ok()?, party, is_own: kind == "key" });
             }
             ("issuer", party, Some(symbol)) => _ = self.issuers.insert(symbol.parse().ok()?, party),
-            ("lost", party, None) => _ = self.lost_parties.insert(party),
+            ("lost", party, None) => _ = self.unnamed_keyless_parties.insert(party),
             _ => return None,
         }
         Some(())
@@ -81,11 +81,11 @@ impl FromStr for NameBindings {
 
 impl fmt::Display for NameBindings {
     fn fmt(&self, file: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(file, "{HEADING}")?;
+        writeln!(file, "{FILE_HEADER}")?;
         for NameBinding { name, party, is_own } in self.names.values() {
             writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
         }
         self.issuers.iter().try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
-        self.lost_parties.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
+        self.unnamed_keyless_parties.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
     }
 }

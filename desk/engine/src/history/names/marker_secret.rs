@@ -12,53 +12,59 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
 
-use super::Names;
+use super::NameRegistry;
 use super::party_keys::public_keys;
 
 /// The subdirectory of the data directory that stores each party's marker secret, which encrypts the party's on-ledger
 /// holds and cancellations.
-pub(super) const DIRECTORY: &str = "marker-secrets";
+pub(super) const SECRETS_DIRECTORY: &str = "marker-secrets";
 
-impl Names {
+impl NameRegistry {
     /// Returns the secret that encrypts the party's on-ledger holds and cancellations. The secret comes from the party
     /// file or the desk's stored copy, or else is derived from the founding key.
     pub(crate) async fn marker_secret(&self, party: &Party) -> Result<[u8; 32], Problem> {
-        let keys = self.keys_of(party).ok_or_else(|| refusal("the desk holds no key for the party"))?;
+        let keys = self.keys_of(party).ok_or_else(|| marker_secret_error("the desk holds no key for the party"))?;
         let (in_file, opened) = {
             let state = keys.state();
-            (state.file.as_ref().map(|file| file.marker_secret), state.keys.clone())
+            (state.file.as_ref().map(|file| file.marker_secret), state.opened_keys_by_source.clone())
         };
-        if is_injected(InjectedBug::MarkerSecretRederived) && in_file.is_some() {
+        if is_injected(InjectedBug::HoldRecordsLostAfterKeyRotation) && in_file.is_some() {
             return Ok(*blake3::hash(&ledger::identifier::canonical_bytes(&public_keys(&opened))).as_bytes());
         }
         // Include the cluster id in the file name, because the secret derived from the founding key differs on each
         // ledger.
         let name = format!("{}.{}", party.address(), self.client.cluster().await?.identity.cluster);
         let path = self.secrets_directory.join(&name);
-        let stored = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));
-        let secret = match in_file.and_then(|secret| secret.or(stored)) {
+        let saved_secret = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));
+        let secret = match in_file.and_then(|secret| secret.or(saved_secret)) {
             Some(secret) => secret,
             None => {
-                let listed = opened.into_values().find(|key| key.public_key() == (*party).into());
-                let listed = listed
+                let listed_founding_key = opened.into_values().find(|key| key.public_key() == (*party).into());
+                let listed_founding_key = listed_founding_key
                     .map(|key| -> Arc<dyn Signer> { Arc::new(PolicySigner::new(&self.client, *party, vec![key])) });
                 let missing = "its party file has no marker secret, so its holds and cancellations cannot be read. Copy \
                     `marker_secret` from another party file of this party. If no copy exists, run `seriatim desk \
                     new-marker-secret`";
                 self.client
-                    .marker_secret(&*keys.founding_key.clone().or(listed).ok_or_else(|| refusal(missing))?)
+                    .marker_secret(
+                        &*keys
+                            .founding_key
+                            .clone()
+                            .or(listed_founding_key)
+                            .ok_or_else(|| marker_secret_error(missing))?,
+                    )
                     .await?
             }
         };
-        let used = *keys.marker_secret.get_or_init(|| in_file.and(stored).unwrap_or(secret));
-        if used != secret {
-            return Err(refusal(&format!(
+        let secret_in_use = *keys.marker_secret.get_or_init(|| in_file.and(saved_secret).unwrap_or(secret));
+        if secret_in_use != secret {
+            return Err(marker_secret_error(&format!(
                 "its party file has a different marker secret than this desk has used, which would hide holds and \
-                 cancellations. Set `marker_secret` to the content of {DIRECTORY}/{name} in the data directory"
+                 cancellations. Set `marker_secret` to the content of {SECRETS_DIRECTORY}/{name} in the data directory"
             )));
         }
         let store = |()| self.disk.write_text(&path, &(hex::encode(secret) + "\n"));
-        if stored.is_none()
+        if saved_secret.is_none()
             && let Err(error) = self.disk.create_directory(&self.secrets_directory).and_then(store)
         {
             tracing::warn!(%error, file = %path.display(), "a copy of the marker secret cannot be stored");
@@ -71,6 +77,6 @@ impl Names {
     }
 }
 
-fn refusal(reason: &str) -> Problem {
+fn marker_secret_error(reason: &str) -> Problem {
     Problem::new(ProblemKind::Forbidden, format!("{reason} (docs/desk/operations.md#marker-secret)"))
 }

@@ -12,7 +12,7 @@ use ledger::{Hash, Party, UnsignedPass};
 use proto::Problem;
 use seams::sync::Mutex;
 
-use super::Names;
+use super::NameRegistry;
 use crate::base::keys::KeyService;
 
 pub(super) struct PartyKeys {
@@ -21,26 +21,26 @@ pub(super) struct PartyKeys {
     /// encrypts the party's on-ledger holds and cancellations.
     pub(super) founding_key: Option<Arc<dyn Signer>>,
     pub(super) marker_secret: OnceLock<[u8; 32]>,
-    names: Weak<Names>,
+    names: Weak<NameRegistry>,
     state: Mutex<KeyState>,
 }
 
 pub(super) struct KeyState {
     pub(super) signer: Arc<dyn Signer>,
     /// The id of the party's signing policy when the desk last checked its keys against the ledger.
-    pub(super) policy: Option<PolicyId>,
+    pub(super) last_checked_policy: Option<PolicyId>,
     /// The most recently loaded valid party file, which lists the party's current keys.
     pub(super) file: Option<PartyFile>,
-    pub(super) keys: BTreeMap<String, Arc<dyn KeySigner>>,
+    pub(super) opened_keys_by_source: BTreeMap<String, Arc<dyn KeySigner>>,
     /// The cached result of checking whether the party's last signing policy change was rolled back on the ledger, as
     /// `((change hash, ledger's policy revision), was rolled back)`.
     pub(super) rollback_check: Option<((Hash, u64), bool)>,
     /// The errors from the party file's keys that could not be opened.
-    faults: Vec<String>,
+    key_open_faults: Vec<String>,
     /// The errors from the party file's HSM keys that could not be opened.
     hsm_open_faults: Vec<String>,
     /// The id of the signing policy that was in force when the keys were loaded from the party file.
-    selection_policy: Option<PolicyId>,
+    policy_at_load: Option<PolicyId>,
     /// Why the desk cannot act for the party, with the remedy.
     pub(super) blocked_reason: Option<String>,
     pub(super) access: ReadAccess,
@@ -50,7 +50,7 @@ pub(super) struct KeyState {
 /// party's current keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadAccess {
-    Current,
+    Available,
     Lost,
     /// The desk can read the party's events again, but the journal may still be missing some of them, including holds.
     Regained,
@@ -59,21 +59,21 @@ pub(super) enum ReadAccess {
 impl PartyKeys {
     pub(super) fn new(
         client: &Client,
-        names: &Weak<Names>,
+        names: &Weak<NameRegistry>,
         party: Party,
         founding_key: Option<Arc<dyn Signer>>,
     ) -> Arc<Self> {
         let state = KeyState {
             signer: founding_key.clone().unwrap_or_else(|| Arc::new(PolicySigner::new(client, party, Vec::new()))),
-            policy: None,
+            last_checked_policy: None,
             file: None,
             rollback_check: None,
-            keys: BTreeMap::new(),
-            faults: Vec::new(),
+            opened_keys_by_source: BTreeMap::new(),
+            key_open_faults: Vec::new(),
             hsm_open_faults: Vec::new(),
-            selection_policy: None,
+            policy_at_load: None,
             blocked_reason: None,
-            access: ReadAccess::Current,
+            access: ReadAccess::Available,
         };
         Arc::new(Self {
             party,
@@ -93,16 +93,16 @@ impl PartyKeys {
     pub(super) fn load(&self, client: &Client, service: &dyn KeyService, file: PartyFile) {
         let current = client.known_policy(&self.party);
         let (id, policy) = current.as_ref().map(|state| (state.id, &state.policy)).unzip();
-        let opened = {
+        let previously_opened_keys = {
             let state = self.state();
             if state.file.as_ref() == Some(&file)
-                && state.selection_policy == id
-                && state.faults.is_empty()
+                && state.policy_at_load == id
+                && state.key_open_faults.is_empty()
                 && state.blocked_reason.is_none()
             {
                 return;
             }
-            state.keys.clone()
+            state.opened_keys_by_source.clone()
         };
         let (mut keys, mut faults, mut hsm_open_faults) = (BTreeMap::new(), Vec::new(), Vec::new());
         for source in &file.keys {
@@ -112,10 +112,10 @@ impl PartyKeys {
                 continue;
             }
             // Reuse only HSM keys that are already open. Always reopen a key file, because it may have been replaced.
-            let cached = opened
+            let reusable_key = previously_opened_keys
                 .get(&source.to_string())
                 .filter(|key| source.is_in_hsm() && public.is_none_or(|it| it == key.public_key()));
-            match cached.cloned().map_or_else(|| service.open_key(source, public), Ok) {
+            match reusable_key.cloned().map_or_else(|| service.open_key(source, public), Ok) {
                 Ok(key) if is_unneeded(key.public_key()) => {}
                 Ok(key) => drop(keys.insert(source.to_string(), key)),
                 Err(fault) => {
@@ -125,32 +125,37 @@ impl PartyKeys {
             }
         }
         let mut state = self.state();
-        for fault in faults.iter().filter(|fault| !state.faults.contains(fault)) {
+        for fault in faults.iter().filter(|fault| !state.key_open_faults.contains(fault)) {
             tracing::warn!(party = self.party.address(), fault, "a key in the party file cannot be opened");
         }
-        if state.file.is_none() || public_keys(&keys) != public_keys(&opened) || !keys.keys().eq(opened.keys()) {
+        if state.file.is_none()
+            || public_keys(&keys) != public_keys(&previously_opened_keys)
+            || !keys.keys().eq(previously_opened_keys.keys())
+        {
             tracing::info!(party = self.party.address(), keys = keys.len(), "loaded the keys in the party file");
             let (tokens, files): (Vec<_>, Vec<_>) = file.keys.iter().partition(|source| source.is_in_hsm());
-            let ordered = files.into_iter().chain(tokens).filter_map(|source| keys.get(&source.to_string()).cloned());
-            state.signer = Arc::new(PolicySigner::new(client, self.party, ordered.collect()));
+            let ordered_keys =
+                files.into_iter().chain(tokens).filter_map(|source| keys.get(&source.to_string()).cloned());
+            state.signer = Arc::new(PolicySigner::new(client, self.party, ordered_keys.collect()));
         }
-        (state.file, state.keys, state.faults) = (Some(file), keys, faults);
-        (state.hsm_open_faults, state.selection_policy) = (hsm_open_faults, id);
+        (state.file, state.opened_keys_by_source, state.key_open_faults) = (Some(file), keys, faults);
+        (state.hsm_open_faults, state.policy_at_load) = (hsm_open_faults, id);
     }
 
     /// Returns the reasons why keys in an HSM currently cannot sign. Retired keys are ignored.
     pub(super) fn hsm_faults(&self, client: &Client) -> BTreeSet<String> {
         let (current, mut keys) = (client.known_policy(&self.party), self.key_signers());
         keys.retain(|key| current.as_ref().is_none_or(|state| state.policy.may_read(&key.public_key())));
-        let unopened = self.state().hsm_open_faults.clone();
-        keys.iter().filter_map(|key| key.known_fault()).chain(unopened).collect()
+        let open_errors = self.state().hsm_open_faults.clone();
+        keys.iter().filter_map(|key| key.known_fault()).chain(open_errors).collect()
     }
 
     /// Reloads the keys if the client has seen a newer signing policy, and returns whether they were reloaded. The
     /// client fetches the policy after a node refuses a signature.
     async fn reload_if_policy_changed(&self) -> bool {
         let Some(names) = self.names.upgrade() else { return false };
-        let is_outdated = names.client.known_policy(&self.party).map(|state| state.id) > self.state().policy;
+        let is_outdated =
+            names.client.known_policy(&self.party).map(|state| state.id) > self.state().last_checked_policy;
         is_outdated && Box::pin(names.refresh_keys()).await.is_ok()
     }
 

@@ -8,18 +8,18 @@ use ledger::{LogTime, Party};
 use proto::Problem;
 use proto::privacy::CredentialRefusal;
 
-use super::Names;
+use super::NameRegistry;
 use crate::base::error::{DeskFault, disk_failed};
 
-impl Names {
+impl NameRegistry {
     /// Registers the desk's signers and stored read credentials with the client.
     pub(super) fn register_read_access(&self) -> Result<(), DeskFault> {
         self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
-        let added = self
+        let add_result = self
             .stored_credentials()?
             .into_iter()
             .try_for_each(|credential| self.client.add_read_credential(credential));
-        added.map_err(|fault| DeskFault::file(&self.credentials_file, fault))
+        add_result.map_err(|fault| DeskFault::file(&self.credentials_file, fault))
     }
 
     fn stored_credentials(&self) -> Result<Vec<ReadCredential>, DeskFault> {
@@ -43,26 +43,29 @@ impl Names {
         let (cluster, incarnation) =
             ledger.ok_or_else(|| invalid(&"this ledger is not private, and is too old to support read credentials"))?;
         credential.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
-        if !credential.claim().is_valid() {
+        if !credential.signature_to_verify().is_valid() {
             return Err(invalid(&ledger::read_credential::PassFault::FalseSignature));
         }
         if !self.is_followed(&party) {
             return Err(invalid(&"the desk does not follow this party: add the party with `follow` first"));
         }
         let _state = self.lock();
-        let mut stored = self.stored_credentials().map_err(|fault| disk_failed("read credential file", fault))?;
-        stored.retain(|existing| existing.content.check(cluster, incarnation, now).is_ok());
-        let party_credentials = stored.extract_if(.., |existing| existing.content.party == party).chain([credential]);
+        let mut saved_credentials =
+            self.stored_credentials().map_err(|fault| disk_failed("read credential file", fault))?;
+        saved_credentials.retain(|existing| existing.content.check(cluster, incarnation, now).is_ok());
+        let party_credentials =
+            saved_credentials.extract_if(.., |existing| existing.content.party == party).chain([credential]);
         let longest =
             party_credentials.max_by_key(|it| (policy_version(it), it.content.valid_until)).unwrap_or(credential);
-        let lines: String = stored.iter().chain([&longest]).map(|credential| credential.to_string() + "\n").collect();
+        let lines: String =
+            saved_credentials.iter().chain([&longest]).map(|credential| credential.to_string() + "\n").collect();
         self.disk
             .write_text(&self.credentials_file, &lines)
             .map_err(|fault| disk_failed("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
         self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
         // Wake the follower, which has skipped the party while it was unreadable.
-        self.followed.send_if_modified(|_| !was_readable);
+        self.followed_parties.send_if_modified(|_| !was_readable);
         Ok(longest.content.valid_until)
     }
 
@@ -70,24 +73,24 @@ impl Names {
     ///
     /// # Errors
     /// The error explains how to add a read credential.
-    pub fn expect_readable(&self, party: &Party) -> Result<(), Problem> {
+    pub fn check_readable(&self, party: &Party) -> Result<(), Problem> {
         if self.client.can_read_for(party) {
             return Ok(());
         }
         let reason = self.blocked_reason(party).unwrap_or_else(|| format!(
             "the ledger is private, and the desk has no valid read credential for {}: add one with POST /v1/passes, \
              or under Parties in the web UI",
-            self.book().party_text(party)
+            self.address_book().party_text(party)
         ));
         // Return `Forbidden` rather than HTTP 401, which would tell the caller to sign in again.
-        Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Needed.into_problem(reason) })
+        Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Missing.into_problem(reason) })
     }
 
     /// Returns the followed parties whose events the desk currently cannot read.
     pub fn unreadable_parties(&self) -> Vec<Party> {
-        let mut followed: Vec<Party> = self.followed.borrow().iter().copied().collect();
-        followed.retain(|party| !self.client.can_read_for(party));
-        followed
+        let mut followed_parties: Vec<Party> = self.followed_parties.borrow().iter().copied().collect();
+        followed_parties.retain(|party| !self.client.can_read_for(party));
+        followed_parties
     }
 }
 

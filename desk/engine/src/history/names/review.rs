@@ -43,42 +43,54 @@ pub enum WarningSubject {
 /// The current keys, externally signing parties and address book, which are compared with the stored name bindings.
 pub(super) struct NameSources<'a> {
     /// The party of each key, by key name.
-    pub(super) keys: &'a BTreeMap<String, Party>,
+    pub(super) parties_by_key_name: &'a BTreeMap<String, Party>,
     /// The parties that sign externally, so that the desk needs no keys for them.
     pub(super) external_parties: &'a BTreeSet<Party>,
     /// Reads the address book file, and adds its entries to the given book.
-    pub(super) read_book: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
+    pub(super) read_address_book: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
 }
 
 #[derive(Debug)]
-pub(super) struct NameReview {
-    pub(super) book: AddressBook,
+pub(super) struct ReconciledNames {
+    pub(super) address_book: AddressBook,
     pub(super) bindings: NameBindings,
     /// Warnings about names and symbols whose bindings differ from the stored bindings.
-    pub(super) changes: Vec<NameWarning>,
+    pub(super) rebinding_warnings: Vec<NameWarning>,
     /// Warnings that persist until an operator resolves them.
-    pub(super) open_issues: Vec<NameWarning>,
+    pub(super) unresolved_warnings: Vec<NameWarning>,
 }
 
 impl NameSources<'_> {
-    pub(super) fn review(&self, previous: &NameBindings) -> Result<NameReview, String> {
-        let parties_with_keys: BTreeSet<Party> = self.keys.values().copied().collect();
-        let book = self.build_book(previous, &parties_with_keys)?;
+    pub(super) fn reconcile(&self, previous: &NameBindings) -> Result<ReconciledNames, String> {
+        let parties_with_keys: BTreeSet<Party> = self.parties_by_key_name.values().copied().collect();
+        let book = self.build_address_book(previous, &parties_with_keys)?;
         let (bindings, changes) = self.update_bindings(previous, &book, &parties_with_keys);
-        if bindings.lost_parties.is_empty() && !previous.lost_parties.is_empty() {
+        if bindings.unnamed_keyless_parties.is_empty() && !previous.unnamed_keyless_parties.is_empty() {
             // Reconcile again, now that no party with a missing key has an unknown name. The first run left new key
             // names unbound, because they might have belonged to such a party.
-            return self.review(&bindings).map(|second_review| NameReview { changes, ..second_review });
+            return self
+                .reconcile(&bindings)
+                .map(|second_review| ReconciledNames { rebinding_warnings: changes, ..second_review });
         }
-        let open_issues = self.open_issues(&bindings, &book, &parties_with_keys);
-        Ok(NameReview { book, bindings, changes, open_issues })
+        let open_issues = self.unresolved_warnings(&bindings, &book, &parties_with_keys);
+        Ok(ReconciledNames {
+            address_book: book,
+            bindings,
+            rebinding_warnings: changes,
+            unresolved_warnings: open_issues,
+        })
     }
 
-    fn build_book(&self, bindings: &NameBindings, parties_with_keys: &BTreeSet<Party>) -> Result<AddressBook, String> {
-        let mut trusted = AddressBook::default();
-        for (name, party) in self.keys {
-            if bindings.get(name).map_or(bindings.lost_parties.is_empty(), |binding| binding.party == *party) {
-                trusted.name_party(name, *party).map_err(|fault| format!("invalid key name: {fault}"))?;
+    fn build_address_book(
+        &self,
+        bindings: &NameBindings,
+        parties_with_keys: &BTreeSet<Party>,
+    ) -> Result<AddressBook, String> {
+        let mut key_name_book = AddressBook::default();
+        for (name, party) in self.parties_by_key_name {
+            if bindings.get(name).map_or(bindings.unnamed_keyless_parties.is_empty(), |binding| binding.party == *party)
+            {
+                key_name_book.name_party(name, *party).map_err(|fault| format!("invalid key name: {fault}"))?;
             }
         }
         let with_missing = |mut book: AddressBook| {
@@ -90,9 +102,9 @@ impl NameSources<'_> {
         };
         // If reading fails, retry with the names of parties whose keys are missing, because an asset in the file may
         // have one of them as its issuer.
-        let read =
-            (self.read_book)(trusted.clone()).or_else(|fault| (self.read_book)(with_missing(trusted)).or(Err(fault)));
-        read.map(with_missing).map_err(|fault| match (self.read_book)(AddressBook::default()) {
+        let read = (self.read_address_book)(key_name_book.clone())
+            .or_else(|fault| (self.read_address_book)(with_missing(key_name_book)).or(Err(fault)));
+        read.map(with_missing).map_err(|fault| match (self.read_address_book)(AddressBook::default()) {
             Ok(_) => format!(
                 "{fault}, according to the key file with that name. Install the correct key, or correct or delete \
                  the entry"
@@ -108,12 +120,18 @@ impl NameSources<'_> {
         parties_with_keys: &BTreeSet<Party>,
     ) -> (NameBindings, Vec<NameWarning>) {
         let (mut bindings, mut changes) = (previous.clone(), Vec::new());
-        let with_key: BTreeSet<(&str, Party)> =
-            self.keys.iter().filter_map(|(name, party)| book.entry(name).filter(|entry| entry.1 == *party)).collect();
+        let with_key: BTreeSet<(&str, Party)> = self
+            .parties_by_key_name
+            .iter()
+            .filter_map(|(name, party)| book.entry(name).filter(|entry| entry.1 == *party))
+            .collect();
         for binding in previous.own_bindings().filter(|binding| parties_with_keys.contains(&binding.party)) {
             if book.entry(&binding.name).is_none_or(|entry| !with_key.contains(&entry)) {
-                let new_name =
-                    self.keys.iter().find(|(_, party)| **party == binding.party).map_or("", |(name, _)| name);
+                let new_name = self
+                    .parties_by_key_name
+                    .iter()
+                    .find(|(_, party)| **party == binding.party)
+                    .map_or("", |(name, _)| name);
                 changes.push(name_warning(&binding.name, format!("its key is now called {}", quoted_text(new_name))));
                 bindings.insert(NameBinding { is_own: false, ..binding.clone() });
             }
@@ -124,7 +142,7 @@ impl NameSources<'_> {
                 changes.push(name_warning(name, rebinding_message("party", old, party)));
             }
             let was_own = binding.is_some_and(|binding| binding.is_own && binding.party == party)
-                || previous.lost_parties.contains(&party);
+                || previous.unnamed_keyless_parties.contains(&party);
             let is_missing = was_own && !parties_with_keys.contains(&party) && !self.external_parties.contains(&party);
             let is_own = is_missing || with_key.contains(&(name, party));
             bindings.insert(NameBinding { name: name.to_owned(), party, is_own });
@@ -135,20 +153,20 @@ impl NameSources<'_> {
                 changes.push(NameWarning { subject: WarningSubject::Symbol(asset.symbol), text });
             }
         }
-        bindings.lost_parties.retain(|lost| {
+        bindings.unnamed_keyless_parties.retain(|lost| {
             !parties_with_keys.contains(lost) && !self.external_parties.contains(lost) && book.name_of(lost).is_none()
         });
         (bindings, changes)
     }
 
-    fn open_issues(
+    fn unresolved_warnings(
         &self,
         bindings: &NameBindings,
         book: &AddressBook,
         parties_with_keys: &BTreeSet<Party>,
     ) -> Vec<NameWarning> {
         let mut open_issues = Vec::new();
-        for (name, party) in self.keys.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
+        for (name, party) in self.parties_by_key_name.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
             let previous_meaning = bindings.get(name).map_or_else(
                 || "may have referred to a party whose key is missing".to_owned(),
                 |binding| format!("previously referred to {}", binding.party.address()),
@@ -159,7 +177,7 @@ impl NameSources<'_> {
                 format!("{reason}. Restore the correct key and restart the desk. {REBINDING_ADVICE}"),
             ));
         }
-        let is_replaced = |name: &str| self.keys.keys().any(|key| AddressBook::is_same_name(key, name));
+        let is_replaced = |name: &str| self.parties_by_key_name.keys().any(|key| AddressBook::is_same_name(key, name));
         for binding in bindings
             .own_bindings()
             .filter(|binding| !parties_with_keys.contains(&binding.party) && !is_replaced(&binding.name))
@@ -169,7 +187,7 @@ impl NameSources<'_> {
                 externally, add it with `follow`. If it is retired, stop the desk and delete its line in names.txt";
             open_issues.push(name_warning(&binding.name, format!("{reason}. {advice}. {REBINDING_ADVICE}")));
         }
-        open_issues.extend(bindings.lost_parties.iter().map(|lost| NameWarning {
+        open_issues.extend(bindings.unnamed_keyless_parties.iter().map(|lost| NameWarning {
             subject: WarningSubject::Party(*lost),
             text: format!(
                 "the key of {} is missing, and the desk does not know its name. Restore the key or correct --keys, \

@@ -18,7 +18,7 @@ use proto::privacy::blocked_party_problem;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Names;
+use super::NameRegistry;
 use super::party_keys::{PartyKeys, ReadAccess};
 use crate::base::error::EngineError;
 
@@ -30,26 +30,26 @@ const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// retryable.
 const HSM_RETRY_SUFFIX: &str = ". The desk resumes when the token works again";
 
-impl Names {
+impl NameRegistry {
     /// Reloads the party files, and updates which parties the desk can act for. Returns the signing policies of all
     /// followed parties. Must be called periodically.
     pub async fn refresh_keys(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
-        self.policies.fetch(Box::pin(self.compare_with_ledger())).await
+        self.policy_query.fetch(Box::pin(self.check_keys_against_ledger())).await
     }
 
     /// Resumes following the parties that the ledger blocked after a restore from backup and has since unblocked. Must
     /// be called periodically. This is separate from [`Self::refresh_keys`], because signing a read credential may wait
     /// for a key refresh.
-    pub async fn recheck_blocks(&self) {
+    pub async fn recheck_blocked_parties(&self) {
         let parties: Vec<Party> =
-            self.followed.borrow().iter().copied().filter(|it| self.client.is_known_blocked(it)).collect();
-        let checks = parties.iter().map(|party| timeout(KEY_SERVICE_TIMEOUT, self.client.recheck_block(party)));
+            self.followed_parties.borrow().iter().copied().filter(|it| self.client.is_known_blocked(it)).collect();
+        let checks = parties.iter().map(|party| timeout(KEY_SERVICE_TIMEOUT, self.client.recheck_blocked_party(party)));
         let has_any_ended = join_all(checks).await.contains(&Ok(true));
-        self.followed.send_if_modified(|_| has_any_ended);
+        self.followed_parties.send_if_modified(|_| has_any_ended);
     }
 
-    async fn compare_with_ledger(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
-        let parties: Vec<Party> = self.followed.borrow().iter().copied().collect();
+    async fn check_keys_against_ledger(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
+        let parties: Vec<Party> = self.followed_parties.borrow().iter().copied().collect();
         let mut is_confirmation = false;
         loop {
             let names = self.weak_self.upgrade();
@@ -59,7 +59,7 @@ impl Names {
             let mut found = Vec::new();
             for status in &*statuses {
                 if let Some(keys) = self.keys_of(&status.party) {
-                    let is_rolled_back = self.is_rolled_back(&keys, status).await?;
+                    let is_rolled_back = self.is_policy_rolled_back(&keys, status).await?;
                     found.push((status, self.assess_keys(&keys, status, is_rolled_back).await, keys));
                 }
             }
@@ -81,11 +81,11 @@ impl Names {
     /// Reloads the party files from the key service. While a file is invalid or missing, its last valid content stays
     /// in use.
     fn reload_party_files(&self) {
-        let Some(mut reported) = self.file_faults.try_lock() else { return };
+        let Some(mut reported) = self.logged_party_file_errors.try_lock() else { return };
         let (mut files, mut faults) = (Vec::new(), Vec::new());
         for file in self.keys.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect()) {
             match file {
-                Ok(file) if self.is_own(&file.party) => files.push(file),
+                Ok(file) if self.is_own_party(&file.party) => files.push(file),
                 Ok(file) => faults.push(format!("{} is a new party: restart the desk to use it", file.party.address())),
                 Err(fault) => faults.push(fault.to_string()),
             }
@@ -109,17 +109,17 @@ impl Names {
 
     /// Whether the party file's last signing policy change is missing from the ledger. Compares change hashes, because
     /// other changes may have taken its place after a rollback.
-    async fn is_rolled_back(&self, keys: &PartyKeys, status: &PolicyStatus) -> Result<bool, Problem> {
-        let last = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
-        let Some(last) = last else { return Ok(false) };
-        let compared = (last, status.revision());
-        let cached = keys.state().rollback_check.filter(|(earlier, _)| *earlier == compared);
-        if let Some((_, is_lost)) = cached {
+    async fn is_policy_rolled_back(&self, keys: &PartyKeys, status: &PolicyStatus) -> Result<bool, Problem> {
+        let last_change_hash = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
+        let Some(last_change_hash) = last_change_hash else { return Ok(false) };
+        let cache_key = (last_change_hash, status.revision());
+        let cached_check = keys.state().rollback_check.filter(|(earlier, _)| *earlier == cache_key);
+        if let Some((_, is_lost)) = cached_check {
             return Ok(is_lost);
         }
-        let committed = self.client.policy_changes(&status.party).await?;
-        let is_lost = !committed.iter().any(|signed| signed.change.hash() == last);
-        keys.state().rollback_check = Some((compared, is_lost));
+        let committed_changes = self.client.policy_changes(&status.party).await?;
+        let is_lost = !committed_changes.iter().any(|signed| signed.change.hash() == last_change_hash);
+        keys.state().rollback_check = Some((cache_key, is_lost));
         Ok(is_lost)
     }
 
@@ -137,8 +137,8 @@ impl Names {
             return (block, true);
         }
 
-        let founding = Policy::single(status.party.into());
-        let policy = status.policy().unwrap_or(&founding);
+        let founding_policy = Policy::single(status.party.into());
+        let policy = status.policy().unwrap_or(&founding_policy);
         let usable = keys
             .key_signers()
             .into_iter()
@@ -190,7 +190,7 @@ impl Names {
             self.client.stop_reading_for(party);
         }
         let mut state = keys.state();
-        if std::mem::replace(&mut state.policy, status.id()) != status.id() && state.file.is_none() {
+        if std::mem::replace(&mut state.last_checked_policy, status.id()) != status.id() && state.file.is_none() {
             // Without a party file, sign with the founding key under the new policy, which may still include that key.
             state.signer = Arc::new(PolicySigner::new(&self.client, *party, state.signer.key_signers()));
         }
@@ -203,14 +203,14 @@ impl Names {
         if has_access_changed && !is_lost {
             self.client.read_for(keys.clone());
         }
-        self.followed.send_if_modified(|_| has_access_changed);
+        self.followed_parties.send_if_modified(|_| has_access_changed);
         if previous_reason != blocked_reason {
-            let name = self.book().party_text(party);
+            let name = self.address_book().party_text(party);
             match blocked_reason {
                 Some(reason) => tracing::warn!("the desk cannot act for {name}: {reason}"),
                 None => tracing::info!("the desk can act for {name} again"),
             }
-            self.key_changes.send_modify(|count| *count += 1);
+            self.key_change_count.send_modify(|count| *count += 1);
         }
     }
 
@@ -228,15 +228,15 @@ impl Names {
         for keys in parties.iter().filter_map(|party| self.keys_of(party)) {
             let mut state = keys.state();
             if state.access == ReadAccess::Regained {
-                state.access = ReadAccess::Current;
-                self.key_changes.send_modify(|count| *count += 1);
+                state.access = ReadAccess::Available;
+                self.key_change_count.send_modify(|count| *count += 1);
             }
         }
     }
 
     /// Whether the journal may be missing events of one of the desk's parties, because its key was revoked or blocked.
     pub(crate) fn has_read_access_lapsed(&self, party: &Party) -> bool {
-        self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Current)
+        self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Available)
     }
 
     /// Returns the reason why the desk currently cannot act for one of its own parties, with the remedy.
@@ -244,9 +244,9 @@ impl Names {
         let keys = self.keys_of(party)?;
         let state = keys.state();
         let lapse =
-            (state.access != ReadAccess::Current).then_some("the desk is catching up with its events. Try again");
+            (state.access != ReadAccess::Available).then_some("the desk is catching up with its events. Try again");
         let reason = state.blocked_reason.as_deref().or(lapse)?;
-        Some(format!("the desk cannot act for {}: {reason}", self.book().party_text(party)))
+        Some(format!("the desk cannot act for {}: {reason}", self.address_book().party_text(party)))
     }
 
     /// Returns the reasons why keys in an HSM currently cannot sign. Each message names the HSM token.
@@ -255,7 +255,7 @@ impl Names {
         parties.iter().flat_map(|keys| keys.hsm_faults(&self.client)).collect()
     }
 
-    pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {
+    pub(crate) fn check_unblocked(&self, party: &Party) -> Result<(), EngineError> {
         match self.blocked_reason(party) {
             None => Ok(()),
             Some(reason) if reason.ends_with(HSM_RETRY_SUFFIX) => {
@@ -271,12 +271,12 @@ impl Names {
 
     /// Whether the party belongs to this desk, and the desk currently has the keys and secrets needed to sign for it.
     pub(crate) fn can_act_for(&self, party: &Party) -> bool {
-        self.is_own(party) && self.blocked_reason(party).is_none()
+        self.is_own_party(party) && self.blocked_reason(party).is_none()
     }
 
     /// Subscribes to a counter that increases whenever the desk loses or regains the ability to sign for a party.
     pub(crate) fn watch_key_changes(&self) -> watch::Receiver<u64> {
-        self.key_changes.subscribe()
+        self.key_change_count.subscribe()
     }
 
     pub(crate) fn has_party_files(&self) -> bool {

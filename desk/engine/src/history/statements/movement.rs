@@ -68,22 +68,30 @@ pub struct Movement {
     /// The counterparty's reference.
     pub counterparty_reference: Option<SettlementReference>,
     /// The journal position of the event that caused the movement.
-    pub event: Option<u64>,
+    pub event_position: Option<u64>,
 }
 
 impl Movement {
     pub(super) const fn without_event(kind: MovementKind, asset: AssetType, change: AssetBalance) -> Self {
-        Self { kind, asset, change, counterparty: None, reference: None, counterparty_reference: None, event: None }
+        Self {
+            kind,
+            asset,
+            change,
+            counterparty: None,
+            reference: None,
+            counterparty_reference: None,
+            event_position: None,
+        }
     }
 
     fn with_event(self, event: &SettlementRecord, party: &Party, leg: usize) -> Self {
-        let other = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
-        let counterparty = other.filter(|other| other != party);
+        let other_party = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
+        let counterparty = other_party.filter(|other_party| other_party != party);
         Self {
             counterparty,
             reference: event.reference_of(party),
-            counterparty_reference: counterparty.and_then(|other| event.reference_of(&other)),
-            event: Some(event.position),
+            counterparty_reference: counterparty.and_then(|other_party| event.reference_of(&other_party)),
+            event_position: Some(event.position),
             ..self
         }
     }
@@ -112,10 +120,13 @@ pub struct Posting {
 impl Posting {
     /// Whether the party delivers an asset in one settlement of this transaction, and receives it in another.
     pub fn is_netted(&self) -> bool {
-        let settled = self.movements.iter().filter(|it| matches!(it.kind, MovementKind::Swap | MovementKind::Payment));
+        let settlement_movements =
+            self.movements.iter().filter(|it| matches!(it.kind, MovementKind::Swap | MovementKind::Payment));
         let (delivered, received): (Vec<&Movement>, Vec<_>) =
-            settled.partition(|it| it.change.total() < MinorUnits::ZERO);
-        delivered.iter().any(|one| received.iter().any(|other| other.asset == one.asset && other.event != one.event))
+            settlement_movements.partition(|it| it.change.total() < MinorUnits::ZERO);
+        delivered.iter().any(|one| {
+            received.iter().any(|other| other.asset == one.asset && other.event_position != one.event_position)
+        })
     }
 }
 
@@ -124,7 +135,7 @@ struct TransactionEffect {
     time: LogTime,
     batch: u64,
     id: Option<TransactionId>,
-    parties: BTreeMap<Party, (PartyEffect, Vec<SettlementRecord>)>,
+    effects_by_party: BTreeMap<Party, (PartyEffect, Vec<SettlementRecord>)>,
 }
 
 /// The accumulated effects of consecutive batches on a set of parties.
@@ -144,22 +155,26 @@ impl BatchEffects {
     /// their outputs from before log position `first`.
     pub(super) fn add_update(&mut self, update: &Update, first: Sequence, parties: &BTreeSet<Party>) {
         let is_held = |output: &LiveOutput| parties.contains(&output.contract.holder());
-        let consumed = update.consumed.iter().filter(|consumed| is_held(&consumed.output));
+        let consumed_outputs = update.consumed.iter().filter(|consumed_outputs| is_held(&consumed_outputs.output));
         // Also look for new outputs among the consumed outputs, because `created` may omit an output that was consumed
         // in the same batch.
-        let created = update.created.iter().chain(consumed.clone().map(|consumed| &consumed.output));
+        let created =
+            update.created.iter().chain(consumed_outputs.clone().map(|consumed_outputs| &consumed_outputs.output));
         let created = created.filter(|output| is_held(output) && output.place.sequence >= first);
         let created: BTreeMap<_, _> = created.map(|output| (output.place, output)).collect();
         let (time, batch) = (update.head.log_time, update.head.batch);
         for output in created.into_values() {
-            let transaction = self.transaction(output.place.sequence, time, batch);
+            let transaction = self.transaction_effect_mut(output.place.sequence, time, batch);
             transaction.id = Some(output.origin.transaction);
-            transaction.parties.entry(output.contract.holder()).or_default().0.add(&output.contract, true);
+            transaction.effects_by_party.entry(output.contract.holder()).or_default().0.add(&output.contract, true);
             self.output_count += 1;
         }
-        for consumed in consumed {
-            let (contract, transaction) = (&consumed.output.contract, self.transaction(consumed.spender, time, batch));
-            transaction.parties.entry(contract.holder()).or_default().0.add(contract, false);
+        for consumed_outputs in consumed_outputs {
+            let (contract, transaction) = (
+                &consumed_outputs.output.contract,
+                self.transaction_effect_mut(consumed_outputs.spender, time, batch),
+            );
+            transaction.effects_by_party.entry(contract.holder()).or_default().0.add(contract, false);
             self.output_count += 1;
         }
     }
@@ -173,11 +188,11 @@ impl BatchEffects {
         for party in event
             .parties()
             .intersection(parties)
-            .filter(|_| has_terms_or_reference && !event.is_from_state() && !is_marker(&event.legs))
+            .filter(|_| has_terms_or_reference && !event.is_from_ledger_state() && !is_marker(&event.legs))
         {
-            let transaction = self.transaction(event.sequence(), event.time, event.batch);
+            let transaction = self.transaction_effect_mut(event.sequence(), event.time, event.batch);
             transaction.id = Some(event.transaction);
-            transaction.parties.entry(*party).or_default().1.push(event.clone());
+            transaction.effects_by_party.entry(*party).or_default().1.push(event.clone());
         }
     }
 
@@ -196,14 +211,14 @@ impl BatchEffects {
     /// Converts the effects into postings, in log order. `gaps` are the journal's gaps.
     pub(super) fn into_postings(self, gaps: &[JournalGap]) -> Vec<(Party, Posting)> {
         let mut postings = Vec::new();
-        for (sequence, TransactionEffect { time, batch, id, parties }) in self.transactions {
+        for (sequence, TransactionEffect { time, batch, id, effects_by_party: parties }) in self.transactions {
             for (party, (effect, events)) in parties {
                 let hides_events = |gap: &JournalGap| {
                     !matches!(gap.cause, GapCause::AddedPast | GapCause::UnknownProposal)
                         && (gap.from.sequence..gap.until.sequence).contains(&sequence)
                         && gap.parties.contains(&party)
                 };
-                let movements = movements_of(effect, &party, &events, !gaps.iter().any(hides_events));
+                let movements = build_movements(effect, &party, &events, !gaps.iter().any(hides_events));
                 if !movements.is_empty() {
                     postings.push((party, Posting { time, sequence, batch, transaction: id, movements }));
                 }
@@ -212,24 +227,24 @@ impl BatchEffects {
         postings
     }
 
-    fn transaction(&mut self, sequence: Sequence, time: LogTime, batch: u64) -> &mut TransactionEffect {
+    fn transaction_effect_mut(&mut self, sequence: Sequence, time: LogTime, batch: u64) -> &mut TransactionEffect {
         self.transactions.entry(sequence).or_insert(TransactionEffect {
             time,
             batch,
             id: None,
-            parties: BTreeMap::new(),
+            effects_by_party: BTreeMap::new(),
         })
     }
 }
 
-fn movements_of(
+fn build_movements(
     effect: PartyEffect,
     party: &Party,
     events: &[SettlementRecord],
     has_all_events: bool,
 ) -> Vec<Movement> {
     let contents: Vec<_> = events.iter().map(|event| (event.event, event.terms, event.legs.as_slice())).collect();
-    let describe = |PartyMovement { cause, asset, change, leg, .. }| {
+    let describe = |PartyMovement { cause, asset, change, event_and_leg_index: leg, .. }| {
         let kind = match cause {
             MovementCause::Payment => MovementKind::Payment,
             MovementCause::Issue => MovementKind::Issue,

@@ -19,18 +19,18 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::movement::BatchEffects;
-use super::store::{Checkpoint, HistoryCut, MovementStore, RecordingMode, RecordingProgress};
+use super::store::{Checkpoint, HistoryBoundary, MovementStore, RecordingMode, RecordingProgress};
 use crate::history::follower::{Follower, retained_history_start};
 use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 
 /// How long movements are buffered before a database commit, unless a statement needs them sooner. The interval is far
 /// below the ledger's shortest retention period of 10 s.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the stream position is saved while there are no movements. The interval can be long, because unsaved
 /// batches are simply read again.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of buffered outputs that triggers a database commit. A commit may contain more, because a batch is never
 /// split.
 const COMMIT_OUTPUTS_MAX: usize = 20_000;
@@ -46,7 +46,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a disk failure. It is long because every such failure is logged.
 const DISK_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-type Updates = BoxStream<'static, Result<Update, Problem>>;
+type UpdateStream = BoxStream<'static, Result<Update, Problem>>;
 
 /// The starting point for recording movements: the ledger's head and the followed parties before the desk accepted its
 /// first instruction. A party whose key is generated later has no history to backfill.
@@ -58,24 +58,24 @@ pub(crate) struct RecordingStart {
 
 /// The batches and parties for which statements can be generated.
 #[derive(Debug, Default)]
-pub(super) struct RecordedMovements {
+pub(super) struct RecorderStatus {
     /// The last batch that is committed to the movement store.
     pub(super) batch: u64,
     /// The parties whose movements are recorded up to `batch`, and whose balances are all known.
     pub(super) parties: BTreeSet<Party>,
     /// The error that last interrupted recording. It is cleared when recording makes progress again.
-    pub(super) problem: Option<Problem>,
+    pub(super) last_error: Option<Problem>,
 }
 
 #[derive(Debug)]
-pub(super) struct Recorder {
+pub(super) struct MovementRecorder {
     client: Client,
     journal: Arc<Journal>,
-    names: Arc<Names>,
+    names: Arc<NameRegistry>,
     follower: Arc<Follower>,
     holdings: Arc<Holdings>,
     pub(super) store: MovementStore,
-    pub(super) recorded: watch::Sender<RecordedMovements>,
+    pub(super) status: watch::Sender<RecorderStatus>,
     /// The batch number that a caller most recently asked to have recorded. That batch is committed to the store
     /// without the usual delay.
     awaited_batch: watch::Sender<u64>,
@@ -88,13 +88,13 @@ struct StreamProgress {
     mode: RecordingMode,
     parties: Arc<BTreeSet<Party>>,
     /// The hash that identifies the cluster's incarnation.
-    incarnation: u64,
+    incarnation_hash: u64,
     /// The point in the ledger's history up to which movements are committed to the store.
-    stored: HistoryPoint,
-    next: HistoryPoint,
+    committed_until: HistoryPoint,
+    read_until: HistoryPoint,
     /// The ledger head of the last update that was read from the stream, or `None` if no update awaits a commit.
     head: Option<Head>,
-    effects: BatchEffects,
+    uncommitted_effects: BatchEffects,
 }
 
 impl StreamProgress {
@@ -102,29 +102,29 @@ impl StreamProgress {
         Self {
             mode,
             parties: Arc::new(parties),
-            incarnation,
-            stored: next,
-            next,
+            incarnation_hash: incarnation,
+            committed_until: next,
+            read_until: next,
             head: None,
-            effects: BatchEffects::default(),
+            uncommitted_effects: BatchEffects::default(),
         }
     }
 
     fn apply(&mut self, update: &Update) -> Result<(), Problem> {
-        if update.head.batch < self.next.batch || update.head.size < self.next.sequence {
+        if update.head.batch < self.read_until.batch || update.head.size < self.read_until.sequence {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "an update is older than the one before it"));
         }
-        self.effects.add_update(update, self.next.sequence, &self.parties);
-        (self.next, self.head) = (HistoryPoint::after_head(&update.head), Some(update.head));
+        self.uncommitted_effects.add_update(update, self.read_until.sequence, &self.parties);
+        (self.read_until, self.head) = (HistoryPoint::after_head(&update.head), Some(update.head));
         Ok(())
     }
 }
 
-impl Recorder {
+impl MovementRecorder {
     pub(super) fn new(
         client: &Client,
         journal: &Arc<Journal>,
-        names: &Arc<Names>,
+        names: &Arc<NameRegistry>,
         follower: &Arc<Follower>,
         holdings: &Arc<Holdings>,
         store: MovementStore,
@@ -136,7 +136,7 @@ impl Recorder {
             follower: Arc::clone(follower),
             holdings: Arc::clone(holdings),
             store,
-            recorded: watch::Sender::default(),
+            status: watch::Sender::default(),
             awaited_batch: watch::Sender::new(0),
             consecutive_timeouts: Default::default(),
         }
@@ -144,19 +144,21 @@ impl Recorder {
 
     /// Waits until the movements of `batch` are stored, and asks the recorder to store them without delay. If `party`
     /// is given, also waits until its balances are known.
-    pub(super) async fn until_recorded(&self, batch: u64, party: Option<&Party>) {
+    pub(super) async fn wait_until_recorded(&self, batch: u64, party: Option<&Party>) {
         self.awaited_batch.send_replace(batch);
-        let is_recorded = |recorded: &RecordedMovements| {
+        let is_recorded = |recorded: &RecorderStatus| {
             recorded.batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
         };
-        drop(self.recorded.subscribe().wait_for(is_recorded).await);
+        drop(self.status.subscribe().wait_for(is_recorded).await);
     }
 
     /// Captures the starting point for recording, retrying until a node responds.
-    pub(super) async fn start(&self) -> RecordingStart {
+    pub(super) async fn capture_recording_start(&self) -> RecordingStart {
         loop {
             match self.client.position(Consistency::Linearizable).await {
-                Ok(head) => return RecordingStart { head, parties: self.names.watch_followed().borrow().clone() },
+                Ok(head) => {
+                    return RecordingStart { head, parties: self.names.watch_followed_parties().borrow().clone() };
+                }
                 // Retry without logging, because the journal's `Follower` already reports the outage.
                 Err(_problem) => sleep(RETRY_PAUSE).await,
             }
@@ -165,8 +167,8 @@ impl Recorder {
 
     pub(super) async fn run(&self, start: RecordingStart) -> ! {
         loop {
-            let problem = Box::pin(self.run_round(&start)).await.err();
-            self.recorded.send_replace(RecordedMovements { problem: problem.clone(), ..RecordedMovements::default() });
+            let problem = Box::pin(self.record_until_restart(&start)).await.err();
+            self.status.send_replace(RecorderStatus { last_error: problem.clone(), ..RecorderStatus::default() });
             if let Some(problem) = problem {
                 tracing::debug!(%problem, "movements cannot be recorded at the moment");
                 sleep(if problem.kind == ProblemKind::StorageFailed { DISK_RETRY_PAUSE } else { RETRY_PAUSE }).await;
@@ -176,23 +178,28 @@ impl Recorder {
 
     /// Records movements until the followed parties change, a backfill completes or pruned history is skipped. Returns
     /// `Ok` if recording should restart immediately.
-    async fn run_round(&self, start: &RecordingStart) -> Result<(), Problem> {
+    async fn record_until_restart(&self, start: &RecordingStart) -> Result<(), Problem> {
         let (head, incarnation) = (
             start.head,
-            self.journal.incarnation().await?.map(|incarnation| incarnation.tag()).unwrap_or_default(),
+            self.journal.incarnation().await?.map(|incarnation| incarnation.short_hash()).unwrap_or_default(),
         );
         self.store.run(move |tables| tables.initialise(&(head, incarnation))).await?;
-        self.discard_rolled_back(incarnation).await?;
-        let mut watched = self.follower.watch_recorded_parties();
-        let followed_parties = watched.borrow_and_update().clone();
-        let is_new = |party: &Party| self.names.is_own(party) && !start.parties.contains(party);
+        self.discard_rolled_back_movements(incarnation).await?;
+        let mut streamed_parties = self.follower.watch_streamed_parties();
+        let followed_parties = streamed_parties.borrow_and_update().clone();
+        let is_new = |party: &Party| self.names.is_own_party(party) && !start.parties.contains(party);
         let new_parties: BTreeSet<Party> = followed_parties.iter().copied().filter(is_new).collect();
         let enrol = || {
             let (followed_parties, new_parties) = (followed_parties.clone(), new_parties.clone());
             self.store.run(move |tables| tables.set_recorded_parties(&followed_parties, &new_parties))
         };
-        let RecordingProgress { next, up_to_date, behind, with_unresolved_gap } = enrol().await?;
-        self.recorded.send_modify(|recorded| {
+        let RecordingProgress {
+            resume_point: next,
+            up_to_date_parties: up_to_date,
+            next_backfill: behind,
+            parties_with_unresolved_gap: with_unresolved_gap,
+        } = enrol().await?;
+        self.status.send_modify(|recorded| {
             (recorded.batch, recorded.parties) = (next.batch - 1, &up_to_date - &with_unresolved_gap);
         });
         let backfill = async {
@@ -204,19 +211,21 @@ impl Recorder {
                 .await
                 .map(|()| parties)
         };
-        let changed = async { drop(watched.wait_for(|parties| *parties != followed_parties).await) };
+        let parties_changed = async { drop(streamed_parties.wait_for(|parties| *parties != followed_parties).await) };
         let caught_up = tokio::select! {
             // Check for a change of parties first, so that no commit omits a newly followed party. The journal's
             // `Follower` announces a new party before it advances past any batch of that party.
             biased;
-            () = changed => return Ok(()),
+            () = parties_changed => return Ok(()),
             ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, up_to_date, incarnation, next))) => return ended,
             caught_up = Box::pin(backfill) => caught_up?,
         };
         // Pause recording for the up-to-date parties, and let the backfilled parties catch up on the batches that
         // arrived during the backfill.
         match enrol().await? {
-            RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
+            RecordingProgress { resume_point: next, next_backfill: Some((from, parties)), .. }
+                if !parties.is_disjoint(&caught_up) =>
+            {
                 self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties, incarnation, from), next).await
             }
             RecordingProgress { .. } => Ok(()),
@@ -225,7 +234,7 @@ impl Recorder {
 
     /// Discards recorded movements that a ledger restore may have rolled back. The journal's own check is not enough,
     /// because it ignores a restore that rolled back none of its events.
-    async fn discard_rolled_back(&self, incarnation: u64) -> Result<(), Problem> {
+    async fn discard_rolled_back_movements(&self, incarnation: u64) -> Result<(), Problem> {
         let (newest, mut before) = (self.client.position(Consistency::Linearizable).await?, u64::MAX);
         let valid_until = loop {
             match self.store.run(move |tables| tables.checkpoint_before(before)).await? {
@@ -251,7 +260,7 @@ impl Recorder {
         incarnation: u64,
         newest: &Head,
     ) -> Result<bool, Problem> {
-        match self.follower.has_head(head, checkpoint_incarnation == incarnation, newest).await? {
+        match self.follower.ledger_contains_head(head, checkpoint_incarnation == incarnation, newest).await? {
             Some(has_head) => Ok(has_head),
             None => {
                 self.journal.shares_history(checkpoint_incarnation, HistoryPoint::after_head(&head).position()).await
@@ -266,12 +275,15 @@ impl Recorder {
             (self.awaited_batch.subscribe(), Instant::now(), Instant::now());
         let mut is_behind = false;
         loop {
-            let (unstored, outputs) = (progress.stored.batch..progress.next.batch, progress.effects.output_count());
-            let due = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_INTERVAL };
+            let (unstored, outputs) = (
+                progress.committed_until.batch..progress.read_until.batch,
+                progress.uncommitted_effects.output_count(),
+            );
+            let commit_due_at = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_SAVE_INTERVAL };
             let is_needed = unstored.contains(&*awaited_batch.borrow_and_update());
-            if is_needed || outputs >= COMMIT_OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= due) {
+            if is_needed || outputs >= COMMIT_OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= commit_due_at) {
                 self.commit(&mut progress).await?;
-                self.recorded.send_modify(|recorded| (recorded.batch, recorded.problem) = (unstored.end - 1, None));
+                self.status.send_modify(|recorded| (recorded.batch, recorded.last_error) = (unstored.end - 1, None));
                 (committed_at, last_update_at) = (Instant::now(), Instant::now());
                 continue;
             }
@@ -279,17 +291,17 @@ impl Recorder {
                 // All branches are cancel-safe.
                 biased;
                 update = updates.next() => {
-                    progress.apply(&update.unwrap_or_else(|| Err(stream_ended()))?)?;
+                    progress.apply(&update.unwrap_or_else(|| Err(stream_ended_error()))?)?;
                     self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
                     (last_update_at, is_behind) = (Instant::now(), false);
                 }
                 _changed = awaited_batch.changed() => {}
-                () = sleep_until(due), if !unstored.is_empty() => {}
+                () = sleep_until(commit_due_at), if !unstored.is_empty() => {}
                 () = sleep_until(last_update_at + self.idle_timeout(progress.mode)) => {
                     if is_behind {
                         return Err(self.record_timeout(progress.mode));
                     }
-                    (last_update_at, is_behind) = (Instant::now(), self.follower.reached_batch() >= progress.next.batch);
+                    (last_update_at, is_behind) = (Instant::now(), self.follower.last_written_batch() >= progress.read_until.batch);
                 }
             }
         }
@@ -300,20 +312,23 @@ impl Recorder {
         let mut updates = loop {
             match self.open_stream(&mut progress, Some(end)).await? {
                 Some(updates) => break updates,
-                None if progress.next.batch >= end.batch => return Ok(()),
+                None if progress.read_until.batch >= end.batch => return Ok(()),
                 None => {}
             }
         };
-        while progress.next.batch < end.batch {
-            let received = timeout(self.idle_timeout(progress.mode), updates.next()).await;
-            let update =
-                received.map_err(|_elapsed| self.record_timeout(progress.mode))?.ok_or_else(stream_ended)??;
+        while progress.read_until.batch < end.batch {
+            let stream_item = timeout(self.idle_timeout(progress.mode), updates.next()).await;
+            let update = stream_item
+                .map_err(|_elapsed| self.record_timeout(progress.mode))?
+                .ok_or_else(stream_ended_error)??;
             self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
             match update.head.batch < end.batch {
                 true => progress.apply(&update)?,
-                false => progress.next = end,
+                false => progress.read_until = end,
             }
-            if progress.effects.output_count() >= COMMIT_OUTPUTS_MAX || progress.next.batch >= end.batch {
+            if progress.uncommitted_effects.output_count() >= COMMIT_OUTPUTS_MAX
+                || progress.read_until.batch >= end.batch
+            {
                 self.commit(&mut progress).await?;
             }
         }
@@ -326,35 +341,36 @@ impl Recorder {
         &self,
         progress: &mut StreamProgress,
         end: Option<HistoryPoint>,
-    ) -> Result<Option<Updates>, Problem> {
-        match self.updates(progress, progress.next.batch, false).await {
-            Err(pruned) if pruned.earliest_batch > Some(progress.next.batch) => {}
+    ) -> Result<Option<UpdateStream>, Problem> {
+        match self.subscribe_to_updates(progress, progress.read_until.batch, false).await {
+            Err(pruned) if pruned.earliest_batch > Some(progress.read_until.batch) => {}
             updates => return updates.map(Some),
         }
         let retained_from = retained_history_start(&self.client).await?;
-        let (from, until) = (progress.next, end.filter(|end| end.batch < retained_from.batch).unwrap_or(retained_from));
+        let (from, until) =
+            (progress.read_until, end.filter(|end| end.batch < retained_from.batch).unwrap_or(retained_from));
         if until.batch <= from.batch {
             return Err(Problem::new(ProblemKind::StaleRead, "the nodes have pruned different ranges of history"));
         }
-        let checkpoint = (self.client.position(Consistency::Linearizable).await?, progress.incarnation);
+        let checkpoint = (self.client.position(Consistency::Linearizable).await?, progress.incarnation_hash);
         let (mode, parties) = (progress.mode, Arc::clone(&progress.parties));
         let write = self.store.run(move |tables| {
-            let mut affected = parties.iter().filter(|_| from.sequence < until.sequence);
-            affected.try_for_each(|party| tables.add_gap(party, from, until))?;
+            let mut affected_parties = parties.iter().filter(|_| from.sequence < until.sequence);
+            affected_parties.try_for_each(|party| tables.add_gap(party, from, until))?;
             tables.add_checkpoint(&checkpoint, false)?;
-            tables.advance(mode, &parties, &until)
+            tables.save_progress(mode, &parties, &until)
         });
         write.await?;
-        (progress.stored, progress.next) = (until, until);
+        (progress.committed_until, progress.read_until) = (until, until);
         Ok(None)
     }
 
-    async fn updates(
+    async fn subscribe_to_updates(
         &self,
         progress: &StreamProgress,
         from_batch: u64,
         with_records: bool,
-    ) -> Result<Updates, Problem> {
+    ) -> Result<UpdateStream, Problem> {
         // Subscribe with a placeholder party if there are no parties, because an empty list would select all parties.
         let placeholder = progress.parties.is_empty().then(|| self.follower.placeholder_party());
         let parties = progress.parties.iter().copied().chain(placeholder).collect();
@@ -363,10 +379,13 @@ impl Recorder {
 
     async fn commit(&self, progress: &mut StreamProgress) -> Result<(), Problem> {
         let timeout_error = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
-        timeout(JOURNAL_TIMEOUT, self.follower.until_reached(progress.next.batch - 1)).await.map_err(timeout_error)?;
-        let (mut effects, mut first) = (std::mem::take(&mut progress.effects), progress.stored.position());
+        timeout(JOURNAL_TIMEOUT, self.follower.wait_for_batch(progress.read_until.batch - 1))
+            .await
+            .map_err(timeout_error)?;
+        let (mut effects, mut first) =
+            (std::mem::take(&mut progress.uncommitted_effects), progress.committed_until.position());
         loop {
-            let events = self.journal.events_in(first..progress.next.position(), EVENTS_PER_READ).await?;
+            let events = self.journal.events_in_range(first..progress.read_until.position(), EVENTS_PER_READ).await?;
             events.iter().for_each(|event| effects.add_event(event, &progress.parties));
             let Some(last) = events.last().filter(|_| events.len() == EVENTS_PER_READ) else { break };
             first = last.position + 1;
@@ -375,15 +394,15 @@ impl Recorder {
             Err(problem) if problem.kind != ProblemKind::PositionUnavailable => return Err(problem),
             Ok(()) | Err(_) => {}
         }
-        let (mode, parties, next) = (progress.mode, Arc::clone(&progress.parties), progress.next);
-        let (checkpoint, gaps) = (progress.head.take().zip(Some(progress.incarnation)), self.journal.gaps());
-        let written = self.store.run(move |tables| {
+        let (mode, parties, next) = (progress.mode, Arc::clone(&progress.parties), progress.read_until);
+        let (checkpoint, gaps) = (progress.head.take().zip(Some(progress.incarnation_hash)), self.journal.gaps());
+        let store_write = self.store.run(move |tables| {
             let postings = effects.into_postings(&gaps);
             tables.add_postings(&postings)?;
             checkpoint.iter().try_for_each(|checkpoint| tables.add_checkpoint(checkpoint, postings.is_empty()))?;
-            tables.advance(mode, &parties, &next)
+            tables.save_progress(mode, &parties, &next)
         });
-        written.await.map(|()| progress.stored = next)
+        store_write.await.map(|()| progress.committed_until = next)
     }
 
     /// Fetches the missing transaction ids. Records are requested only where needed, because a ledger that is not
@@ -395,10 +414,10 @@ impl Recorder {
     ) -> Result<(), Problem> {
         let batches = effects.batches_missing_ids();
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(()) };
-        let mut updates = self.updates(progress, *first, true).await?;
+        let mut updates = self.subscribe_to_updates(progress, *first, true).await?;
         loop {
-            let received = timeout(self.idle_timeout(progress.mode).max(JOURNAL_TIMEOUT), updates.next()).await;
-            let update = received.ok().flatten().ok_or_else(stream_ended)??;
+            let stream_item = timeout(self.idle_timeout(progress.mode).max(JOURNAL_TIMEOUT), updates.next()).await;
+            let update = stream_item.ok().flatten().ok_or_else(stream_ended_error)??;
             effects.fill_transaction_ids(&update);
             if update.head.batch >= *last {
                 return Ok(());
@@ -413,9 +432,11 @@ impl Recorder {
         for (asset, sum) in sums {
             add_to_balance(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
         }
-        self.until_recorded(head.batch, None).await;
-        self.store.run(move |tables| tables.resolve_gap(&party, HistoryCut(head.log_time, head.size), held)).await?;
-        self.recorded.send_modify(|recorded| _ = recorded.parties.insert(party));
+        self.wait_until_recorded(head.batch, None).await;
+        self.store
+            .run(move |tables| tables.resolve_gap(&party, HistoryBoundary(head.log_time, head.size), held))
+            .await?;
+        self.status.send_modify(|recorded| _ = recorded.parties.insert(party));
         Ok(())
     }
 
@@ -437,6 +458,6 @@ impl Recorder {
     }
 }
 
-fn stream_ended() -> Problem {
+fn stream_ended_error() -> Problem {
     Problem::new(ProblemKind::ShuttingDown, "the node closed the stream")
 }

@@ -14,22 +14,22 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 use super::movement::Posting;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
-use crate::base::sqlite::{Database, Schema, decode_first_column, in_transaction, is_locked, rename, sql_integer};
+use crate::base::sqlite::{Database, Schema, decode_first_column, in_transaction, is_locked, rename, to_sql_integer};
 use crate::history::journal::HistoryPoint;
-use crate::model::record::time_text;
+use crate::model::record::format_rfc3339;
 
 /// The movement store's file name in the data directory.
 const FILE_NAME: &str = "movements.sqlite";
 const SCHEMA: Schema = Schema {
-    name: "movements",
-    migrations: &[TABLES],
+    worker_name: "movements",
+    migrations: &[TABLES_SQL],
     describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}"),
 };
 /// The interval between retained checkpoints (ledger heads) while there are no movements. After a restore, at most an
 /// hour of history then has to be reread.
-const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
+const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 3_600_000;
 
-const TABLES: &str = "
+const TABLES_SQL: &str = "
     -- where recording goes on
     CREATE TABLE progress (one INTEGER PRIMARY KEY, next BLOB NOT NULL);
     -- `behind` is where it goes on for a party that has not come that far
@@ -57,11 +57,11 @@ pub(super) type Checkpoint = (Head, u64);
 /// A point in the ledger's history, as a log time and a log position. Log time never decreases, so sorting by either
 /// field gives the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct HistoryCut(pub(super) LogTime, pub(super) Sequence);
+pub(super) struct HistoryBoundary(pub(super) LogTime, pub(super) Sequence);
 
-impl HistoryCut {
+impl HistoryBoundary {
     /// Returns the point before all transactions that have this log time.
-    pub(super) const fn at(time: LogTime) -> Self {
+    pub(super) const fn from_time(time: LogTime) -> Self {
         Self(time, Sequence::new(0))
     }
 
@@ -70,7 +70,7 @@ impl HistoryCut {
     }
 
     fn sql_key(self) -> (i64, i64) {
-        (sql_integer(self.0.unix_millis()), sql_integer(self.1.get()))
+        (to_sql_integer(self.0.unix_millis()), to_sql_integer(self.1.get()))
     }
 }
 
@@ -84,7 +84,7 @@ pub struct MovementGap {
     pub until: HistoryPoint,
     /// The net change of the missing movements, or `None` until it is computed from the ledger's state. Statements wait
     /// until then.
-    pub(super) change: Option<AssetBalances>,
+    pub(super) net_change: Option<AssetBalances>,
 }
 
 impl MovementGap {
@@ -97,13 +97,13 @@ impl MovementGap {
 /// How far the movements of the followed parties have been recorded.
 #[derive(Debug)]
 pub(super) struct RecordingProgress {
-    pub(super) next: HistoryPoint,
+    pub(super) resume_point: HistoryPoint,
     /// The parties whose movements are recorded up to `resume_point`, and so need no backfill.
-    pub(super) up_to_date: BTreeSet<Party>,
+    pub(super) up_to_date_parties: BTreeSet<Party>,
     /// The parties that are furthest behind, and the point at which their recording continues.
-    pub(super) behind: Option<(HistoryPoint, BTreeSet<Party>)>,
+    pub(super) next_backfill: Option<(HistoryPoint, BTreeSet<Party>)>,
     /// The up-to-date parties that have a gap of pruned history whose net balance change is not computed yet.
-    pub(super) with_unresolved_gap: BTreeSet<Party>,
+    pub(super) parties_with_unresolved_gap: BTreeSet<Party>,
 }
 
 /// Whether movements are being recorded for the parties that are up to date, or backfilled for parties that are behind.
@@ -132,7 +132,11 @@ impl MovementStore {
             // to the new database.
             _ if !disk.exists(path) => rename(disk, path, &path.with_extension("deleted.sqlite"))?,
             Some(now) => {
-                rename(disk, path, &path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-"))))?;
+                rename(
+                    disk,
+                    path,
+                    &path.with_extension(format!("until-{}.sqlite", format_rfc3339(now).replace(':', "-"))),
+                )?;
             }
             None => {}
         }
@@ -162,16 +166,17 @@ pub(super) struct MovementTables<'a>(&'a Connection);
 impl MovementTables<'_> {
     /// Returns a party's balances just before the given point in history, which must not be inside a range that was
     /// pruned before it was recorded.
-    pub(super) fn balances(&self, party: &Party, cut: HistoryCut) -> Result<AssetBalances> {
+    pub(super) fn balances(&self, party: &Party, boundary: HistoryBoundary) -> Result<AssetBalances> {
         let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
         let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
         while let Some(asset) = self.query_one::<AssetType>(next_asset, params![party.as_bytes(), after])? {
-            add_to_balance(&mut balances, asset, self.running_total(party, &asset, cut)?);
+            add_to_balance(&mut balances, asset, self.running_total(party, &asset, boundary)?);
             after = canonical_bytes(&asset);
         }
-        let earlier_gaps = self.gaps(party)?.into_iter().filter(|gap| HistoryCut::from_point(&gap.until) <= cut);
+        let earlier_gaps =
+            self.gaps(party)?.into_iter().filter(|gap| HistoryBoundary::from_point(&gap.until) <= boundary);
         earlier_gaps
-            .filter_map(|gap| gap.change)
+            .filter_map(|gap| gap.net_change)
             .flatten()
             .for_each(|(asset, change)| add_to_balance(&mut balances, asset, change));
         Ok(balances)
@@ -181,7 +186,7 @@ impl MovementTables<'_> {
     pub(super) fn visit_postings(
         &self,
         party: &Party,
-        (from, to): (HistoryCut, HistoryCut),
+        (from, to): (HistoryBoundary, HistoryBoundary),
         mut visit: impl FnMut(Posting) -> bool,
     ) -> Result<()> {
         let mut statement = self.0.prepare_cached(
@@ -209,31 +214,34 @@ impl MovementTables<'_> {
     pub(super) fn has_balances_after(&self, party: &Party, batch: u64) -> Result<bool> {
         let query = "SELECT coalesce(behind, next) FROM parties, progress WHERE party = ?";
         let hides =
-            |gap: &MovementGap| gap.from.batch <= batch && (gap.change.is_none() || batch + 1 < gap.until.batch);
+            |gap: &MovementGap| gap.from.batch <= batch && (gap.net_change.is_none() || batch + 1 < gap.until.batch);
         Ok(self.query_one::<HistoryPoint>(query, [party.as_bytes()])?.is_some_and(|next| next.batch > batch)
             && !self.gaps(party)?.iter().any(hides))
     }
 
     /// Returns the newest checkpoint before `batch`, if any.
     pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<Checkpoint>> {
-        self.query_one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [sql_integer(batch)])
+        self.query_one(
+            "SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1",
+            [to_sql_integer(batch)],
+        )
     }
 
-    fn running_total(&self, party: &Party, asset: &AssetType, cut: HistoryCut) -> Result<AssetBalance> {
+    fn running_total(&self, party: &Party, asset: &AssetType, boundary: HistoryBoundary) -> Result<AssetBalance> {
         let query = "SELECT sum FROM sums WHERE party = ? AND asset = ? AND (time, sequence) < (?, ?)
                      ORDER BY time DESC, sequence DESC LIMIT 1";
-        let (time, sequence) = cut.sql_key();
+        let (time, sequence) = boundary.sql_key();
         Ok(self
             .query_one(query, params![party.as_bytes(), canonical_bytes(asset), time, sequence])?
             .unwrap_or_default())
     }
 
-    fn next_point(&self) -> Result<Option<HistoryPoint>> {
+    fn resume_point(&self) -> Result<Option<HistoryPoint>> {
         self.query_one("SELECT next FROM progress", [])
     }
 
     /// Returns each party with the point at which its backfill continues, or `None` if the party is up to date.
-    fn parties(&self) -> Result<BTreeMap<Party, Option<HistoryPoint>>> {
+    fn backfill_points(&self) -> Result<BTreeMap<Party, Option<HistoryPoint>>> {
         let mut parties = BTreeMap::new();
         for party in self.0.prepare_cached("SELECT party FROM parties")?.query_map([], decode_first_column::<Party>)? {
             let (party, query) = (party?, "SELECT behind FROM parties WHERE party = ? AND behind IS NOT NULL");
@@ -252,11 +260,11 @@ impl MovementTables<'_> {
     /// Initialises a new store to start after the checkpoint's head. Parties with earlier history are backfilled
     /// separately.
     pub(super) fn initialise(&self, checkpoint: &Checkpoint) -> Result<()> {
-        if self.next_point()?.is_some() {
+        if self.resume_point()?.is_some() {
             return Ok(());
         }
         self.add_checkpoint(checkpoint, false)?;
-        self.set_next_point(&HistoryPoint::after_head(&checkpoint.0))
+        self.set_resume_point(&HistoryPoint::after_head(&checkpoint.0))
     }
 
     /// Sets the parties whose movements are recorded from now on. `new_parties` have newly generated keys, and so need
@@ -266,14 +274,14 @@ impl MovementTables<'_> {
         followed_parties: &BTreeSet<Party>,
         new_parties: &BTreeSet<Party>,
     ) -> Result<RecordingProgress> {
-        let (next, known) = (self.next_point()?.unwrap_or(HistoryPoint::BEGINNING), self.parties()?);
+        let (next, known) = (self.resume_point()?.unwrap_or(HistoryPoint::BEGINNING), self.backfill_points()?);
         for (party, _) in known.iter().filter(|(party, behind)| behind.is_none() && !followed_parties.contains(party)) {
             self.set_backfill_point(party, Some(&next))?;
         }
         let (mut up_to_date, mut with_unresolved_gap, mut behind) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         for party in followed_parties {
-            let first = (!new_parties.contains(party)).then_some(HistoryPoint::BEGINNING);
-            let point = known.get(party).copied().unwrap_or(first).filter(|point| point.batch < next.batch);
+            let backfill_start = (!new_parties.contains(party)).then_some(HistoryPoint::BEGINNING);
+            let point = known.get(party).copied().unwrap_or(backfill_start).filter(|point| point.batch < next.batch);
             if known.get(party) != Some(&point) {
                 self.set_backfill_point(party, point.as_ref())?;
             }
@@ -284,14 +292,19 @@ impl MovementTables<'_> {
             up_to_date.insert(*party);
             with_unresolved_gap.extend(self.unresolved_gap(party)?.map(|_| *party));
         }
-        Ok(RecordingProgress { next, up_to_date, behind: behind.into_values().next(), with_unresolved_gap })
+        Ok(RecordingProgress {
+            resume_point: next,
+            up_to_date_parties: up_to_date,
+            next_backfill: behind.into_values().next(),
+            parties_with_unresolved_gap: with_unresolved_gap,
+        })
     }
 
     /// Appends postings, which must be in log order.
     pub(super) fn add_postings(&self, postings: &[(Party, Posting)]) -> Result<()> {
-        let mut changes = BTreeMap::<_, BTreeMap<u64, (HistoryCut, AssetBalance)>>::new();
+        let mut changes = BTreeMap::<_, BTreeMap<u64, (HistoryBoundary, AssetBalance)>>::new();
         for (party, posting) in postings {
-            let cut = HistoryCut(posting.time, posting.sequence);
+            let cut = HistoryBoundary(posting.time, posting.sequence);
             let row = params![party.as_bytes(), cut.sql_key().0, cut.sql_key().1, canonical_bytes(posting)];
             self.execute("INSERT INTO postings VALUES (?, ?, ?, ?)", row)?;
             for movement in &posting.movements {
@@ -302,7 +315,8 @@ impl MovementTables<'_> {
             }
         }
         for ((party, asset), batches) in changes {
-            let mut sum = self.running_total(party, &asset, HistoryCut::at(LogTime::from_unix_millis(u64::MAX)))?;
+            let mut sum =
+                self.running_total(party, &asset, HistoryBoundary::from_time(LogTime::from_unix_millis(u64::MAX)))?;
             for (cut, change) in batches.into_values() {
                 sum += change;
                 let (time, sequence) = cut.sql_key();
@@ -313,9 +327,14 @@ impl MovementTables<'_> {
         Ok(())
     }
 
-    pub(super) fn advance(&self, mode: RecordingMode, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
+    pub(super) fn save_progress(
+        &self,
+        mode: RecordingMode,
+        parties: &BTreeSet<Party>,
+        next: &HistoryPoint,
+    ) -> Result<()> {
         match mode {
-            RecordingMode::UpToDate => self.set_next_point(next),
+            RecordingMode::UpToDate => self.set_resume_point(next),
             RecordingMode::Backfill => parties.iter().try_for_each(|party| self.set_backfill_point(party, Some(next))),
         }
     }
@@ -323,12 +342,12 @@ impl MovementTables<'_> {
     pub(super) fn add_checkpoint(&self, checkpoint: &Checkpoint, is_idle: bool) -> Result<()> {
         let (head, _) = checkpoint;
         let (batch, period) = (
-            sql_integer(head.batch),
-            is_idle.then(|| sql_integer(head.log_time.unix_millis() / IDLE_HEAD_PERIOD_MS)),
+            to_sql_integer(head.batch),
+            is_idle.then(|| to_sql_integer(head.log_time.unix_millis() / IDLE_CHECKPOINT_INTERVAL_MS)),
         );
-        let thinning =
+        let delete_idle_checkpoint_sql =
             "DELETE FROM heads WHERE batch = (SELECT max(batch) FROM heads WHERE batch < ?) AND idle_period = ?";
-        self.execute(thinning, params![batch, period])?;
+        self.execute(delete_idle_checkpoint_sql, params![batch, period])?;
         let row = params![batch, period, canonical_bytes(checkpoint)];
         self.execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", row)
     }
@@ -337,58 +356,66 @@ impl MovementTables<'_> {
     /// previous gap is still unknown, the two gaps are merged, because only their combined change can be computed.
     pub(super) fn add_gap(&self, party: &Party, from: HistoryPoint, until: HistoryPoint) -> Result<()> {
         let from = self.unresolved_gap(party)?.map_or(from, |earlier| earlier.from);
-        self.set_gap(party, &MovementGap { from, until, change: None })
+        self.set_gap(party, &MovementGap { from, until, net_change: None })
     }
 
     /// Computes and stores the party's net balance change over its last range of pruned history. The change is chosen
     /// so that the recorded balances at the given point equal the balances on the ledger.
-    pub(super) fn resolve_gap(&self, party: &Party, cut: HistoryCut, mut held: AssetBalances) -> Result<()> {
+    pub(super) fn resolve_gap(
+        &self,
+        party: &Party,
+        boundary: HistoryBoundary,
+        mut ledger_balances: AssetBalances,
+    ) -> Result<()> {
         let Some(gap) = self.unresolved_gap(party)? else { return Ok(()) };
-        self.balances(party, cut)?
+        self.balances(party, boundary)?
             .into_iter()
-            .for_each(|(asset, recorded)| add_to_balance(&mut held, asset, -recorded));
-        self.set_gap(party, &MovementGap { change: Some(held), ..gap })
+            .for_each(|(asset, recorded)| add_to_balance(&mut ledger_balances, asset, -recorded));
+        self.set_gap(party, &MovementGap { net_change: Some(ledger_balances), ..gap })
     }
 
     /// Deletes everything after `valid_until`, because the ledger may have rolled it back.
     pub(super) fn rewind(&self, valid_until: HistoryPoint) -> Result<()> {
-        let earlier = |one: HistoryPoint, other: HistoryPoint| if other.batch < one.batch { other } else { one };
-        let next = self.next_point()?.unwrap_or(HistoryPoint::BEGINNING);
-        for (party, behind) in self.parties()? {
-            let mut point = earlier(behind.unwrap_or(next), valid_until);
+        let earlier_point = |one: HistoryPoint, other: HistoryPoint| if other.batch < one.batch { other } else { one };
+        let next = self.resume_point()?.unwrap_or(HistoryPoint::BEGINNING);
+        for (party, behind) in self.backfill_points()? {
+            let mut point = earlier_point(behind.unwrap_or(next), valid_until);
             if let Some(gap) = self.gaps(&party)?.into_iter().find(|gap| gap.until.batch > point.batch) {
-                point = earlier(point, gap.from);
+                point = earlier_point(point, gap.from);
             }
-            let (time, sequence) = HistoryCut::from_point(&point).sql_key();
+            let (time, sequence) = HistoryBoundary::from_point(&point).sql_key();
             for table in ["postings", "sums"] {
                 let deletion = format!("DELETE FROM {table} WHERE party = ? AND (time, sequence) >= (?, ?)");
                 self.execute(&deletion, params![party.as_bytes(), time, sequence])?;
             }
             self.execute(
                 "DELETE FROM gaps WHERE party = ? AND batch >= ?",
-                (party.as_bytes(), sql_integer(point.batch)),
+                (party.as_bytes(), to_sql_integer(point.batch)),
             )?;
             self.set_backfill_point(&party, Some(&point))?;
         }
-        self.execute("DELETE FROM heads WHERE batch >= ?", [sql_integer(valid_until.batch)])?;
-        self.set_next_point(&earlier(next, valid_until))
+        self.execute("DELETE FROM heads WHERE batch >= ?", [to_sql_integer(valid_until.batch)])?;
+        self.set_resume_point(&earlier_point(next, valid_until))
     }
 
     fn unresolved_gap(&self, party: &Party) -> Result<Option<MovementGap>> {
-        Ok(self.gaps(party)?.pop().filter(|gap| gap.change.is_none()))
+        Ok(self.gaps(party)?.pop().filter(|gap| gap.net_change.is_none()))
     }
 
     fn set_gap(&self, party: &Party, gap: &MovementGap) -> Result<()> {
-        let row = params![party.as_bytes(), sql_integer(gap.from.batch), canonical_bytes(gap)];
+        let row = params![party.as_bytes(), to_sql_integer(gap.from.batch), canonical_bytes(gap)];
         self.execute("INSERT OR REPLACE INTO gaps VALUES (?, ?, ?)", row)
     }
 
-    fn set_next_point(&self, next: &HistoryPoint) -> Result<()> {
+    fn set_resume_point(&self, next: &HistoryPoint) -> Result<()> {
         self.execute("INSERT OR REPLACE INTO progress VALUES (1, ?)", [canonical_bytes(next)])
     }
 
-    fn set_backfill_point(&self, party: &Party, behind: Option<&HistoryPoint>) -> Result<()> {
-        self.execute("INSERT OR REPLACE INTO parties VALUES (?, ?)", (party.as_bytes(), behind.map(canonical_bytes)))
+    fn set_backfill_point(&self, party: &Party, backfill_from: Option<&HistoryPoint>) -> Result<()> {
+        self.execute(
+            "INSERT OR REPLACE INTO parties VALUES (?, ?)",
+            (party.as_bytes(), backfill_from.map(canonical_bytes)),
+        )
     }
 
     fn execute(&self, statement: &str, values: impl Params) -> Result<()> {

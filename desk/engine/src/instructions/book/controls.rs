@@ -4,45 +4,45 @@
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, Party, SettlementReference};
 
-use super::Book;
+use super::InstructionBook;
 use crate::instructions::entry::{Actor, QueuedInstruction};
-use crate::model::control::{Approval, ControlChain};
+use crate::model::control::{ApprovalStatus, ControlChain};
 use crate::settle::gate::Cancellation;
 
-impl Book {
+impl InstructionBook {
     /// Merges the holds, approvals and cancellations recorded on the ledger (`chains`) into an open instruction.
     pub(in crate::instructions) fn merge_controls(&mut self, number: u64, chains: &[ControlChain]) {
-        let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
+        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.entry) else { return };
         if entry.controls.replicas.is_empty() && chains.iter().all(|chain| chain.revisions.is_empty()) {
             return;
         }
         let before = canonical_bytes(&entry.controls);
         entry.merge_controls(chains, self.now);
         if canonical_bytes(&entry.controls) != before {
-            self.save(number);
+            self.mark_unsaved(number);
         }
     }
 
     /// Places a hold by calling `place_hold`. Repeating an existing hold adds nothing to the history.
-    pub(in crate::instructions) fn hold(
+    pub(in crate::instructions) fn apply_hold(
         &mut self,
         number: u64,
         actor: Actor<'_>,
         place_hold: fn(&mut QueuedInstruction, Actor<'_>, LogTime),
     ) {
-        let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
+        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.entry) else { return };
         let before = entry.holds();
         place_hold(entry, actor, self.now);
         if entry.holds() != before {
             entry.add_history_step(self.now, actor.name, "put it on hold");
         }
-        self.save(number);
+        self.mark_unsaved(number);
     }
 
     /// Marks an instruction to be stored, without adding a step to its history.
-    pub(in crate::instructions) fn save(&mut self, number: u64) {
-        self.stale.insert(number);
-        self.unsaved.insert(number);
+    pub(in crate::instructions) fn mark_unsaved(&mut self, number: u64) {
+        self.stale_entries.insert(number);
+        self.unsaved_entries.insert(number);
     }
 
     /// Schedules a new on-ledger cancellation record for each reference. A repeated request is published again, because
@@ -53,13 +53,16 @@ impl Book {
         actor: &str,
     ) {
         for (party, reference) in references {
-            let revision = Some(self.gate.new_revision());
+            let revision = Some(self.settlement_gate.new_revision());
             self.add_cancellation(Cancellation { party, reference, cancelled_by: actor.to_owned(), revision });
         }
     }
 
     pub(in crate::instructions) fn add_cancellation(&mut self, cancellation: Cancellation) {
-        self.gate.references().cancelled.insert(cancellation.reference_id(), cancellation);
+        self.settlement_gate
+            .lock_reference_states()
+            .pending_cancellations
+            .insert(cancellation.reference_id(), cancellation);
         self.must_wake_publisher = true;
     }
 
@@ -67,32 +70,34 @@ impl Book {
     /// ledger yet.
     pub(in crate::instructions) fn has_unpublished_controls(&self, references: &[NoteId]) -> bool {
         references.iter().any(|reference| {
-            let open = self.by_reference_id.get(reference).and_then(|number| self.entries.get(number));
+            let open =
+                self.numbers_by_reference_id.get(reference).and_then(|number| self.open_instructions.get(number));
             open.is_some_and(|open| open.entry.has_unpublished_controls())
-                || self.gate.references().cancelled.contains_key(reference)
+                || self.settlement_gate.lock_reference_states().pending_cancellations.contains_key(reference)
         })
     }
 
     /// Records that the access token `token` has read this version of an amended instruction, so that it can approve
     /// the instruction without stating the version.
-    pub(in crate::instructions) fn record_seen(&mut self, token: &str, number: u64, version: u32) {
-        let entry = self.entries.get_mut(&number).map(|open| &mut open.entry);
-        let awaiting = entry.filter(|entry| entry.version == version && entry.approval == Approval::Awaited);
-        if awaiting
+    pub(in crate::instructions) fn record_version_seen(&mut self, token: &str, number: u64, version: u32) {
+        let entry = self.open_instructions.get_mut(&number).map(|open| &mut open.entry);
+        let unapproved_entry =
+            entry.filter(|entry| entry.version == version && entry.approval == ApprovalStatus::Pending);
+        if unapproved_entry
             .and_then(|entry| entry.controls.amendment.as_mut())
-            .is_some_and(|it| it.seen_by.insert(token.to_owned()))
+            .is_some_and(|it| it.seen_by_tokens.insert(token.to_owned()))
         {
-            self.save(number);
+            self.mark_unsaved(number);
         }
     }
 
     /// Adds the amounts that all open instructions deliver to the daily totals, which are checked against the approval
     /// thresholds.
     pub(in crate::instructions) fn reserve_deliveries(&self) {
-        let rules = self.gate.rules();
-        self.entries
+        let rules = self.settlement_gate.rules();
+        self.open_instructions
             .values()
-            .flat_map(|open| open.entry.deliveries())
-            .for_each(|it| _ = self.gate.totals.reserve(&rules, it));
+            .flat_map(|open| open.entry.maximum_deliveries())
+            .for_each(|it| _ = self.settlement_gate.daily_totals.reserve(&rules, it));
     }
 }

@@ -4,20 +4,20 @@
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, NoteId};
 
-use super::{AttemptKind, Book};
-use crate::instructions::entry::{DESK_ACTOR, InstructionEnd, QueuedState};
+use super::{AttemptKind, InstructionBook};
+use crate::instructions::entry::{DESK_ACTOR, QueuedOutcome, QueuedState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
-use crate::instructions::offer::{Offer, is_locked_by};
-use crate::model::control::StopReason;
-use crate::model::position::ReaderPosition;
+use crate::instructions::offer::{Offer, has_funds_locked_by};
+use crate::model::control::BlockingReason;
+use crate::model::position::JournalCursor;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
-impl Book {
+impl InstructionBook {
     /// Applies a journal event to the open instructions and offers. The call is idempotent, and tolerates late events
     /// about the desk's own offers.
-    pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
-        if record.event != EventKind::Proposed && !is_injected(InjectedBug::ArrivalUnnoticed) {
+    pub(in crate::instructions) fn apply_event(&mut self, record: &SettlementRecord) {
+        if record.event != EventKind::Proposed && !is_injected(InjectedBug::IncomingFundsUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
             record.legs.iter().for_each(|leg| {
                 self.queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
@@ -26,25 +26,25 @@ impl Book {
         self.record_funding(record);
         self.apply_to_offers(record);
         for (party, reference, _) in &record.references {
-            if let Some(number) = self.by_reference_id.get(&NoteId::of_reference(party, reference)) {
+            if let Some(number) = self.numbers_by_reference_id.get(&NoteId::of_reference(party, reference)) {
                 self.apply_reference_use(*number, record);
             }
         }
         if let Some(number) = OfferReference::seller_reference_of(record).and_then(|(seller, seller_reference)| {
-            self.by_reference_id.get(&NoteId::of_reference(&seller, &seller_reference))
+            self.numbers_by_reference_id.get(&NoteId::of_reference(&seller, &seller_reference))
         }) {
             match record.status() == SettlementStatus::Settled {
                 true => self.apply_reference_use(*number, record),
-                false => self.apply_to_seller(*number, record),
+                false => self.apply_own_offer_event(*number, record),
             }
         }
     }
 
     /// Updates an instruction after the settlement `record` has consumed one of its references.
     pub(in crate::instructions) fn apply_reference_use(&mut self, number: u64, record: &SettlementRecord) {
-        let Some(open) = self.entries.get_mut(&number) else { return };
-        if open.entry.is_offered_by(record) {
-            return self.apply_to_seller(number, record);
+        let Some(open) = self.open_instructions.get_mut(&number) else { return };
+        if open.entry.matches_offer(record) {
+            return self.apply_own_offer_event(number, record);
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
         // Check whether the reference settled despite a hold, cancellation, amendment or missing approval. A conflict
@@ -52,36 +52,36 @@ impl Book {
         // terms correctly.
         let stop = open
             .entry
-            .stop_reason()
-            .filter(|stop| *stop != StopReason::OtherTerms || open.entry.has_settled_as(record));
+            .blocking_reason()
+            .filter(|stop| *stop != BlockingReason::TermsConflict || open.entry.is_settled_by(record));
         if let Some(stop) = stop.filter(|_| is_settled) {
-            open.entry.report_exception(stop, transaction, self.now);
-            self.unsaved.insert(number);
+            open.entry.record_violation(stop, transaction, self.now);
+            self.unsaved_entries.insert(number);
         }
         // Also recognise the proposal by its terms id, because an amendment may have changed the instruction's legs
         // since.
-        let is_proposal =
-            open.entry.is_proposed_by(record) || (open.proposed_terms.is_some() && open.proposed_terms == record.terms);
+        let is_proposal = open.entry.matches_direct_proposal(record)
+            || (open.proposed_terms.is_some() && open.proposed_terms == record.terms);
         if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
             if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
                 return;
             }
-            let is_open = !is_settled && is_locked_by(record, &open.entry.party());
+            let is_open = !is_settled && has_funds_locked_by(record, &open.entry.party());
             open.offered_terms.insert(terms, (record.position, is_open));
             open.entry.is_offered = open.open_offers().count() > 0;
-            self.stale.insert(number);
+            self.stale_entries.insert(number);
             if is_open {
                 // Treat the proposal as an offer, so that a hold or cancellation withdraws it.
                 open.proposed_terms = Some(terms);
                 return;
             }
         }
-        if !open.entry.has_settled_as(record) {
+        if !open.entry.is_settled_by(record) {
             let description = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
             let reason = format!("its reference was used for {description}, in transaction {transaction}. Cancel it");
             // Clear any other hold that the desk placed, so that the more informative `reason` replaces it.
-            if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(reason.clone())) {
-                open.entry.hold = None;
+            if !open.entry.is_held_by_caller() && open.entry.desk_hold != Some(HoldReason::Suspended(reason.clone())) {
+                open.entry.desk_hold = None;
             }
             return self.suspend(number, &reason);
         }
@@ -91,16 +91,19 @@ impl Book {
         let mut their_reference =
             their_reference.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
         if let Some((_, their_reference)) =
-            their_reference.find(|(party, _)| *party == counterparty && open.entry.side().is_some())
+            their_reference.find(|(party, _)| *party == counterparty && open.entry.trade_side().is_some())
         {
-            let side = open.entry.partner.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
-            open.entry.partner = Some((side, their_reference));
+            let side = open.entry.matched_side.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
+            open.entry.matched_side = Some((side, their_reference));
         }
-        let (position, is_netted) = (ReaderPosition::from_record(record).to_string(), open.is_being_netted());
-        let settled = InstructionEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted };
+        let (position, is_netted) = (JournalCursor::from_record(record).to_string(), open.is_being_netted());
+        let settled_outcome = QueuedOutcome::Settled { transaction, position, legs: record.legs.clone(), is_netted };
         match open.entry.is_offered {
-            true => self.mark_stale(number).into_iter().for_each(|open| open.deferred_end = Some(settled.clone())),
-            false => self.end(number, DESK_ACTOR, settled),
+            true => self
+                .mark_stale(number)
+                .into_iter()
+                .for_each(|open| open.deferred_outcome = Some(settled_outcome.clone())),
+            false => self.end_instruction(number, DESK_ACTOR, settled_outcome),
         }
     }
 
@@ -108,8 +111,8 @@ impl Book {
     pub(in crate::instructions) fn clear_offers(&mut self) {
         std::mem::take(&mut self.offers)
             .into_keys()
-            .for_each(|position| self.unmatched.remove(SideId::Offer(position)));
-        self.offers_by_terms.clear();
+            .for_each(|position| self.unmatched_sides.remove(SideId::Offer(position)));
+        self.offer_positions_by_terms.clear();
     }
 
     /// Tells the funding queues that an account has received funds from a new payment or issue. Skips a payment that
@@ -118,11 +121,13 @@ impl Book {
         let is_new = record.position > self.newest_position;
         self.newest_position = self.newest_position.max(record.position);
         let (Some(leg), None, true) = (record.legs.first(), record.terms, is_new) else { return };
-        let mut numbers =
-            record.references.iter().filter_map(|(by, it, _)| self.by_reference_id.get(&NoteId::of_reference(by, it)));
-        if !numbers
-            .any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds))
-        {
+        let mut numbers = record
+            .references
+            .iter()
+            .filter_map(|(by, it, _)| self.numbers_by_reference_id.get(&NoteId::of_reference(by, it)));
+        if !numbers.any(|number| {
+            self.open_instructions.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds)
+        }) {
             self.queues.record_funding(&(leg.receiver, leg.asset));
         }
     }
@@ -130,37 +135,37 @@ impl Book {
     /// Applies a journal event to the set of open offers that were made to the desk's parties.
     fn apply_to_offers(&mut self, record: &SettlementRecord) {
         let Some(terms) = record.terms else { return };
-        let existing = self.offers_by_terms.get(&terms).copied();
+        let existing = self.offer_positions_by_terms.get(&terms).copied();
         let is_open = record.status() == SettlementStatus::Open;
         let offer = is_open.then(|| Offer::from_record(record, self.now)).flatten();
-        let offer = offer.filter(|offer| self.names.is_own(&offer.acceptor_leg().payer));
+        let offer = offer.filter(|offer| self.names.is_own_party(&offer.acceptor_leg().payer));
         let is_same = |position| self.offers.get(&position).map(|(existing, _)| existing) == offer.as_ref();
         if existing.is_some_and(|position| position > record.position || is_same(position)) {
             return;
         }
         if let Some(position) = existing {
-            self.unmatched.remove(SideId::Offer(position));
-            self.offers_by_terms.remove(&terms);
-            self.stale.extend(self.offers.remove(&position).and_then(|(_, by)| by));
+            self.unmatched_sides.remove(SideId::Offer(position));
+            self.offer_positions_by_terms.remove(&terms);
+            self.stale_entries.extend(self.offers.remove(&position).and_then(|(_, by)| by));
         }
         if let Some(offer) = offer {
-            self.offers_by_terms.insert(terms, record.position);
+            self.offer_positions_by_terms.insert(terms, record.position);
             self.offers.insert(record.position, (offer, None));
             self.match_or_pool_offer(record.position);
         }
     }
 
-    fn apply_to_seller(&mut self, number: u64, record: &SettlementRecord) {
+    fn apply_own_offer_event(&mut self, number: u64, record: &SettlementRecord) {
         let (Some(open), Some(terms)) = (self.mark_stale(number), record.terms) else { return };
         if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position) {
             return;
         }
-        open.offered_terms.insert(terms, (record.position, is_locked_by(record, &open.entry.party())));
+        open.offered_terms.insert(terms, (record.position, has_funds_locked_by(record, &open.entry.party())));
         let is_offered = open.open_offers().count() > 0;
         if is_offered == open.entry.is_offered {
             return;
         }
-        let is_own_withdrawal = open.attempt == Some(AttemptKind::Retraction) || open.pending_stops > 0;
+        let is_own_withdrawal = open.attempt == Some(AttemptKind::OfferWithdrawal) || open.pending_change_count > 0;
         let (description, suspension) = match record.event {
             _ if is_offered => ("offered it on the ledger", None),
             EventKind::Rejected => ("saw its offer end", Some("its offer was rejected")),

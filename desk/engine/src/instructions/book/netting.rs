@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use client::NettedTrade;
 use ledger::Leg;
 
-use super::{Attempt, AttemptKind, AttemptWork, Book, OpenEntry};
-use crate::instructions::candidates::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
+use super::{Attempt, AttemptKind, AttemptOperation, InstructionBook, OpenInstruction};
+use crate::instructions::candidates::{AccountFunds, NettingCandidate, NettingInput, net_debits};
 use crate::instructions::entry::DESK_ACTOR;
 use crate::instructions::funds::{Account, FundingNeed};
-use crate::instructions::queues::Rank;
+use crate::instructions::queues::QueueRank;
 use crate::instructions::steps::HistoryEvent;
-use crate::settle::resolver::Commitment;
+use crate::settle::resolver::LedgerAction;
 
-impl OpenEntry {
+impl OpenInstruction {
     /// Whether the instruction is part of a netting attempt, so that its settlement should be recorded as netted.
     pub(super) fn is_being_netted(&self) -> bool {
         self.attempt.map_or_else(|| self.was_just_chosen_for_netting(), |kind| kind == AttemptKind::Netted)
@@ -24,42 +24,49 @@ impl OpenEntry {
     }
 }
 
-impl Book {
+impl InstructionBook {
     /// Returns the settlements that could be netted now, with the funds of their accounts. `can_reserve` says whether
     /// the payer's contention strategy allows a leg's funds to be reserved for netting.
-    pub(in crate::instructions) fn netting_window(&mut self, can_reserve: impl Fn(&Leg) -> bool) -> NettingWindow {
-        let credited_accounts = |rank: Rank| {
-            let legs = self.entries.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
+    pub(in crate::instructions) fn collect_netting_input(
+        &mut self,
+        can_reserve: impl Fn(&Leg) -> bool,
+    ) -> NettingInput {
+        let credited_accounts = |rank: QueueRank| {
+            let legs = self.open_instructions.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
             legs.iter().map(|leg| (leg.receiver, leg.asset)).collect()
         };
-        let found = self.queues.window(credited_accounts);
-        self.queues.consume_seeds(&found);
+        let found = self.queues.select_for_netting(credited_accounts);
+        self.queues.consume_netting_triggers(&found);
         let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.can_act_for(&leg.receiver) && can_reserve(leg);
-        let candidates = found.ranks.iter().filter_map(|rank| self.candidate(*rank));
+        let candidates = found.ranks.iter().filter_map(|rank| self.netting_candidate(*rank));
         let candidates: Vec<_> = candidates.filter(|it| it.trade.is_some() && it.legs.iter().all(is_own)).collect();
-        let mut accounts = BTreeMap::<Account, NettingAccount>::new();
+        let mut accounts = BTreeMap::<Account, AccountFunds>::new();
         for account in candidates.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)) {
-            accounts.entry(account).or_insert_with(|| NettingAccount {
-                free: self.queues.funds.free(&account).unwrap_or_default(),
+            accounts.entry(account).or_insert_with(|| AccountFunds {
+                free_balance: self.queues.funds.free_balance(&account).unwrap_or_default(),
                 reservation: self
                     .queues
                     .reservation(&account)
-                    .and_then(|(rank, left)| Some((self.candidate(rank)?, left))),
+                    .and_then(|(rank, left)| Some((self.netting_candidate(rank)?, left))),
             });
         }
-        NettingWindow { candidates, accounts, now: self.now, is_before_gross: self.queues.is_gross_paused() }
+        NettingInput { candidates, accounts, now: self.now, is_gross_paused: self.queues.is_gross_paused() }
     }
 
-    fn candidate(&self, rank: Rank) -> Option<NettingCandidate> {
-        let OpenEntry { entry, .. } = self.entries.get(&rank.1).filter(|open| open.rank == Some(rank))?;
-        let (legs, trade) = match self.next_work(rank.1)? {
-            AttemptWork::Commit(_, reference, Commitment::Pay(leg)) => {
+    fn netting_candidate(&self, rank: QueueRank) -> Option<NettingCandidate> {
+        let OpenInstruction { entry, .. } =
+            self.open_instructions.get(&rank.1).filter(|open| open.rank == Some(rank))?;
+        let (legs, trade) = match self.next_operation(rank.1)? {
+            AttemptOperation::PayOrIssue(_, reference, LedgerAction::Pay(leg)) => {
                 (vec![leg], Some(NettedTrade::payment(leg, reference)))
             }
-            AttemptWork::Swap(swap) => (swap.terms.legs.clone(), Some(NettedTrade::swap(swap.terms, swap.references))),
-            AttemptWork::Commit(..) | AttemptWork::Offer(_) | AttemptWork::Accept(..) | AttemptWork::Retract(_) => {
-                (entry.details.legs(), None)
+            AttemptOperation::Swap(swap) => {
+                (swap.terms.legs.clone(), Some(NettedTrade::swap(swap.terms, swap.references)))
             }
+            AttemptOperation::PayOrIssue(..)
+            | AttemptOperation::Offer(_)
+            | AttemptOperation::Accept(..)
+            | AttemptOperation::WithdrawOffer(_) => (entry.details.legs(), None),
         };
         Some(NettingCandidate {
             rank,
@@ -73,17 +80,17 @@ impl Book {
     /// set was chosen, or the funds are no longer sufficient.
     pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
         let is_same =
-            |chosen: &NettingCandidate| self.candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
+            |chosen: &NettingCandidate| self.netting_candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
         let needs: Vec<FundingNeed> = net_debits(set.iter());
-        let is_covered = |need: &FundingNeed| self.queues.funds.free(&need.account) >= Some(need.quantity);
+        let is_covered = |need: &FundingNeed| self.queues.funds.free_balance(&need.account) >= Some(need.quantity);
         if !set.iter().all(is_same) || !needs.iter().all(is_covered) {
-            self.queues.reseed(set.iter().map(|it| it.rank));
+            self.queues.mark_for_netting(set.iter().map(|it| it.rank));
             return None;
         }
         needs.iter().for_each(|need| self.queues.funds.reserve(*need));
         let numbers: Vec<u64> = set.iter().flat_map(|it| self.settlement_group(it.rank.1)).collect();
         for number in &numbers {
-            if self.entries.get(number).is_some_and(|open| !open.was_just_chosen_for_netting()) {
+            if self.open_instructions.get(number).is_some_and(|open| !open.was_just_chosen_for_netting()) {
                 self.edit(*number, DESK_ACTOR, HistoryEvent::ChosenForNetting, |_entry| {});
             }
         }

@@ -16,13 +16,13 @@ use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
 use ledger::{AssetType, Leg, Party};
 use tokio::time::Instant;
 
-use super::weights::{UnitValue, Weights};
-use crate::instructions::candidates::{NettingCandidate, NettingWindow, net_debits};
+use super::weights::{CandidateWeights, UnitValue};
+use crate::instructions::candidates::{NettingCandidate, NettingInput, net_debits};
 use crate::instructions::funds::{Account, FundingNeed};
-use crate::instructions::queues::Rank;
+use crate::instructions::queues::QueueRank;
 
 /// A solver budget that allows only gross settlement and other steps that need no search.
-const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
+const NO_SEARCH_BUDGET: Budget = Budget { steps_max: 0, trades_max: usize::MAX };
 
 /// The largest ratio between two candidate weights that the solver can handle together. Beyond it, the smaller weight
 /// is lost in the solver's numerical tolerances.
@@ -30,10 +30,10 @@ const WEIGHT_TIER_RATIO: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct NettingRules {
-    pub(super) units: BTreeMap<AssetType, UnitValue>,
+    pub(super) unit_values: BTreeMap<AssetType, UnitValue>,
     /// The groups of parties that have agreed to see each other's trades. It is `None` unless the ledger hides
     /// counterparties' trades from each other.
-    pub(super) groups: Option<Vec<BTreeSet<Party>>>,
+    pub(super) party_groups: Option<Vec<BTreeSet<Party>>>,
     pub(super) trades_max: usize,
     pub(super) deadline: Instant,
 }
@@ -42,23 +42,23 @@ type CandidateSet<'a> = Vec<&'a NettingCandidate>;
 
 /// Whether netting may use reserved funds for settlements other than the one that reserved them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReservedFunds {
+enum ReservedFundsPolicy {
     Usable,
     Protected,
 }
 
-pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<NettingCandidate>> {
-    let weights = Weights::for_component(&[], &rules.units, window.now);
-    let mut chooser = Chooser { window, rules, weights, spent: BTreeMap::new() };
-    let (mut sets, mut taken) = (Vec::new(), BTreeSet::<Rank>::new());
-    for mut scope in netting_scopes(&window.candidates, rules.groups.as_deref()) {
+pub(super) fn choose_netting_sets(netting_input: &NettingInput, rules: &NettingRules) -> Vec<Vec<NettingCandidate>> {
+    let weights = CandidateWeights::for_component(&[], &rules.unit_values, netting_input.now);
+    let mut chooser = NettingSetChooser { input: netting_input, rules, weights, debits_by_account: BTreeMap::new() };
+    let (mut sets, mut taken) = (Vec::new(), BTreeSet::<QueueRank>::new());
+    for mut scope in netting_scopes(&netting_input.candidates, rules.party_groups.as_deref()) {
         scope.retain(|candidate| !taken.contains(&candidate.rank));
         let mut parts = competing_components(chooser.retain_fundable(scope));
         while let Some(part) = parts.pop() {
-            let (chosen, lighter) = chooser.choose_heaviest(part);
+            let (chosen, lighter) = chooser.choose_by_weight_tier(part);
             for set in chosen {
                 for FundingNeed { account, quantity } in net_debits(set.iter().copied()) {
-                    *chooser.spent.entry(account).or_default() += quantity;
+                    *chooser.debits_by_account.entry(account).or_default() += quantity;
                 }
                 taken.extend(set.iter().map(|candidate| candidate.rank));
                 sets.push(set.into_iter().cloned().collect());
@@ -72,10 +72,11 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
 /// Splits the candidates into connected components that do not compete for funds. Two candidates are connected if they
 /// share an account that any candidate debits.
 fn competing_components(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
-    let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
-    components_by(set, |leg| {
+    let debited_accounts: BTreeSet<Account> =
+        set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
+    components_by_key(set, |leg| {
         let (from, to) = ((leg.payer, leg.asset), (leg.receiver, leg.asset));
-        [from, if paying.contains(&to) { to } else { from }]
+        [from, if debited_accounts.contains(&to) { to } else { from }]
     })
 }
 
@@ -103,12 +104,12 @@ fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTree
 
 /// Splits netting candidates into connected components that have no party in common, preserving the candidates' order.
 fn components_by_party(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
-    components_by(set, |leg| [leg.payer, leg.receiver])
+    components_by_key(set, |leg| [leg.payer, leg.receiver])
 }
 
 /// Splits netting candidates into connected components. Two candidates are connected if `keys_of` returns a common key
 /// for their legs.
-fn components_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
+fn components_by_key<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
     let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
@@ -145,16 +146,16 @@ fn has_cycle(gridlock: &Gridlock) -> bool {
     }
 }
 
-struct Chooser<'a> {
-    window: &'a NettingWindow,
+struct NettingSetChooser<'a> {
+    input: &'a NettingInput,
     rules: &'a NettingRules,
     /// The solver weights for the group of competing candidates that is currently being netted.
-    weights: Weights<'a>,
+    weights: CandidateWeights<'a>,
     /// The total that the netting sets chosen so far debit from each account.
-    spent: BTreeMap<Account, i128>,
+    debits_by_account: BTreeMap<Account, i128>,
 }
 
-impl<'a> Chooser<'a> {
+impl<'a> NettingSetChooser<'a> {
     /// Drops the candidates that could not be funded even if all other candidates settled.
     fn retain_fundable(&self, mut set: CandidateSet<'a>) -> CandidateSet<'a> {
         loop {
@@ -175,11 +176,11 @@ impl<'a> Chooser<'a> {
     /// Chooses netting sets among candidates that compete for the same funds. If the highest-weight candidates can all
     /// settle on their own, the candidates with far lower weights are returned as the second value, to be netted
     /// separately.
-    fn choose_heaviest(&mut self, part: CandidateSet<'a>) -> (Vec<CandidateSet<'a>>, CandidateSet<'a>) {
-        self.weights = Weights::for_component(&part, &self.rules.units, self.window.now);
-        let heaviest = part.iter().map(|it| self.weights.weight_of(it)).max().unwrap_or_default();
+    fn choose_by_weight_tier(&mut self, component: CandidateSet<'a>) -> (Vec<CandidateSet<'a>>, CandidateSet<'a>) {
+        self.weights = CandidateWeights::for_component(&component, &self.rules.unit_values, self.input.now);
+        let heaviest = component.iter().map(|it| self.weights.weight_of(it)).max().unwrap_or_default();
         let (heavy, light): (CandidateSet<'a>, CandidateSet<'a>) =
-            part.iter().partition(|it| self.weights.weight_of(it) > heaviest / WEIGHT_TIER_RATIO);
+            component.iter().partition(|it| self.weights.weight_of(it) > heaviest / WEIGHT_TIER_RATIO);
         let is_covered = |need: &FundingNeed| need.quantity.unsigned_abs() <= self.remaining_funds(&need.account)[0];
         if !light.is_empty() && net_debits(heavy.iter().copied()).iter().all(is_covered) {
             let sets = self.choose_sets(&heavy);
@@ -187,67 +188,77 @@ impl<'a> Chooser<'a> {
                 return (sets, light);
             }
         }
-        (self.choose_sets(&part), Vec::new())
+        (self.choose_sets(&component), Vec::new())
     }
 
-    fn choose_sets(&self, part: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
-        let mut sets = self.resolve(part, ReservedFunds::Usable);
+    fn choose_sets(&self, component: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
+        let mut sets = self.resolve_gridlock(component, ReservedFundsPolicy::Usable);
         sets.retain(|set| self.respects_reservations(set));
-        let mut funds = part.iter().flat_map(|it| &it.legs).map(|leg| self.remaining_funds(&(leg.payer, leg.asset)));
+        let mut funds =
+            component.iter().flat_map(|it| &it.legs).map(|leg| self.remaining_funds(&(leg.payer, leg.asset)));
         let has_reservations = funds.any(|[free, unreserved]| unreserved < free);
-        if sets.is_empty() && has_reservations { self.resolve(part, ReservedFunds::Protected) } else { sets }
+        if sets.is_empty() && has_reservations {
+            self.resolve_gridlock(component, ReservedFundsPolicy::Protected)
+        } else {
+            sets
+        }
     }
 
-    fn resolve(&self, part: &[&'a NettingCandidate], reserved_funds: ReservedFunds) -> Vec<CandidateSet<'a>> {
-        let gridlock = self.build_gridlock(part, reserved_funds);
+    fn resolve_gridlock(
+        &self,
+        component: &[&'a NettingCandidate],
+        reserved_funds: ReservedFundsPolicy,
+    ) -> Vec<CandidateSet<'a>> {
+        let gridlock = self.build_gridlock(component, reserved_funds);
         if !has_cycle(&gridlock) {
             return Vec::new();
         }
-        let gross_weight = gridlock.resolve(NO_SEARCH, &|| true).gross_weight;
-        if gross_weight == self.weight_of(part) {
+        let gross_weight = gridlock.resolve(NO_SEARCH_BUDGET, &|| true).gross_weight;
+        if gross_weight == self.total_weight(component) {
             return Vec::new();
         }
         let is_late = || Instant::now() >= self.rules.deadline;
-        let best = gridlock.resolve(Budget::for_trades(part.len(), self.rules.trades_max), &is_late);
+        let best = gridlock.resolve(Budget::for_trades(component.len(), self.rules.trades_max), &is_late);
         // Prefer gross settlement, which has no limit on the number of trades. Netting runs again on whatever remains.
-        if best.weight < gross_weight && self.window.is_before_gross {
+        if best.weight < gross_weight && self.input.is_gross_paused {
             return Vec::new();
         }
-        let mut sets = components_by_party(best.trades.iter().map(|index| part[*index]).collect());
+        let mut sets = components_by_party(best.trades.iter().map(|index| component[*index]).collect());
         sets.retain(|set| {
-            self.build_gridlock(set, reserved_funds).resolve(NO_SEARCH, &|| true).gross_weight < self.weight_of(set)
+            self.build_gridlock(set, reserved_funds).resolve(NO_SEARCH_BUDGET, &|| true).gross_weight
+                < self.total_weight(set)
         });
         sets
     }
 
-    fn weight_of(&self, set: &[&NettingCandidate]) -> u128 {
+    fn total_weight(&self, set: &[&NettingCandidate]) -> u128 {
         set.iter().map(|candidate| u128::from(self.weights.weight_of(candidate))).sum()
     }
 
     /// Returns an account's remaining funds after the netting sets chosen so far. The first value includes reserved
     /// funds, and the second excludes them.
     fn remaining_funds(&self, account: &Account) -> [u128; 2] {
-        let Some(held) = self.window.accounts.get(account) else { return [0; 2] };
-        let spent = self.spent.get(account).copied().unwrap_or_default();
-        [held.free, held.reservation.as_ref().map_or(held.free, |(_, unreserved)| *unreserved)]
+        let Some(held) = self.input.accounts.get(account) else { return [0; 2] };
+        let spent = self.debits_by_account.get(account).copied().unwrap_or_default();
+        [held.free_balance, held.reservation.as_ref().map_or(held.free_balance, |(_, unreserved)| *unreserved)]
             .map(|it| (it - spent).max(0).unsigned_abs())
     }
 
     fn reservation_holder(&self, account: &Account) -> Option<&NettingCandidate> {
-        Some(&self.window.accounts.get(account)?.reservation.as_ref()?.0)
+        Some(&self.input.accounts.get(account)?.reservation.as_ref()?.0)
     }
 
     /// Whether a netting set uses reserved funds only where permitted. Each connected component is checked separately,
     /// because otherwise an unrelated cycle would let small settlements overtake the settlement that reserved the
     /// funds.
     fn respects_reservations(&self, set: &[&NettingCandidate]) -> bool {
-        let parts = components_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
+        let parts = components_by_key(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
-            let weight = self.weight_of(part);
+            let weight = self.total_weight(part);
             let is_outweighed = |holder: &NettingCandidate| {
                 part.iter().any(|it| it.rank == holder.rank)
                     || (weight > self.weights.weight_of(holder).into()
-                        && has_cycle(&self.build_gridlock(part, ReservedFunds::Usable)))
+                        && has_cycle(&self.build_gridlock(part, ReservedFundsPolicy::Usable)))
             };
             net_debits(part.iter().copied()).iter().all(|FundingNeed { account, quantity }| {
                 quantity.unsigned_abs() <= self.remaining_funds(account)[1]
@@ -256,9 +267,9 @@ impl<'a> Chooser<'a> {
         })
     }
 
-    /// Builds the netting solver's input. With `ReservedFunds::Protected`, reserved funds are modelled as a separate
-    /// account. Only the settlement that reserved them draws on that account, through an extra leg.
-    fn build_gridlock(&self, set: &[&NettingCandidate], reserved_funds: ReservedFunds) -> Gridlock {
+    /// Builds the netting solver's input. With `ReservedFundsPolicy::Protected`, reserved funds are modelled as a
+    /// separate account. Only the settlement that reserved them draws on that account, through an extra leg.
+    fn build_gridlock(&self, set: &[&NettingCandidate], reserved_funds: ReservedFundsPolicy) -> Gridlock {
         let (mut gridlock, mut account_indexes) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
         for candidate in set {
             let mut legs = Vec::new();
@@ -266,14 +277,15 @@ impl<'a> Chooser<'a> {
                 let [from, to] = [leg.payer, leg.receiver].map(|party| {
                     *account_indexes.entry((party, leg.asset)).or_insert_with_key(|account| {
                         gridlock.balances.push(
-                            self.remaining_funds(account)[usize::from(reserved_funds == ReservedFunds::Protected)],
+                            self.remaining_funds(account)
+                                [usize::from(reserved_funds == ReservedFundsPolicy::Protected)],
                         );
                         gridlock.balances.len() - 1
                     })
                 });
                 legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
                 let account = (leg.payer, leg.asset);
-                if reserved_funds == ReservedFunds::Protected
+                if reserved_funds == ReservedFundsPolicy::Protected
                     && self.reservation_holder(&account).is_some_and(|it| it.rank == candidate.rank)
                 {
                     let [free, unreserved] = self.remaining_funds(&account);

@@ -27,17 +27,17 @@ pub(super) struct UnitValue {
 }
 
 /// Computes the solver weights of netting candidates that compete for the same funds.
-pub(super) struct Weights<'a> {
-    units: &'a BTreeMap<AssetType, UnitValue>,
+pub(super) struct CandidateWeights<'a> {
+    unit_values: &'a BTreeMap<AssetType, UnitValue>,
     now: LogTime,
     /// The price per minor unit of each security that has no configured rate, taken from the first candidate that
     /// trades the security.
     prices: BTreeMap<AssetType, f64>,
     /// The base-2 exponent of the factor by which weights are multiplied before they are converted to integers.
-    scale: f64,
+    scale_exponent: f64,
 }
 
-impl<'a> Weights<'a> {
+impl<'a> CandidateWeights<'a> {
     /// Creates the weights for one group of competing candidates. Only the candidates in `component` determine the
     /// prices and the scale.
     pub(super) fn for_component(
@@ -45,7 +45,7 @@ impl<'a> Weights<'a> {
         units: &'a BTreeMap<AssetType, UnitValue>,
         now: LogTime,
     ) -> Self {
-        let mut weights = Self { units, now, prices: BTreeMap::new(), scale: 0.0 };
+        let mut weights = Self { unit_values: units, now, prices: BTreeMap::new(), scale_exponent: 0.0 };
         for [security, cash] in
             component.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?)))
         {
@@ -55,13 +55,13 @@ impl<'a> Weights<'a> {
             }
         }
         let heaviest = component.iter().map(|it| weights.unscaled_weight(it)).fold(f64::MIN_POSITIVE, f64::max);
-        Self { scale: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
+        Self { scale_exponent: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
     }
 
     /// Returns a candidate's integer weight for the solver. The weight is never zero, and may saturate for a candidate
     /// that was not used to compute the scale.
     pub(super) fn weight_of(&self, candidate: &NettingCandidate) -> u64 {
-        (self.unscaled_weight(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
+        (self.unscaled_weight(candidate) * self.scale_exponent.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
     }
 
     fn unscaled_weight(&self, candidate: &NettingCandidate) -> f64 {
@@ -78,7 +78,7 @@ impl<'a> Weights<'a> {
     }
 
     fn nominal_value(&self, leg: &Leg) -> f64 {
-        let UnitValue { decimals, rate } = self.units.get(&leg.asset).copied().unwrap_or_default();
+        let UnitValue { decimals, rate } = self.unit_values.get(&leg.asset).copied().unwrap_or_default();
         minor_units(leg) * rate.unwrap_or(1.0) / 10_f64.powi(decimals.into())
     }
 }

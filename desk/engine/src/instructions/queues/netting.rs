@@ -10,20 +10,20 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tokio::time::Instant;
 
-use super::{LAST_RANK, Queues, Rank};
+use super::{FundingQueues, LAST_RANK, QueueRank};
 use crate::instructions::funds::Account;
 
 /// The maximum number of settlements that one netting run examines, which is enough for four transactions.
-const WINDOW_SETTLEMENTS_MAX: usize = 1_024;
+const NETTING_CANDIDATES_MAX: usize = 1_024;
 /// The maximum number of changes from which one netting run starts its search. The limit applies separately to newly
 /// unfunded settlements and newly funded accounts. The rest are left for the next run.
-const SEEDS_MAX: usize = 256;
+const TRIGGERS_PER_RUN_MAX: usize = 256;
 /// The number of settlements that a netting run samples from the front of an account's queue. The run samples the same
 /// number again from a position that rotates through the queue.
 const QUEUE_SAMPLE_MAX: usize = 16;
 /// If at least this number of settlements was enqueued since the last scheduling step, netting runs before gross
 /// settlement.
-const BATCH_ARRIVALS_MIN: usize = 16;
+const NEW_SETTLEMENTS_MIN: usize = 16;
 /// Incoming funds pause gross settlement for netting only if at least this number of settlements is unfunded. With
 /// fewer, gross settlement cannot take the funds that a netting cycle needs.
 const COMPETING_SETTLEMENTS_MIN: usize = 3;
@@ -39,15 +39,15 @@ enum GrossSettlementState {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct NettingSeeds {
+pub(super) struct NettingTriggers {
     /// The settlements that have newly become unfunded, ordered by instruction number.
-    pub(super) unfunded: BTreeSet<(u64, Rank)>,
+    pub(super) unfunded_settlements: BTreeSet<(u64, QueueRank)>,
     /// The accounts whose usable funds have increased.
-    pub(super) funded: BTreeSet<Account>,
+    pub(super) funded_accounts: BTreeSet<Account>,
     /// The number of settlements enqueued since the last scheduling step.
-    pub(super) arrivals: usize,
+    pub(super) enqueued_count: usize,
     /// Whether a balance read has finished since the last scheduling step.
-    pub(super) has_read_funds: bool,
+    pub(super) has_new_balances: bool,
     gross_state: GrossSettlementState,
     /// When new funds last arrived during the current pause of gross settlement.
     funded_at: Option<Instant>,
@@ -55,10 +55,10 @@ pub(super) struct NettingSeeds {
     funding_ignored_until: Option<Instant>,
     /// The queue position from which the next netting run samples long queues. It continues where the previous run
     /// stopped.
-    cursor: Rank,
+    sample_cursor: QueueRank,
 }
 
-impl NettingSeeds {
+impl NettingTriggers {
     pub(super) fn is_gross_paused(&self) -> bool {
         self.gross_state == GrossSettlementState::Paused
     }
@@ -66,13 +66,13 @@ impl NettingSeeds {
     /// Whether settlements were enqueued or balances were read since the last scheduling step. If so, the scheduler may
     /// have balance reads to start even while gross settlement is paused.
     pub(super) const fn has_changes(&self) -> bool {
-        self.arrivals > 0 || self.has_read_funds
+        self.enqueued_count > 0 || self.has_new_balances
     }
 
     /// Updates the pause state at the start of a scheduling step, and returns whether gross settlement may run now.
-    pub(super) fn begin_plan(&mut self) -> bool {
-        let is_batch = std::mem::take(&mut self.arrivals) >= BATCH_ARRIVALS_MIN;
-        self.has_read_funds = false;
+    pub(super) fn begin_scheduling_step(&mut self) -> bool {
+        let is_batch = std::mem::take(&mut self.enqueued_count) >= NEW_SETTLEMENTS_MIN;
+        self.has_new_balances = false;
         self.gross_state = match self.gross_state {
             GrossSettlementState::Paused => GrossSettlementState::Paused,
             GrossSettlementState::Running if is_batch => GrossSettlementState::Paused,
@@ -82,91 +82,98 @@ impl NettingSeeds {
     }
 }
 
-impl Queues {
+impl FundingQueues {
     pub(in crate::instructions) fn is_gross_paused(&self) -> bool {
-        self.seeds.is_gross_paused()
+        self.netting_triggers.is_gross_paused()
     }
 
-    pub(in crate::instructions) fn pause_gross(&mut self) {
-        if self.seeds.gross_state == GrossSettlementState::Running {
-            self.seeds.gross_state = GrossSettlementState::Paused;
+    pub(in crate::instructions) fn pause_gross_settlement(&mut self) {
+        if self.netting_triggers.gross_state == GrossSettlementState::Running {
+            self.netting_triggers.gross_state = GrossSettlementState::Paused;
         }
     }
 
-    pub(in crate::instructions) fn resume_gross(&mut self) {
+    pub(in crate::instructions) fn resume_gross_settlement(&mut self) {
         if self.is_gross_paused() {
-            (self.seeds.gross_state, self.seeds.funded_at) = (GrossSettlementState::JustResumed, None);
+            (self.netting_triggers.gross_state, self.netting_triggers.funded_at) =
+                (GrossSettlementState::JustResumed, None);
         }
     }
 
     /// Records an incoming payment from outside the queues. If enough settlements are waiting for funds, pauses gross
     /// settlement for netting, because more payments from the same request may follow.
     pub(in crate::instructions) fn record_funding(&mut self, account: &Account) {
-        let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
+        let (now, unfunded) = (Instant::now(), self.waiting_settlements.len() - self.awaiting_balance_read.len());
         if unfunded >= COMPETING_SETTLEMENTS_MIN
             && self.queue(account).is_some()
-            && self.seeds.funding_ignored_until <= Some(now)
+            && self.netting_triggers.funding_ignored_until <= Some(now)
         {
-            self.pause_gross();
-            self.seeds.funded_at = self.is_gross_paused().then_some(now);
+            self.pause_gross_settlement();
+            self.netting_triggers.funded_at = self.is_gross_paused().then_some(now);
         }
     }
 
     pub(in crate::instructions) const fn funded_at(&self) -> Option<Instant> {
-        self.seeds.funded_at
+        self.netting_triggers.funded_at
     }
 
     /// Stops new funds from pausing gross settlement until `time`, so that a stream of payments cannot delay it
     /// repeatedly for no benefit.
     pub(in crate::instructions) const fn ignore_funding_until(&mut self, time: Instant) {
-        self.seeds.funding_ignored_until = Some(time);
+        self.netting_triggers.funding_ignored_until = Some(time);
     }
 
     /// Whether netting has new work to examine.
     pub(in crate::instructions) fn has_netting_work(&self) -> bool {
         self.is_gross_paused()
-            || (self.waiting.len() > 1 && !(self.seeds.unfunded.is_empty() && self.seeds.funded.is_empty()))
+            || (self.waiting_settlements.len() > 1
+                && !(self.netting_triggers.unfunded_settlements.is_empty()
+                    && self.netting_triggers.funded_accounts.is_empty()))
     }
 
     /// Makes netting examine these settlements again.
-    pub(in crate::instructions) fn reseed(&mut self, ranks: impl IntoIterator<Item = Rank>) {
-        let waiting = ranks.into_iter().filter(|rank| self.waiting.contains_key(rank));
-        self.seeds.unfunded.extend(waiting.map(|rank| (rank.1, rank)));
+    pub(in crate::instructions) fn mark_for_netting(&mut self, ranks: impl IntoIterator<Item = QueueRank>) {
+        let waiting_ranks = ranks.into_iter().filter(|rank| self.waiting_settlements.contains_key(rank));
+        self.netting_triggers.unfunded_settlements.extend(waiting_ranks.map(|rank| (rank.1, rank)));
     }
 
-    pub(in crate::instructions) fn reseed_all(&mut self) {
-        self.seeds.unfunded.extend(self.waiting.keys().map(|rank| (rank.1, *rank)));
+    pub(in crate::instructions) fn mark_all_for_netting(&mut self) {
+        self.netting_triggers.unfunded_settlements.extend(self.waiting_settlements.keys().map(|rank| (rank.1, *rank)));
     }
 
     /// Whether the payers' balances have been read for all newly enqueued settlements. Only the first
-    /// `WINDOW_SETTLEMENTS_MAX` settlements are checked.
-    pub(in crate::instructions) fn are_arrivals_examined(&self) -> bool {
-        self.unexamined.iter().take(WINDOW_SETTLEMENTS_MAX).all(|rank| self.is_examined(*rank))
+    /// `NETTING_CANDIDATES_MAX` settlements are checked.
+    pub(in crate::instructions) fn has_balances_for_new_settlements(&self) -> bool {
+        self.awaiting_balance_read.iter().take(NETTING_CANDIDATES_MAX).all(|rank| self.has_fresh_balances(*rank))
     }
 
     /// Returns the settlement that has reserved funds in `account`, and the amount left for other settlements.
-    pub(in crate::instructions) fn reservation(&self, account: &Account) -> Option<(Rank, i128)> {
+    pub(in crate::instructions) fn reservation(&self, account: &Account) -> Option<(QueueRank, i128)> {
         let holder = self.queue(account).and_then(|queue| Some(queue.reservation?.0));
         Some((holder.into_iter().chain(self.first_earmark(account)).min()?, self.usable_funds(account, LAST_RANK)))
     }
 
     /// Selects unfunded settlements for netting, in queue order. While gross settlement is paused, settlements that may
     /// be funded are included too. `proceeds` returns the accounts that a settlement pays into.
-    pub(in crate::instructions) fn window(&self, proceeds: impl Fn(Rank) -> Vec<Account>) -> QueueWindow {
-        let (seeds, is_paused) = (&self.seeds, self.is_gross_paused());
-        let is_candidate = |rank: &Rank| if is_paused { self.is_examined(*rank) } else { self.is_unfunded(*rank) };
-        if self.waiting.len() <= WINDOW_SETTLEMENTS_MAX {
-            let ranks = self.waiting.keys().copied().filter(is_candidate).collect();
-            return QueueWindow { ranks, seeds_used: usize::MAX, cursor: seeds.cursor };
+    pub(in crate::instructions) fn select_for_netting(
+        &self,
+        proceeds: impl Fn(QueueRank) -> Vec<Account>,
+    ) -> NettingSelection {
+        let (triggers, is_paused) = (&self.netting_triggers, self.is_gross_paused());
+        let is_candidate =
+            |rank: &QueueRank| if is_paused { self.has_fresh_balances(*rank) } else { self.is_unfunded(*rank) };
+        if self.waiting_settlements.len() <= NETTING_CANDIDATES_MAX {
+            let ranks = self.waiting_settlements.keys().copied().filter(is_candidate).collect();
+            return NettingSelection { ranks, covered_triggers_max: usize::MAX, sample_cursor: triggers.sample_cursor };
         }
-        let arrivals = self.unexamined.iter().take(if is_paused { WINDOW_SETTLEMENTS_MAX } else { 0 });
-        let newest = seeds.unfunded.iter().rev().take(SEEDS_MAX).map(|(_, rank)| rank);
-        let mut next: VecDeque<Rank> = newest.chain(arrivals).copied().collect();
-        let mut accounts: Vec<Account> = seeds.funded.iter().take(SEEDS_MAX).copied().collect();
+        let arrivals = self.awaiting_balance_read.iter().take(if is_paused { NETTING_CANDIDATES_MAX } else { 0 });
+        let newest = triggers.unfunded_settlements.iter().rev().take(TRIGGERS_PER_RUN_MAX).map(|(_, rank)| rank);
+        let mut next: VecDeque<QueueRank> = newest.chain(arrivals).copied().collect();
+        let mut accounts: Vec<Account> = triggers.funded_accounts.iter().take(TRIGGERS_PER_RUN_MAX).copied().collect();
         let (mut ranks, mut followed, mut cursor) = (BTreeSet::new(), BTreeSet::new(), None);
-        while ranks.len() < WINDOW_SETTLEMENTS_MAX {
+        while ranks.len() < NETTING_CANDIDATES_MAX {
             for queue in accounts.drain(..).filter(|it| followed.insert(*it)).filter_map(|it| self.queue(&it)) {
-                let from_cursor = queue.by_rank.range(seeds.cursor..).take(QUEUE_SAMPLE_MAX);
+                let from_cursor = queue.by_rank.range(triggers.sample_cursor..).take(QUEUE_SAMPLE_MAX);
                 cursor = cursor.max(from_cursor.clone().nth(QUEUE_SAMPLE_MAX - 1).copied());
                 next.extend(queue.by_rank.iter().take(QUEUE_SAMPLE_MAX).chain(from_cursor));
             }
@@ -175,22 +182,28 @@ impl Queues {
                 accounts = proceeds(rank);
             }
         }
-        QueueWindow { ranks: ranks.into_iter().collect(), seeds_used: SEEDS_MAX, cursor: cursor.unwrap_or_default() }
+        NettingSelection {
+            ranks: ranks.into_iter().collect(),
+            covered_triggers_max: TRIGGERS_PER_RUN_MAX,
+            sample_cursor: cursor.unwrap_or_default(),
+        }
     }
 
     /// Clears the netting triggers (newly unfunded settlements and newly funded accounts) that `selection` has covered.
-    pub(in crate::instructions) fn consume_seeds(&mut self, window: &QueueWindow) {
-        let seeds = &mut self.seeds;
-        (0..window.seeds_used.min(seeds.unfunded.len())).for_each(|_| _ = seeds.unfunded.pop_last());
-        (0..window.seeds_used.min(seeds.funded.len())).for_each(|_| _ = seeds.funded.pop_first());
-        seeds.cursor = window.cursor;
+    pub(in crate::instructions) fn consume_netting_triggers(&mut self, selection: &NettingSelection) {
+        let triggers = &mut self.netting_triggers;
+        (0..selection.covered_triggers_max.min(triggers.unfunded_settlements.len()))
+            .for_each(|_| _ = triggers.unfunded_settlements.pop_last());
+        (0..selection.covered_triggers_max.min(triggers.funded_accounts.len()))
+            .for_each(|_| _ = triggers.funded_accounts.pop_first());
+        triggers.sample_cursor = selection.sample_cursor;
     }
 }
 
 #[derive(Debug)]
-pub(in crate::instructions) struct QueueWindow {
-    pub(in crate::instructions) ranks: Vec<Rank>,
+pub(in crate::instructions) struct NettingSelection {
+    pub(in crate::instructions) ranks: Vec<QueueRank>,
     /// The maximum number of newly unfunded settlements, and of newly funded accounts, that this selection has covered.
-    seeds_used: usize,
-    cursor: Rank,
+    covered_triggers_max: usize,
+    sample_cursor: QueueRank,
 }

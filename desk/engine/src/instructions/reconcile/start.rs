@@ -8,12 +8,12 @@ use super::Reconciler;
 use crate::instructions::entry::{DESK_ACTOR, QueuedInstruction, QueuedState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
-use crate::instructions::store::{RestoreKind, StoreScan};
+use crate::instructions::store::{InstructionScanFilter, RestoreKind};
 use crate::instructions::sums::{InstructionTotals, TotalsContribution};
-use crate::model::control::HoldLevel;
+use crate::model::control::HoldPrivilege;
 
 /// The number of instructions per read from the instruction store.
-const PAGE_ENTRIES: usize = 4_096;
+const ENTRIES_PER_READ: usize = 4_096;
 /// The maximum number of instructions that are looked up in the journal concurrently at startup.
 const CONCURRENT_LOOKUPS_MAX: usize = 64;
 
@@ -21,54 +21,65 @@ impl Reconciler {
     /// Loads the open instructions from the store. Call this after the outbox's transactions are resolved and the
     /// journal has caught up with the ledger. The call can be retried after a failure.
     pub(in crate::instructions) async fn load(&self) -> Result<(), Problem> {
-        let position = self.engine.journal.last_position().await?;
-        let mut entries = self.scan_unsettled(StoreScan::Open).await?;
+        let position = self.dependencies.journal.last_position().await?;
+        let mut entries = self.scan_unsettled(InstructionScanFilter::Open).await?;
         if self.restore_kind == Some(RestoreKind::NewJournal) {
-            entries.extend(self.scan_unsettled(StoreScan::Ended(QueuedState::Settled)).await?);
+            entries.extend(self.scan_unsettled(InstructionScanFilter::Ended(QueuedState::Settled)).await?);
         }
         let found = stream::iter(entries).map(|entry| async {
-            let recorded = self.recorded_settlements(&entry).await?;
-            let chains = if self.is_blocked(&entry) { None } else { Some(self.control_chains(&entry).await?) };
-            Ok((recorded, chains, entry))
+            let journal_records = self.recorded_settlements(&entry).await?;
+            let chains =
+                if self.is_waiting_for_keys(&entry) { None } else { Some(self.read_control_chains(&entry).await?) };
+            Ok((journal_records, chains, entry))
         });
         let found: Vec<_> =
             found.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // Refresh the date from the ledger. A failure can be ignored, because the scheduler retries.
-            drop(self.engine.calendar.refresh().await);
+            drop(self.dependencies.calendar.refresh().await);
         }
-        let since = self.engine.calendar.zone().start_of(self.engine.calendar.today());
-        let sums =
-            self.state.store.fold_ended(since, InstructionTotals::default(), InstructionTotals::add_ended).await?;
+        let start_of_today = self.dependencies.calendar.zone().start_of_day(self.dependencies.calendar.today());
+        let sums = self
+            .state
+            .store
+            .fold_ended_instructions(
+                start_of_today,
+                InstructionTotals::default(),
+                InstructionTotals::add_ended_instruction,
+            )
+            .await?;
         let cancellations = self.state.store.pending_cancellations().await?;
         let level_of = |name: &str| {
-            self.token_levels.get().and_then(|levels| levels.get(name).copied()).unwrap_or(HoldLevel::Administrator)
+            self.hold_privileges_by_token
+                .get()
+                .and_then(|levels| levels.get(name).copied())
+                .unwrap_or(HoldPrivilege::Administrator)
         };
         let mut open = Vec::new();
         if !found.is_empty() {
-            open = self.engine.journal.open_proposals().await?;
+            open = self.dependencies.journal.open_proposals().await?;
             *self.event_cursor.lock().await = Some(position);
         }
         self.state.with_book(|book| {
-            book.sums = sums;
+            book.totals = sums;
             cancellations.into_iter().for_each(|it| book.add_cancellation(it));
-            open.iter().for_each(|record| book.apply(record));
+            open.iter().for_each(|record| book.apply_event(record));
             let mut records = Vec::new();
             for ((used, offered), chains, mut entry) in found {
                 let number = entry.number;
-                if entry.end.as_ref().is_some_and(|(_, time)| *time >= since) {
-                    book.sums.add(&TotalsContribution::new(&entry, entry.state), -1);
+                if entry.outcome.as_ref().is_some_and(|(_, time)| *time >= start_of_today) {
+                    book.totals.add(&TotalsContribution::new(&entry, entry.state), -1);
                 }
-                let was_settled = entry.end.take().is_some();
+                let was_settled = entry.outcome.take().is_some();
                 // Discard the match if it was with an offer or its settlement was rolled back. Offers are matched again
                 // as they are read from the journal.
-                entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
+                entry.matched_side.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
                 entry.state = if was_settled { QueuedState::OnHold } else { entry.state };
                 entry.migrate_controls(level_of, book.now);
-                entry.controls.exception.take_if(|_| was_settled);
+                entry.controls.violation.take_if(|_| was_settled);
                 if entry.has_unpublished_controls() {
-                    book.save(number);
+                    book.mark_unsaved(number);
                 }
                 book.insert(entry);
                 chains.iter().for_each(|chains| book.merge_controls(number, chains));
@@ -79,10 +90,10 @@ impl Reconciler {
             }
             book.reserve_deliveries();
             for (number, used, offered) in records {
-                offered.iter().for_each(|record| book.apply(record));
+                offered.iter().for_each(|record| book.apply_event(record));
                 used.iter().for_each(|record| book.apply_reference_use(number, record));
                 match self.restore_kind {
-                    Some(RestoreKind::Backup) => book.place_desk_hold(number, HoldReason::Backup),
+                    Some(RestoreKind::Backup) => book.place_desk_hold(number, HoldReason::RestoredFromBackup),
                     Some(RestoreKind::NewJournal) => book.place_desk_hold(number, HoldReason::NewJournal),
                     None => {}
                 }
@@ -94,23 +105,23 @@ impl Reconciler {
     /// Whether the ledger is known to be missing the instruction's settlement.
     async fn is_rolled_back(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
         if self.recorded_settlements(entry).await?.0.is_some()
-            || !self.engine.presenter.warnings().for_unused_reference([entry.party()]).await.is_empty()
+            || !self.dependencies.presenter.warnings().for_unused_reference([entry.party()]).await.is_empty()
         {
             return Ok(false);
         }
-        let reader = self.engine.client.reading_as(vec![entry.party()]);
-        Ok(!entry.makes_offers() || reader.settled_by(&entry.terms().id(), Consistency::Linearizable).await?.is_none())
+        let reader = self.dependencies.client.reading_as(vec![entry.party()]);
+        Ok(!entry.needs_offer() || reader.settled_by(&entry.terms().id(), Consistency::Linearizable).await?.is_none())
     }
 
     /// Scans the store, and returns the matching instructions that are open or whose settlement was rolled back.
-    async fn scan_unsettled(&self, scan: StoreScan) -> Result<Vec<QueuedInstruction>, Problem> {
+    async fn scan_unsettled(&self, scan: InstructionScanFilter) -> Result<Vec<QueuedInstruction>, Problem> {
         let (mut unsettled, mut before) = (Vec::new(), u64::MAX);
         loop {
-            let page = self.state.store.scan(scan, before, PAGE_ENTRIES).await?;
+            let page = self.state.store.scan(scan, before, ENTRIES_PER_READ).await?;
             let Some(last) = page.last() else { return Ok(unsettled) };
             before = last.number;
             for entry in page {
-                if entry.end.is_none() || self.is_rolled_back(&entry).await? {
+                if entry.outcome.is_none() || self.is_rolled_back(&entry).await? {
                     unsettled.push(entry);
                 }
             }

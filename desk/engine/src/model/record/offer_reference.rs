@@ -21,15 +21,15 @@ const OFFER_SEPARATOR: &str = " (offer ";
 pub(crate) struct OfferReference<'a> {
     /// The seller's own reference.
     pub(crate) seller_reference: &'a str,
-    pub(crate) number: u32,
+    pub(crate) offer_number: u32,
     pub(crate) date: Option<SettlementDate>,
     pub(crate) common_reference_hash: Option<u64>,
 }
 
 impl<'a> OfferReference<'a> {
     /// Increments the offer number, and returns the new reference.
-    pub(crate) fn advance(&mut self) -> Result<SettlementReference, Problem> {
-        self.number = self.number.wrapping_add(1);
+    pub(crate) fn next_reference(&mut self) -> Result<SettlementReference, Problem> {
+        self.offer_number = self.offer_number.wrapping_add(1);
         parse_field("reference", &self.text())
     }
 
@@ -37,7 +37,7 @@ impl<'a> OfferReference<'a> {
         let date = self.date.map(|date| format!(", {date}")).unwrap_or_default();
         let common_reference_hash =
             self.common_reference_hash.map(|hash| format!(", #{hash:016x}")).unwrap_or_default();
-        format!("{}{OFFER_SEPARATOR}{}{date}{common_reference_hash})", self.seller_reference, self.number)
+        format!("{}{OFFER_SEPARATOR}{}{date}{common_reference_hash})", self.seller_reference, self.offer_number)
     }
 
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
@@ -45,7 +45,7 @@ impl<'a> OfferReference<'a> {
         let parts = || rest.split(", ");
         let common_reference_hash = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
         let date = parts().find_map(|part| part.parse().ok());
-        Some(Self { seller_reference, number: parts().next()?.parse().ok()?, date, common_reference_hash })
+        Some(Self { seller_reference, offer_number: parts().next()?.parse().ok()?, date, common_reference_hash })
             .filter(|read| read.text() == text)
     }
 
@@ -77,7 +77,7 @@ mod tests {
             ("A (offer 1)", 2, date, None),
             (&seller_reference, u32::MAX, date, Some(u64::MAX)),
         ] {
-            let offer = OfferReference { seller_reference, number, date, common_reference_hash };
+            let offer = OfferReference { seller_reference, offer_number: number, date, common_reference_hash };
             assert_eq!(OfferReference::parse(&offer.text()), Some(offer));
             assert!(offer.text().parse::<SettlementReference>().is_ok());
         }

@@ -18,7 +18,7 @@ use crate::model::marker::marker_reference;
 
 /// How many sequence numbers the desk probes on the ledger when it searches for the next hold or cancellation record
 /// (control marker) after a pruned record.
-const PRUNED_RUN_MAX: u64 = 64;
+const SKIPPED_MARKERS_MAX: u64 = 64;
 /// The upper bound when searching for the sequence number of a control marker (an on-ledger record of a hold or
 /// cancellation). At one hold per second, a reference would take twelve days to reach this bound.
 const MARKER_NUMBER_MAX: u64 = 1 << 20;
@@ -28,18 +28,18 @@ const CACHED_MISSES_MAX: usize = 4_096;
 
 /// The index and cache for finding one party's control markers (on-ledger records of holds and cancellations).
 #[derive(Debug, Default)]
-pub(super) struct MarkerSearch {
-    index: tokio::sync::Mutex<SubjectIndex>,
+pub(super) struct ControlMarkerSearch {
+    index: tokio::sync::Mutex<MarkerNumberIndex>,
     /// The ledger searches that found no later hold or cancellation record, cached so that they are not repeated. Each
     /// entry is `(reference id, sequence number searched after, batch up to which the result is valid)`.
-    misses: Mutex<BTreeSet<(NoteId, u64, u64)>>,
+    cached_misses: Mutex<BTreeSet<(NoteId, u64, u64)>>,
 }
 
 #[derive(Debug, Default)]
-struct SubjectIndex {
+struct MarkerNumberIndex {
     /// The number of the journal's control markers (records of holds and cancellations) that have been indexed so far.
     indexed_count: usize,
-    numbers: BTreeSet<(NoteId, u64)>,
+    marker_numbers: BTreeSet<(NoteId, u64)>,
 }
 
 impl ControlLog {
@@ -58,11 +58,11 @@ impl ControlLog {
         if gaps().all(|gap| gap.from.batch >= retained_from) {
             return Ok(None);
         }
-        let search = Arc::clone(self.searches.lock().entry(party).or_default());
-        let misses = || search.misses.lock();
+        let search = Arc::clone(self.marker_searches.lock().entry(party).or_default());
+        let misses = || search.cached_misses.lock();
         let gaps_end = gaps().map(|gap| gap.until.batch).max().unwrap_or_default();
         if gaps_end >= retained_from && !misses().contains(&(subject, missing, gaps_end)) {
-            if let Some(number) = self.next_on_ledger(party, subject, missing).await? {
+            if let Some(number) = self.find_next_marker_on_ledger(party, subject, missing).await? {
                 return Ok(Some(number));
             }
             let mut misses = misses();
@@ -73,27 +73,35 @@ impl ControlLog {
         }
         let mut index = search.index.lock().await;
         self.update_index(party, &mut index).await?;
-        Ok(index.numbers.range((subject, missing + 1)..=(subject, u64::MAX)).next().map(|(_, number)| *number))
+        Ok(index.marker_numbers.range((subject, missing + 1)..=(subject, u64::MAX)).next().map(|(_, number)| *number))
     }
 
-    async fn next_on_ledger(&self, party: Party, subject: NoteId, missing: u64) -> Result<Option<u64>, Problem> {
-        let key = self.key(party).await?;
+    async fn find_next_marker_on_ledger(
+        &self,
+        party: Party,
+        subject: NoteId,
+        missing: u64,
+    ) -> Result<Option<u64>, Problem> {
+        let key = self.marker_key(party).await?;
         let probe = |number| async move {
-            let status = self.lookup.status_after_gaps(party, &marker_reference(&key.name(&subject, number))).await;
+            let status = self
+                .lookup
+                .fetch_status_from_any_node(party, &marker_reference(&key.derive_name(&subject, number)))
+                .await;
             status.map(|status| status.found.map(|_| number))
         };
-        Ok(try_join_all((missing + 1..=missing + PRUNED_RUN_MAX).map(probe)).await?.into_iter().flatten().next())
+        Ok(try_join_all((missing + 1..=missing + SKIPPED_MARKERS_MAX).map(probe)).await?.into_iter().flatten().next())
     }
 
     /// Indexes the party's control markers (records of holds and cancellations) that the journal has received since the
     /// last call. This method is cancel-safe.
-    async fn update_index(&self, party: Party, index: &mut SubjectIndex) -> Result<(), Problem> {
-        let key = self.key(party).await?;
-        while let Some(name) = self.journal.markers().nth(&party, index.indexed_count) {
+    async fn update_index(&self, party: Party, index: &mut MarkerNumberIndex) -> Result<(), Problem> {
+        let key = self.marker_key(party).await?;
+        while let Some(name) = self.journal.marker_index().nth_marker_name(&party, index.indexed_count) {
             let record = self.journal.find_by_reference(party, &marker_reference(&name)).await?;
-            if let Some(subject) = record.and_then(|record| decrypt_marker(&key, &record)).map(|it| it.subject) {
-                let number = (0..MARKER_NUMBER_MAX).find(|number| key.name(&subject, *number) == name);
-                index.numbers.extend(number.map(|number| (subject, number)));
+            if let Some(subject) = record.and_then(|record| decrypt_marker(&key, &record)).map(|it| it.reference_id) {
+                let number = (0..MARKER_NUMBER_MAX).find(|number| key.derive_name(&subject, *number) == name);
+                index.marker_numbers.extend(number.map(|number| (subject, number)));
             }
             index.indexed_count += 1;
         }

@@ -8,12 +8,12 @@ use client::strategy::Unsettled;
 use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
 use proto::{Problem, ProblemKind};
 
-use super::{DryRunRequest, DryRunView, DryRuns, LedgerFindings};
+use super::{DryRunRequest, DryRunService, DryRunView, InstructionWithRecords};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
 use crate::settle::ordering::OrderingKey;
-use crate::settle::proposals::{expect_open, is_cancellation_complete, no_locked_funds_problem};
-use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
+use crate::settle::proposals::{check_proposal_open, is_cancellation_complete, no_locked_funds_problem};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, check_record_matches_action};
 use crate::settle::swap::DeskSwap;
 
 /// The maximum number of references and proposals that one dry run tracks. Each takes a few hundred bytes.
@@ -22,48 +22,49 @@ const EARLIER_FUNDS_WARNING: &str = "this instruction needs funds from earlier i
      they have settled";
 
 #[derive(Debug, Default)]
-pub(super) struct Forecast {
+pub(super) struct DryRunForecast {
     /// The references used so far in the dry run, each with its instruction's index and ledger operation.
-    references: BTreeMap<OrderingKey, (usize, Commitment)>,
-    swaps: BTreeMap<TermsId, ForecastSwap>,
+    references: BTreeMap<OrderingKey, (usize, LedgerAction)>,
+    swaps: BTreeMap<TermsId, PredictedSwap>,
     /// Each party's free balances, read from the ledger when the party first had to pay.
     balances: BTreeMap<Party, BTreeMap<AssetType, i128>>,
     /// The amounts that each party has paid and received in the dry run, as `[paid, received]`.
-    movements: BTreeMap<(Party, AssetType), [i128; 2]>,
+    paid_and_received: BTreeMap<(Party, AssetType), [i128; 2]>,
 }
 
 #[derive(Debug, Clone)]
-struct ForecastSwap {
+struct PredictedSwap {
     legs: Vec<Leg>,
     /// The legs whose funds are locked in an allocation, as `(leg index, whether the allocation is unexpired)`.
     locked_legs: Vec<(u16, bool)>,
     /// The event that would close the swap (settlement, rejection or withdrawal), and the index of the instruction that
     /// causes it. `None` while the swap would stay open.
-    end: Option<(EventKind, usize)>,
+    final_event: Option<(EventKind, usize)>,
 }
 
 /// The predicted effect of one instruction.
-struct ForecastStep {
-    verb: &'static str,
+struct PredictedEffect {
+    summary_verb: &'static str,
     kind: EventKind,
     legs: Vec<Leg>,
     /// The legs whose payers are debited by this instruction.
-    paid: Vec<Leg>,
+    debited_legs: Vec<Leg>,
     /// The funds that the instruction would pay out or refund, as `(receiving party, leg)`.
-    received: Vec<(Party, Leg)>,
-    swap: Option<(TermsId, ForecastSwap)>,
+    credited_legs: Vec<(Party, Leg)>,
+    swap: Option<(TermsId, PredictedSwap)>,
 }
 
-impl Forecast {
+impl DryRunForecast {
     /// Applies an instruction to the dry run's predicted state and returns its preview. Changes nothing if the
     /// instruction would fail.
     pub(super) async fn add(
         &mut self,
         request: &DryRunRequest,
         index: usize,
-        findings: LedgerFindings,
+        findings: InstructionWithRecords,
     ) -> Result<DryRunView, EngineError> {
-        let (desk, LedgerFindings { party, operation, existing_settlement, proposal }) = (&*request.desk, findings);
+        let (desk, InstructionWithRecords { party, operation, existing_settlement, proposal }) =
+            (&*request.service, findings);
         if self.references.len() + self.swaps.len() >= ENTRIES_MAX {
             let message = format!(
                 "the instruction was not checked: a dry run is limited to {ENTRIES_MAX} references and proposals"
@@ -71,36 +72,41 @@ impl Forecast {
             return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
         }
         match operation {
-            DeskOperation::Referenced(reference, commitment) => {
+            DeskOperation::WithReference(reference, action) => {
                 if let Some((summary, terms)) =
-                    self.find_repeat(&party, &reference, &commitment, existing_settlement.as_ref())?
+                    self.find_repeat(&party, &reference, &action, existing_settlement.as_ref())?
                 {
-                    return Ok(view(Some(&reference), terms, summary, true));
+                    return Ok(dry_run_view(Some(&reference), terms, summary, true));
                 }
-                let step = self.plan_step(desk, party, index, &commitment, proposal)?;
-                request.caller.may_deliver(&party, &step.legs)?;
-                if let Commitment::Swap(swap) = &commitment {
+                let step = self.predict_effect(desk, party, index, &action, proposal)?;
+                request.caller.check_may_deliver(&party, &step.legs)?;
+                if let LedgerAction::Swap(swap) = &action {
                     swap.check_limits(&*request.caller)?;
-                    desk.strategies.check_swaps(swap.assets())?;
+                    desk.strategies.check_swaps_supported(swap.assets())?;
                 }
-                let view = self.apply_step(desk, party, step, Some(&reference)).await?;
-                if let Commitment::Swap(swap) = &commitment {
-                    self.references.extend(ordering_keys(swap).map(|key| (key, (index, commitment.clone()))));
+                let view = self.apply_effect(desk, party, step, Some(&reference)).await?;
+                if let LedgerAction::Swap(swap) = &action {
+                    self.references.extend(ordering_keys(swap).map(|key| (key, (index, action.clone()))));
                 }
-                self.references.insert(OrderingKey::reference(&party, reference.as_str()), (index, commitment));
+                self.references.insert(OrderingKey::from_reference(&party, reference.as_str()), (index, action));
                 Ok(view)
             }
             DeskOperation::Cancel(kind, name) => {
-                let terms = self.resolve_terms(&name).map_or_else(|| terms_of_record(&proposal), Ok)?;
+                let terms = self.resolve_terms(&name).map_or_else(|| proposal_terms_id(&proposal), Ok)?;
                 let has_ended = match self.swaps.get(&terms) {
-                    Some(swap) => swap.end.is_some_and(|(end, _)| end == kind) && swap.involves(&party),
+                    Some(swap) => swap.final_event.is_some_and(|(end, _)| end == kind) && swap.involves(&party),
                     None => proposal.as_ref().is_ok_and(|record| is_cancellation_complete(record, &party, kind)),
                 };
                 if has_ended {
-                    return Ok(view(None, Some(terms), "the proposal has already ended in this way".to_owned(), true));
+                    return Ok(dry_run_view(
+                        None,
+                        Some(terms),
+                        "the proposal has already ended in this way".to_owned(),
+                        true,
+                    ));
                 }
-                let step = self.open_swap(desk, &party, terms, proposal)?.cancel(party, terms, kind, index)?;
-                self.apply_step(desk, party, step, None).await
+                let step = self.find_open_swap(desk, &party, terms, proposal)?.cancel(party, terms, kind, index)?;
+                self.apply_effect(desk, party, step, None).await
             }
         }
     }
@@ -111,37 +117,37 @@ impl Forecast {
         &self,
         party: &Party,
         reference: &SettlementReference,
-        commitment: &Commitment,
+        action: &LedgerAction,
         existing_settlement: Option<&SettlementRecord>,
     ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         if let Some(record) = existing_settlement {
-            expect_recorded_as(record, party, reference, commitment)?;
+            check_record_matches_action(record, party, reference, action)?;
             return Ok(Some((
                 format!("the instruction was already executed, and is {}", record.status().name()),
                 record.terms,
             )));
         }
-        if let Commitment::Swap(swap) = commitment {
+        if let LedgerAction::Swap(swap) = action {
             return self.find_repeated_swap(swap);
         }
-        let Some((index, earlier)) = self.references.get(&OrderingKey::reference(party, reference.as_str())) else {
+        let Some((index, earlier)) = self.references.get(&OrderingKey::from_reference(party, reference.as_str()))
+        else {
             return Ok(None);
         };
-        let is_same = match (earlier, commitment) {
-            (Commitment::Pay(one), Commitment::Pay(other)) | (Commitment::Issue(one), Commitment::Issue(other)) => {
-                one == other
-            }
-            (Commitment::Propose(one, _), Commitment::Propose(other, _)) => one.legs == other.legs,
-            (Commitment::Accept(one), Commitment::Accept(other)) => one == other,
-            (Commitment::Swap(_), Commitment::Propose(..) | Commitment::Accept(_)) => {
-                terms_of(earlier) == terms_of(commitment)
+        let is_same = match (earlier, action) {
+            (LedgerAction::Pay(one), LedgerAction::Pay(other))
+            | (LedgerAction::Issue(one), LedgerAction::Issue(other)) => one == other,
+            (LedgerAction::Propose(one, _), LedgerAction::Propose(other, _)) => one.legs == other.legs,
+            (LedgerAction::Accept(one), LedgerAction::Accept(other)) => one == other,
+            (LedgerAction::Swap(_), LedgerAction::Propose(..) | LedgerAction::Accept(_)) => {
+                terms_id_of(earlier) == terms_id_of(action)
             }
             _ => false,
         };
         if is_same {
-            Ok(Some((format!("this repeats instruction {index}"), terms_of(earlier))))
+            Ok(Some((format!("this repeats instruction {index}"), terms_id_of(earlier))))
         } else {
-            Err(reference_conflict(*index))
+            Err(reference_conflict_error(*index))
         }
     }
 
@@ -150,110 +156,126 @@ impl Forecast {
     fn find_repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         let uses: Vec<_> = ordering_keys(swap).map(|key| self.references.get(&key)).collect();
         let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
-        let terms = terms_of(earlier);
+        let terms = terms_id_of(earlier);
         let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
-            matches!(it.end, Some((EventKind::Settled, _)))
+            matches!(it.final_event, Some((EventKind::Settled, _)))
                 && it.legs.len() == swap.terms.legs.len()
                 && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
         });
-        match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_of(other) == terms)) {
+        match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_id_of(other) == terms)) {
             true => Ok(Some((format!("this repeats instruction {index}"), terms))),
-            false => Err(reference_conflict(*index)),
+            false => Err(reference_conflict_error(*index)),
         }
     }
 
-    fn plan_step(
+    fn predict_effect(
         &self,
-        desk: &DryRuns,
+        desk: &DryRunService,
         party: Party,
         index: usize,
-        commitment: &Commitment,
+        action: &LedgerAction,
         proposal: Result<SettlementRecord, EngineError>,
-    ) -> Result<ForecastStep, EngineError> {
-        let payment = |verb, kind, leg: &Leg, paid| ForecastStep {
-            verb,
+    ) -> Result<PredictedEffect, EngineError> {
+        let payment = |verb, kind, leg: &Leg, paid| PredictedEffect {
+            summary_verb: verb,
             kind,
             legs: vec![*leg],
-            paid,
-            received: vec![(leg.receiver, *leg)],
+            debited_legs: paid,
+            credited_legs: vec![(leg.receiver, *leg)],
             swap: None,
         };
-        Ok(match commitment {
-            Commitment::Pay(leg) => payment("pay", EventKind::Paid, leg, vec![*leg]),
-            Commitment::Issue(leg) => payment("issue", EventKind::Issued, leg, vec![]),
-            Commitment::Propose(terms, _) => {
+        Ok(match action {
+            LedgerAction::Pay(leg) => payment("pay", EventKind::Paid, leg, vec![*leg]),
+            LedgerAction::Issue(leg) => payment("issue", EventKind::Issued, leg, vec![]),
+            LedgerAction::Propose(terms, _) => {
                 let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
                 let (locked, paid) = own_legs.map(|(number, leg)| ((number, true), *leg)).unzip();
                 let legs = terms.legs.clone();
-                let swap = Some((terms.id(), ForecastSwap { legs: legs.clone(), locked_legs: locked, end: None }));
-                ForecastStep { verb: "propose", kind: EventKind::Proposed, legs, paid, received: vec![], swap }
+                let swap =
+                    Some((terms.id(), PredictedSwap { legs: legs.clone(), locked_legs: locked, final_event: None }));
+                PredictedEffect {
+                    summary_verb: "propose",
+                    kind: EventKind::Proposed,
+                    legs,
+                    debited_legs: paid,
+                    credited_legs: vec![],
+                    swap,
+                }
             }
-            Commitment::Swap(swap) => {
+            LedgerAction::Swap(swap) => {
                 let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
-                let settled = ForecastSwap { legs: legs.clone(), locked_legs: vec![], end: Some((kind, index)) };
+                let settled_swap =
+                    PredictedSwap { legs: legs.clone(), locked_legs: vec![], final_event: Some((kind, index)) };
                 let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
-                ForecastStep { verb: "swap", kind, legs, paid, received, swap: Some((swap.terms.id(), settled)) }
+                PredictedEffect {
+                    summary_verb: "swap",
+                    kind,
+                    legs,
+                    debited_legs: paid,
+                    credited_legs: received,
+                    swap: Some((swap.terms.id(), settled_swap)),
+                }
             }
-            Commitment::Accept(terms) => {
-                self.open_swap(desk, &party, *terms, proposal)?.accept(party, *terms, index)?
+            LedgerAction::Accept(terms) => {
+                self.find_open_swap(desk, &party, *terms, proposal)?.accept(party, *terms, index)?
             }
         })
     }
 
     /// Returns a proposal's terms id without querying the ledger. A reference is looked up among the dry run's earlier
     /// instructions, which take precedence over the ledger's records.
-    fn resolve_terms(&self, name: &ProposalName) -> Option<TermsId> {
-        match name {
-            ProposalName::Terms(terms) => Some(*terms),
-            ProposalName::Reference(party, reference) => {
-                terms_of(&self.references.get(&OrderingKey::reference(party, reference.as_str()))?.1)
+    fn resolve_terms(&self, locator: &ProposalLocator) -> Option<TermsId> {
+        match locator {
+            ProposalLocator::Terms(terms) => Some(*terms),
+            ProposalLocator::Reference(party, reference) => {
+                terms_id_of(&self.references.get(&OrderingKey::from_reference(party, reference.as_str()))?.1)
             }
         }
     }
 
-    fn open_swap(
+    fn find_open_swap(
         &self,
-        desk: &DryRuns,
+        desk: &DryRunService,
         party: &Party,
         terms: TermsId,
         proposal: Result<SettlementRecord, EngineError>,
-    ) -> Result<ForecastSwap, EngineError> {
+    ) -> Result<PredictedSwap, EngineError> {
         match self.swaps.get(&terms) {
             Some(swap) if !swap.involves(party) => {
                 Err(Problem::bad_request("party", "is not a party to these terms").into())
             }
-            Some(ForecastSwap { end: Some((_, index)), .. }) => {
+            Some(PredictedSwap { final_event: Some((_, index)), .. }) => {
                 Err(EngineError::ProposalEnded(format!("instruction {index} ends the proposal")))
             }
             Some(swap) => Ok(swap.clone()),
             None => {
                 let (record, now) = (proposal?, desk.client.now());
-                expect_open(&record, party)?;
+                check_proposal_open(&record, party)?;
                 let locked = record.allocations.iter().map(|(_, locked)| (locked.leg, now < locked.expires_at));
-                Ok(ForecastSwap { locked_legs: locked.collect(), legs: record.legs, end: None })
+                Ok(PredictedSwap { locked_legs: locked.collect(), legs: record.legs, final_event: None })
             }
         }
     }
 
     /// Applies one instruction's predicted effect to the dry run's state, if the payers have sufficient funds.
-    async fn apply_step(
+    async fn apply_effect(
         &mut self,
-        desk: &DryRuns,
+        desk: &DryRunService,
         party: Party,
-        step: ForecastStep,
+        step: PredictedEffect,
         reference: Option<&SettlementReference>,
     ) -> Result<DryRunView, EngineError> {
-        let needs_earlier_funds = self.check_funds(desk, &step.paid).await?;
+        let needs_earlier_funds = self.check_funds(desk, &step.debited_legs).await?;
         let (name, legs) =
-            (desk.names.book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
-        let paid = step.paid.iter().map(|leg| (0, leg.payer, leg));
-        for (side, party, leg) in paid.chain(step.received.iter().map(|(party, leg)| (1, *party, leg))) {
-            let sum = &mut self.movements.entry((party, leg.asset)).or_default()[side];
+            (desk.names.address_book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
+        let paid = step.debited_legs.iter().map(|leg| (0, leg.payer, leg));
+        for (side, party, leg) in paid.chain(step.credited_legs.iter().map(|(party, leg)| (1, *party, leg))) {
+            let sum = &mut self.paid_and_received.entry((party, leg.asset)).or_default()[side];
             *sum = sum.saturating_add(leg.quantity.minor_units());
         }
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
         self.swaps.extend(step.swap);
-        let view = view(reference, terms, format!("{name} would {}: {legs}", step.verb), false);
+        let view = dry_run_view(reference, terms, format!("{name} would {}: {legs}", step.summary_verb), false);
         Ok(DryRunView {
             warnings: Vec::from_iter(needs_earlier_funds.then(|| EARLIER_FUNDS_WARNING.to_owned())),
             ..view
@@ -262,7 +284,7 @@ impl Forecast {
 
     /// Checks that the payers have sufficient funds. Returns whether any payer depends on funds received earlier in the
     /// dry run.
-    async fn check_funds(&mut self, desk: &DryRuns, paid: &[Leg]) -> Result<bool, EngineError> {
+    async fn check_funds(&mut self, desk: &DryRunService, paid: &[Leg]) -> Result<bool, EngineError> {
         let mut needs_earlier_funds = false;
         for Leg { asset, payer, .. } in paid {
             let party = *payer;
@@ -276,33 +298,36 @@ impl Forecast {
                     unknown.insert(free.collect())
                 }
             };
-            let [spent, received] = self.movements.get(&(party, *asset)).copied().unwrap_or_default();
+            let [spent, received] = self.paid_and_received.get(&(party, *asset)).copied().unwrap_or_default();
             let remaining = balances.get(asset).copied().unwrap_or(0).saturating_sub(spent);
             let legs = paid.iter().filter(|leg| leg.asset == *asset && leg.payer == party);
-            let required = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
-            if remaining.saturating_add(received) < required {
-                let (required, free) = (Quantity::new(required), Quantity::new(remaining.saturating_add(received)));
-                let shortage = Shortage::Insufficient { wanted: required, free, claimed: Quantity::ZERO };
+            let required_units = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
+            if remaining.saturating_add(received) < required_units {
+                let (required_units, free) =
+                    (Quantity::new(required_units), Quantity::new(remaining.saturating_add(received)));
+                let shortage = Shortage::Insufficient { wanted: required_units, free, claimed: Quantity::ZERO };
                 let shortage = Unsettled::Shortage(shortage);
                 return Err(match paid.iter().all(|leg| leg.payer == party) {
                     true => desk.presenter.unsettled_error(shortage, &[*asset]).await,
                     false => {
-                        desk.presenter.payer_error(&desk.names.book().party_text(&party), shortage, &[*asset]).await
+                        desk.presenter
+                            .payer_error(&desk.names.address_book().party_text(&party), shortage, &[*asset])
+                            .await
                     }
                 });
             }
-            needs_earlier_funds |= remaining < required;
+            needs_earlier_funds |= remaining < required_units;
         }
         Ok(needs_earlier_funds)
     }
 }
 
-impl ForecastSwap {
+impl PredictedSwap {
     fn involves(&self, party: &Party) -> bool {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
     }
 
-    fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<ForecastStep, EngineError> {
+    fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<PredictedEffect, EngineError> {
         let mut paid = Vec::new();
         for (number, leg) in (0..).zip(&self.legs).filter(|(number, _)| !self.locked_legs.contains(&(*number, true))) {
             if leg.payer == party {
@@ -314,11 +339,17 @@ impl ForecastSwap {
             }
         }
         let (kind, received) = (EventKind::Settled, self.legs.iter().map(|leg| (leg.receiver, *leg)).collect());
-        let (legs, swap) = (self.legs.clone(), Some((terms, Self { end: Some((kind, index)), ..self })));
-        Ok(ForecastStep { verb: "accept", kind, legs, paid, received, swap })
+        let (legs, swap) = (self.legs.clone(), Some((terms, Self { final_event: Some((kind, index)), ..self })));
+        Ok(PredictedEffect { summary_verb: "accept", kind, legs, debited_legs: paid, credited_legs: received, swap })
     }
 
-    fn cancel(self, party: Party, terms: TermsId, kind: EventKind, index: usize) -> Result<ForecastStep, EngineError> {
+    fn cancel(
+        self,
+        party: Party,
+        terms: TermsId,
+        kind: EventKind,
+        index: usize,
+    ) -> Result<PredictedEffect, EngineError> {
         let (mut locked, mut received) = (Vec::new(), Vec::new());
         for (number, can_settle) in self.locked_legs {
             match self.legs.get(usize::from(number)).filter(|leg| kind == EventKind::Rejected || leg.payer == party) {
@@ -333,33 +364,40 @@ impl ForecastSwap {
             locked.is_empty().then_some((kind, index)),
             if kind == EventKind::Rejected { "reject" } else { "withdraw" },
         );
-        let swap = Some((terms, Self { legs: self.legs.clone(), locked_legs: locked, end }));
-        Ok(ForecastStep { verb, kind, legs: self.legs, paid: vec![], received, swap })
+        let swap = Some((terms, Self { legs: self.legs.clone(), locked_legs: locked, final_event: end }));
+        Ok(PredictedEffect {
+            summary_verb: verb,
+            kind,
+            legs: self.legs,
+            debited_legs: vec![],
+            credited_legs: received,
+            swap,
+        })
     }
 }
 
-fn terms_of(commitment: &Commitment) -> Option<TermsId> {
-    match commitment {
-        Commitment::Pay(_) | Commitment::Issue(_) => None,
-        Commitment::Propose(terms, _) => Some(terms.id()),
-        Commitment::Accept(terms) => Some(*terms),
-        Commitment::Swap(swap) => Some(swap.terms.id()),
+fn terms_id_of(action: &LedgerAction) -> Option<TermsId> {
+    match action {
+        LedgerAction::Pay(_) | LedgerAction::Issue(_) => None,
+        LedgerAction::Propose(terms, _) => Some(terms.id()),
+        LedgerAction::Accept(terms) => Some(*terms),
+        LedgerAction::Swap(swap) => Some(swap.terms.id()),
     }
 }
 
 fn ordering_keys(swap: &DeskSwap) -> impl Iterator<Item = OrderingKey> {
-    swap.references.iter().map(|(party, reference)| OrderingKey::reference(party, reference.as_str()))
+    swap.references.iter().map(|(party, reference)| OrderingKey::from_reference(party, reference.as_str()))
 }
 
-fn reference_conflict(index: usize) -> EngineError {
+fn reference_conflict_error(index: usize) -> EngineError {
     EngineError::ReferenceTaken(format!("instruction {index} uses the same reference with different details"))
 }
 
-fn terms_of_record(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {
+fn proposal_terms_id(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {
     Ok(proposal.as_ref().map_err(Clone::clone)?.terms.expect("a proposal has terms"))
 }
 
-fn view(
+fn dry_run_view(
     reference: Option<&SettlementReference>,
     terms: Option<TermsId>,
     understood: String,

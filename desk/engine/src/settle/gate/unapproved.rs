@@ -8,21 +8,21 @@ use proto::{Problem, ProblemKind};
 use super::SettlementGate;
 use crate::base::error::{APPROVAL_RESOURCE, EngineError};
 use crate::model::caller::Caller;
-use crate::model::control::HoldLevel;
+use crate::model::control::HoldPrivilege;
 use crate::model::instruction::Instruction;
 use crate::model::request::QueuedRequest;
 use crate::model::visibility::Visibility;
 use crate::settle::daily_totals::Delivery;
 
 #[derive(Debug)]
-pub(super) struct UnapprovedCaller {
+pub(super) struct ApprovalEnforcingCaller {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) gate: Arc<SettlementGate>,
     /// The references under which deliveries are added to the daily totals.
     pub(super) references: Vec<(Party, NoteId)>,
 }
 
-impl Caller for UnapprovedCaller {
+impl Caller for ApprovalEnforcingCaller {
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
         self.caller.record_start(index, instruction)
     }
@@ -39,30 +39,31 @@ impl Caller for UnapprovedCaller {
         self.caller.name()
     }
 
-    fn hold_level(&self) -> HoldLevel {
-        self.caller.hold_level()
+    fn hold_privilege(&self) -> HoldPrivilege {
+        self.caller.hold_privilege()
     }
 
     fn check_still_valid(&self) -> Result<(), Problem> {
         self.caller.check_still_valid()
     }
 
-    fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
-        self.caller.may_act_for(party)
+    fn check_may_act_for(&self, party: &Party) -> Result<(), Problem> {
+        self.caller.check_may_act_for(party)
     }
 
     fn visibility(&self) -> Visibility {
         self.caller.visibility()
     }
 
-    fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
-        self.caller.may_deliver(party, legs)?;
+    fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
+        self.caller.check_may_deliver(party, legs)?;
         let (rules, reference) =
             (self.gate.rules(), self.references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it));
         let mut paid = legs.iter().filter(|leg| leg.payer == *party);
         let cause = if rules.needs_approval(party, legs) {
             "this amount"
-        } else if paid.any(|leg| self.gate.totals.reserve(&rules, Delivery { reference, leg: *leg, date: None })) {
+        } else if paid.any(|leg| self.gate.daily_totals.reserve(&rules, Delivery { reference, leg: *leg, date: None }))
+        {
             "this amount takes the party's total for today above the daily threshold and"
         } else {
             return Ok(());

@@ -19,19 +19,22 @@ pub(crate) struct NettingFailure {
     pub(crate) error: EngineError,
 }
 
-fn general_failure(error: impl Into<EngineError>) -> NettingFailure {
+fn unattributed_failure(error: impl Into<EngineError>) -> NettingFailure {
     NettingFailure { trade_index: None, error: error.into() }
 }
 
 impl Settler {
     /// Settles queued trades atomically and returns their records. The callers' rights were checked when the trades
     /// were queued.
-    pub(crate) async fn net_queued(&self, trades: Vec<NettedTrade>) -> Result<Vec<SettlementRecord>, NettingFailure> {
+    pub(crate) async fn net_queued_trades(
+        &self,
+        trades: Vec<NettedTrade>,
+    ) -> Result<Vec<SettlementRecord>, NettingFailure> {
         let committer = &self.committer;
         // Lock the references in sorted order, as swaps do, to avoid deadlocks.
         let references = trades.iter().flat_map(|trade| &trade.references);
         let ids: BTreeSet<NoteId> = references.map(|(by, it)| NoteId::of_reference(by, it)).collect();
-        let locks: Vec<_> = ids.iter().map(|id| committer.locks.acquire(*id.as_bytes())).collect();
+        let locks: Vec<_> = ids.iter().map(|id| committer.reference_locks.acquire(*id.as_bytes())).collect();
         let mut guards = Vec::with_capacity(locks.len());
         for lock in &locks {
             guards.push(lock.lock().await);
@@ -41,9 +44,9 @@ impl Settler {
         for (index, trade) in trades.iter().enumerate() {
             if committer
                 .lookup
-                .find_all_recorded(&trade.references)
+                .find_all_for_own_parties(&trade.references)
                 .await
-                .map_err(general_failure)?
+                .map_err(unattributed_failure)?
                 .iter()
                 .any(Option::is_some)
             {
@@ -54,18 +57,18 @@ impl Settler {
         let legs = trades.iter().flat_map(|trade| &trade.terms.legs);
         let accounts: BTreeSet<_> = legs.flat_map(|leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]).collect();
         let signers = accounts.into_iter().map(|(party, asset)| Ok((self.names.signer(&party)?, asset)));
-        let signers = signers.collect::<Result<Vec<_>, EngineError>>().map_err(general_failure)?;
-        let swappers = committer.strategies.swappers(signers).await.map_err(general_failure)?;
+        let signers = signers.collect::<Result<Vec<_>, EngineError>>().map_err(unattributed_failure)?;
+        let swappers = committer.strategies.swappers_for_accounts(signers).await.map_err(unattributed_failure)?;
         let all_terms: Vec<_> = trades.iter().map(|trade| trade.terms.id()).collect();
         let failure = |NettingFault { trade, reason, .. }| NettingFailure { trade_index: trade, error: reason.into() };
-        let settled = settle_netted(swappers, trades).await.map_err(failure)?;
-        committer.wait_until_journalled(settled.batch, settled.kept).await;
+        let settlement = settle_netted(swappers, trades).await.map_err(failure)?;
+        committer.wait_until_journalled(settlement.batch, settlement.kept).await;
         let mut records = Vec::with_capacity(all_terms.len());
         for terms in all_terms {
-            let recorded =
-                committer.journal.find_by_terms(terms).await.map_err(outcome_unknown).map_err(general_failure)?;
+            let record =
+                committer.journal.find_by_terms(terms).await.map_err(outcome_unknown).map_err(unattributed_failure)?;
             records.push(
-                recorded.ok_or_else(|| general_failure(outcome_unknown("the settlement is not in the journal")))?,
+                record.ok_or_else(|| unattributed_failure(outcome_unknown("the settlement is not in the journal")))?,
             );
         }
         Ok(records)

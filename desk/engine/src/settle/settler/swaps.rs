@@ -9,31 +9,33 @@ use ledger::NoteId;
 
 use super::Committer;
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::history::names::Names;
+use crate::history::names::NameRegistry;
 use crate::model::caller::Caller;
 use crate::model::record::SettlementRecord;
 use crate::settle::swap::{DeskSwap, swap_signers};
 
 impl Committer {
-    pub(super) async fn swap_once(
+    pub(super) async fn swap_at_most_once(
         &self,
-        names: &Names,
+        names: &NameRegistry,
         caller: &dyn Caller,
         swap: &DeskSwap,
     ) -> Result<SettlementRecord, EngineError> {
         let signers = swap_signers(names, caller, swap.parties)?;
         // Acquire the locks in sorted order, so that the two sides of a trade cannot deadlock.
         let ids: BTreeSet<NoteId> = swap.references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
-        let locks: Vec<_> = ids.iter().map(|id| self.locks.acquire(*id.as_bytes())).collect();
+        let locks: Vec<_> = ids.iter().map(|id| self.reference_locks.acquire(*id.as_bytes())).collect();
         let mut guards = Vec::with_capacity(locks.len());
         for lock in &locks {
             guards.push(lock.lock().await);
         }
-        if self.lookup.find_all_recorded(&swap.references).await?.iter().any(Option::is_some) {
+        if self.lookup.find_all_for_own_parties(&swap.references).await?.iter().any(Option::is_some) {
             // Catch up with the ledger and check the references again, because a proposal may have settled, or a
             // restore from backup may have undone the settlement.
-            Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
-            if let Some(record) = swap.find_repeat(names, self.lookup.find_all_recorded(&swap.references).await?)? {
+            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown)?;
+            if let Some(record) =
+                swap.find_existing_settlement(names, self.lookup.find_all_for_own_parties(&swap.references).await?)?
+            {
                 return Ok(record);
             }
         }
@@ -52,13 +54,13 @@ impl Committer {
     /// Submits a swap and waits until it is in the journal.
     async fn commit_swap(
         &self,
-        names: &Names,
+        names: &NameRegistry,
         caller: &dyn Caller,
         signers: &[Arc<dyn Signer>; 2],
         swap: &DeskSwap,
     ) -> Result<(), EngineError> {
         swap.check_limits(caller)?;
-        let joint = self.strategies.joint_swaps(signers, swap.assets()).await?;
+        let joint = self.strategies.get_or_open_swap_settler(signers, swap.assets()).await?;
         match joint.settle(swap.terms.clone(), swap.references.clone()).await {
             Ok(settled) => {
                 self.wait_until_journalled(settled.batch, settled.kept).await;
@@ -68,7 +70,7 @@ impl Committer {
                 let Some(leg) = swap.terms.legs.iter().find(|leg| Some(leg.payer) == party) else {
                     return Err(reason.into());
                 };
-                let payer = names.book().party_text(&leg.payer);
+                let payer = names.address_book().party_text(&leg.payer);
                 Err(Box::pin(self.presenter.payer_error(&payer, reason, &[leg.asset])).await)
             }
         }
@@ -76,13 +78,13 @@ impl Committer {
 
     async fn find_swap_on_ledger(
         &self,
-        names: &Names,
+        names: &NameRegistry,
         swap: &DeskSwap,
     ) -> Result<Option<SettlementRecord>, EngineError> {
         let mut records = Vec::new();
         for (party, reference) in &swap.references {
             records.push(self.lookup.find_on_ledger(*party, reference).await?);
         }
-        swap.find_repeat(names, records)
+        swap.find_existing_settlement(names, records)
     }
 }

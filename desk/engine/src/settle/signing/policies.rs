@@ -53,21 +53,21 @@ impl ExternalSigning {
     ///
     /// # Errors
     /// Fails if the text is malformed, or the key is not currently authorised to read the party's data.
-    pub async fn read_credential(&self, text: &str, key: Option<&str>) -> Result<ReadCredential, Problem> {
+    pub async fn parse_read_credential(&self, text: &str, key: Option<&str>) -> Result<ReadCredential, Problem> {
         let Some(key) = key.map(|key| parse_field::<PublicKey>("key", key)).transpose()? else {
             let credential: ReadCredential = parse_field("pass", text)?;
-            return expect_current(credential, self.policy_of(&credential.content.party).await?.as_ref());
+            return check_credential_signer(credential, self.policy_of(&credential.content.party).await?.as_ref());
         };
         let bytes = hex::decode(text.trim()).unwrap_or_default();
         let mut rest = bytes.as_slice();
         let content = UnsignedPass::deserialize(&mut rest).ok();
-        let malformed = || {
+        let malformed_error = || {
             Problem::bad_request("pass", format!("must be `content` and a signature, which {SIGNATURE_FORMAT_HINT}"))
         };
-        let (content, signature) = content.zip(decode_signature(&key, rest)).ok_or_else(malformed)?;
+        let (content, signature) = content.zip(decode_signature(&key, rest)).ok_or_else(malformed_error)?;
         let no_policy = || Problem::bad_request("key", "must be omitted, because the party has no signing policy");
         let state = self.policy_of(&content.party).await?.ok_or_else(no_policy)?;
-        expect_current(ReadCredential::new(content, state.id, key, signature), Some(&state))
+        check_credential_signer(ReadCredential::new(content, state.id, key, signature), Some(&state))
     }
 
     /// Adds policy signatures to a transaction. Also returns, in order, the signers that have no policy signature.
@@ -81,7 +81,7 @@ impl ExternalSigning {
         for (index, entry) in signatures.iter().enumerate() {
             let field = |name: &str| format!("{POLICY_SIGNATURES_FIELD}[{index}].{name}");
             let party = match (&entry.party, signers.as_slice()) {
-                (Some(name), _) => self.decimals.names().party(&field("party"), name)?,
+                (Some(name), _) => self.decimals_guard.names().party(&field("party"), name)?,
                 (None, [only]) => *only,
                 (None, _) => {
                     return Err(Problem::bad_request(field("party"), "is required for this transaction").into());
@@ -109,10 +109,10 @@ impl ExternalSigning {
             // Skip the check for signatures under an earlier signing policy, because only the ledger knows whether the
             // transaction already committed under that policy.
             if state.as_ref().is_none_or(|state| state.id.version <= id.version) {
-                let checked =
+                let check_result =
                     Authorization::Policy { id, signatures }.check(state.as_ref().map(|it| (&it.id, &it.policy)));
-                let name = self.decimals.names().book().party_text(&party);
-                checked.map_err(|fault| {
+                let name = self.decimals_guard.names().address_book().party_text(&party);
+                check_result.map_err(|fault| {
                     Problem::bad_request(POLICY_SIGNATURES_FIELD, format!("do not authorise {name}, because {fault}"))
                 })?;
             }
@@ -121,9 +121,9 @@ impl ExternalSigning {
     }
 }
 
-fn expect_current(credential: ReadCredential, state: Option<&PolicyState>) -> Result<ReadCredential, Problem> {
+fn check_credential_signer(credential: ReadCredential, state: Option<&PolicyState>) -> Result<ReadCredential, Problem> {
     let reason = "is not signed under the party's current signing policy: sign a new credential with a current key";
-    if credential.is_current(state) { Ok(credential) } else { Err(Problem::bad_request("pass", reason)) }
+    if credential.is_signer_authorized(state) { Ok(credential) } else { Err(Problem::bad_request("pass", reason)) }
 }
 
 fn parse_policy_id(text: &str) -> Option<PolicyId> {
@@ -136,8 +136,8 @@ fn parse_policy_id(text: &str) -> Option<PolicyId> {
 fn decode_signature(key: &PublicKey, bytes: &[u8]) -> Option<Signature> {
     let der = || {
         let [0x30, length, integers @ ..] = bytes else { return None };
-        let (r, rest) = der_integer(integers)?;
-        let (s, rest) = der_integer(rest)?;
+        let (r, rest) = parse_der_integer(integers)?;
+        let (s, rest) = parse_der_integer(rest)?;
         let is_valid = matches!(key, PublicKey::P256(_)) && usize::from(*length) == integers.len() && rest.is_empty();
         [r, s].concat().try_into().ok().filter(|_| is_valid)
     };
@@ -146,7 +146,7 @@ fn decode_signature(key: &PublicKey, bytes: &[u8]) -> Option<Signature> {
 
 /// Parses the unsigned DER integer at the start of `bytes`. Returns the integer, padded to 32 bytes, and the remaining
 /// bytes.
-fn der_integer(bytes: &[u8]) -> Option<([u8; 32], &[u8])> {
+fn parse_der_integer(bytes: &[u8]) -> Option<([u8; 32], &[u8])> {
     let [0x02, length, rest @ ..] = bytes else { return None };
     let (digits, rest) = rest.split_at_checked(usize::from(*length))?;
     let (digits, mut padded) = (digits.strip_prefix(&[0]).unwrap_or(digits), [0; 32]);

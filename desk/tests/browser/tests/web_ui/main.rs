@@ -202,7 +202,7 @@ async fn invalid_input_is_reported_and_preserved_and_user_text_is_escaped() {
 }
 
 #[tokio::test]
-async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
+async fn a_browser_key_never_reaches_the_desk_and_a_rejected_double_spend_is_shown() {
     let browser = Browser::with_example().await;
     browser.follow("Parties").await;
     browser.send(&[("key", "browser"), ("name", "carol")]).await;
@@ -255,7 +255,7 @@ async fn drop_file(browser: &Browser, name: &str, content: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
+async fn a_spreadsheet_of_ten_thousand_trades_uploaded_twice_settles_once() {
     let browser = Browser::with_example().await;
     browser.follow("Files").await;
     browser.check_layout("files").await;

@@ -14,7 +14,7 @@ use crate::workbook::too_large_error;
 /// The maximum length of an ods style name, in bytes. The limit bounds the memory that styles use.
 const NAME_BYTES_MAX: usize = 256;
 const PLACEHOLDERS_MAX: usize = 64;
-const PARENTS_MAX: usize = 16;
+const INHERITANCE_DEPTH_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct OdsStyles {
@@ -87,11 +87,11 @@ impl OdsStyles {
         check_style_count(self.cell_styles.len(), self.formats.len() / 4)
     }
 
-    pub(super) fn format(&self, cell_style: &str) -> Option<&NumberFormat> {
+    pub(super) fn number_format(&self, cell_style: &str) -> Option<&NumberFormat> {
         let styles = std::iter::successors(self.cell_styles.get(cell_style), |(_, parent)| {
             self.cell_styles.get(parent.as_ref()?)
         });
-        let name = styles.take(PARENTS_MAX).find_map(|(data_style, _)| data_style.as_ref())?;
+        let name = styles.take(INHERITANCE_DEPTH_MAX).find_map(|(data_style, _)| data_style.as_ref())?;
         self.formats.get(name).map(|(_, format)| format)
     }
 }
@@ -129,7 +129,7 @@ impl DataStyle {
     fn append_number_code(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
         /// The number of integer digit placeholders to generate. It exceeds the digits that a spreadsheet stores, so
         /// that embedded text always falls between two placeholders.
-        const INTEGER_PLACEHOLDERS: usize = 20;
+        const INTEGER_PLACEHOLDER_COUNT: usize = 20;
         let count = |name| {
             number
                 .number(name)
@@ -139,8 +139,8 @@ impl DataStyle {
         match count("decimal-places")?.or((zeros > 1).then_some(0)) {
             None => self.code += "General",
             Some(decimals) => {
-                self.code += if number.is_set("grouping") { "#," } else { "" };
-                let placeholders = format!("{:#>INTEGER_PLACEHOLDERS$}", "0".repeat(zeros));
+                self.code += if number.is_true("grouping") { "#," } else { "" };
+                let placeholders = format!("{:#>INTEGER_PLACEHOLDER_COUNT$}", "0".repeat(zeros));
                 self.placeholder_offsets = (self.code.len()..self.code.len() + placeholders.len()).rev().collect();
                 self.code += &placeholders;
                 match number.get("decimal-replacement").filter(|text| !text.trim().is_empty()) {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::compare::{Comparison, compare};
-use crate::strategies::report::caption;
+use crate::strategies::report::display_name;
 use serde_json::json;
 
 use super::strategies::read_rows;
@@ -46,16 +46,16 @@ pub(super) fn run(arguments: &CompareArguments) -> anyhow::Result<ExitCode> {
     if arguments.json {
         println!("{}", json!({ "comparisons": comparisons }));
     } else {
-        print(&comparisons);
+        print_comparisons(&comparisons);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(comparisons: &[Comparison]) {
+fn print_comparisons(comparisons: &[Comparison]) {
     println!("{:<34} {:<46} {:>14} {:>14} {:>8}  spread", "strategy", "figure", "before", "after", "ratio");
     for comparison in comparisons {
         let Comparison { strategy, figure, unit, before, after, ratio, spread } = comparison;
-        let figure = caption(figure);
+        let figure = display_name(figure);
         let value = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2} {unit}"));
         let ratio = ratio.map_or_else(String::new, |ratio| format!("{ratio:.3}"));
         let spread = spread.map_or_else(String::new, |(low, high)| format!("{low:.3} to {high:.3}"));

@@ -7,7 +7,7 @@ use clap::value_parser;
 use seriatim::cli::parsers;
 
 use super::ReportArguments;
-use crate::endurance::{self, EndurancePlan, Maintenance, ReaderPlan};
+use crate::endurance::{self, EndurancePlan, MaintenanceOperation, ReadLoadOptions};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -31,20 +31,20 @@ pub(crate) struct EnduranceArguments {
     #[arg(long, value_name = "MB", default_value_t = 1_000)]
     fill_mb: u32,
     /// How long to measure
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parsers::seconds(30..=86_400))]
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parsers::seconds_parser(30..=86_400))]
     duration: u64,
     /// Settlements offered per second [default: half of the measured peak]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
     /// Leave out these comma-separated maintenance operations, to find out which one affects latency
     #[arg(long, value_enum, value_name = "OPERATIONS", value_delimiter = ',')]
-    skip: Vec<Maintenance>,
+    skip: Vec<MaintenanceOperation>,
     /// How long to measure the control run on an empty ledger; 0 omits it [default: a fifth of the duration, at most
     /// 2m]
-    #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
+    #[arg(long, value_name = "TIME", value_parser = parsers::seconds_parser(0..=3_600))]
     control: Option<u64>,
     /// Before the maintenance operations, run the load for this long alongside subscribers and reads of old history
-    #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
+    #[arg(long, value_name = "TIME", value_parser = parsers::seconds_parser(0..=3_600))]
     readers: Option<u64>,
     /// Number of subscribers, each of which watches one trading party
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, requires = "readers", value_parser = value_parser!(u16).range(0..=3_000))]
@@ -60,14 +60,14 @@ pub(super) async fn run(arguments: EnduranceArguments) -> anyhow::Result<ExitCod
     let EnduranceArguments { fill_mb, duration, rate, skip, control, readers, subscribers, history_reads, output } =
         arguments;
     let plan = EndurancePlan {
-        fill_bytes: u64::from(fill_mb) * 1_000_000,
+        initial_ledger_bytes: u64::from(fill_mb) * 1_000_000,
         duration: Duration::from_secs(duration),
         rate,
         skipped_operations: skip,
         control_duration: control.map(Duration::from_secs),
-        readers: ReaderPlan {
+        readers: ReadLoadOptions {
             duration: Duration::from_secs(readers.unwrap_or(0)),
-            subscribers: subscribers.into(),
+            subscriber_count: subscribers.into(),
             reads_per_second: history_reads,
         },
     };

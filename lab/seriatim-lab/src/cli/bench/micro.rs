@@ -24,7 +24,7 @@ pub(crate) struct MicroArguments {
     /// Run only the steps whose names match this regular expression
     filter: Option<String>,
     /// Approximate time to measure each step, in seconds
-    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(1..=600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds_parser(1..=600))]
     seconds: u64,
     /// Directory for the results
     #[arg(long, default_value = "target/criterion")]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::html::{PROVE_COLUMNS, prove_cells, prove_memory_growth, prove_page};
+use crate::html::{PROVE_COLUMNS, prove_cells, prove_memory_growth, render_prove_report};
 use crate::micro::{ProveCase, ProveOptions};
 use crate::prove::{ProveReport, ProveWorkload};
 use anyhow::Context as _;
@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use seams::saturating;
 
 use super::ReportArguments;
-use seriatim::cli::evidence::EvidenceFile;
+use seriatim::cli::evidence::EvidenceReader;
 use seriatim::cli::{drawing, output, progress};
 
 const EXAMPLES: &str = "\
@@ -100,47 +100,47 @@ pub(super) async fn run(arguments: ProveArguments) -> anyhow::Result<ExitCode> {
         eprintln!("Wrote {}", file.display());
     }
     let options = ProveOptions {
-        cases: cases(&arguments),
+        cases: selected_cases(&arguments),
         block,
         recorded_batches: arguments.evidence.as_deref().map(read_evidence).transpose()?.unwrap_or_default(),
         checker_only: arguments.checker,
     };
     let report = tokio::task::spawn_blocking(move || {
-        let bar = progress::bar("Proving", "cases");
+        let bar = progress::new_bar("Proving", "cases");
         crate::micro::prove(&options, &mut |done, total| {
             bar.set_length(saturating::to_u64(total));
             bar.set_position(saturating::to_u64(done));
         })
     });
     let report = report.await??;
-    arguments.output.write(&report.to_json(), || prove_page(&report))?;
+    arguments.output.write(&report.to_json(), || render_prove_report(&report))?;
     if arguments.output.json {
         println!("{}", report.to_json());
     } else {
-        print(&report);
+        print_report(&report);
     }
-    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn read_evidence(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
-    let mut evidence = EvidenceFile::open(file)?;
+    let mut evidence = EvidenceReader::open(file)?;
     std::iter::from_fn(|| evidence.next_bytes().transpose()).collect()
 }
 
-fn cases(arguments: &ProveArguments) -> Vec<ProveCase> {
+fn selected_cases(arguments: &ProveArguments) -> Vec<ProveCase> {
     let ProveArguments { size, contention, depth, workload, .. } = arguments;
     let case = |workload, contention: u8, depth: u16, size: u32| ProveCase {
         workload,
         contention_percent: usize::from(contention),
-        depth: usize::from(depth),
-        size: saturating::to_usize(size),
+        chain_length: usize::from(depth),
+        transaction_count: saturating::to_usize(size),
     };
     if size.is_empty() && contention.is_empty() && depth.is_empty() && workload.is_empty() {
         if arguments.evidence.is_some() {
             return Vec::new();
         }
         let sizes = [10, 100, 200, 1_000, 10_000, 100_000].map(|size| case(ProveWorkload::Mixed, 5, 1, size));
-        let workloads = ProveWorkload::ALL.map(|workload| case(workload, 5, 1, 10_000));
+        let workloads = ProveWorkload::ALL_EXCEPT_MIXED.map(|workload| case(workload, 5, 1, 10_000));
         let contentions = [0, 50].map(|contention| case(ProveWorkload::Mixed, contention, 1, 10_000));
         let depths = [(5, 10), (5, 50), (50, 10)]
             .map(|(contention, depth)| case(ProveWorkload::Mixed, contention, depth, 10_000));
@@ -162,7 +162,7 @@ fn cases(arguments: &ProveArguments) -> Vec<ProveCase> {
     cases
 }
 
-fn print(report: &ProveReport) {
+fn print_report(report: &ProveReport) {
     println!("\n{}  {}", report.workload, report.solver);
     let rows: Vec<[String; 10]> =
         std::iter::once(PROVE_COLUMNS.map(str::to_owned)).chain(report.rows.iter().map(prove_cells)).collect();

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::html::{SCALE_COLUMNS, scale_cells, scale_page};
-use crate::scale::{ScaleReport, Sweep, SweepPoint, offered_rate, sweep_steps};
-use ::bench::load::{Arrivals, LoadOptions};
-use ::bench::schedule::Schedule;
+use crate::html::{SCALE_COLUMNS, render_scale_report, scale_cells};
+use crate::scale::{ScaleReport, ScaleRunResult, SweptParameter, offered_rate, plan_runs};
+use ::bench::load::{ArrivalModel, LoadOptions};
+use ::bench::schedule::ArrivalSchedule;
 use ::bench::trade::{SettlementSteps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
@@ -32,10 +32,10 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ScaleArguments {
     /// How long to measure each run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds_parser(1..=3_600))]
     duration: u64,
     /// How long to run each load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds_parser(0..=3_600))]
     warm_up: u64,
     /// Settlements in flight in the closed loops; use enough that waiting for responses does not limit the rate
     #[arg(long, default_value_t = 1_024, value_parser = value_parser!(u32).range(1..=100_000))]
@@ -60,26 +60,33 @@ pub(crate) struct ScaleArguments {
 }
 
 pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
-    let steps = sweep_steps(arguments.nodes, arguments.validators);
+    let steps = plan_runs(arguments.nodes, arguments.validators);
     let mut scale = ScaleReport::new();
     if !arguments.output.json {
-        println!("{}", table_row(&SCALE_COLUMNS.map(str::to_owned)));
+        println!("{}", format_table_row(&SCALE_COLUMNS.map(str::to_owned)));
     }
     for (number, step) in steps.iter().enumerate() {
-        eprintln!("Run {} of {}: {} nodes, {} validators", number + 1, steps.len(), step.nodes, step.validators);
-        let load = arguments.load(step.sweep, &scale)?;
+        eprintln!(
+            "Run {} of {}: {} nodes, {} validators",
+            number + 1,
+            steps.len(),
+            step.node_count,
+            step.validator_count
+        );
+        let load = arguments.load_options(step.swept_parameter, &scale)?;
         let target = TargetCluster::Temporary {
-            nodes: step.nodes,
-            validators: step.validators,
-            provers: 0,
+            node_count: step.node_count,
+            validator_count: step.validator_count,
+            prover_count: 0,
             tls: false,
-            governors: false,
-            private: false,
-            cpu_quota: None,
+            has_governors: false,
+            is_private: false,
+            cpu_quota_percent: None,
             topology: Box::default(),
         };
         let mut report =
-            run::run(&target, load, RunOptions { runs_audit: !arguments.no_audit, shows_progress: false }).await?;
+            run::run(&target, load, RunOptions { should_audit: !arguments.no_audit, should_show_progress: false })
+                .await?;
         "bench load".clone_into(&mut report.workload);
         scale.push(*step, report);
         if let (false, Some(point)) = (arguments.output.json, scale.points.last()) {
@@ -90,53 +97,56 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
     if arguments.output.json {
         println!("{json}");
     }
-    arguments.output.write(&json, || scale_page(&scale))?;
-    Ok(if scale.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    arguments.output.write(&json, || render_scale_report(&scale))?;
+    Ok(if scale.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 impl ScaleArguments {
     /// Returns the load generator's options for one run. An open-loop rate is a percentage of the capacity measured by
     /// the first, closed-loop run.
-    fn load(&self, sweep: Sweep, scale: &ScaleReport) -> anyhow::Result<LoadOptions> {
+    fn load_options(&self, sweep: SweptParameter, scale: &ScaleReport) -> anyhow::Result<LoadOptions> {
         let duration = Duration::from_secs(self.duration);
         let (arrivals, pairs) = match sweep {
-            Sweep::Capacity | Sweep::Nodes | Sweep::Validators => (Arrivals::ClosedLoop, self.in_flight),
-            Sweep::InFlight { pairs } => (Arrivals::ClosedLoop, pairs),
-            Sweep::OfferedLoad { percent } => {
+            SweptParameter::Capacity | SweptParameter::Nodes | SweptParameter::Validators => {
+                (ArrivalModel::ClosedLoop, self.in_flight)
+            }
+            SweptParameter::InFlight { pairs } => (ArrivalModel::ClosedLoop, pairs),
+            SweptParameter::OfferedLoad { percent } => {
                 let capacity = scale.capacity_report().context("the closed loop comes first")?;
                 let rate = offered_rate(percent, capacity.settlements_committed, duration);
-                let schedule = Schedule::new(rate, self.settlements_per_tx).context("the rate must be at least 1")?;
-                (Arrivals::OpenLoop(schedule), pairs_for_rate(rate, self.settlements_per_tx))
+                let schedule =
+                    ArrivalSchedule::new(rate, self.settlements_per_tx).context("the rate must be at least 1")?;
+                (ArrivalModel::OpenLoop(schedule), pairs_for_rate(rate, self.settlements_per_tx))
             }
         };
         Ok(LoadOptions {
-            arrivals,
+            arrival_model: arrivals,
             trade: TradeOptions {
-                pairs: usize::try_from(pairs)?,
+                pair_count: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
-                steps: SettlementSteps::Two,
+                steps: SettlementSteps::TwoTransactions,
                 has_hot_party: false,
                 policy_algorithm: None,
                 run_id: random_run_id(),
             },
-            connections: usize::from(self.connections),
+            connection_count: usize::from(self.connections),
             signs_observed_head: false,
-            unspent_outputs: 0,
-            idle_policies: 0,
+            preloaded_output_count: 0,
+            preloaded_policy_count: 0,
             warm_up: Duration::from_secs(self.warm_up),
             duration,
         })
     }
 }
 
-fn print_point(point: &SweepPoint) {
-    println!("{}", table_row(&scale_cells(point)));
+fn print_point(point: &ScaleRunResult) {
+    println!("{}", format_table_row(&scale_cells(point)));
     for problem in &point.report.problems {
         println!("  PROBLEM  {problem}");
     }
 }
 
-fn table_row(cells: &[String]) -> String {
+fn format_table_row(cells: &[String]) -> String {
     let (first, numbers) = cells.split_first().map_or(("", cells), |(first, numbers)| (first.as_str(), numbers));
     numbers.iter().fold(format!("{first:<18}"), |row, cell| row + &format!("{cell:>15}"))
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::html::{row_cells, strategies_page};
-use crate::strategies::calibrated::{CalibratedPart, run_command_strategy, run_part};
-use crate::strategies::native::{self, LATENCY_RUNS, NativeBenchmark, NativeOptions};
+use crate::html::{render_strategies_report, row_cells};
+use crate::strategies::calibrated::{CalibratedSection, run_command_strategy, run_section};
+use crate::strategies::native::{self, LATENCY_RUN_COUNT, NativeBenchmark, NativeOptions};
 use crate::strategies::participants::ScenarioFault;
 use crate::strategies::report::StrategiesReport;
 use crate::strategies::testbed::{COUNTERPARTY_NETTING_THRESHOLD, Testbed};
@@ -16,7 +16,7 @@ use ::bench::audit::{ExpectedState, audit};
 use anyhow::{Context as _, bail};
 use clap::value_parser;
 use client::strategy::{CostModel, Outbox, StrategyConfig};
-use launcher::{ExtraArguments, LocalCluster, LocalOptions};
+use launcher::{ExtraArguments, LocalCluster, LocalClusterOptions};
 use ledger::{AssetType, Quantity, TransactionId};
 
 use super::ReportArguments;
@@ -28,7 +28,7 @@ use seriatim::cli::{parsers, progress, random_run_id};
 const COMMAND_PROCESSOR_COUNTS: [usize; 3] = [1, 4, 10];
 /// The deadline for each client call of the benchmark. It is long because queueing is part of the measurement, and a
 /// slowed-down cost model lengthens every call.
-const DEADLINE: Duration = Duration::from_secs(600);
+const CALL_DEADLINE: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
 A settlement is a proposal, which locks the counterparty's cash, and a transaction in which the hot party accepts and \
@@ -61,11 +61,11 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct StrategiesArguments {
     /// Whether to emulate a slow ledger with a cost model (calibrated) or to run at full speed (native)
-    #[arg(long, value_enum, default_value_t = Mode::Calibrated)]
-    mode: Mode,
+    #[arg(long, value_enum, default_value_t = BenchmarkMode::Calibrated)]
+    mode: BenchmarkMode,
     /// Calibrated: run only this part of the benchmark; can be repeated
-    #[arg(long, value_parser = parse_part)]
-    part: Vec<CalibratedPart>,
+    #[arg(long, value_parser = parse_section)]
+    part: Vec<CalibratedSection>,
     /// Calibrated: how many times slower than the model to run
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
     slowdown: u32,
@@ -79,10 +79,10 @@ pub(crate) struct StrategiesArguments {
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
     /// Native: how long to measure each run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds_parser(1..=3_600))]
     seconds: u64,
     /// Native: how long to run each load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds_parser(0..=3_600))]
     warm_up: u64,
     /// Keep pending settlements in a durable outbox, like an application that must survive being killed
     #[arg(long)]
@@ -101,23 +101,23 @@ pub(crate) struct StrategiesArguments {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Mode {
+enum BenchmarkMode {
     Calibrated,
     Native,
 }
 
-fn parse_part(text: &str) -> Result<CalibratedPart, String> {
-    let found = CalibratedPart::ALL.into_iter().find(|part| part.name() == text);
+fn parse_section(text: &str) -> Result<CalibratedSection, String> {
+    let found = CalibratedSection::ALL.into_iter().find(|part| part.name() == text);
     found.ok_or_else(|| {
-        let names: Vec<&str> = CalibratedPart::ALL.iter().map(|part| part.name()).collect();
+        let names: Vec<&str> = CalibratedSection::ALL.iter().map(|part| part.name()).collect();
         format!("one of {}", names.join(", "))
     })
 }
 
 pub(super) async fn run(arguments: StrategiesArguments) -> anyhow::Result<ExitCode> {
     let mut report = match arguments.mode {
-        Mode::Calibrated => arguments.run_calibrated().await?,
-        Mode::Native => arguments.run_native().await?,
+        BenchmarkMode::Calibrated => arguments.run_calibrated().await?,
+        BenchmarkMode::Native => arguments.run_native().await?,
     };
     report.settings = arguments.settings();
     publish_report(&report, &arguments.output)
@@ -125,13 +125,13 @@ pub(super) async fn run(arguments: StrategiesArguments) -> anyhow::Result<ExitCo
 
 /// Writes and prints a report.
 pub(super) fn publish_report(report: &StrategiesReport, output: &ReportArguments) -> anyhow::Result<ExitCode> {
-    output.write(&report.to_json(), || strategies_page(report))?;
+    output.write(&report.to_json(), || render_strategies_report(report))?;
     if output.json {
         println!("{}", report.to_json());
     } else {
-        print(report);
+        print_report(report);
     }
-    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The combined result of auditing several clusters. A failure in any cluster fails the combined result.
@@ -154,9 +154,9 @@ impl AuditSummary {
         let acknowledged: Vec<TransactionId> = runs().flat_map(|run| run.acknowledged.iter().copied()).collect();
         let supply: Vec<(AssetType, Quantity)> = runs().flat_map(|run| run.supply.iter().copied()).collect();
         let nodes = per_node_clients(&cluster.access())?;
-        let expected = ExpectedState { acknowledged: &acknowledged, supply: &supply };
+        let expected = ExpectedState { acknowledged_transactions: &acknowledged, supply: &supply };
         report.audit.audit_skipped = false;
-        audit(&nodes, &expected, &progress::audit(), &mut report.audit).await;
+        audit(&nodes, &expected, &progress::audit_callback(), &mut report.audit).await;
         self.heads_disagree |= !report.audit.heads_agree;
         self.conservation_violated |= !report.audit.conserved;
         report.audit.heads_agree = !self.heads_disagree;
@@ -170,26 +170,30 @@ impl StrategiesArguments {
         if !self.strategy.is_empty() || self.rate.is_some() {
             bail!("--strategy and --rate need --mode native; to select parts of the calibrated table, use --part");
         }
-        let parts = if self.part.is_empty() { CalibratedPart::ALL.to_vec() } else { self.part.clone() };
+        let parts = if self.part.is_empty() { CalibratedSection::ALL.to_vec() } else { self.part.clone() };
         let mut audits = AuditSummary::default();
         let mut report = StrategiesReport::new("calibrated");
-        let cluster = self.start(Some(10)).await?;
-        let testbed = self.testbed(&cluster, Some(10))?;
+        let cluster = self.start_cluster(Some(10)).await?;
+        let testbed = self.create_testbed(&cluster, Some(10))?;
         for (number, part) in (1_usize..).zip(&parts) {
             eprintln!("[{number}/{}] {}", parts.len(), part.name());
-            run_part(&testbed, *part, &mut report).await?;
+            run_section(&testbed, *part, &mut report).await?;
         }
         self.audit(&mut audits, &cluster, &mut report, 0).await?;
         cluster.stop().await?;
-        if parts.contains(&CalibratedPart::Command) {
+        if parts.contains(&CalibratedSection::Command) {
             for model_processors in
                 COMMAND_PROCESSOR_COUNTS.into_iter().filter(|model_processors| *model_processors != 10)
             {
                 eprintln!("command lane, with a model of {model_processors} processors");
                 let runs_before = report.runs.len();
-                let cluster = self.start(Some(model_processors)).await?;
-                run_command_strategy(&self.testbed(&cluster, Some(model_processors))?, model_processors, &mut report)
-                    .await?;
+                let cluster = self.start_cluster(Some(model_processors)).await?;
+                run_command_strategy(
+                    &self.create_testbed(&cluster, Some(model_processors))?,
+                    model_processors,
+                    &mut report,
+                )
+                .await?;
                 self.audit(&mut audits, &cluster, &mut report, runs_before).await?;
                 cluster.stop().await?;
             }
@@ -205,7 +209,7 @@ impl StrategiesArguments {
         }
         let strategies = if self.strategy.is_empty() { native::default_strategies() } else { self.strategy.clone() };
         let options = NativeOptions {
-            sweep: !self.no_sweep && self.rate.is_none(),
+            sweeps_batch_sizes: !self.no_sweep && self.rate.is_none(),
             rate: self.rate,
             duration: Duration::from_secs(self.seconds),
             warm_up: Duration::from_secs(self.warm_up),
@@ -213,9 +217,9 @@ impl StrategiesArguments {
         };
         let mut audits = AuditSummary::default();
         let mut report = StrategiesReport::new("native");
-        let mut native = NativeBenchmark::new(&options, &RunPrinter, &mut report);
-        if options.sweep {
-            self.on_new_cluster(&mut audits, &mut native, async |native, testbed| {
+        let mut native = NativeBenchmark::new(&options, &ProgressPrinter, &mut report);
+        if options.sweeps_batch_sizes {
+            self.run_on_new_cluster(&mut audits, &mut native, async |native, testbed| {
                 native.sweep_batch_sizes(testbed).await
             })
             .await?;
@@ -224,14 +228,14 @@ impl StrategiesArguments {
             let run = async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| {
                 native.measure_strategy(testbed, strategy).await
             };
-            self.on_new_cluster(&mut audits, &mut native, run).await?;
+            self.run_on_new_cluster(&mut audits, &mut native, run).await?;
         }
         for mut best in native.best_strategies() {
-            for _ in 0..LATENCY_RUNS {
+            for _ in 0..LATENCY_RUN_COUNT {
                 let run = async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| {
                     native.measure_latency(testbed, &mut best).await
                 };
-                self.on_new_cluster(&mut audits, &mut native, run).await?;
+                self.run_on_new_cluster(&mut audits, &mut native, run).await?;
             }
             native.report_latency(&best);
         }
@@ -239,24 +243,24 @@ impl StrategiesArguments {
     }
 
     /// Runs a benchmark on a new ledger, so that compactions of earlier runs' data do not affect the result.
-    async fn on_new_cluster<'a>(
+    async fn run_on_new_cluster<'a>(
         &self,
         audits: &mut AuditSummary,
         native: &mut NativeBenchmark<'a>,
         run: impl AsyncFnOnce(&mut NativeBenchmark<'a>, &Testbed) -> Result<(), ScenarioFault>,
     ) -> anyhow::Result<()> {
         let first_run = native.report().runs.len();
-        let cluster = self.start(None).await?;
-        run(native, &self.testbed(&cluster, None)?).await?;
+        let cluster = self.start_cluster(None).await?;
+        run(native, &self.create_testbed(&cluster, None)?).await?;
         self.audit(audits, &cluster, native.report(), first_run).await?;
         Ok(cluster.stop().await?)
     }
 
-    async fn start(&self, model_processors: Option<usize>) -> anyhow::Result<LocalCluster> {
-        let options = LocalOptions {
-            nodes: usize::from(self.nodes),
-            validators: usize::from(self.validators),
-            provers: 0,
+    async fn start_cluster(&self, model_processors: Option<usize>) -> anyhow::Result<LocalCluster> {
+        let options = LocalClusterOptions {
+            node_count: usize::from(self.nodes),
+            validator_count: usize::from(self.validators),
+            prover_count: 0,
             name: "bench".to_owned(),
             prefers_default_ports: false,
             directory: None,
@@ -275,13 +279,13 @@ impl StrategiesArguments {
 
     /// Creates the clients and settings for a benchmark on `cluster`. Under a cost model, clients connect only to the
     /// first node, because each gateway computes its delays independently. Otherwise they connect to all nodes.
-    fn testbed(&self, cluster: &LocalCluster, model_processors: Option<usize>) -> anyhow::Result<Testbed> {
+    fn create_testbed(&self, cluster: &LocalCluster, model_processors: Option<usize>) -> anyhow::Result<Testbed> {
         let mut access = cluster.access();
         if model_processors.is_some() {
             access.addresses.truncate(1);
         }
         let outbox = self.outbox.then(|| Outbox::open(cluster.directory().join("outbox"))).transpose()?;
-        let connect = || access.client().deadline(DEADLINE).connect();
+        let connect = || access.client().deadline(CALL_DEADLINE).connect();
         let model =
             CostModel::SLOW_LEDGER.with_processors(model_processors.unwrap_or(CostModel::SLOW_LEDGER.processors));
         Ok(Testbed {
@@ -289,7 +293,7 @@ impl StrategiesArguments {
             buyer_client: connect()?,
             model: model.slowed_down(self.slowdown),
             slowdown: self.slowdown,
-            outcomes_in_lockstep: model_processors.is_some(),
+            has_simultaneous_outcomes: model_processors.is_some(),
             counterparty_netting_threshold: if model_processors.is_some() {
                 usize::MAX
             } else {
@@ -314,8 +318,8 @@ impl StrategiesArguments {
         let mut settings = vec![("nodes", self.nodes.to_string()), ("validators", self.validators.to_string())];
         settings.extend(self.outbox.then(|| ("outbox", true.to_string())));
         match self.mode {
-            Mode::Calibrated => settings.push(("slowdown", self.slowdown.to_string())),
-            Mode::Native => {
+            BenchmarkMode::Calibrated => settings.push(("slowdown", self.slowdown.to_string())),
+            BenchmarkMode::Native => {
                 settings.extend([("seconds", self.seconds.to_string()), ("warm-up", self.warm_up.to_string())]);
                 settings.extend(self.rate.map(|rate| ("rate", rate.to_string())));
             }
@@ -325,15 +329,15 @@ impl StrategiesArguments {
 }
 
 /// Prints a progress line when each benchmark run starts.
-struct RunPrinter;
+struct ProgressPrinter;
 
-impl native::NativeObserver for RunPrinter {
+impl native::ProgressObserver for ProgressPrinter {
     fn on_run_started(&self, name: &str, number: usize, total: usize) {
         eprintln!("[{number}/{total}] {name}");
     }
 }
 
-fn print(report: &StrategiesReport) {
+fn print_report(report: &StrategiesReport) {
     println!("\n{}, {}", report.workload, report.mode);
     for row in &report.rows {
         let [strategy, figure, model, measured, ratio, holds] = row_cells(row);
@@ -351,7 +355,7 @@ fn print(report: &StrategiesReport) {
         (false, false) => "NOT SOUND",
     };
     println!("  end state: {state}");
-    let verdict = match (report.passed(), report.failing_rows().count()) {
+    let verdict = match (report.has_passed(), report.failing_rows().count()) {
         (false, _) => "NOT GOOD: see above.".to_owned(),
         (true, 0) => "Everything holds.".to_owned(),
         (true, some) => format!("The ledger is sound, but {some} figures differ from the model: see above."),

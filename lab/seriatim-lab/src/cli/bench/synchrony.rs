@@ -10,7 +10,7 @@ use crate::synchrony;
 use clap::value_parser;
 use client::Client;
 use client::strategy::CostModel;
-use launcher::{ExtraArguments, LocalCluster, LocalOptions};
+use launcher::{ExtraArguments, LocalCluster, LocalClusterOptions};
 
 use super::ReportArguments;
 use super::strategies::{AuditSummary, publish_report};
@@ -23,8 +23,8 @@ const VALIDATOR_COUNTS: [usize; 3] = [1, 2, 4];
 /// The validator counts to measure with artificially delayed validators. Delayed validators mostly sleep, so they scale
 /// as if each had its own core.
 const DELAYED_VALIDATOR_COUNTS: [usize; 4] = [1, 2, 4, 8];
-const VALIDATOR_DELAY_US: u64 = 2_000;
-const DELAYED_EFFICIENCY_MIN: f64 = 0.8;
+const VALIDATOR_DELAY_PER_TRANSACTION_US: u64 = 2_000;
+const DELAYED_VALIDATOR_EFFICIENCY_MIN: f64 = 0.8;
 
 const EXAMPLES: &str = "\
 The benchmarks are: throughput against batch size; scaling over threads and validator processes; latency of one \
@@ -43,7 +43,7 @@ Examples:
   seriatim bench synchrony --part analysis,waiting";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum SynchronyPart {
+enum BenchmarkSection {
     Analysis,
     Batches,
     Latency,
@@ -59,9 +59,9 @@ enum SynchronyPart {
 pub(crate) struct SynchronyArguments {
     /// Run only these parts of the benchmark [default: all]; the dependency analysis needs no cluster
     #[arg(long, value_enum, value_delimiter = ',')]
-    part: Vec<SynchronyPart>,
+    part: Vec<BenchmarkSection>,
     /// Duration of each thread and validator scaling run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds_parser(1..=3_600))]
     seconds: u64,
     /// Voting nodes of the temporary clusters
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=5))]
@@ -76,12 +76,12 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
     let cores = std::thread::available_parallelism()?;
     let settings = [("nodes", arguments.nodes.to_string()), ("cores", cores.to_string())];
     report.settings = settings.map(|(name, value)| (name.to_owned(), value)).into_iter().collect::<BTreeMap<_, _>>();
-    if arguments.includes_part(SynchronyPart::Analysis) {
+    if arguments.includes_section(BenchmarkSection::Analysis) {
         eprintln!("Analysing dependencies");
         synchrony::measure_dependency_analysis(&mut report);
     }
-    if arguments.part != [SynchronyPart::Analysis] {
-        arguments.run_cluster_parts(&mut report).await?;
+    if arguments.part != [BenchmarkSection::Analysis] {
+        arguments.run_cluster_benchmarks(&mut report).await?;
         report.remarks.push(format!(
             "nodes, validators and the load share {cores} cores: speed-ups beyond that are not possible here, \
              except with artificially delayed validators."
@@ -92,41 +92,44 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
 
 /// The settings that differ between benchmark clusters: validator, prover and thread counts, and the validator delay.
 #[derive(Debug, Default)]
-struct ClusterShape {
-    validators: usize,
-    provers: usize,
+struct ClusterSettings {
+    validator_count: usize,
+    prover_count: usize,
     /// The number of compute threads per node. `None` uses the node's default.
-    threads: Option<usize>,
+    threads_per_node: Option<usize>,
     /// How long a validator delays its response per transaction, in microseconds.
-    wait_us: Option<u64>,
+    validator_delay_us: Option<u64>,
 }
 
 impl SynchronyArguments {
-    fn includes_part(&self, part: SynchronyPart) -> bool {
+    fn includes_section(&self, part: BenchmarkSection) -> bool {
         self.part.is_empty() || self.part.contains(&part)
     }
 
-    async fn run_cluster_parts(&self, report: &mut StrategiesReport) -> anyhow::Result<()> {
+    async fn run_cluster_benchmarks(&self, report: &mut StrategiesReport) -> anyhow::Result<()> {
         let mut audits = AuditSummary::default();
-        if [SynchronyPart::Batches, SynchronyPart::Latency, SynchronyPart::Serial]
+        if [BenchmarkSection::Batches, BenchmarkSection::Latency, BenchmarkSection::Serial]
             .into_iter()
-            .any(|part| self.includes_part(part))
+            .any(|part| self.includes_section(part))
         {
-            self.run_single_cluster_parts(&mut audits, report).await?;
+            self.run_single_cluster_benchmarks(&mut audits, report).await?;
         }
-        if self.includes_part(SynchronyPart::Threads) {
+        if self.includes_section(BenchmarkSection::Threads) {
             // Start no validators, so that the nodes validate transactions on their own threads.
-            let shape = |threads| ClusterShape { threads: Some(threads), ..ClusterShape::default() };
+            let shape = |threads| ClusterSettings { threads_per_node: Some(threads), ..ClusterSettings::default() };
             self.measure_scaling("threads per node", (&THREAD_COUNTS, &shape), None, &mut audits, report).await?;
         }
-        if self.includes_part(SynchronyPart::Validators) {
-            let shape = |validators| ClusterShape { validators, ..ClusterShape::default() };
+        if self.includes_section(BenchmarkSection::Validators) {
+            let shape = |validators| ClusterSettings { validator_count: validators, ..ClusterSettings::default() };
             self.measure_scaling("validators", (&VALIDATOR_COUNTS, &shape), None, &mut audits, report).await?;
         }
-        if self.includes_part(SynchronyPart::Waiting) {
-            let shape =
-                |validators| ClusterShape { validators, wait_us: Some(VALIDATOR_DELAY_US), ..ClusterShape::default() };
-            let efficiency_min = Some(DELAYED_EFFICIENCY_MIN);
+        if self.includes_section(BenchmarkSection::Waiting) {
+            let shape = |validators| ClusterSettings {
+                validator_count: validators,
+                validator_delay_us: Some(VALIDATOR_DELAY_PER_TRANSACTION_US),
+                ..ClusterSettings::default()
+            };
+            let efficiency_min = Some(DELAYED_VALIDATOR_EFFICIENCY_MIN);
             self.measure_scaling(
                 "waiting validators",
                 (&DELAYED_VALIDATOR_COUNTS, &shape),
@@ -139,23 +142,24 @@ impl SynchronyArguments {
         Ok(())
     }
 
-    async fn run_single_cluster_parts(
+    async fn run_single_cluster_benchmarks(
         &self,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
     ) -> anyhow::Result<()> {
-        let (cluster, testbed) =
-            self.start(&ClusterShape { validators: 1, provers: 1, ..ClusterShape::default() }).await?;
-        if self.includes_part(SynchronyPart::Batches) {
+        let (cluster, testbed) = self
+            .start_cluster(&ClusterSettings { validator_count: 1, prover_count: 1, ..ClusterSettings::default() })
+            .await?;
+        if self.includes_section(BenchmarkSection::Batches) {
             eprintln!("Batches of 10 to 10,000");
             synchrony::measure_throughput_by_batch_size(&testbed, report).await?;
         }
-        if self.includes_part(SynchronyPart::Latency) {
+        if self.includes_section(BenchmarkSection::Latency) {
             eprintln!("Single transactions");
             synchrony::measure_transaction_latency(&testbed, report).await?;
             synchrony::measure_settlement_latency(&testbed, report).await?;
         }
-        if self.includes_part(SynchronyPart::Serial) {
+        if self.includes_section(BenchmarkSection::Serial) {
             eprintln!("Parallel against serial");
             synchrony::compare_parallel_with_serial(&testbed, report).await?;
         }
@@ -167,7 +171,7 @@ impl SynchronyArguments {
     async fn measure_scaling(
         &self,
         dimension: &str,
-        (counts, shape): (&[usize], &dyn Fn(usize) -> ClusterShape),
+        (counts, shape): (&[usize], &dyn Fn(usize) -> ClusterSettings),
         efficiency_min: Option<f64>,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
@@ -186,12 +190,12 @@ impl SynchronyArguments {
     async fn measure_rate(
         &self,
         name: &str,
-        shape: &ClusterShape,
+        shape: &ClusterSettings,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
     ) -> anyhow::Result<f64> {
         eprintln!("{name}");
-        let (cluster, testbed) = self.start(shape).await?;
+        let (cluster, testbed) = self.start_cluster(shape).await?;
         let runs_before = report.runs.len();
         let rate =
             synchrony::measure_saturated_throughput(&testbed, name, Duration::from_secs(self.seconds), report).await?;
@@ -200,13 +204,18 @@ impl SynchronyArguments {
         Ok(rate)
     }
 
-    async fn start(&self, shape: &ClusterShape) -> anyhow::Result<(LocalCluster, Testbed)> {
+    async fn start_cluster(&self, shape: &ClusterSettings) -> anyhow::Result<(LocalCluster, Testbed)> {
         let (nodes, name) = (usize::from(self.nodes), "bench".to_owned());
-        let ClusterShape { validators, provers, threads, wait_us } = *shape;
-        let options = LocalOptions {
-            nodes,
-            validators,
-            provers,
+        let ClusterSettings {
+            validator_count: validators,
+            prover_count: provers,
+            threads_per_node: threads,
+            validator_delay_us: wait_us,
+        } = *shape;
+        let options = LocalClusterOptions {
+            node_count: nodes,
+            validator_count: validators,
+            prover_count: provers,
             name,
             prefers_default_ports: false,
             directory: None,
@@ -231,7 +240,7 @@ impl SynchronyArguments {
             buyer_client: connect()?,
             model: CostModel::SLOW_LEDGER,
             slowdown: 1,
-            outcomes_in_lockstep: false,
+            has_simultaneous_outcomes: false,
             counterparty_netting_threshold: COUNTERPARTY_NETTING_THRESHOLD,
             outbox: None,
             run_id: random_run_id(),

@@ -41,16 +41,16 @@ Example:
   seriatim chaos check --cluster staging --endpoints a:7400,b:7400,c:7400 --duration 5m")]
 pub(crate) struct CheckArguments {
     /// The address of every node. Do not use a load balancer: the check compares the nodes with each other
-    #[arg(long, alias = "endpoint", required = true, env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parsers::address)]
+    #[arg(long, alias = "endpoint", required = true, env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parsers::parse_address)]
     endpoints: Vec<String>,
     /// The cluster's name, as confirmation that the check may write to it
     #[arg(long, value_name = "NAME")]
     cluster: String,
     /// How long the workloads run
-    #[arg(long, default_value = "60s", value_parser = positive_duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_positive_duration)]
     duration: Duration,
     /// How long to wait for unavailable nodes before and after the workloads, and for the provers to catch up
-    #[arg(long, default_value = "2m", value_parser = parsers::duration, value_name = "DURATION")]
+    #[arg(long, default_value = "2m", value_parser = parsers::parse_duration, value_name = "DURATION")]
     wait: Duration,
     /// Number of concurrent clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..1_000))]
@@ -71,15 +71,15 @@ pub(crate) struct CheckArguments {
     json: bool,
 }
 
-fn positive_duration(text: &str) -> Result<Duration, String> {
-    Some(parsers::duration(text)?)
+fn parse_positive_duration(text: &str) -> Result<Duration, String> {
+    Some(parsers::parse_duration(text)?)
         .filter(|duration| duration.as_secs() > 0)
         .ok_or_else(|| "the duration must be at least 1s".to_owned())
 }
 
 pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
     let json = arguments.json;
-    let (report, directory) = check(arguments).await.context("could not be checked").inspect_err(|error| {
+    let (report, directory) = check_cluster(arguments).await.context("could not be checked").inspect_err(|error| {
         if json {
             println!("{}", serde_json::json!({ "result": RunResult::Undecided, "error": format!("{error:#}") }));
         }
@@ -96,7 +96,7 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs the workloads against the cluster and checks their history. Returns the report and the output directory.
-async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, PathBuf)> {
+async fn check_cluster(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, PathBuf)> {
     anyhow::ensure!(
         !arguments.workloads.contains(&ClientWorkload::Books),
         "only `chaos run` has the workload `books`: remove it"
@@ -112,9 +112,9 @@ async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, Pat
         access: Access { addresses: arguments.endpoints, tls: arguments.tls.identity()? },
         cluster: service::settings::trim_padding(&arguments.cluster).to_owned(),
         duration: arguments.duration,
-        wait: arguments.wait,
-        rate: arguments.rate,
-        clients: usize::from(arguments.clients),
+        recovery_timeout: arguments.wait,
+        calls_per_second_max: arguments.rate,
+        client_count: usize::from(arguments.clients),
         workloads: selected_or_all(arguments.workloads)
             .into_iter()
             .filter(|it| !matches!(it, ClientWorkload::Policies | ClientWorkload::Books))

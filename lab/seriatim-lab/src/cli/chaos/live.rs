@@ -39,7 +39,7 @@ Examples:
   seriatim chaos run --driver 'python3 client/python/tests/driver.py'")]
 pub(crate) struct RunArguments {
     /// How long to inject faults
-    #[arg(long, default_value = "60s", value_parser = parsers::duration)]
+    #[arg(long, default_value = "60s", value_parser = parsers::parse_duration)]
     duration: Duration,
     /// Minimum number of client calls. On a slow machine, the run is extended to reach this number, up to four times
     /// the duration
@@ -103,18 +103,18 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::random_run_id() % 1_000_000);
     let directory = results::output_directory(arguments.out.clone(), &seed.to_string())?;
     let options = LiveOptions {
-        binary: launcher::binaries::product_path()?,
+        binary: launcher::binaries::seriatim_binary_path()?,
         seed,
         duration: arguments.duration,
         operations_min: arguments.operations,
-        nodes: usize::from(arguments.nodes),
-        validators: usize::from(arguments.validators),
-        prover: !arguments.no_prover,
-        default_log_size: arguments.usual_log,
-        clients: usize::from(arguments.clients),
+        node_count: usize::from(arguments.nodes),
+        validator_count: usize::from(arguments.validators),
+        has_prover: !arguments.no_prover,
+        uses_default_log_size: arguments.usual_log,
+        client_count: usize::from(arguments.clients),
         command: replay_command(&arguments, seed),
         workloads: selected_or_all(arguments.workloads),
-        driver: arguments.driver,
+        driver_command: arguments.driver,
         faults: if arguments.faults.is_empty() { default_faults() } else { arguments.faults },
         network: arguments.network,
         topology: arguments.topology,

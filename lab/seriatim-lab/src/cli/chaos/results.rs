@@ -28,15 +28,15 @@ pub(super) fn write_and_print(report: &LiveReport, directory: &Path, json: bool)
     if json {
         println!("{text}");
     } else {
-        print(report);
+        print_report(report);
     }
     write_result
 }
 
-fn print(report: &LiveReport) {
+fn print_report(report: &LiveReport) {
     if let Some(cluster) = &report.setting.cluster {
         println!("\nChecked the cluster {cluster} for {:.0} s", report.seconds);
-        let observations = report.observations();
+        let observations = report.outages_and_leader_changes();
         observations.iter().for_each(|(at, observation)| println!("  at {at:>6.1} s: {observation}"));
         if observations.is_empty() {
             println!("  No outage or leader change was observed.");

@@ -62,7 +62,7 @@ pub(crate) struct SimArguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
     /// Run seeds for this long, ignoring --count
-    #[arg(long = "for", value_name = "TIME", value_parser = positive_duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_positive_duration)]
     time: Option<Duration>,
     /// Length of each simulation, in steps. A step is half a simulated second with one or two faults
     #[arg(long, default_value_t = chaos_tests::DEFAULT_STEPS, value_parser = clap::value_parser!(u32).range(1..))]
@@ -133,8 +133,8 @@ pub(crate) struct SimArguments {
     json: bool,
 }
 
-fn positive_duration(text: &str) -> Result<Duration, String> {
-    match parsers::duration(text) {
+fn parse_positive_duration(text: &str) -> Result<Duration, String> {
+    match parsers::parse_duration(text) {
         Ok(Duration::ZERO) => Err("the duration must be greater than zero".to_owned()),
         other => other,
     }
@@ -149,12 +149,12 @@ struct SeedRunner<'a> {
 
 struct SeedProgress {
     /// Seeds that no thread has started yet.
-    seeds: RangeInclusive<u64>,
-    seeds_started: u64,
-    seeds_finished: u64,
+    remaining_seeds: RangeInclusive<u64>,
+    started_seed_count: u64,
+    finished_seed_count: u64,
     failed_seeds: Vec<u64>,
-    seeds_not_fully_checked: u64,
-    availability_windows: u64,
+    partly_checked_seed_count: u64,
+    availability_check_count: u64,
     failing_seeds_file: Option<File>,
     /// The file write error that stopped the run early, if any.
     write_error: Option<anyhow::Error>,
@@ -170,7 +170,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(2));
     };
-    if simulation_options(arguments, arguments.seed).desks
+    if simulation_options(arguments, arguments.seed).runs_desks
         && (arguments.governors
             || arguments.archive
             || arguments.impairments
@@ -200,12 +200,12 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     }
     let progress = SeedProgress {
-        seeds,
-        seeds_started: 0,
-        seeds_finished: 0,
+        remaining_seeds: seeds,
+        started_seed_count: 0,
+        finished_seed_count: 0,
         failed_seeds: Vec::new(),
-        seeds_not_fully_checked: 0,
-        availability_windows: 0,
+        partly_checked_seed_count: 0,
+        availability_check_count: 0,
         failing_seeds_file,
         write_error: None,
     };
@@ -215,10 +215,10 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| runner.run_worker()))));
     let SeedRunner { started_at, progress, .. } = runner;
     let SeedProgress {
-        seeds_finished,
+        finished_seed_count: seeds_finished,
         mut failed_seeds,
-        seeds_not_fully_checked,
-        availability_windows,
+        partly_checked_seed_count: seeds_not_fully_checked,
+        availability_check_count: availability_windows,
         write_error,
         ..
     } = progress.into_inner();
@@ -271,13 +271,13 @@ impl SeedRunner<'_> {
     /// Claims the next seed to simulate, if any. The first seed is simulated even if the time limit has passed.
     fn next_seed(&self) -> Option<u64> {
         let mut progress = self.progress.lock();
-        let is_out_of_time =
-            self.arguments.time.is_some_and(|time| self.started_at.elapsed() >= time) && progress.seeds_started > 0;
+        let is_out_of_time = self.arguments.time.is_some_and(|time| self.started_at.elapsed() >= time)
+            && progress.started_seed_count > 0;
         if is_out_of_time || progress.write_error.is_some() {
             return None;
         }
-        let seed = progress.seeds.next()?;
-        progress.seeds_started += 1;
+        let seed = progress.remaining_seeds.next()?;
+        progress.started_seed_count += 1;
         Some(seed)
     }
 
@@ -288,11 +288,11 @@ impl SeedRunner<'_> {
         } else {
             println!("{report}");
         }
-        progress.seeds_finished += 1;
-        progress.availability_windows += report.findings.check_count(Property::Availability);
-        progress.seeds_not_fully_checked += u64::from(report.has_passed() && report.undecided_reason.is_some());
-        if progress.seeds_finished.is_multiple_of(100) {
-            eprintln!("{} seeds after {:.0} s", progress.seeds_finished, self.started_at.elapsed().as_secs_f64());
+        progress.finished_seed_count += 1;
+        progress.availability_check_count += report.findings.check_count(Property::Availability);
+        progress.partly_checked_seed_count += u64::from(report.has_passed() && report.undecided_reason.is_some());
+        if progress.finished_seed_count.is_multiple_of(100) {
+            eprintln!("{} seeds after {:.0} s", progress.finished_seed_count, self.started_at.elapsed().as_secs_f64());
         }
         let mut save_result = Ok(());
         if !report.has_passed() {
@@ -320,23 +320,23 @@ impl SeedRunner<'_> {
 /// Writes a failing seed to the file at once, because a long run may be interrupted.
 fn save_failing_seed(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.fault_kinds.iter().map(|kind| format!("{kind:?}")).collect();
-    let kind = match (options.desks, options.governors) {
-        _ if options.archive => "archive ",
-        _ if options.impairments => "impairments ",
-        _ if options.sdk && options.private => "private sdk ",
-        _ if options.sdk => "sdk ",
-        _ if options.settlement_day && options.private => "private day ",
-        _ if options.settlement_day => "day ",
-        _ if options.bookkeeping && options.private => "private books ",
-        _ if options.bookkeeping => "books ",
-        (true, _) if options.private => "private desks ",
+    let kind = match (options.runs_desks, options.forces_governors) {
+        _ if options.runs_archive => "archive ",
+        _ if options.injects_impairments => "impairments ",
+        _ if options.runs_sdk_applications && options.is_private => "private sdk ",
+        _ if options.runs_sdk_applications => "sdk ",
+        _ if options.runs_settlement_day && options.is_private => "private day ",
+        _ if options.runs_settlement_day => "day ",
+        _ if options.runs_bookkeeping && options.is_private => "private books ",
+        _ if options.runs_bookkeeping => "books ",
+        (true, _) if options.is_private => "private desks ",
         (true, _) => "desks ",
-        (false, _) if options.private => "private ",
+        (false, _) if options.is_private => "private ",
         (false, true) => "governors ",
-        (false, false) if options.swaps => "swaps ",
+        (false, false) if options.runs_swaps => "swaps ",
         (false, false) => "",
     };
-    let policies = if options.policies { "policies " } else { "" };
+    let policies = if options.runs_key_rotations { "policies " } else { "" };
     let line = format!("{kind}{policies}{} {} {}", options.seed, options.steps, kinds.join(","));
     // Append the line in a single write, because other processes may append to the same file.
     file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("saving a failing seed")?;
@@ -346,18 +346,18 @@ fn save_failing_seed(file: &mut File, options: &SimulationOptions) -> anyhow::Re
 fn simulation_options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
-        desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
-        settlement_day: arguments.day,
-        bookkeeping: arguments.books,
-        archive: arguments.archive,
-        impairments: arguments.impairments,
-        swaps: arguments.swaps,
-        sdk: arguments.sdk,
-        policies: arguments.policies,
-        private: arguments.private,
-        governors: arguments.governors,
+        runs_desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
+        runs_settlement_day: arguments.day,
+        runs_bookkeeping: arguments.books,
+        runs_archive: arguments.archive,
+        injects_impairments: arguments.impairments,
+        runs_swaps: arguments.swaps,
+        runs_sdk_applications: arguments.sdk,
+        runs_key_rotations: arguments.policies,
+        is_private: arguments.private,
+        forces_governors: arguments.governors,
         stolen_keys: arguments.steal.clone(),
-        faults: !arguments.calm,
+        injects_faults: !arguments.calm,
         fault_kinds: arguments.faults.clone(),
         skipped_faults: arguments.leave_out.iter().copied().collect::<BTreeSet<usize>>(),
         prints_trace: arguments.trace,

@@ -26,12 +26,12 @@ impl WorkloadRng {
         mixed ^ (mixed >> 31)
     }
 
-    fn below(&mut self, bound: usize) -> usize {
+    fn next_below(&mut self, bound: usize) -> usize {
         usize::try_from(self.next() % u64::try_from(bound.max(1)).unwrap_or(1)).unwrap_or_default()
     }
 
-    fn chance_percent(&mut self, percent: usize) -> bool {
-        self.below(100) < percent
+    fn next_bool_with_percent(&mut self, percent: usize) -> bool {
+        self.next_below(100) < percent
     }
 }
 
@@ -56,12 +56,12 @@ pub(super) struct WorkloadGenerator {
     assets: Vec<AssetType>,
     nonce: u64,
     next_sequence: Sequence,
-    log: merkle::MerkleFrontier,
-    unspent: UnspentDigest,
-    batch: u64,
+    merkle_frontier: merkle::MerkleFrontier,
+    unspent_digest: UnspentDigest,
+    batch_count: u64,
 }
 
-pub(super) fn cluster() -> ClusterId {
+pub(super) fn cluster_id() -> ClusterId {
     ClusterId::of_name("bench prove")
 }
 
@@ -86,18 +86,18 @@ impl WorkloadGenerator {
             keys,
             nonce: 0,
             next_sequence: Sequence::default(),
-            log: merkle::MerkleFrontier::new(),
-            unspent: UnspentDigest::default(),
-            batch: 0,
+            merkle_frontier: merkle::MerkleFrontier::new(),
+            unspent_digest: UnspentDigest::default(),
+            batch_count: 0,
         }
     }
 
-    fn body(&mut self, mut signers: Vec<Party>, movements: Movements) -> Body {
+    fn build_body(&mut self, mut signers: Vec<Party>, movements: Movements) -> Body {
         self.nonce += 1;
         signers.sort_unstable();
         signers.dedup();
         Body {
-            cluster: cluster(),
+            cluster: cluster_id(),
             group: 0,
             valid_until: LogTime::from_unix_millis(50_000_000),
             nonce: self.nonce,
@@ -109,23 +109,23 @@ impl WorkloadGenerator {
         }
     }
 
-    pub(super) fn issue(&mut self) -> GeneratedTransaction {
-        let asset = self.assets[self.rng.below(self.assets.len())];
+    pub(super) fn generate_issuance(&mut self) -> GeneratedTransaction {
+        let asset = self.assets[self.rng.next_below(self.assets.len())];
         let outputs: Vec<Contract> = (0..50)
             .map(|_| {
-                let owner = self.parties[self.rng.below(self.parties.len())];
+                let owner = self.parties[self.rng.next_below(self.parties.len())];
                 let quantity = Quantity::new(1_000 + i128::from(self.rng.next() % 1_000_000));
                 Contract::Position(Position { asset, owner, quantity })
             })
             .collect();
         let total: i128 = outputs.iter().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum();
         let supply = vec![SupplyChange { asset, quantity: Quantity::new(total) }];
-        let body = self.body(vec![asset.issuer], Movements { outputs, supply, ..Movements::default() });
+        let body = self.build_body(vec![asset.issuer], Movements { outputs, supply, ..Movements::default() });
         (self.sign(body), Vec::new(), None)
     }
 
     fn take_random_position(&mut self) -> GeneratedPosition {
-        let position = self.rng.below(self.unspent_positions.len());
+        let position = self.rng.next_below(self.unspent_positions.len());
         self.unspent_positions.swap_remove(position)
     }
 
@@ -152,7 +152,7 @@ impl WorkloadGenerator {
                     1 + i128::from(self.rng.next() % 1_000) % (rest / remaining).max(1)
                 };
                 rest -= quantity;
-                let owner = self.parties[self.rng.below(self.parties.len())];
+                let owner = self.parties[self.rng.next_below(self.parties.len())];
                 outputs.push(Contract::Position(Position { asset, owner, quantity: Quantity::new(quantity) }));
             }
         }
@@ -163,7 +163,7 @@ impl WorkloadGenerator {
         });
         let movements = Movements { inputs: transaction_inputs.collect(), outputs, ..Movements::default() };
         let signers = inputs.iter().map(|generated| generated.position.owner).collect();
-        let body = self.body(signers, movements);
+        let body = self.build_body(signers, movements);
         self.sign(body)
     }
 
@@ -178,8 +178,8 @@ impl WorkloadGenerator {
         contention: usize,
         depth: usize,
     ) -> GeneratedTransaction {
-        if !self.recently_spent.is_empty() && self.rng.chance_percent(contention) {
-            let position = self.rng.below(self.recently_spent.len());
+        if !self.recently_spent.is_empty() && self.rng.next_bool_with_percent(contention) {
+            let position = self.rng.next_below(self.recently_spent.len());
             let (generated, winner) = self.recently_spent[position];
             return (self.spend(&[generated], 2), vec![generated], Some(winner));
         }
@@ -191,14 +191,14 @@ impl WorkloadGenerator {
             self.chain_tip = (remaining > 1).then_some((generated, remaining - 1));
             return (transaction, vec![generated], None);
         }
-        self.generate(workload)
+        self.generate_transaction(workload)
     }
 
-    fn generate(&mut self, workload: ProveWorkload) -> GeneratedTransaction {
+    fn generate_transaction(&mut self, workload: ProveWorkload) -> GeneratedTransaction {
         match workload {
             ProveWorkload::Swaps => {
-                let (one, other) = self.take_two_assets();
-                let pieces = 1 + self.rng.below(2);
+                let (one, other) = self.take_positions_of_two_assets();
+                let pieces = 1 + self.rng.next_below(2);
                 (self.spend(&[one, other], pieces), vec![one, other], None)
             }
             ProveWorkload::Payments => {
@@ -211,35 +211,36 @@ impl WorkloadGenerator {
             }
             ProveWorkload::Merges => {
                 let first = self.take_random_position();
-                let positions = self.take_same_asset(first, 4);
+                let positions = self.take_positions_of_same_asset(first, 4);
                 (self.spend(&positions, 1), positions, None)
             }
             ProveWorkload::Nets => {
-                let (one, other) = self.take_two_assets();
-                let inputs = [self.take_same_asset(one, 3), self.take_same_asset(other, 3)].concat();
-                let pieces = 2 + self.rng.below(2);
+                let (one, other) = self.take_positions_of_two_assets();
+                let inputs =
+                    [self.take_positions_of_same_asset(one, 3), self.take_positions_of_same_asset(other, 3)].concat();
+                let pieces = 2 + self.rng.next_below(2);
                 (self.spend(&inputs, pieces), inputs, None)
             }
             ProveWorkload::Batches => {
                 let inputs: Vec<GeneratedPosition> =
-                    (0..2 + self.rng.below(15)).map(|_| self.take_random_position()).collect();
-                let pieces = 1 + self.rng.below(4);
+                    (0..2 + self.rng.next_below(15)).map(|_| self.take_random_position()).collect();
+                let pieces = 1 + self.rng.next_below(4);
                 (self.spend(&inputs, pieces), inputs, None)
             }
             ProveWorkload::Mixed => {
-                let kind = match self.rng.below(100) {
+                let kind = match self.rng.next_below(100) {
                     0..40 => ProveWorkload::Swaps,
                     40..75 => ProveWorkload::Payments,
                     75..85 => ProveWorkload::Splits,
                     85..95 => ProveWorkload::Merges,
                     _ => ProveWorkload::Nets,
                 };
-                self.generate(kind)
+                self.generate_transaction(kind)
             }
         }
     }
 
-    fn take_two_assets(&mut self) -> (GeneratedPosition, GeneratedPosition) {
+    fn take_positions_of_two_assets(&mut self) -> (GeneratedPosition, GeneratedPosition) {
         let (one, mut other) = (self.take_random_position(), self.take_random_position());
         while other.position.asset == one.position.asset {
             let replacement = self.take_random_position();
@@ -249,7 +250,7 @@ impl WorkloadGenerator {
     }
 
     /// Returns `first` and up to `count - 1` other positions of the same asset, taken from the pool.
-    fn take_same_asset(&mut self, first: GeneratedPosition, count: usize) -> Vec<GeneratedPosition> {
+    fn take_positions_of_same_asset(&mut self, first: GeneratedPosition, count: usize) -> Vec<GeneratedPosition> {
         let mut positions = vec![first];
         for _ in 0..60 {
             let generated = self.take_random_position();
@@ -267,7 +268,7 @@ impl WorkloadGenerator {
         size: usize,
         make: &mut dyn FnMut(&mut Self) -> GeneratedTransaction,
     ) -> BatchClaims {
-        let log_time = LogTime::from_unix_millis(1_000 + self.batch);
+        let log_time = LogTime::from_unix_millis(1_000 + self.batch_count);
         let mut lines = Vec::with_capacity(size);
         for _ in 0..size {
             let (transaction, inputs, winner) = make(self);
@@ -291,28 +292,28 @@ impl WorkloadGenerator {
                 log_time,
                 outcome,
             };
-            self.log.append(record.leaf());
+            self.merkle_frontier.append(record.leaf());
             self.next_sequence = self.next_sequence.plus(1);
             lines.push(TransactionClaims {
                 record,
-                received,
-                responded: Some(self.next_sequence),
-                created_at,
+                transaction: received,
+                response_stamp: Some(self.next_sequence),
+                inputs_created_at: created_at,
                 selected_inputs: Vec::new(),
             });
         }
-        self.batch += 1;
+        self.batch_count += 1;
         let head = Head {
-            cluster: cluster(),
+            cluster: cluster_id(),
             group: 0,
-            batch: self.batch,
+            batch: self.batch_count,
             size: self.next_sequence,
-            log_root: self.log.root(),
-            unspent: self.unspent,
+            log_root: self.merkle_frontier.root(),
+            unspent: self.unspent_digest,
             log_time,
             epoch: 0,
         };
-        BatchClaims { head, transactions: lines, groups: Vec::new(), change: None }
+        BatchClaims { head, transactions: lines, atomic_groups: Vec::new(), configuration_change: None }
     }
 
     fn commit(&mut self, received: &ReceivedTransaction, inputs: &[GeneratedPosition]) {
@@ -320,7 +321,7 @@ impl WorkloadGenerator {
         for generated in inputs {
             let contract = Contract::Position(generated.position);
             let id = generated.origin.output_id(&contract);
-            self.unspent.remove(&id);
+            self.unspent_digest.remove(&id);
             self.recently_spent.push_back((*generated, received.id()));
             if self.recently_spent.len() > 100 {
                 self.recently_spent.pop_front();
@@ -329,7 +330,7 @@ impl WorkloadGenerator {
         for (index, contract) in (0_u16..).zip(&movements.outputs) {
             let Contract::Position(position) = contract else { continue };
             let origin = Origin { transaction: received.id(), index };
-            self.unspent.insert(&origin.output_id(contract));
+            self.unspent_digest.insert(&origin.output_id(contract));
             let generated = GeneratedPosition {
                 origin,
                 position: *position,

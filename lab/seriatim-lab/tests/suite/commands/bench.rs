@@ -2,7 +2,7 @@
 //! that binary.
 use std::process::Output;
 
-use super::binary::seriatim;
+use super::binary::run_seriatim;
 
 fn parse_report(output: &Output) -> serde_json::Value {
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -14,7 +14,7 @@ fn parse_report(output: &Output) -> serde_json::Value {
 fn bench_prove_measures_every_mode_and_proves_every_transaction() {
     let arguments =
         ["bench", "prove", "--size", "300", "--contention", "0,50", "--workload", "swaps,batches", "--json"];
-    let report = parse_report(&seriatim(&arguments));
+    let report = parse_report(&run_seriatim(&arguments));
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 2 * 2 * 5);
     assert_eq!((report["refuted"].as_u64(), report["inconclusive"].as_u64()), (Some(0), Some(0)));
@@ -41,22 +41,22 @@ fn assert_audit_passed(audit: &serde_json::Value) {
 }
 
 #[test]
-fn one_of_a_thousand_spenders_of_a_position_wins_in_calibrated_mode() {
+fn the_naive_strategy_commits_exactly_one_of_1000_conflicting_settlements() {
     let arguments = ["bench", "strategies", "--mode", "calibrated", "--part", "naive", "--nodes", "1", "--json"];
     // Slow the ledger down, so that all requests are sent before the first outcome arrives, even on a busy machine.
-    let report = parse_report(&seriatim(&[&arguments[..], &["--slowdown", "4"]].concat()));
+    let report = parse_report(&run_seriatim(&[&arguments[..], &["--slowdown", "4"]].concat()));
     let measured: Vec<_> = report["rows"].as_array().unwrap().iter().map(|row| row["measured"].as_f64()).collect();
     assert_eq!(measured, [Some(1.0), Some(999.0), Some(1.0)]);
     assert_audit_passed(&report["audit"]);
 }
 
 #[test]
-fn a_native_report_has_every_run_and_compares_equal_to_itself() {
+fn a_native_mode_report_lists_every_run_and_compares_equal_to_itself() {
     let file = tempfile::NamedTempFile::with_suffix(".json").unwrap();
     let path = file.path().to_str().unwrap();
     let arguments = ["bench", "strategies", "--mode", "native", "--strategy", "shards:4:5", "--no-sweep", "--json"];
     let short = ["--seconds", "1", "--warm-up", "0", "--nodes", "1", "--report", path];
-    let native = parse_report(&seriatim(&[&arguments[..], &short].concat()));
+    let native = parse_report(&run_seriatim(&[&arguments[..], &short].concat()));
     // Expect seven runs: one at peak throughput, two below the peak, one with a large settlement among small ones, and
     // three latency runs.
     let runs = native["runs"].as_array().unwrap();
@@ -67,7 +67,7 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     assert_audit_passed(&native["audit"]);
     std::fs::remove_file(file.path().with_extension("html")).unwrap();
 
-    let compared = parse_report(&seriatim(&["bench", "compare", path, path, "--json"]));
+    let compared = parse_report(&run_seriatim(&["bench", "compare", path, path, "--json"]));
     let comparisons = compared["comparisons"].as_array().unwrap();
     assert_eq!(comparisons.len(), native["rows"].as_array().unwrap().len());
     assert!(comparisons.iter().all(|figure| figure["ratio"].as_f64().is_none_or(|ratio| ratio == 1.0)));
@@ -85,7 +85,7 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
 
 #[test]
 fn bench_synchrony_measures_latency_with_and_without_batching() {
-    let report = parse_report(&seriatim(&["bench", "synchrony", "--part", "latency", "--nodes", "1", "--json"]));
+    let report = parse_report(&run_seriatim(&["bench", "synchrony", "--part", "latency", "--nodes", "1", "--json"]));
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 2 * 4 + 1 + 2 * 2 + 1);
     assert!(rows.iter().all(|row| row["measured"].as_f64() > Some(0.0)));
@@ -93,10 +93,10 @@ fn bench_synchrony_measures_latency_with_and_without_batching() {
 }
 
 #[test]
-fn a_file_that_is_not_a_block_is_refused_with_advice() {
+fn replay_refuses_an_invalid_block_file_and_explains_the_expected_format() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), b"no block").unwrap();
-    let output = seriatim(&["replay", "--block", file.path().to_str().unwrap()]);
+    let output = run_seriatim(&["replay", "--block", file.path().to_str().unwrap()]);
     assert!(!output.status.success());
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(message.contains("consensus serialization"), "{message}");
@@ -111,8 +111,8 @@ fn real_block_path() -> String {
 
 #[test]
 #[ignore = "long; needs bitcoin-block"]
-fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
-    let summary = parse_report(&seriatim(&["replay", "--block", &real_block_path(), "--clients", "16", "--json"]));
+fn every_transaction_of_a_real_bitcoin_block_commits_both_in_order_and_shuffled() {
+    let summary = parse_report(&run_seriatim(&["replay", "--block", &real_block_path(), "--clients", "16", "--json"]));
     assert_eq!(summary["runs"].as_array().unwrap().len(), 2);
     for report in summary["runs"].as_array().unwrap() {
         assert_eq!(report["transactions_committed"].as_u64(), report["graph"]["ledger_transactions"].as_u64());
@@ -124,7 +124,8 @@ fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
 #[test]
 #[ignore = "long; needs bitcoin-block"]
 fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
-    let report = parse_report(&seriatim(&["bench", "prove", "--size", "1", "--block", &real_block_path(), "--json"]));
+    let report =
+        parse_report(&run_seriatim(&["bench", "prove", "--size", "1", "--block", &real_block_path(), "--json"]));
     let mut rows = report["rows"].as_array().unwrap().iter();
     let cold = rows.find(|row| row["workload"] == "block" && row["proving_mode"] == "cold_cache").unwrap();
     assert!(cold["without_solver_percent"].as_f64().unwrap() >= 95.0, "{cold}");
@@ -134,7 +135,7 @@ fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
 #[test]
 #[ignore = "long; nightly"]
 fn a_short_endurance_run_performs_every_operation_and_proves_every_batch() {
-    let report = parse_report(&seriatim(&[
+    let report = parse_report(&run_seriatim(&[
         "bench",
         "endurance",
         "--fill-mb",

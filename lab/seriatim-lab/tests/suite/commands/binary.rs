@@ -11,6 +11,6 @@ pub(crate) fn binary_path() -> PathBuf {
     product
 }
 
-pub(crate) fn seriatim(arguments: &[&str]) -> Output {
+pub(crate) fn run_seriatim(arguments: &[&str]) -> Output {
     Command::new(binary_path()).args(arguments).output().unwrap()
 }

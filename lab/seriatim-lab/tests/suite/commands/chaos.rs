@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::binary::{binary_path, seriatim};
+use super::binary::{binary_path, run_seriatim};
 use super::skipped::report_skipped;
 
 /// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.
@@ -27,9 +27,9 @@ const OPERATIONS_MIN: usize = 50_000;
 const POWER_CUTS_MIN: usize = 8;
 
 #[test]
-fn a_seed_gives_the_same_one_line_report_every_time() {
+fn simulating_a_seed_twice_prints_the_same_one_line_report() {
     let simulate = || -> Value {
-        let output = seriatim(&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"]);
+        let output = run_seriatim(&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(text.lines().count(), 1, "{text}");
@@ -58,22 +58,22 @@ fn invalid_seed_options_are_usage_errors() {
         &["--faults", "SplitVote", "--calm"],
         &["--calm", "--keep", "failing"],
     ] {
-        let output = seriatim(&[&["chaos", "sim"], invalid].concat());
+        let output = run_seriatim(&[&["chaos", "sim"], invalid].concat());
         assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{invalid:?}: {output:?}");
     }
     for valid in [["--seed", max.as_str()].as_slice(), &["--seed", &max, "--for", "1ns"]] {
-        let output = seriatim(&[&["chaos", "sim", "--steps", "1"], valid].concat());
+        let output = run_seriatim(&[&["chaos", "sim", "--steps", "1"], valid].concat());
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.lines().count() == 1 && text.contains(&max), "{valid:?}: {output:?}");
     }
 }
 
 #[test]
-fn a_seed_reports_its_replay_command_and_writes_its_history() {
+fn a_simulation_reports_its_replay_command_and_writes_its_history() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
     let simulate = |arguments: &[&str]| -> Value {
-        let output = seriatim(&[&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"], arguments].concat());
+        let output = run_seriatim(&[&["chaos", "sim", "--seed", "10", "--steps", "12", "--json"], arguments].concat());
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };
@@ -85,7 +85,7 @@ fn a_seed_reports_its_replay_command_and_writes_its_history() {
         assert_ne!(report["trace_hash"], baseline["trace_hash"]);
         let replay = report["replay"].as_str().unwrap();
         assert!(replay.contains(&arguments.join(" ")), "{replay}");
-        let rerun = seriatim(&[replay.split(' ').skip(1).collect::<Vec<_>>(), vec!["--json"]].concat());
+        let rerun = run_seriatim(&[replay.split(' ').skip(1).collect::<Vec<_>>(), vec!["--json"]].concat());
         assert_eq!(serde_json::from_slice::<Value>(&rerun.stdout).unwrap(), report);
     }
     let seed = directory.path().join("seed-10");
@@ -98,8 +98,8 @@ fn a_seed_reports_its_replay_command_and_writes_its_history() {
 }
 
 #[test]
-fn an_unwritable_keep_file_is_reported_before_any_simulation() {
-    let output = seriatim(&["chaos", "sim", "--keep", "/nowhere/failing"]);
+fn an_unwritable_failing_seeds_file_is_reported_before_any_simulation() {
+    let output = run_seriatim(&["chaos", "sim", "--keep", "/nowhere/failing"]);
     assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("/nowhere/failing"));
 }
@@ -150,7 +150,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     // on a slow machine, the run continues until it reaches this number of operations
     let operations = scaled_minimum(OPERATIONS_MIN, seconds).to_string();
     let arguments = ["chaos", "run", "--seed", "5", "--duration", &duration, "--operations", &operations];
-    let output = seriatim(&[&arguments[..], &["--clients", CLIENT_COUNT, "--out", out, "--json"]].concat());
+    let output = run_seriatim(&[&arguments[..], &["--clients", CLIENT_COUNT, "--out", out, "--json"]].concat());
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{errors}", String::from_utf8_lossy(&output.stdout));
     println!("{errors}");
@@ -183,14 +183,14 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     // Check the register workload's separate history file, which also records the values read and written.
     let registers = std::fs::read_to_string(format!("{out}/registers.edn")).unwrap();
     assert!(registers.lines().count() > 20 && registers.contains(":f :cas"), "{registers}");
-    let rerun = seriatim(&["chaos", "report", out]);
+    let rerun = run_seriatim(&["chaos", "report", out]);
     assert!(rerun.status.success(), "{}", String::from_utf8_lossy(&rerun.stderr));
     let page = std::fs::read_to_string(format!("{out}/report.html")).unwrap();
     assert!(page.contains("Everything holds.") && page.contains("<svg") && page.contains("chaos run --seed 5"));
     assert!(page.contains(if network == "namespaces" { "Network: each process in" } else { "Network: loopback" }));
     assert!(!page.contains("<script") && !page.contains("src=") && !page.contains("href="));
     // Check that a second run refuses to overwrite this run's output directory.
-    let refused = seriatim(&["chaos", "run", "--out", out]);
+    let refused = run_seriatim(&["chaos", "run", "--out", out]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("holds another run"));
 }
 
@@ -199,7 +199,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
 fn real_processes_under_faults_commit_without_their_leader_and_first_name_server() {
     let directory = tempfile::tempdir().unwrap();
     let options = "chaos run --seed 1 --duration 1s --faults kill-leader-and-dns --workloads bank --clients 2 --no-prover --json --out";
-    let output = seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
+    let output = run_seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
     let errors = String::from_utf8_lossy(&output.stderr);
     let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("kill-leader-and-dns")) {
@@ -217,7 +217,7 @@ fn real_processes_under_faults_commit_without_their_leader_and_first_name_server
 fn real_processes_commit_during_a_generated_impairment() {
     let directory = tempfile::tempdir().unwrap();
     let options = "chaos run --seed 1 --duration 1s --faults impairments --usual-log --workloads bank --clients 2 --no-prover --json --out";
-    let output = seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
+    let output = run_seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("impairments")) {
         return report_skipped(fault);
@@ -254,7 +254,7 @@ fn find_processes(text: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "needs root"]
-fn a_killed_runner_leaves_no_processes_or_mounts() {
+fn a_killed_fault_test_leaks_no_processes_or_mounts() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
     let mut runner = Command::new(binary_path())
@@ -285,7 +285,7 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
     // the next run unmounts the file systems that the killed run left behind
     let next = format!("{out}/next");
     let options = "chaos run --duration 1s --faults transfer-leader --json --out";
-    let output = seriatim(&options.split(' ').chain([next.as_str()]).collect::<Vec<_>>());
+    let output = run_seriatim(&options.split(' ').chain([next.as_str()]).collect::<Vec<_>>());
     assert_passes_unless_too_slow(&output);
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(out), "{mounts}");
@@ -299,7 +299,7 @@ fn an_unknown_fault_workload_or_network_is_refused_with_the_valid_names() {
         ("--network", "pigeons", "loopback"),
     ];
     for (flag, invalid, valid) in cases {
-        let output = seriatim(&["chaos", "run", flag, invalid]);
+        let output = run_seriatim(&["chaos", "run", flag, invalid]);
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(valid));
     }
 }

@@ -9,7 +9,7 @@ use client::{Client, Consistency};
 use proto::wire;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::cluster::{CLUSTER, TestCluster, commit_sample_transaction, eventually};
+use test_cluster::cluster::{TEST_CLUSTER_NAME, TestCluster, commit_sample_transaction, eventually};
 use test_cluster::provers;
 use tls::Role;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -17,11 +17,11 @@ use tokio::process::{Child, ChildStderr, Command};
 
 use super::binary::binary_path;
 
-/// A running `chaos check`. Its workloads continue until [`Self::stop`].
+/// A running `chaos check`. Its workloads continue until [`Self::stop_and_assert_exit_code`].
 struct RunningCheck {
     child: Child,
-    lines: Lines<BufReader<ChildStderr>>,
-    log: String,
+    stderr_lines: Lines<BufReader<ChildStderr>>,
+    stderr_text: String,
     directory: TempDir,
 }
 
@@ -33,24 +33,24 @@ impl RunningCheck {
         command.args(["--clients", "3", "--out", "."]).args(options).current_dir(&directory);
         let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        Self { child, lines, log: String::new(), directory }
+        Self { child, stderr_lines: lines, stderr_text: String::new(), directory }
     }
 
     async fn start(cluster: &TestCluster, options: &[&str]) -> Self {
-        let mut check = Self::spawn(CLUSTER, &provers::addresses(cluster), options);
+        let mut check = Self::spawn(TEST_CLUSTER_NAME, &provers::node_addresses(cluster), options);
         check.await_message("inject faults now").await;
         check
     }
 
     async fn await_message(&mut self, text: &str) {
-        while !self.log.contains(text) {
-            assert!(self.read_line().await, "{}", self.log);
+        while !self.stderr_text.contains(text) {
+            assert!(self.read_line().await, "{}", self.stderr_text);
         }
     }
 
     async fn read_line(&mut self) -> bool {
-        let line = self.lines.next_line().await.unwrap();
-        self.log.extend(line.iter().flat_map(|line| [line, "\n"]));
+        let line = self.stderr_lines.next_line().await.unwrap();
+        self.stderr_text.extend(line.iter().flat_map(|line| [line, "\n"]));
         line.is_some()
     }
 
@@ -59,14 +59,14 @@ impl RunningCheck {
         assert!(Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
     }
 
-    async fn stop(&mut self, code: i32) {
+    async fn stop_and_assert_exit_code(&mut self, code: i32) {
         self.interrupt().await;
         self.assert_exit_code(code).await;
     }
 
     async fn assert_exit_code(&mut self, code: i32) {
         while self.read_line().await {}
-        assert_eq!(self.child.wait().await.unwrap().code(), Some(code), "{}", self.log);
+        assert_eq!(self.child.wait().await.unwrap().code(), Some(code), "{}", self.stderr_text);
     }
 
     fn read_file(&self, name: &str) -> String {
@@ -82,7 +82,7 @@ impl RunningCheck {
     }
 
     /// Returns whether `ledger` contains the transaction identified by the first violation of the property `label`.
-    async fn reported_transaction_is_in(&self, label: &str, ledger: &Client) -> bool {
+    async fn is_reported_transaction_in_ledger(&self, label: &str, ledger: &Client) -> bool {
         let verdict = self.verdict(label);
         let id: ledger::TransactionId =
             verdict["told"][0].as_str().unwrap().split(' ').find_map(|word| word.parse().ok()).unwrap();
@@ -95,7 +95,7 @@ impl RunningCheck {
 }
 
 /// Waits until the log has grown by at least the given number of transactions.
-async fn await_traffic(client: &Client, transactions: u64) {
+async fn await_log_growth(client: &Client, transactions: u64) {
     let size = || async { client.position(Consistency::Linearizable).await.ok().map(|head| head.size.get()) };
     let before = eventually(size).await;
     eventually(|| async { size().await.filter(|now| *now >= before + transactions) }).await;
@@ -116,17 +116,17 @@ async fn restart_all(cluster: &mut TestCluster, change: impl Fn(&Path, PathBuf))
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
     let (mut cluster, directory) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
-    provers::configure(&cluster, &[9], 1).await;
-    let _prover = provers::start(&provers::addresses(&cluster), 9, directory.path());
+    provers::register_provers(&cluster, &[9], 1).await;
+    let _prover = provers::start(&provers::node_addresses(&cluster), 9, directory.path());
     let mut check = RunningCheck::start(&cluster, &[]).await;
-    await_traffic(&cluster.client(), 200).await;
+    await_log_growth(&cluster.client(), 200).await;
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
     // Wait for a progress line, so that the check has polled the nodes' status many times.
     assert!(check.read_line().await);
-    await_traffic(&cluster.client(), 1_000).await;
+    await_log_growth(&cluster.client(), 1_000).await;
     cluster.start_node(leader).await;
-    check.stop(0).await;
+    check.stop_and_assert_exit_code(0).await;
     let report = check.report();
     assert_eq!(report["result"], "passed");
     let [calls, seconds] = [&report["totals"]["operations"], &report["seconds"]].map(|it| it.as_f64().unwrap());
@@ -142,29 +142,29 @@ async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
-async fn two_concurrent_checks_pass_on_a_ledger_that_prunes_their_history_in_full() {
+async fn two_concurrent_checks_pass_while_the_ledger_prunes_its_history() {
     let (cluster, directory) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
-    provers::configure(&cluster, &[9], 1).await;
-    let _prover = provers::start(&provers::addresses(&cluster), 9, directory.path());
+    provers::register_provers(&cluster, &[9], 1).await;
+    let _prover = provers::start(&provers::node_addresses(&cluster), 9, directory.path());
     let (client, mut admin) = (cluster.client(), cluster.admin_stub(cluster.leader().await).await);
     admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(20_000) }).await.unwrap();
     admin.keep_references(wire::KeepReferencesRequest { keep_ms: Some(20_000), allow_repeats: true }).await.unwrap();
     let mut first = RunningCheck::start(&cluster, &["--workloads", "bank,settlements,groups,commands"]).await;
-    await_traffic(&client, 1_000).await;
+    await_log_growth(&client, 1_000).await;
     let early = commit_sample_transaction(&client).await;
     eventually(|| async { client.attestations_of(early).await.err()?.earliest_batch }).await;
     let mut second = RunningCheck::start(&cluster, &[]).await;
-    await_traffic(&client, 1_000).await;
+    await_log_growth(&client, 1_000).await;
     for check in [&mut second, &mut first] {
-        check.stop(0).await;
+        check.stop_and_assert_exit_code(0).await;
         assert!(check.read_file("report.html").contains("replays only the transactions of this run"));
         assert!(check.verdict("outcomes")["checked"] != 0 && check.verdict("invariant 11")["checked"] != 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_private_ledger_needs_its_name_and_an_auditor_before_anything_is_written() {
-    let cluster = TestCluster::start_secured(1).await;
+async fn checking_a_private_ledger_requires_its_name_and_an_auditor_certificate() {
+    let cluster = TestCluster::start_with_tls(1).await;
     cluster.node(1).api().make_private(true).await.unwrap();
     let client = cluster.access(Some(Role::Auditor)).client().connect().unwrap();
     commit_sample_transaction(&client).await;
@@ -173,58 +173,60 @@ async fn a_private_ledger_needs_its_name_and_an_auditor_before_anything_is_writt
     let [ca, certificate, key] =
         [&files.authority, &key_pair.certificate, &key_pair.key].map(|file| file.to_str().unwrap());
     let options = ["--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key];
-    for (name, options, advice) in
-        [("other", &options[..], "Correct --endpoints or --cluster"), (CLUSTER, &options[..2], "cert issue auditor")]
-    {
-        let mut refused = RunningCheck::spawn(name, &provers::addresses(&cluster), options);
+    for (name, options, advice) in [
+        ("other", &options[..], "Correct --endpoints or --cluster"),
+        (TEST_CLUSTER_NAME, &options[..2], "cert issue auditor"),
+    ] {
+        let mut refused = RunningCheck::spawn(name, &provers::node_addresses(&cluster), options);
         refused.assert_exit_code(1).await;
-        assert!(refused.log.contains(advice), "{}", refused.log);
+        assert!(refused.stderr_text.contains(advice), "{}", refused.stderr_text);
     }
     assert_eq!(client.position(Consistency::Linearizable).await.unwrap().size.get(), 1);
     let mut check = RunningCheck::start(&cluster, &options).await;
-    await_traffic(&client, 500).await;
-    check.stop(0).await;
+    await_log_growth(&client, 500).await;
+    check.stop_and_assert_exit_code(0).await;
     assert!(check.report()["tracks"][0]["points"].as_array().unwrap().iter().any(|point| point["state"] == "leader"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rolling_back_every_disk_is_a_violation_that_names_the_lost_transactions() {
+async fn the_check_reports_the_lost_transactions_after_every_disk_is_rolled_back() {
     let mut cluster = TestCluster::start(3).await;
     let mut check = RunningCheck::start(&cluster, &[]).await;
     restart_all(&mut cluster, |data, copy| {
         assert!(std::process::Command::new("cp").arg("-a").arg(data).arg(copy).status().unwrap().success());
     })
     .await;
-    await_traffic(&cluster.client(), 1_000).await;
+    await_log_growth(&cluster.client(), 1_000).await;
     restart_all(&mut cluster, |data, copy| {
         std::fs::rename(data, data.with_extension("lost")).unwrap();
         std::fs::rename(copy, data).unwrap();
     })
     .await;
-    await_traffic(&cluster.client(), 100).await;
-    check.stop(3).await;
+    await_log_growth(&cluster.client(), 100).await;
+    check.stop_and_assert_exit_code(3).await;
     assert_eq!(check.report()["result"], "violated");
     assert!(check.verdict("invariant 6")["violations"].as_u64().unwrap() > 100);
-    assert!(!check.reported_transaction_is_in("invariant 6", &cluster.client()).await);
+    assert!(!check.is_reported_transaction_in_ledger("invariant 6", &cluster.client()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_diverged_clusters_are_a_violation_that_names_a_transaction() {
+async fn the_check_reports_a_transaction_on_which_two_diverged_clusters_disagree() {
     let clusters = [TestCluster::start(1).await, TestCluster::start(1).await];
-    let mut check = RunningCheck::spawn(CLUSTER, &clusters.each_ref().map(provers::addresses).concat(), &[]);
+    let mut check =
+        RunningCheck::spawn(TEST_CLUSTER_NAME, &clusters.each_ref().map(provers::node_addresses).concat(), &[]);
     check.assert_exit_code(3).await;
-    assert!(check.reported_transaction_is_in("invariant 5", &clusters[0].client()).await);
-    assert!(!check.reported_transaction_is_in("invariant 5", &clusters[1].client()).await);
+    assert!(check.is_reported_transaction_in_ledger("invariant 5", &clusters[0].client()).await);
+    assert!(!check.is_reported_transaction_in_ledger("invariant 5", &clusters[1].client()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
     let mut cluster = TestCluster::start(3).await;
-    provers::configure(&cluster, &[9], 1).await;
+    provers::register_provers(&cluster, &[9], 1).await;
     let mut check = RunningCheck::start(&cluster, &["--wait", "5s", "--workloads", "bank"]).await;
     cluster.stop_node(3).await;
-    await_traffic(&cluster.client(), 100).await;
-    check.stop(1).await;
+    await_log_growth(&cluster.client(), 100).await;
+    check.stop_and_assert_exit_code(1).await;
     assert_eq!(check.report()["result"], "undecided");
     assert!(check.verdict("invariant 5")["told"][0].as_str().unwrap().contains(&cluster.address(3).to_string()));
     assert_eq!(check.verdict("invariant 11")["undecided"], 1);
@@ -233,7 +235,7 @@ async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
-async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided_in_full() {
+async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided() {
     let mut cluster = TestCluster::start(1).await;
     let started_at = Instant::now();
     let mut check = RunningCheck::start(&cluster, &["--workloads", "bank"]).await;

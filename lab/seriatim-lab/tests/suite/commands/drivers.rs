@@ -6,12 +6,12 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::binary::{binary_path, seriatim};
+use super::binary::{binary_path, run_seriatim};
 
 fn run_with_driver(driver: &str, directory: &Path) -> Output {
     let options = "chaos run --seed 1 --duration 4s --faults kill-leader --workloads bank --clients 1 --validators 0 --no-prover --json";
     let driver_arguments = ["--driver", driver, "--out", directory.to_str().unwrap()];
-    seriatim(&options.split(' ').chain(driver_arguments).collect::<Vec<_>>())
+    run_seriatim(&options.split(' ').chain(driver_arguments).collect::<Vec<_>>())
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that `seriatim help` covers the commands of the test harness.
 
-use super::binary::seriatim;
+use super::binary::run_seriatim;
 
 #[test]
 fn the_help_command_shows_the_options_of_the_test_harness() {
@@ -13,7 +13,7 @@ fn the_help_command_shows_the_options_of_the_test_harness() {
         ("bench help scale", "bench scale"),
     ] {
         let [by_command, by_option] = [line, &format!("{command} --help")].map(|line| {
-            let output = seriatim(&line.split(' ').collect::<Vec<_>>());
+            let output = run_seriatim(&line.split(' ').collect::<Vec<_>>());
             assert!(output.status.success(), "{line}: {output:?}");
             String::from_utf8(output.stdout).unwrap()
         });
